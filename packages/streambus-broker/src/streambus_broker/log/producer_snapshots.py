@@ -86,12 +86,12 @@ def load_mark(marks: MarkReader, log: PartitionLog) -> tuple[int, int] | None:
     try:
         watermark, producers, *transactions = msgpack.unpackb(stored)
         known_to = log.producers.load(producers)
-        for known in transactions:  # marks of earlier releases have none
+        for known in transactions:  # snapshots of earlier releases have no transactions
             log.transactions.load(known)
     except (TypeError, ValueError, msgpack.UnpackException) as exc:
         _forget(log)
         raise ValueError(f"not a log checkpoint: {exc}") from exc
-    if known_to > log.next_offset:  # the log lost its tail: the mark is ahead of it
+    if known_to > log.next_offset:  # the log lost its tail, so the snapshot is ahead of the log
         _forget(log)
         known_to = log.log_start_offset
     log.markers = MarkerIndex(known_to)
@@ -105,7 +105,7 @@ def _forget(log: PartitionLog) -> None:
 
 
 def learn_producers(tree: LSMTree, log: PartitionLog, offset: int) -> None:
-    """Replay the batch headers from ``offset`` on: see `learn`.
+    """Rebuild the producer, transaction and compaction state from the batches from ``offset`` on.
 
     Raises:
         StorageError: The tree cannot be read.

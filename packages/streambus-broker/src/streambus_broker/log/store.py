@@ -257,7 +257,7 @@ class LogStore:
     ) -> bytes:
         partition_id = log.partition_id
         start = batch_key(partition_id, offset)
-        if self.tree.get_view(start) is None:  # it lies inside a batch: find where that begins
+        if self.tree.get_view(start) is None:  # the offset is inside a batch: find its start
             floor = self._floor(partition_id, offset)
             if floor is not None and floor.header.next_offset > offset:
                 start = batch_key(partition_id, floor.base_offset)

@@ -11,7 +11,7 @@ from collections import deque
 
 _ENTRY_OVERHEAD_BYTES = 200  # two lists, a deque slot and the bytes object, on CPython 3.11
 _SHRINK_SHARE = 32  # this share of the limit is freed at once when the cache is full
-_COMPACT_AT = 8  # evicted entries at the head of a list before it is cut
+_COMPACT_AT = 8  # evicted entries that accumulate before a partition's lists are trimmed
 
 
 class _Tail:
@@ -89,7 +89,7 @@ class TailCache:
         index = bisect_right(ends, offset)
         if index < tail.head or index == count or offset < tail.start_offset:
             return None
-        if ends[index] > stop_offset:  # the gap in front of it reaches to `stop_offset`, or beyond
+        if ends[index] > stop_offset:  # a gap before the batch extends to `stop_offset` or beyond
             return []
         value = values[index]
         found, size_bytes = [value], len(value)

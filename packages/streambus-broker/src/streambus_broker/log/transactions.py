@@ -60,7 +60,7 @@ class PartitionTransactions:
     def __init__(self) -> None:
         self.open: dict[int, int] = {}
         self.matters = False
-        self._ending: list[Ended] = []  # whose marker may not be committed yet
+        self._ending: list[Ended] = []  # ended transactions whose markers may be uncommitted
         self._aborted: dict[int, list[Ended]] = {}  # by transaction, in the order of the log
 
     def wrote(self, transaction_id: int, base_offset: int) -> None:
@@ -69,7 +69,7 @@ class PartitionTransactions:
         self.matters = True
 
     def ended(self, marker: BatchHeader, offset: int) -> None:
-        """Record a marker; a marker with no records before it has no effect."""
+        """Record a commit or abort marker; ignore it if its transaction has no records here."""
         transaction_id = marker.producer_id
         first_offset = self.open.pop(transaction_id, None)
         if first_offset is None:

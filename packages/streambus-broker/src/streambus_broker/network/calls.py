@@ -300,7 +300,7 @@ class Later:
 
     @property
     def withholds_records(self) -> bool:
-        """See `Call`."""
+        """Whether the response must omit records, because of a quota or a full send queue."""
         return self._call.withholds_records
 
     def respond(self, message: Any) -> None:

@@ -49,10 +49,10 @@ _HEAD = struct.Struct(">IHBBI")  # docs/formats/frame.md: length, api, version, 
 _HEAD_BYTES = _HEAD.size
 _unpack_head = _HEAD.unpack_from
 _UNCOUNTED_BYTES = 4  # the size of the length field itself
-_LONG_READ_BYTES = 64 * 1024  # after a shorter read, libuv stops reading by itself
+_LONG_READ_BYTES = 64 * 1024  # libuv stops reading by itself after a read below this size
 _BURST_BYTES_MAX = 512 * 1024  # libuv reads up to 32 times in a row, before any timer fires
-_BURST_REQUESTS_MAX = 128  # one read may hold thousands
-_BURST_S_MAX = 0.010  # for costly requests
+_BURST_REQUESTS_MAX = 128  # one read may contain thousands of requests
+_BURST_S_MAX = 0.010  # limits a burst of few but expensive requests
 _UNFLUSHED_BURSTS_MAX = 25  # responses wait for at most this many bursts of `_BURST_S_MAX`
 _COALESCED_BYTES_MAX = 16 * 1024
 _RESPONSE = int(FrameFlags.RESPONSE)
@@ -168,7 +168,7 @@ class Connection(asyncio.Protocol):
         self.server = server
         self.transport: asyncio.Transport = cast("asyncio.Transport", None)
         self.address = ""  # empty until admitted
-        self.exceeds = ""  # see `admission.Arrival`
+        self.exceeds = ""  # the connection limit exceeded, if it uses a reserved slot
         self.principal: Principal | None = None  # the authenticated identity
         self.allowed: Set[Any] = frozenset()  # cached permissions: see `requests.authorizer`
         self.is_dismissed = False  # the broker has ended the connection, not the client
@@ -178,7 +178,7 @@ class Connection(asyncio.Protocol):
         self.login: Any = None  # the login in progress: see `requests.logins`
         self.is_validated = False  # a login message is being checked
         self.keys: Mapping[str, ScramKeys] | None = None  # the keys that verified the login
-        self.ends_tick = NEVER_TICK  # from then on the client has to log in again
+        self.ends_tick = NEVER_TICK  # the tick at which the authentication expires
         self.end_point: bytes | None = None  # binds logins to this TLS connection
         self.pending = 0  # requests whose responses come later
         self.opened_tick = self.last_active_tick = server.tick
@@ -190,7 +190,7 @@ class Connection(asyncio.Protocol):
         self._partial = False  # the decoder holds a part of a frame
         self._coalesced = b""  # whole requests that wait: see `network.coalescing`
         self._out: list[bytes] = []
-        self._later_bytes = 0  # of the responses in `_out` that came through `respond_later`
+        self._later_bytes = 0  # the size of the deferred responses in `_out`
         self._serving = False
         self._write_paused = False
         self._held = 0

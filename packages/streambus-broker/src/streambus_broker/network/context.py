@@ -31,7 +31,7 @@ class Tracer(Protocol):
         """Open a span around a request that carries a trace context."""
 
     def handling(self, api: int) -> AbstractContextManager[Any]:
-        """Open a span around a handler, unless one is open."""
+        """Open a span around a handler, unless the request already has a span."""
 
     def close(self) -> None:
         """Export the buffered spans; may block."""

@@ -22,7 +22,7 @@ def end_after_requests(connection: Connection) -> None:
     """End a connection that its TLS client has closed, once its last requests are served."""
     tls: ssl.SSLObject = connection.transport.get_extra_info("ssl_object")
     pieces = []
-    with contextlib.suppress(ssl.SSLError):  # no whole record is left
+    with contextlib.suppress(ssl.SSLError):  # no complete TLS record is left
         while piece := tls.read(_PIECE_BYTES):
             pieces.append(piece)
     if pieces or connection.has_backlog:
@@ -74,7 +74,7 @@ class DrainTransport(asyncio.Transport):
         self.close()
 
     def abort(self) -> None:
-        """See `close`."""
+        """Close the connection, and drop its remaining requests."""
         self.close()
 
     def close(self) -> None:

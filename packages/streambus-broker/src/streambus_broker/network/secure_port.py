@@ -38,7 +38,7 @@ class Buffered(asyncio.BufferedProtocol):
         self._buffer = buffer
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """See `Connection`."""
+        """Pass the new transport to the wrapped connection."""
         self._connection.connection_made(transport)
 
     def connection_lost(self, exc: Exception | None) -> None:
@@ -64,15 +64,15 @@ class Buffered(asyncio.BufferedProtocol):
         self._connection.data_received(bytes(self._buffer[:nbytes]))
 
     def eof_received(self) -> bool:
-        """See `Connection`."""
+        """Report the end of the stream to the wrapped connection."""
         return self._connection.eof_received()
 
     def pause_writing(self) -> None:
-        """See `Connection`."""
+        """Tell the wrapped connection that the write buffer is full."""
         self._connection.pause_writing()
 
     def resume_writing(self) -> None:
-        """See `Connection`."""
+        """Tell the wrapped connection that the write buffer has drained."""
         self._connection.resume_writing()
 
 
@@ -107,23 +107,23 @@ class SecurePort(TlsPort):
         self._buffer = memoryview(bytearray(_BUFFER_BYTES))
 
     def admits(self, arrival: Arrival) -> bool:
-        """See `TlsPort`."""
+        """Check a new connection against the server's connection limits."""
         return self._server.admit(arrival, serves_brokers=self._is_native)
 
     def leaves(self, arrival: Arrival) -> None:
-        """See `TlsPort`."""
+        """Release the slot of a client that failed to establish its connection."""
         self._server.admission.leave(arrival.address, reserved=bool(arrival.exceeds))
 
     def failed(self, address: str, problem: str) -> None:
-        """See `TlsPort`."""
+        """Count and log a failed TLS handshake."""
         self._server.tls_failed(address, problem)
 
     def context(self) -> ssl.SSLContext:
-        """See `TlsPort`."""
+        """Return the TLS context with the broker's current certificates."""
         return self._credentials.data
 
     def protocol(self, arrival: Arrival) -> asyncio.BaseProtocol:
-        """See `TlsPort`."""
+        """Create the protocol object for a TLS client."""
         return Buffered(self._connection(arrival), self._buffer)
 
     def protocol_without_tls(
@@ -133,7 +133,7 @@ class SecurePort(TlsPort):
         if self._credentials.optional:
             self._server.accepted_plaintext(arrival.address)
             return self._connection(arrival)
-        if self._is_native:  # as the response to its first request
+        if self._is_native:  # send the error as the response to the client's first request
             accepted.recv(_BUFFER_BYTES)  # unread bytes would turn the response into a reset
             code = ErrorCode.NOT_AUTHENTICATED
             accepted.send(error_frame(ApiKey.HANDSHAKE, 0, 1, code, _PLAIN))

@@ -106,7 +106,7 @@ class DataServer:
         self.steady_s: Callable[[], float] = self.loop.time
         self.busy_poll = BusyPoll(self.loop.call_soon, perf_counter_ns, 0)
         self.coalescing = Coalescing(self.loop)
-        self._backlog = min(_BACKLOG_MAX, max(1, descriptors // 4))  # as many are accepted at once
+        self._backlog = min(_BACKLOG_MAX, max(1, descriptors // 4))  # also the accept batch size
         self._flush_requested = False
         self._ports: list[Port] = []
         self._held: dict[Connection, int] = {}  # the oldest unfinished frame first
@@ -196,7 +196,7 @@ class DataServer:
         self, connection: Connection, certificate: Any, credentials: Credentials
     ) -> None:
         """Identify a client by its certificate, until the certificate expires."""
-        if self._close_if_distrusted(connection):  # its handshake began before the change
+        if self._close_if_distrusted(connection):  # the CAs may have changed during the handshake
             return
         connection.principal = credentials.owner_of(certificate)
         if connection.principal is not None:

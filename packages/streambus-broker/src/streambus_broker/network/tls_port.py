@@ -84,7 +84,7 @@ class TlsPort:
         while True:
             try:
                 accepted, peer = await self._loop.sock_accept(self._listener)
-            except OSError:  # no descriptors left, or the client has gone again
+            except OSError:  # out of file descriptors, or the client has already disconnected
                 await asyncio.sleep(_PAUSE_S)
                 continue
             arrival = Arrival(str(peer[0]))
@@ -115,7 +115,7 @@ class TlsPort:
             wordless = _LATE if isinstance(error, TimeoutError) else _LEFT
             self.failed(arrival.address, next(iter(problems), str(error) or wordless))
         finally:
-            if not is_connected:  # nobody else will close it
+            if not is_connected:  # no transport owns the socket yet
                 accepted.close()
                 self.leaves(arrival)
 

@@ -41,7 +41,7 @@ class Announced:
             Whether the partition may accept records of the transaction now.
         """
         waiting = self._under_way.get(transaction_id, set())
-        in_time = number in waiting  # no marker has come since
+        in_time = number in waiting  # false if a marker arrived after the request was sent
         waiting.discard(number)
         if not waiting:
             self._under_way.pop(transaction_id, None)

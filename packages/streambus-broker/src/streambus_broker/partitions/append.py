@@ -152,8 +152,8 @@ def _check_transaction(
         raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
     if is_unannounced(leading, log, header.producer_id, header.producer_epoch):
         detail = f"transaction {header.producer_id} is not open in {log.topic}[{log.partition}]"
-        # With a reused id, the marker may have been a repeated one of an earlier transaction. The
-        # retry asks the coordinator again.
+        # Kafka clients reuse transaction ids, so a duplicate marker of an earlier transaction may
+        # have removed the partition. The client's retry asks the coordinator again.
         reused = header.magic == KAFKA_MAGIC
         raise RefusedError(ErrorCode.TOO_BUSY if reused else ErrorCode.TRANSACTION_ENDED, detail)
 

@@ -1,4 +1,4 @@
-"""Spreads the local work for a very large metadata change over several turns of the event loop."""
+"""Spreads the local work for a very large metadata change over several event loop iterations."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ class Backlog:
 
     def _run_one(self) -> None:
         if self._slices:
-            self._slices[0]()  # a slice that fails stays, so that `finish` raises its error
+            self._slices[0]()  # failed work stays queued, so that `finish` raises its error
             self._slices.popleft()
             asyncio.get_running_loop().call_later(_REST_S, self._run_one)
         else:

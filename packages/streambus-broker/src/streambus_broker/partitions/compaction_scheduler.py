@@ -58,7 +58,8 @@ class Compactor:
         for replica in list(node.replicas.values()):
             log = replica.stored.log
             try:
-                # A mark takes an offset, which belongs to the source while a topic is imported.
+                # Scheduling a compaction appends a control batch. During an import, that would use
+                # up an offset that belongs to the source cluster.
                 compacts = log.settings.compacts and not log.settings.importing
                 if now_ms is not None and replica.leading is not None and compacts:
                     self._order(replica, now_ms)
@@ -108,7 +109,7 @@ class Compactor:
                     self._node, replica, encode_mark(mark, producers, max(0, log.max_timestamp_ms))
                 )
             except RefusedError:
-                return  # another broker leads, or will
+                return  # this broker has lost the leadership, or is about to
 
     async def _clean(self, replica: Replica) -> None:
         """Run a log's scheduled compaction; stop if the log is truncated or leaves this broker."""
@@ -129,7 +130,7 @@ class Compactor:
             pass
         finally:
             run.close()
-        stored.store.tail.forget(replica.partition_id)  # it caches the uncompacted batches
+        stored.store.tail.forget(replica.partition_id)  # the cache has uncompacted batches
         removed_bytes = max(0, before_bytes - log.size_bytes)
         node.compaction_removed_bytes += removed_bytes
         self._logger.info(
@@ -163,5 +164,5 @@ class Compactor:
             replica.stored.store.tree.compact,
             partition_prefix(partition_id),
             stop,
-            abandon_on_cancel=True,  # closing the tree ends it
+            abandon_on_cancel=True,  # closing the tree stops the merge
         )

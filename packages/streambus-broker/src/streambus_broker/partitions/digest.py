@@ -93,7 +93,7 @@ async def digest_of(
         await pace.after_read(taken_bytes)
     after, alike_from = log.compaction, comparable_from(log)
     if (after.cleaned_to, after.forgotten_to) != (before.cleaned_to, before.forgotten_to):
-        alike_from = max(alike_from, after.cleaned_to)  # it was cleaned while it was read
+        alike_from = max(alike_from, after.cleaned_to)  # the log was compacted during the read
     return ReplicaDigestResponse(
         0,
         None,

@@ -71,7 +71,7 @@ class _Session(Subscriber[int]):
         self.stale: dict[int, None] = {}  # only the high watermark has changed
         self.waiting: Later | None = None  # the response to its long poll
         self.timer: asyncio.TimerHandle | None = None
-        self.looking = False  # the due partitions will be served in this turn of the loop
+        self.looking = False  # completing the long poll is already scheduled
         self.polling = False  # a later poll is scheduled because of the throttle
         self.notifying = False  # an update of the stale partitions is scheduled
 
@@ -403,7 +403,7 @@ class FetchSessions:
             if throttled and throttled_bytes == 0:
                 continue
             log = replica.stored.log
-            if position.offset < log.log_start_offset:  # deleted since it was named
+            if position.offset < log.log_start_offset:  # deleted after the follower requested it
                 del session.due[partition_id]
                 responses.append(
                     _error(position, ErrorCode.OFFSET_OUT_OF_RANGE, log.log_start_offset)

@@ -344,7 +344,7 @@ class Fetcher:
     def _moved(self, replica: Replica) -> None:
         """Report the partition's new end in the next request."""
         if replica.partition_id in self._node.repaired.ids:
-            return  # it could not be emptied, and still counts as empty
+            return  # the repaired log could not be emptied, so keep reporting it as empty
         stored = replica.stored
         end = stored.log.next_offset
         self.session.positioned(replica.partition_id, end, stored.epochs.epoch_before(end))

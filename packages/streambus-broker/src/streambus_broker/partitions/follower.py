@@ -91,7 +91,7 @@ class FollowerFetchSession:
         self._changed: dict[int, None] = {}
         self._forgotten: dict[int, None] = {}
         self._last_contact_s = -math.inf
-        self._requests = 0  # on this connection
+        self._requests = 0  # the number of requests sent on this connection
         self._responses = 0
 
     def follow(

@@ -95,7 +95,7 @@ class Housekeeping:
             node.adopt_all()
         if worth_a_snapshot(node.changed_count - self._changed, node.state.partition_count):
             self._changed = node.changed_count
-            with contextlib.suppress(RaftError):  # the log stays as it is
+            with contextlib.suppress(RaftError):  # on failure, the metadata log is not compacted
                 await self._take_snapshot()
         if rounds_max := self._forgetting.due(node.loop.time()):
             turn = Turn(node.server, node.steady_s)
@@ -115,7 +115,7 @@ class Housekeeping:
         step_count, written = 1 + len(replicas) // _PAUSES_MAX, 0
         for replica in replicas:
             if node.replicas.get(replica.partition_id) is not replica:
-                continue  # dropped meanwhile: it must not get a checkpoint
+                continue  # the replica was dropped meanwhile, and must not get a checkpoint
             try:
                 noted = replica.stored.checkpoint_if_moved()
             except StorageError as error:

@@ -168,7 +168,7 @@ async def import_batches(node: Node, replica: Replica, request: ImportRequest) -
     end = LogEnd(request.end_offset, request.source_epoch)
     await append_imported(node, replica, left, end, stop_s, verbatim=request.verbatim)
     if not (request.sync or leading_of(node, replica)[0].followers):
-        return  # most batches then reach the disk only once: in a table, not in the WAL too
+        return  # without a sync, most batches reach the disk only in an SSTable, not in the WAL
     await _committed(node, replica, request.end_offset, stop_s)
     if request.log_start_offset > log.earliest_offset:
         shorten(node, log, min(request.log_start_offset, log.high_watermark))

@@ -147,7 +147,7 @@ class InSyncRequests:
                 continue
             except RefusedError as error:
                 if error.code != ErrorCode.NO_QUORUM:
-                    self._settle(requested, None)  # settled: granted already, or it never will be
+                    self._settle(requested, None)  # the change was applied, or never will be
                     return
             else:
                 return
@@ -162,8 +162,8 @@ class InSyncRequests:
         for place, each in enumerate(requested):
             if codes is None or codes[place]:
                 each.leading.refused()
-                # The refused member may have been the only one blocking a commit, and no further
-                # fetch would trigger it.
+                # The replica that could not join the ISR may have been the only replica holding
+                # back the high watermark, and no further fetch would advance it.
                 watermark_moved(self._node, each.replica)
 
 

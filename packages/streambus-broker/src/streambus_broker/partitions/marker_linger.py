@@ -33,7 +33,7 @@ class Lingering:
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
         self._came_s = -math.inf  # when the last marker arrived
-        self._followed = False  # whether a batch came soon after it
+        self._followed = False  # whether a batch arrived soon after the last marker
         self._rest = 0
         self._last_missed = False  # whether the last wait ended without a batch
         self._waiting: list[Callable[[], None]] = []

@@ -96,9 +96,9 @@ def _append(node: Node, marker: TransactionMarker) -> Replica:
     log, transaction_id = replica.stored.log, marker.transaction_id
     is_open = transaction_id in log.transactions.open
     if is_open and marker.reused and log.producers.epoch_of(transaction_id) > marker.epoch:
-        return replica  # a late repetition: the open transaction is the producer's next one
+        return replica  # a late duplicate marker: the producer has begun its next transaction
     replica.leading.announced.ended(transaction_id)
-    if replica.topic == COORDINATION_TOPIC:  # it holds offsets for the transaction
+    if replica.topic == COORDINATION_TOPIC:  # the partition holds the transaction's offsets
         node.release_offsets(replica.partition, marker)
         return replica
     if is_open:

@@ -323,7 +323,7 @@ class Node:
     def adopt(self, changes: Changes, deleted: list[TopicRecord]) -> None:
         """Apply a change of the metadata to this broker."""
         if changes.schemas is not None:
-            return  # a change of the schemas changes nothing else, and no job waits for one
+            return  # a schema change affects no replica and no background job
         mine = self.config.node_id
         self.backlog.finish()
         self.wake_all()
@@ -653,7 +653,7 @@ class Node:
         for broker_id in replica.record.in_sync:
             broker = brokers.get(broker_id)
             if broker is not None:
-                # A broker below its floor of free space still copies the coordination log.
+                # A broker that is low on disk space still replicates the coordination log.
                 copies = replica.topic == COORDINATION_TOPIC and broker.leads_at_need
                 count += broker_id == mine or broker.keeps_up or copies
         return count

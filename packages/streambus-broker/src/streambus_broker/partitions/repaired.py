@@ -48,12 +48,12 @@ class RepairedLogs:
         batch.delete(repaired_key(ALL_PARTITIONS))
         for partition_id in sorted(self.ids):
             batch.put(repaired_key(partition_id), b"")
-        with contextlib.suppress(StorageError):  # the next start distrusts all logs again
+        with contextlib.suppress(StorageError):  # on failure, the next start flags all logs again
             self._tree.write(batch)
 
     def clear(self, partition_id: int) -> None:
         """Clear a log's repaired flag, because it was emptied or its replica became the leader."""
         if partition_id in self.ids:
             self.ids.remove(partition_id)
-            with contextlib.suppress(StorageError):  # the next start distrusts it again
+            with contextlib.suppress(StorageError):  # on failure, the flag returns at next start
                 self._tree.delete(repaired_key(partition_id))

@@ -45,7 +45,7 @@ if TYPE_CHECKING:
     from streambus_broker.log.store import LogStore
     from streambus_protocol import BatchHeader
 
-CHECKPOINT_BATCHES = 2_000  # headers to read again after a crash, at most
+CHECKPOINT_BATCHES = 2_000  # the most batch headers to replay after a crash
 
 
 class Written(NamedTuple):
@@ -142,7 +142,7 @@ class ReplicaLog:
         log = self.log
         key, value = log.place(header, batch, base_offset)
         epoch, epochs = log.leader_epoch, self.epochs.epochs
-        if epochs and epoch <= epochs[-1]:  # as `_write` does, without a call for each batch
+        if epochs and epoch <= epochs[-1]:  # `_write`, inlined for speed
             sequence = self.store.tree.put(key, value)
         else:
             sequence = self._write(epoch, log.next_offset, key, value)
@@ -189,14 +189,14 @@ class ReplicaLog:
                 f" a batch of epoch {header.leader_epoch} follows epoch {self.epochs.latest}"
             )
         key, value = log.place_stamped(header, batch)
-        # An epoch begins where the one before it ends: there is nothing in a gap between them.
+        # The new epoch starts at the current log end, so it includes any gap before the batch.
         sequence = self._write(header.leader_epoch, log.next_offset, key, value)
         self._appended(header, log.appended(header, header.base_offset), value)
         return sequence
 
     def _write(self, epoch: int, base_offset: int, key: bytes, value: bytes) -> int:
         epochs = self.epochs.epochs
-        if epochs and epoch <= epochs[-1]:  # `latest`, without a call for each batch
+        if epochs and epoch <= epochs[-1]:  # `LeaderEpochs.latest`, inlined for speed
             return self.store.tree.put(key, value)
         ahead = self.epochs.copy()
         ahead.begin(epoch, base_offset)
@@ -291,7 +291,7 @@ class ReplicaLog:
             return
         self.learn_producers()
         end, _, _ = self.store.end_before(log, offset)
-        store_earlier_mark(self.store.tree, log, end)  # without a mark the whole log would be read
+        store_earlier_mark(self.store.tree, log, end)  # avoids replaying the whole log
         self.truncate(offset)
 
     def erase(self, ranges: Sequence[tuple[int, int]], first_epoch: int) -> None:
@@ -364,15 +364,16 @@ class ReplicaLog:
 
     def _forget(self, end: int) -> None:
         self.store.tail.forget(self.log.partition_id)
-        # The leader confirms a marker once its followers have truncated. A power cut must not bring
-        # a batch of that transaction back, nor offsets that a coordinator held for it.
+        # The leader acknowledges a transaction marker once its followers have truncated. So the
+        # truncation must be durable: a power failure must not restore a batch of that transaction,
+        # or offsets that a coordinator held for it.
         log = self.log
         must_sync = bool(
             log.transactions.open or not self.knows_producers or log.topic == COORDINATION_TOPIC
         )
         self.durable = min(self.durable, end)
         self._cuts += 1
-        self._unsaved += 1  # there may be no mark now
+        self._unsaved += 1  # the producer snapshot may have been deleted
         self.knows_producers = False
         with contextlib.suppress(StorageError):  # tried again before anything is appended
             self.learn_producers()

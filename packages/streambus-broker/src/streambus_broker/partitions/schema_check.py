@@ -82,7 +82,7 @@ class SchemaCheck:
         if len(self._missed_s) >= _MISSED_MAX:
             self._missed_s.clear()
         since_s = now_s - self._missed_s.setdefault(schema_id, now_s)
-        if since_s > FORGOTTEN_S:  # it may have been given to a schema meanwhile
+        if since_s > FORGOTTEN_S:  # the id may have been assigned to a schema meanwhile
             self._missed_s[schema_id], since_s = now_s, 0.0
         code = ErrorCode.TOO_BUSY if since_s < WAIT_S_MAX else ErrorCode.UNKNOWN_SCHEMA
         detail = (

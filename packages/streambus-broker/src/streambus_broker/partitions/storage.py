@@ -54,7 +54,7 @@ class StorageState:
             return code, str(error)
         if self.error is None or type(self.error) is not type(error):
             self._logger.error(operation, "storage failed", category="storage", error=str(error))
-        if not self.is_final:  # keep a final error: it is the one the operator has to fix
+        if not self.is_final:  # never overwrite a fatal error, which the operator has to fix
             self.error = error
         self._wake_up()
         return code, str(error)

@@ -138,7 +138,8 @@ class MetadataMachine:
                 self._logger.warning("register", error.detail, category="cluster", sparse=True)
             return [int(error.code), error.detail, None, []]
         except Exception as error:
-            # A later release writes its commands only into a new cluster, or above this level.
+            # The command may be valid in a newer release. That is possible only while the cluster
+            # is forming, or if the cluster level is higher than this release supports.
             may_be_later = not state.cluster.cluster_id or state.cluster.level > LEVEL_MAX
             if may_be_later or isinstance(error, MemoryError):
                 raise
@@ -406,7 +407,7 @@ class MetadataQuorum:
             self.transport.set_peer(node_id, address)
             known = self.state.brokers.get(node_id)
             if node_id in self.membership.voters and known is not None and known.vote is None:
-                await self.propose(SetVote(node_id, wanted=True))  # it has lost its disk
+                await self.propose(SetVote(node_id, wanted=True))  # the voter has lost its disk
             await self.server.add_learner(node_id)
         elif action == "moved":
             is_away = node_id in self.transport.problems and node_id in self.state.brokers
@@ -427,7 +428,7 @@ class MetadataQuorum:
             return
         try:
             await self.server.transfer_leadership(node_id)
-        except TransferError as exc:  # it may be behind, or busy: a retry may work
+        except TransferError as exc:  # the target may be lagging or busy, so a retry may succeed
             raise RefusedError(ErrorCode.REQUEST_TIMED_OUT, str(exc)) from exc
 
     async def _request_role(self, node_id: int, *, wanted: bool) -> None:

@@ -389,7 +389,7 @@ def _with_pieces(
 
 
 def _whole(meta: SnapshotMeta, partial: SnapshotMeta | None, received: bytearray) -> bytes:
-    """The bytes of a snapshot that was received."""
+    """Return a received snapshot's bytes, after verifying their size and checksum."""
     data = bytes(received) if partial == meta else b""
     if len(data) != meta.size_bytes or (data and _checksum(data) != meta.checksum):
         raise SnapshotMismatchError(meta.index, "size or checksum is wrong")

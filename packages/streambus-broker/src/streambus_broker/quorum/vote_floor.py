@@ -63,7 +63,7 @@ class VoteFloor:
         self._other_voters = other_voters
         self._mark = stored_mark(data)
         self._floor = self._mark if self._end() < self._mark else None
-        self._unsynced: int | None = None  # the sequence number of the newest mark
+        self._unsynced: int | None = None  # the sequence number of the last unsynced write
         self._shown: dict[int, tuple[int, int]] = {}
 
     @property

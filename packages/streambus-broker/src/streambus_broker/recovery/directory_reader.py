@@ -44,7 +44,7 @@ if TYPE_CHECKING:
 
 SURVEYS_KEY = b"recovery/surveys"
 """The metadata tree key that stores the inputs (surveys) of the directory's last recovery."""
-_MARK_IDS_FROM = 1 << 60  # tree-wide keys look like marks of ids from here on
+_MARK_IDS_FROM = 1 << 60  # keys that belong to no partition decode as ids from this value on
 _UNREADABLE = (
     "leave it out; if it is damaged and you need it, copy it, and run `streambus storage repair`"
 )
@@ -157,8 +157,9 @@ def translated(path: str, problem: str, remedy: str) -> Iterator[None]:
 def _unstarted_recovery(meta: LSMTree, data: LSMTree, log: TreeLogStorage) -> tuple[Survey, ...]:
     """Return the stored inputs of the last recovery, unless the recovered cluster has run since."""
     stored = meta.get(SURVEYS_KEY)
-    # A recovery writes its snapshot in term 1, and the first election raises the term.
-    # The data tree's mark shows that even if the metadata log has been cut.
+    # A recovery writes its snapshot in term 1, and the first election raises the term. The metadata
+    # position stored in the data tree shows the higher term even if the metadata log has lost
+    # entries.
     has_run = max(log.term(log.last_index()), stored_mark(data)[0]) > 1
     if stored is None or (has_run and meta.get(RECOVERING_KEY) is None):
         return ()

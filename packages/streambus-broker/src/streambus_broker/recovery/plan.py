@@ -96,8 +96,8 @@ def make_plan(given: Iterable[Survey]) -> Plan:
         level=max(state.cluster.level, LEVEL_MIN),
     )
     state.index = newest.position[1]
-    state.backup = None  # it may hold records that the survivors lack, and must keep them
-    state.join_tokens = {}  # their use may have been lost
+    state.backup = None  # stop the backup, to preserve records in it that the survivors lack
+    state.join_tokens = {}  # the entries that marked tokens as used may have been lost
     _keep_survivors(state, surveys)
     _skip_ids(state, surveys)
     choices = {

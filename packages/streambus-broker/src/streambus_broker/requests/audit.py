@@ -49,7 +49,7 @@ class AuditApi:
         self._node = node
 
     async def read(self, call: Call, request: ReadAuditRequest) -> ReadAuditResponse:
-        """READ_AUDIT."""
+        """Handle READ_AUDIT: return a part of this broker's audit log."""
         del call
         node = self._node
         audit, broker_id = node.server.audit, node.config.node_id
@@ -64,6 +64,6 @@ class AuditApi:
         heads = tuple(
             AuditHead(each, *head)
             for each, head in node.state.audited.items()
-            if each in node.state.brokers  # the log of a removed broker does not come back
+            if each in node.state.brokers  # a removed broker's audit log is no longer available
         )
         return ReadAuditResponse(0, None, broker_id, lines, after, heads)

@@ -124,7 +124,7 @@ class GrantRules:
         self._meters = Meters(state)
 
     def authenticate(self, connection: Connection, callers: Callers) -> None:
-        """See `Rules`."""
+        """Reject a connection whose session has expired, or whose caller ``callers`` excludes."""
         if callers is Callers.ANYBODY:
             return
         if connection.server.tick >= connection.ends_tick:
@@ -136,7 +136,7 @@ class GrantRules:
             raise RefusedError(ErrorCode.NOT_ALLOWED, f"{caller} is not a broker of this cluster")
 
     def authorise(self, connection: Connection, operation: Operation, resource: Resource) -> None:
-        """See `Rules`; the refusal says which grant is missing.
+        """Check that the caller may perform the operation; the error names the missing grant.
 
         Cost: one set lookup if the result is cached.
         """
@@ -144,7 +144,7 @@ class GrantRules:
         if requested in connection.allowed and self._allowed_by is self._state.grants:
             return
         self._authorize(connection, operation, resource)
-        # An anonymous client may still log in.
+        # Cache nothing for an anonymous client, whose permissions change if it logs in.
         if connection.principal is not None and len(resource.name) <= _NAME_CHARACTERS_MAX:
             self._remember(connection, connection.principal, requested)
 
@@ -190,7 +190,7 @@ class GrantRules:
             raise RefusedError(ErrorCode.NOT_ALLOWED, detail)
 
     def shows(self, connection: Connection, resource: Resource) -> bool:
-        """See `Rules`."""
+        """Whether a listing for this connection may include the resource."""
         if self._optional and connection.principal is None:
             return True
         caller = connection.principal
@@ -199,7 +199,7 @@ class GrantRules:
         return self._may(caller, Operation.DESCRIBE, resource)
 
     def meter(self, connection: Connection) -> Meter | None:
-        """See `Rules`."""
+        """Return the caller's quota meter; None if the caller has no quota."""
         return self._meters.of(connection.principal)
 
     def _caller(self, connection: Connection) -> Principal:

@@ -135,7 +135,7 @@ class FetchApi:
         for wait in due:
             if wait.timer is not None:
                 wait.timer.cancel()
-            if callable(wait.payload):  # sessions and links read by themselves
+            if callable(wait.payload):  # fetch sessions and cluster links do their own reads
                 wait.payload()
                 continue
             later, request = wait.payload

@@ -37,7 +37,7 @@ class FetchTurns:
         self._node = node
         self._queue: deque[Callable[[], None]] = deque()
         self._is_scheduled = False
-        self._sequence = -1  # the data tree's, when a backlog was last read
+        self._sequence = -1  # the data tree's sequence number at the last backlog read
         self._written_s = 0.0
 
     def add(self, resume: Callable[[], None]) -> None:

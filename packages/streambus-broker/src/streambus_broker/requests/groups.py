@@ -199,7 +199,7 @@ def _members(coordinator: Coordinator, group: Group) -> tuple[GroupMember, ...]:
         session = present.get(member_id)
         busy_ms = 0 if session is None else session.busy_ms
         silent_ms = 0 if session is None else int((now_s - session.heard_s) * 1000)
-        if busy_ms:  # add the time since it was reported
+        if busy_ms:  # add the time since the member's last heartbeat
             busy_ms += silent_ms
         busy_at = () if session is None else session.busy_at
         found.append(GroupMember(member_id, *member, busy_ms, silent_ms, busy_at))
@@ -239,7 +239,7 @@ def _partitions(
         )
         for claim in claims
     )
-    # A member of a classic group has no claim before its first commit.
+    # A member of a classic group has no stored partition ownership before its first commit.
     for topic, number in owners.keys() - {(one.topic, one.partition) for one in claims}:
         if topic in state.topics and 0 <= number < len(state.topics[topic].partitions):
             owner = owners[topic, number]

@@ -94,7 +94,7 @@ class OffsetsApi:
         return OffsetForLeaderEpochResponse(tuple(found))
 
     def _led(self, topic: str, partition: int) -> Replica | None:
-        """The partition, if this broker leads it."""
+        """Return the partition's local replica if this broker is its leader; otherwise None."""
         log = self._node.logs.get((topic, partition))
         replica = None if log is None else self._node.replicas.get(log.partition_id)
         return None if replica is None or replica.leading is None else replica
@@ -130,6 +130,6 @@ class OffsetsApi:
             return FoundOffset(*node.storage.failed("find_timestamp", error), -1, -1, -1)
         except ProtocolError as error:
             return FoundOffset(error.code, str(error), -1, -1, -1)
-        if found is None or found.offset >= end:  # it may not be read yet (KAFKA-5522)
+        if found is None or found.offset >= end:  # not visible to consumers yet (KAFKA-5522)
             return FoundOffset(0, None, -1, -1, -1)
         return FoundOffset(0, None, found.offset, found.timestamp_ms, found.leader_epoch)

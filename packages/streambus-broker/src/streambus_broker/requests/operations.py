@@ -231,7 +231,7 @@ class OperationsApi:
         try:
             topics = state_machine.plan(state, command).topics
         except RefusedError:
-            return remaining_isr  # the metadata here may be old: the log decides
+            return remaining_isr  # local metadata may be stale, so propose the command anyway
         for topic in topics:
             pairs = zip(state.topics[topic.name].partitions, topic.partitions, strict=True)
             for before, after in pairs:

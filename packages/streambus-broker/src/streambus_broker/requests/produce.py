@@ -52,8 +52,8 @@ _Result = tuple[int, str | None, int, int, int]
 _PRODUCE = ApiKey.PRODUCE
 _ACKS = frozenset((ACKS_LEADER, ACKS_ALL, ACKS_NONE))
 _STALL_RETRY_S = 0.002
-_TIMEOUT_MS = 10_000  # the longest that a request waits for storage; then it is too busy
-_MAGIC_AT, _FLAGS_AT, _PRODUCER_AT = 24, 27, 56  # in a batch; of the flags the low byte
+_TIMEOUT_MS = 10_000  # the longest wait for a write stall before a request gets TOO_BUSY
+_MAGIC_AT, _FLAGS_AT, _PRODUCER_AT = 24, 27, 56  # byte positions in a batch (flags: the low byte)
 _EPOCH_AT = _PRODUCER_AT + 12
 _TURN_BYTES = 256 * 1024  # a request yields to others after appending this many bytes
 
@@ -363,7 +363,7 @@ class ProduceApi:
             return None
         commit = None
         for place, replica, leading, end in pending.ends:
-            if leading is None or replica.leading is not leading:  # since it was appended
+            if leading is None or replica.leading is not leading:  # leadership changed meanwhile
                 detail = (
                     "the leader changed after the append; the batch may or may not be committed"
                 )

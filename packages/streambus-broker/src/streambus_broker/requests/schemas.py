@@ -39,7 +39,7 @@ class SchemasApi:
         from streambus_broker.schemas.rest import Ask, handle_request  # most brokers never need it
 
         async def pay() -> None:
-            if call.meter is not None:  # the wait comes with the response, as for every request
+            if call.meter is not None:  # throttling is applied when the response is sent
                 call.meter.spend(CHANGES, 1, call.connection.server.loop.time())
                 call.pause_ms_max = WRITER_PAUSE_MS_MAX
 

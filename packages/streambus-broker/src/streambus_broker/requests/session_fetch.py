@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from streambus_broker.requests.fetch_turns import FetchTurns
     from streambus_protocol import FetchPartition, FetchRequest
 
-_NO_ROOM = -1  # not even for the first batch, which may exceed the limits
+_NO_ROOM = -1  # no more batches fit, not even a first batch that may exceed the size limits
 _RESPONSE_BYTES = 4 * 1024 * 1024
 """The maximum size of a fetch response, unless the consumer's minimum fetch size is larger.
 
@@ -76,7 +76,7 @@ def access_of(node: Node, connection: Connection) -> object:
 
     A change of this value ends the connection's fetch session.
     """
-    state = node.state  # the generation is not enough: it is constant on a broker that traces
+    state = node.state  # the generation alone is not enough: it is constant if tracing is on
     return node.server.fast_path_generation, state.grants, state.acls, connection.principal
 
 
@@ -150,7 +150,7 @@ class Poll:
         _, bytes_min, bytes_max = self._request[:3]
         bytes_max = min(bytes_max, self._reader.bytes_max, _RESPONSE_BYTES + max(bytes_min, 0))
         self._room_bytes = self._share_bytes = bytes_max
-        if bytes_min <= 1 < len(session.due):  # shares might keep a backlog below the minimum
+        if bytes_min <= 1 < len(session.due):  # per-partition limits could undershoot bytes_min
             self._share_bytes = max(bytes_max // len(session.due), _SHARE_BYTES_MIN)
         self._unread, session.due = [*reversed(session.due)], {}
         self._found, self._left_out, self._size_bytes = {}, {}, 0
@@ -205,7 +205,7 @@ class Poll:
         """After reading: wait for more, or return the response's message."""
         session, found = self._session, self._found
         missing_bytes = self._request.bytes_min - self._size_bytes
-        # A wait would miss the changes that came between the slices.
+        # Do not wait if partitions changed between time slices: those changes would be missed.
         waits = missing_bytes > 0 and self._room_bytes > 0 and not (self._is_final or session.due)
         if self._left_out:
             session.due = self._left_out | session.due

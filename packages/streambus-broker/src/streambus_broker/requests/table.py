@@ -253,7 +253,7 @@ _NARROW: dict[ApiKey, Callable[[Any], Operation]] = {
         Operation.ALTER if LEVEL in request.settings else Operation.ALTER_CONFIGS
     ),
 }
-"""See `Row.narrow`."""
+"""For each API with finer-grained ACLs, the function that selects the operation to authorize."""
 
 
 # --- what a request names ----------------------------------------------------------------------

@@ -113,7 +113,8 @@ class TopicsApi:
 
     async def create_coordination(self) -> None:
         """Create the coordination log's topic, unless it already exists."""
-        # Its partition ids depend on the cluster id and level. Until then, clients retry.
+        # The topic's partition ids depend on the cluster id and level. Clients retry until the
+        # cluster has formed.
         if self._node.state.cluster.cluster_id:
             await self._outcome(self._quorum.propose(creation(self._node)))
 
@@ -232,7 +233,7 @@ class TopicsApi:
         ends_s = self._node.loop.time() + timeout_ms / 1000
         results, turn = [], Turn(self._node.server, self._node.steady_s)
         for change in changes:
-            with closing(change):  # it may never begin
+            with closing(change):  # a skipped coroutine must still be closed
                 await turn.wait_if_over()  # a refusal or dry run would never yield otherwise
                 results.append(await self._outcome(change, ends_s))
         return tuple(results)
@@ -253,7 +254,7 @@ class TopicsApi:
 
 
 def _parsed(config: Mapping[str, str]) -> dict[str, int | bool | str]:
-    if len(config) > _SETTINGS_MAX:  # each unknown one is compared with all known ones
+    if len(config) > _SETTINGS_MAX:  # each unknown setting is compared with every known name
         detail = (
             f"too many settings: the request has {len(config)} settings;"
             f" a topic has {len(settings_of(EffectiveSettings))}"

@@ -56,7 +56,7 @@ class TransactionsApi:
         self._add_partitions = add_partitions
 
     async def end(self, call: Call, request: EndTransactionRequest) -> EndTransactionResponse:
-        """A producer commits its transaction, or aborts it."""
+        """Handle END_TRANSACTION: commit or abort a producer's transaction."""
         number = transaction_coordinator(request.transaction_id)
         if request.group and coordination_partition(request.group) != number:
             raise RefusedError(
@@ -78,7 +78,7 @@ class TransactionsApi:
         return EndTransactionResponse(0, None)
 
     async def abort(self, call: Call, request: AbortTransactionRequest) -> AbortTransactionResponse:
-        """An operator aborts a transaction."""
+        """Handle ABORT_TRANSACTION: abort a transaction at an operator's request."""
         del call
         number = transaction_coordinator(request.transaction_id)
         coordinator = await self._coordinators.loaded(number)

@@ -198,7 +198,7 @@ def delete_subject(
     if permanent:
         return _forget(schemas, name, None, chosen), numbers
     hidden = tuple(each._replace(deleted=True) for each in subject.versions)
-    after = SubjectRecord(hidden, subject.next_version)  # its rules go with it
+    after = SubjectRecord(hidden, subject.next_version)  # resets the compatibility level and mode
     return ChangeSchemas(schemas.revision, (), {name: after}), numbers
 
 

@@ -53,7 +53,7 @@ class _Comparison:
 
     def __init__(self) -> None:
         self._seen: set[tuple[int, ...]] = set()
-        self._kept: list[object] = []  # so that no other object gets the same id
+        self._kept: list[object] = []  # keeps objects alive, so their id() is not reused
         self._left = _PAIRS_MAX
         self._is_same = Equality().is_same
         self._conditions = Conditions(self._fits, self._is_same)
@@ -67,7 +67,8 @@ class _Comparison:
             return []
         if reader.contents is False:
             return [(path, "the reader's schema no longer allows any value here")]
-        # With empty parts removed, a schema that contains itself leads to the same pair again.
+        # Drop subschemas that accept everything, so that a recursive schema yields a pair that was
+        # already visited.
         declared = {id(each.contents): each for each in writer if not each.is_open}
         writer = tuple(declared.values())
         pair = (id(reader.contents), *declared)
@@ -112,7 +113,7 @@ class _Comparison:
     def _admits(self, reader: Node, way: Alternative, path: str) -> _Found:
         types = way.types()
         if not types:
-            return []  # nothing can be written
+            return []  # this alternative of the writer's schema allows no values
         found = [(path, why) for why in self._simple(reader, way, types)]
         found = found or self._alternatives(reader, way, types, path)
         if not found and "object" in types:

@@ -168,7 +168,7 @@ class Equality:
 
     def __init__(self) -> None:
         self._known: dict[_Pair, bool] = {}
-        self._kept: list[object] = []  # so that no other object gets the same id
+        self._kept: list[object] = []  # keeps objects alive, so their id() is not reused
 
     def is_same(self, one: Node, other: Node) -> bool:
         """Whether two subschemas are equal, following references and ignoring descriptions."""
