@@ -131,7 +131,7 @@ class Registry:
         self._worker_client.close()
 
     def doubt(self) -> str:
-        """Why the callers' permissions may be out of date on this broker; empty if they are not."""
+        """Explain why this broker's copy of the permissions may be stale; empty if current."""
         try:
             if self.node.server.credentials is not None:
                 check_current(self.node, self._quorum)
@@ -302,7 +302,7 @@ class Registry:
         if decide(self.schemas)[0] is not None:
             if author.doubt:
                 raise SchemaError(50301, f"the schemas cannot change now: {author.doubt}")
-            await author.pay()  # before the lock: other callers do not wait for this one's quota
+            await author.pay()  # outside the lock, so that throttling delays only this caller
         async with self._changing:
             change, response = decide(self.schemas)
             if change is None:
@@ -438,7 +438,7 @@ def _id_if_same(sent: Sent, found: VersionRecord | None) -> int | None:
 
 
 def schema_id_of(payload: bytes | None) -> int | None:
-    """The id at the beginning of a key or value; None if there is none."""
+    """Return the schema id that prefixes a record key or value; None if there is none."""
     if payload is None or len(payload) < _HEAD_BYTES or payload[0] != _MAGIC:
         return None
     return int.from_bytes(payload[1:_HEAD_BYTES], "big")

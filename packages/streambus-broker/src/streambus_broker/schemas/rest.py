@@ -221,7 +221,7 @@ class _Call:
         return await self._formatted(self._shown(subject, found), schemas.records[found.schema_id])
 
     async def _by_metadata(self, subject: str) -> Any:
-        """The newest version whose metadata has all properties: ``key=…&value=…``, repeated."""
+        """Get the newest version whose metadata matches every ``key=…&value=…`` query pair."""
         self._permissions.check("describe", subject)
         keys, values = (
             [text for name, text in self._ask.query if name == part] for part in ("key", "value")
@@ -330,7 +330,7 @@ class _Call:
         return await self._registry.change(author, decide)
 
     async def _rules(self, method: str, kind: str, subject: str | None) -> dict[str, str]:
-        """``/config`` and ``/mode``, globally or for one subject."""
+        """Handle a ``/config`` or ``/mode`` request, globally or for one subject."""
         if method == "GET":
             if subject is not None:
                 self._permissions.check("describe", subject)

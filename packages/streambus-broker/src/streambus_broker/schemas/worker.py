@@ -49,7 +49,7 @@ def main(limit_s: float) -> None:
         if request is None:
             return
         task, *arguments = request
-        signal.setitimer(signal.ITIMER_REAL, limit_s)  # the signal ends even a parser in C
+        signal.setitimer(signal.ITIMER_REAL, limit_s)  # SIGALRM also kills a parser stuck in C
         response = _run_task(_TASKS[task], arguments)
         responses.write(pack(response))
         responses.flush()
@@ -86,7 +86,7 @@ def _limit() -> None:
 
 
 def _receive(stream: BinaryIO) -> Any:
-    """Read one message; None at the end."""
+    """Read one length-prefixed message; None at the end of the stream."""
     head = stream.read(HEAD_BYTES)
     if len(head) < HEAD_BYTES:
         return None

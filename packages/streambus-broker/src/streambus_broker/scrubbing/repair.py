@@ -146,7 +146,7 @@ class Repairer:
             raise NotRepairedError("this broker has not loaded its replica assignment yet")
         self._write_marks(damage)
         known = sorted(node.replicas)
-        self._drop_unknown(damage, known)  # now: more replicas may arrive during the copying
+        self._drop_unknown(damage, known)  # first: replicas may be added during the repair
         for partition_id in known:
             span = span_of(damage, partition_id)
             replica = node.replicas.get(partition_id)
@@ -184,7 +184,7 @@ class Repairer:
                 stored.checkpoint()
 
     def _drop_unknown(self, damage: Damage, known: list[int]) -> None:
-        """Delete the remains of partitions that this broker no longer holds."""
+        """Delete damaged key ranges of partitions that this broker no longer hosts."""
         batch = WriteBatch()
         start = max(damage.start, partition_prefix(1))
         for partition_id in known:
@@ -238,7 +238,7 @@ class Repairer:
             timestamp_ms_max = self._timestamp_behind(replica, span.stop_key)
             for header, batch in batches:
                 newest_ms = max(timestamp_ms, header.max_timestamp_ms)
-                if header.max_timestamp_ms == NO_TIMESTAMP:  # its time of arrival is lost
+                if header.max_timestamp_ms == NO_TIMESTAMP:  # the batch's append time is lost
                     newest_ms = timestamp_ms_max
                 timestamp_ms = min(newest_ms, timestamp_ms_max)
                 key = batch_key(replica.partition_id, header.base_offset)
@@ -307,7 +307,7 @@ class Repairer:
         known = await link.request(ends, ReplicaDigestResponse, _RESPONSE_TIMEOUT_S)
         if known.error:
             raise NotRepairedError(known.detail or "cannot describe its log")
-        rack = self._node.state.brokers[broker_id].rack or ""  # a follower serves its own rack
+        rack = self._node.state.brokers[broker_id].rack or ""  # followers serve only their rack
         wanted = FetchPartition(topic, partition, offset, -1, PIECE_BYTES)
         request = FetchRequest(0, 0, PIECE_BYTES, (wanted,), rack)
         (found,) = (await link.request(request, FetchResponse, _RESPONSE_TIMEOUT_S)).partitions

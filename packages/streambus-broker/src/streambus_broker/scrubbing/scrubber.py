@@ -136,14 +136,15 @@ class Scrubber:
         return "; ".join(reasons) or None
 
     def takes(self, error: BaseException) -> bool:
-        """Queue corruption that a read or compaction found, if it is in a table of records."""
+        """Queue the repair of a corrupt data SSTable; return False for any other error."""
         tree = self._node.store.tree.path
         if not isinstance(error, CorruptionError) or os.path.dirname(error.path) != tree:
             return False
         if not error.path.endswith(".sst"):
             return False
         if error.path not in self._met and all(path != error.path for path, _ in self.findings):
-            # A copy has no traceback: the reader's frames would keep merged tables on the disk.
+            # Copy the error to drop its traceback, whose frames would keep obsolete SSTables on
+            # disk.
             self._met[error.path] = copy.copy(error)
             self._due.set()
         return True
@@ -261,8 +262,8 @@ class Scrubber:
                 return damage
 
     async def _let_go(self, damage: Damage) -> None:
-        """Merge the damaged table, so that its file is deleted and other merges can resume."""
-        with contextlib.suppress(StorageError):  # further damage in it is repaired separately
+        """Compact the damaged SSTable, so that its file is deleted and compaction can resume."""
+        with contextlib.suppress(StorageError):  # further corruption is repaired separately
             await self._aside(self._node.store.tree.compact, damage.start, damage.stop)
 
     async def _renew_metadata(self) -> None:
@@ -290,7 +291,7 @@ class Scrubber:
         )
 
     def _named(self, damage: Damage) -> str:
-        """Topics, partitions and offsets of a damaged range."""
+        """Describe the topics, partitions and offsets in a damaged key range."""
         named = []
         low, high = (int.from_bytes(partition_of(key)) for key in (damage.start, damage.stop))
         replicas = self._node.replicas
@@ -331,7 +332,7 @@ class Scrubber:
         self._logger.info("scrub", "scrub completed", damaged=len(self.findings))
 
     async def _read(self, tree: LSMTree) -> None:
-        """Read a tree's tables from the disk."""
+        """Verify all SSTables of an LSM tree, and record any corruption."""
         steps = tree.scrub()
         while read := await self._aside(_some_of, steps):
             for step in read:
@@ -355,7 +356,7 @@ class Scrubber:
             if node.replicas.get(replica.partition_id) is not replica:
                 return  # the replica was removed from this broker meanwhile
             clean_to = log.compaction.mark(log.high_watermark).clean_to
-            stop = clean_to if position < clean_to else log.high_watermark  # votes differ there
+            stop = clean_to if position < clean_to else log.high_watermark  # voting rules differ
             request = ReplicaDigestRequest(
                 replica.topic, replica.partition, position, stop, PIECE_BYTES
             )
@@ -365,14 +366,14 @@ class Scrubber:
                 request = request._replace(stop_offset=theirs.next_offset, bytes_max=2**32 - 1)
             try:
                 mine = await digest_of(node, request)
-            except CorruptionError as error:  # it may never be repaired; the round must go on
+            except CorruptionError as error:  # skip the range, which may never be repaired
                 position = max(await self._behind(replica, error), position + 1)
                 continue
             end = request.stop_offset if mine.error else mine.next_offset
             if mine.error == ErrorCode.CORRUPT_BATCH:
                 self._note(self._damage(replica, position, end, str(mine.detail)))
             elif mine.error:
-                return  # its head was deleted meanwhile: the next round begins after it
+                return  # the log start offset advanced; the next scrub starts there
             elif theirs is not None and mine.digest != theirs.digest:
                 await self._vote(replica, request)
             await self._pace(mine.size_bytes)

@@ -318,7 +318,7 @@ class AuditLog:
 
     def _create(self) -> AppendFile:
         path = self._path(self.number + 1)
-        if self._files.exists(path):  # it holds less than one entry
+        if self._files.exists(path):  # the file has no complete entry
             self._files.unlink(path)
         return self._files.create(path)
 

@@ -284,7 +284,7 @@ def _inherit_access(descriptor: int, replaced: Path) -> None:
     world-readable mode.
     """
     is_replacing = replaced.exists()
-    with suppress(OSError):  # the folder is new, or this user may not give the file away
+    with suppress(OSError):  # the folder is new, or this user may not change the file's owner
         old = (replaced if is_replacing else replaced.with_name(CERTIFICATE_FILE)).stat()
         os.fchown(descriptor, old.st_uid, old.st_gid)
         if is_replacing and not (replaced.suffix == ".key" and old.st_mode & stat.S_IRWXO):
@@ -295,13 +295,13 @@ def finish_writing(folder: Path) -> None:
     """Finish the renames of a `write_files` call that was committed but not completed."""
     if not os.path.exists(folder / COMMITTED_FILE):
         return
-    with suppress(FileNotFoundError):  # a broker and a command may both be finishing
+    with suppress(FileNotFoundError):  # a broker and a CLI command may do this concurrently
         for name in map(os.path.basename, (folder / COMMITTED_FILE).read_text().splitlines()):
             with suppress(FileNotFoundError):
                 (folder / f"{name}.new").replace(folder / name)
         sync_folder(folder)
         (folder / COMMITTED_FILE).unlink()
-    sync_folder(folder)  # a list that came back would commit the next, unfinished files
+    sync_folder(folder)  # if a crash restored the list, it would commit later partial files
 
 
 def sync_folder(folder: Path) -> None:
@@ -352,7 +352,7 @@ def _begin(
     days: int,
     now: dt.datetime,
 ) -> x509.CertificateBuilder:
-    """The common fields of certificates; Python 3.13 requires both key identifiers."""
+    """Start a certificate with the common fields; Python 3.13 requires both key identifiers."""
     return (
         x509.CertificateBuilder()
         .subject_name(subject)

@@ -255,7 +255,7 @@ class Credentials:
         context.minimum_version = ssl.TLSVersion.TLSv1_3
         context.set_ecdh_curve(KEY_GROUP)
         if protocol == ssl.PROTOCOL_TLS_SERVER:
-            context.num_tickets = 0  # nobody resumes; unread tickets turn a close into a reset
+            context.num_tickets = 0  # no resumption; unread tickets turn a close into a TCP reset
             context.sslobject_class = Alerting
         try:
             with pem_file(self._path(AUTHORITY)) as authority:

@@ -1,4 +1,4 @@
-"""Security gaps on a machine: keys, certificates, data. For ``streambus security check``."""
+"""Checks local keys, certificates and file permissions for ``streambus security check``."""
 
 from __future__ import annotations
 

@@ -49,7 +49,7 @@ def user_of(caller: Principal | None) -> str:
 
 
 def is_name(text: str) -> bool:
-    """Whether this can be the name of a user."""
+    """Whether a string is a valid user name."""
     return _NAME.fullmatch(text) is not None
 
 

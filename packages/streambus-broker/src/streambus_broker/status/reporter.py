@@ -1,4 +1,4 @@
-"""BROKER_STATUS: what this broker observes, and its copy of the cluster's layout."""
+"""Builds BROKER_STATUS responses: this broker's conditions and its view of the cluster layout."""
 
 from __future__ import annotations
 

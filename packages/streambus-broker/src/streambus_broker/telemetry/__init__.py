@@ -1,4 +1,4 @@
-"""Logs, metrics, health and traces. Imported lazily: starting must not wait for them."""
+"""Logs, metrics, health and traces. They are imported lazily to keep broker startup fast."""
 
 from __future__ import annotations
 

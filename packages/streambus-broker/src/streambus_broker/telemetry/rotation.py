@@ -1,4 +1,4 @@
-"""The log as a file that is rotated by size, with a few older files beside it."""
+"""Size-based rotation of the broker's log file."""
 
 from __future__ import annotations
 

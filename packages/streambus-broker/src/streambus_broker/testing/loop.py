@@ -186,7 +186,8 @@ class SimulatedProcess:
         self._simulation.trace("kill", self.name, "by power loss" if power_loss else "")
         self._simulation.network.forget(self, reset=not power_loss)
         tasks, self._tasks = [task for task in self._tasks if not task.done()], []
-        # Not from inside one of its own tasks: a running coroutine cannot be closed.
+        # Defer the clean-up: the caller may be one of these tasks, and a running coroutine cannot
+        # be closed.
         self._simulation.buried.update(dict.fromkeys(tasks))
         self._simulation.loop.call_soon(_unwind_all, self, tasks, context=contextvars.Context())
 
@@ -228,7 +229,7 @@ class SimulatedLoop(base_events.BaseEventLoop):
     """
 
     network: Network
-    _ready: deque[Any]  # the base class's own; only this class fills it
+    _ready: deque[Any]  # created by the base class; only this class appends to it
     _stopping: bool
 
     def __init__(self) -> None:

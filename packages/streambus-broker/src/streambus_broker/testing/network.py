@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
 _HIGH_WATER_BYTES = 64 * 1024
 _KERNEL_BYTES = 128 * 1024  # bytes that both kernels buffer before a writer notices
-_CONNECT_TRIES_S = (1.0, 2.0, 4.0, 13.0)  # as TCP tries a SYN again
+_CONNECT_TRIES_S = (1.0, 2.0, 4.0, 13.0)  # like TCP's SYN retransmission delays
 _EPHEMERAL_PORT = 40_000
 
 
@@ -262,7 +262,7 @@ class SimulatedTransport(asyncio.Transport):
             self._drain()
 
     def _send(self, piece: bytes | None) -> None:
-        """Send a piece of data, preserving the order of earlier pieces."""
+        """Schedule the arrival of a chunk of data, after all earlier chunks."""
         if self.silent:
             return
         network = self._network

@@ -80,7 +80,7 @@ class Simulation:
         return self._digest.hexdigest()
 
     def wall_clock_ms(self) -> int:
-        """Milliseconds since 1970 in this world."""
+        """Return the simulated Unix time in milliseconds."""
         return EPOCH_MS + int(self.loop.time() * 1000)
 
     def trace(self, *parts: str | float | bytes) -> None:
@@ -137,7 +137,7 @@ class Simulation:
                 try:
                     result = self.loop.run_until_complete(limited())
                 except BaseException:
-                    with contextlib.suppress(Exception):  # the first error is the one to be seen
+                    with contextlib.suppress(Exception):  # do not mask the original error
                         self._end_tasks()
                     raise
                 self._end_tasks()

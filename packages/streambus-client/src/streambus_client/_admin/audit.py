@@ -52,7 +52,7 @@ def verify_audit(session: Session, deadline: float) -> Operation[tuple[AuditChec
     heads: dict[int, AuditHead] = {}
     yield from refresh(session, (), deadline)
     brokers = dict(sorted(session.cluster.brokers.items()))
-    for address in brokers.values():  # ask for the remembered entries first: logs only grow
+    for address in brokers.values():  # fetch the recorded heads first: logs only grow
         response = yield from _piece(session, address, 1, deadline)
         for head in response.heads:
             heads[head.broker_id] = max(head, heads.get(head.broker_id, head))

@@ -202,7 +202,7 @@ def query_coordinators(
         ClientError: a coordinator could not be reached before the deadline.
     """
     responses = []
-    yield from refresh(session, None, deadline)  # naming the topic would create it
+    yield from refresh(session, None, deadline)  # requesting the topic by name would create it
     requested: set[Address] = set()
     for number in range(session.cluster.partition_count(COORDINATION_TOPIC) or 0):
         where = TopicPartition(COORDINATION_TOPIC, number)

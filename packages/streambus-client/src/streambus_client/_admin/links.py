@@ -136,7 +136,7 @@ def alter_link(
         None if profile is None else text_of("profile", profile),
         None if atomic is None else flag_of("atomic", atomic),
     )
-    # An older broker would never see the field, and report success.
+    # An older broker would ignore the `atomic` field and report success.
     if atomic and (yield from describe_cluster(session, deadline)).level < _ATOMIC_LEVEL:
         detail = f"an atomic link needs cluster level {_ATOMIC_LEVEL}: upgrade, and finalize it"
         raise error_for(ErrorCode.INVALID_REQUEST, f"link {name!r}", detail)

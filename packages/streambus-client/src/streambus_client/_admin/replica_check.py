@@ -104,7 +104,7 @@ def compare_replicas(
                 digests[node_id] = theirs.digest
         usual, differ = _minority(digests)
         if differ and mine.batches > 1:
-            step = max(1, min(step, mine.size_bytes) // 16)  # one large batch may exceed it
+            step = max(1, min(step, mine.size_bytes) // 16)  # one batch may exceed the step
             continue
         found += [
             ReplicaDifference(

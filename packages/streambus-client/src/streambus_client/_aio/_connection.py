@@ -101,7 +101,7 @@ class AsyncConnection:
         self.name = str(address)
         self.core = ConnectionCore(self.name, session.options.client_id, session.cluster.cluster_id)
         self.closed = False
-        self.session_s = math.inf  # until the client reauthenticates
+        self.session_s = math.inf  # seconds until the client must reauthenticate
         self._session = session
         self._replies: dict[int, Reply] = {}
         self._send_lock = anyio.Lock(fast_acquire=True)  # writing yields anyway

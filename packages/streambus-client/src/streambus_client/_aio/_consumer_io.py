@@ -74,7 +74,7 @@ class AsyncFetchingClient(AsyncClient):
         self._core = ConsumerCore(self._session, options)
         self._fetch_pool = AsyncConnectionPool(self._session, self._tasks)
         self._flights: dict[int, Flight] = {}
-        self._connecting: dict[int, Work] = {}  # for a first request, by broker
+        self._connecting: dict[int, Work] = {}  # connection attempts in progress, by node id
         self._arrived = Signal()
         if topics is not None:
             self._core.subscribe(topics)

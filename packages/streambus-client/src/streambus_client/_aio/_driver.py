@@ -65,7 +65,7 @@ class AsyncRunner:
         loop = current_loop()
         if self.home is None:
             self.home, self.process = loop, os.getpid()
-            if isinstance(loop, asyncio.AbstractEventLoop):  # checked twice per record
+            if isinstance(loop, asyncio.AbstractEventLoop):  # the clock is read twice per record
                 self._session.clock = loop.time
         elif self.process != os.getpid():
             raise OtherProcessError(
@@ -81,7 +81,7 @@ class AsyncRunner:
         self.check_open()
         try:
             return await self._perform(operation, pool or self._pool)
-        except BaseException:  # its traceback keeps the operation alive, which has to clean up now
+        except BaseException:  # close now: the traceback would keep the generator alive
             operation.close()
             raise
 
@@ -210,7 +210,7 @@ class AsyncClient:
         await self._end()
 
     async def _leave(self, exc_type: type[BaseException] | None) -> None:
-        """Hook that runs on leaving the block, before the client shuts down."""
+        """Hook that runs on leaving the ``async with`` block, before the client shuts down."""
 
     async def _end(self) -> None:
         self._runner.closed = True

@@ -166,7 +166,7 @@ class AsyncHeartbeats:
                 await self._changed.wait(left_s)
 
     async def each(self) -> Record:
-        """The next record."""
+        """Wait for the next record, and return it."""
         group, now = self.group, self._session.clock()
         if now < self._turn_at and not group.has_updates():  # the usual case: nothing is awaited
             group.asks(now)
@@ -194,7 +194,7 @@ class AsyncHeartbeats:
             group.follow()
             await _run_callback(group.options.on_revoked, group.revoked)
             await self._run(group.give_back())
-            while group.unchecked:  # in the client's task: the caller may be cancelled each time
+            while group.unchecked:  # use a background task, which survives a cancelled caller
                 await self._client._share("the offsets", lambda: self._run(group.check_begun()))
             await _run_callback(group.options.on_assigned, group.assigned)
 

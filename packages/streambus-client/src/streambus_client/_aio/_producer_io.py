@@ -289,7 +289,7 @@ class AsyncSendingClient(AsyncClient):
                 await wait_for(outcome, self._background.done)
         self._core.raise_unseen()
 
-    # --- What is known of topics ------------------------------------------------------------------
+    # --- Topic metadata ---------------------------------------------------------------------------
 
     async def _partition_count(self, topic: str) -> int:
         check_topic(topic)
@@ -327,7 +327,7 @@ class AsyncSendingClient(AsyncClient):
         transacting = self._transacting
         return own if transacting is None else joined_health(own, transacting._health())
 
-    # --- The end ----------------------------------------------------------------------------------
+    # --- Closing ----------------------------------------------------------------------------------
 
     async def _close(self, timeout: float | None) -> None:
         self._closing = True

@@ -20,7 +20,7 @@ class Signal:
 
     def __init__(self) -> None:
         self._waiters: dict[asyncio.Future[bool], None] = {}
-        self._event: anyio.Event | None = None  # on any other loop
+        self._event: anyio.Event | None = None  # used on event loops other than asyncio
 
     def notify(self) -> None:
         """Wake every task that waits now.

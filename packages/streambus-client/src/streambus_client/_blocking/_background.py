@@ -64,7 +64,7 @@ class Background:
         self._retired = False
         self._threads: dict[Loop, threading.Thread] = {}
 
-    # --- What the producer asks for ---------------------------------------------------------------
+    # --- Called by the producer -------------------------------------------------------------------
 
     def start(self) -> None:
         """Start the maintenance thread if it is not running; it starts the sender threads."""
@@ -148,7 +148,7 @@ class Background:
         waiter, work = threading.Lock(), Signal(self._lock)
         with self._lock:
             if self._threads[loop] is not threading.current_thread():
-                return  # a start that was interrupted has been repeated
+                return  # another thread replaced this thread after an interrupted start
             work.enrol(waiter)
             self._wakeups.attach(loop, work.notify)
         try:

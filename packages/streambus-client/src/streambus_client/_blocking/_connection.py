@@ -73,7 +73,7 @@ class BlockingConnection:
         self.core = ConnectionCore(self.name, options.client_id, cluster_id)
         self.closed = False
         self.renew_at = math.inf  # when the client must reauthenticate on a new connection
-        self.idle_since = math.inf  # when the pool got it back
+        self.idle_since = math.inf  # when the connection was returned to the pool
         self._options = options
         self._timeout_s: float | None = None
         self._receive_bytes = RECEIVE_BYTES_MIN
@@ -259,7 +259,7 @@ class BlockingConnection:
         return data
 
     def finish_with(self, data: bytes, correlation_id: int, timeout_s: float) -> Response:
-        """As ``finish``, when the first bytes of the response were already read."""
+        """Wait for the rest of a response whose first bytes, ``data``, were already read."""
         try:
             responses = self.core.receive(data)
             if responses:
@@ -323,7 +323,7 @@ class BlockingConnection:
             raise
 
     def receive_first(self, data: bytes) -> list[Response]:
-        """As ``receive``, for bytes that were read already."""
+        """Decode bytes that were already read; return the completed responses."""
         try:
             return self.core.receive(data)
         except BaseException:
@@ -355,7 +355,7 @@ class BlockingConnection:
         """Close the connection after an error; re-raise a signal handler's ``TimeoutError``."""
         self.close()
         is_plain_timeout = isinstance(error, TimeoutError) and error.errno is None
-        if is_plain_timeout and self.socket.gettimeout() is None:  # such a socket raises none
+        if is_plain_timeout and self.socket.gettimeout() is None:  # not raised by the socket
             raise error
         raise ConnectionLostError(self.name, reason_of(error)) from error
 

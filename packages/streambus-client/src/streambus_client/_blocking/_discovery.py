@@ -48,7 +48,7 @@ class Discovery:
         if knows_few_brokers(self._session) and self._started.acquire(blocking=False):
             thread = threading.Thread(target=self._watch, name="streambus-discovery", daemon=True)
             _running[thread] = self._stops
-            with contextlib.suppress(RuntimeError):  # the interpreter is exiting, or at its limit
+            with contextlib.suppress(RuntimeError):  # interpreter exit, or the thread limit
                 thread.start()
 
     def stop(self) -> None:

@@ -50,7 +50,7 @@ class Runner:
         """
         try:
             return self._perform(operation)
-        except BaseException:  # its traceback keeps the operation alive, which has to clean up now
+        except BaseException:  # close now: the traceback would keep the generator alive
             with self.lock:
                 operation.close()
             raise

@@ -114,7 +114,7 @@ class FastPaths:
             connection = fast_path.idle.pop()
             if connection.is_usable():
                 return connection
-        except IndexError:  # other threads use them
+        except IndexError:  # no connection is idle
             pass
         try:
             return self.pool.take(fast_path.address, connect_timeout_s(0))

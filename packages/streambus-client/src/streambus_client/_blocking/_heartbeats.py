@@ -44,7 +44,7 @@ class Heartbeats:
     """
 
     def __init__(self, runner: Runner, core: ConsumerCore, options: GroupOptions) -> None:
-        # Forked children share the seed.
+        # Include the process id in member ids, because forked children share the random seed.
         random, process = runner.session.options.random, os.getpid()
         self.group = GroupCore(core, options, lambda: f"{process:x}-{random.getrandbits(64):016x}")
         self.lock, self.run = runner.lock, runner.run

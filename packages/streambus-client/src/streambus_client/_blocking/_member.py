@@ -120,7 +120,7 @@ class MemberClient(FetchingClient):
                 time.sleep(WORK_CHECK_S)
         member = self._member
         if member is not None and not self._closed:
-            with contextlib.suppress(ClientClosedError):  # another call of close was faster
+            with contextlib.suppress(ClientClosedError):  # a concurrent close finished first
                 member.part()
         super().close()
         if member is not None:
@@ -193,7 +193,7 @@ class MemberClient(FetchingClient):
                 yield record
                 if self._closed or self._member is not member:  # a forked child is another member
                     break
-                fetcher.undo.clear()  # the program has the last record
+                fetcher.undo.clear()  # the previous record was delivered
                 self._inside = True
                 now = clock()
                 with lock:

@@ -54,7 +54,7 @@ class Wakeup:
         self.number = self._receiver.fileno()
 
     def set(self) -> None:
-        """End the current wait, or else the next one."""
+        """Interrupt the current wait; if no thread is waiting, the next wait returns at once."""
         if not self._is_set:
             self._is_set = True
             with contextlib.suppress(OSError):  # closed by an interrupted `run`

@@ -228,10 +228,10 @@ class ConnectionPool:
         waiter.acquire()
         self._waiting.append(waiter)
         try:
-            if not self.idle(address):  # none was returned since the last check
+            if not self.idle(address):  # no connection was returned since the last check
                 waiter.acquire(timeout=timeout_s)
         finally:
-            with contextlib.suppress(ValueError):  # it was released
+            with contextlib.suppress(ValueError):  # already removed by the waking thread
                 self._waiting.remove(waiter)
 
     def _admit(self, address: Address) -> BlockingConnection | None:

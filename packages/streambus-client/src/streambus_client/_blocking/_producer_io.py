@@ -102,7 +102,7 @@ class SendingClient(Client):
         self._background = Background(self._core, self._runner)
         self._fast_paths = FastPaths(self._runner, self._core)
         self._sequencers: list[Sequencer] = []  # idle sequencers
-        self._submitted = False  # since the buffer was last empty; `send` must keep the order
+        self._submitted = False  # whether `send` may have to queue behind submitted records
 
         self._transacting: SendingClient | None = None  # set by `new_transaction`
 
@@ -223,7 +223,7 @@ class SendingClient(Client):
                     raise too_large(fast_path.where.topic, len(frame))
                 if len(frame) > connection.core.frame_bytes_max:
                     raise connection.core.too_large(frame)
-            except BaseException:  # a program may keep the traceback, and the connection with it
+            except BaseException:  # return the connection, which a stored traceback would pin
                 fast_path.idle.append(connection)
                 raise
             try:
@@ -314,7 +314,7 @@ class SendingClient(Client):
         A record that already has a sequence number is retried with the same number.
         """
         where = fast_path.where
-        if stamp is None:  # the fast path has not measured it
+        if stamp is None:  # the fast path has not checked the record's size
             size_bytes, _ = take_record(where.topic, value, key, None)
             size_bytes += header_bytes(headers) if headers else 0
             if size_bytes > RECORD_BYTES_MAX:
@@ -498,7 +498,7 @@ class SendingClient(Client):
         transacting = self._transacting
         return own if transacting is None else joined_health(own, transacting._health())
 
-    # --- The end ----------------------------------------------------------------------------------
+    # --- Closing ----------------------------------------------------------------------------------
 
     def _close(self, timeout: float | None) -> None:
         mid_transaction = self._transacting is not None and owned(self._transacting._lock)

@@ -100,6 +100,6 @@ def wake(waiter: threading.Lock) -> None:
 
 
 def owned(lock: threading.RLock) -> bool:
-    """Whether the calling thread holds this lock already, further down its stack."""
+    """Whether the calling thread already holds this reentrant lock."""
     held: bool = lock._is_owned()  # type: ignore[attr-defined]  # conditions ask it, too
     return held

@@ -135,7 +135,7 @@ class TransactingClient(SendingClient):
         self._background.ended.notify()
         for callback in callbacks:
             callback()
-        with contextlib.suppress(ClientClosedError):  # closing aborts it
+        with contextlib.suppress(ClientClosedError):  # closing aborts the transaction
             self._run(self.transactions.abort())
 
 

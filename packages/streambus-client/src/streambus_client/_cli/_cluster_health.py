@@ -81,7 +81,7 @@ def check(
     with admin_of(brokers, min(timeout_s, _CONTACT_S)) as admin:
         found = admin.cluster_health(topic or None)
         if any(each.code == "limited_view" for each in found.warnings):
-            admin.describe_cluster()  # raises the refusal that names the missing grant
+            admin.describe_cluster()  # raises an authorization error that names the missing grant
     _report(found)
     differences = []
     if not quick:

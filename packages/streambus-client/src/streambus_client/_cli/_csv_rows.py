@@ -109,7 +109,7 @@ class RowSplitter:
         return Lines(numbers, rows, lines.too_long)
 
     def _take(self, number: int, line: bytes) -> bytes:
-        """Add a line; return the row that it completes, or nothing."""
+        """Add a line; return the completed row, or empty bytes if the row continues."""
         if not self._row:
             self._first = number
             self._narrow(line)
@@ -181,7 +181,7 @@ def split_row(row: bytes, separator: bytes) -> tuple[bytes, bytes, bytes]:
     if quoted is None:
         return row.partition(separator)
     more, found, value = row[quoted.end() :].partition(separator)
-    if more or not found:  # the key is not this one field
+    if more or not found:  # the quoted field is not the whole key
         return quoted[0] + more, found, value
     (key,) = next(csv.reader((quoted[0].decode("latin-1"),)))
     return key.encode("latin-1"), found, value

@@ -60,7 +60,7 @@ def _parse(source: Source) -> JsonSchema:
     registry: Registry[Any] = Registry().with_resources(others)
     registry = registry.with_resources((own, each) for _, each in others if (own := each.id()))
     base = root.id()
-    if base:  # a relative reference is looked for beside the schema itself
+    if base:  # relative references are resolved against the schema's own id
         registry = registry.with_resources((urljoin(base, name), each) for name, each in others)
     resolver = registry.resolver_with_root(root)
     _check_references(root, resolver)
@@ -152,7 +152,7 @@ def _check_references(root: SchemaResource, resolver: Any) -> None:
 
 
 def objection(parsed: JsonSchema) -> str:
-    """See `Format`: always empty, because `parse` does all validation."""
+    """Return no import-only objection, because `parse` does all validation; see `Format`."""
     del parsed
     return ""
 
@@ -193,6 +193,6 @@ def differences(reader: JsonSchema, writer: JsonSchema) -> list[str]:
 
 
 def decode(parsed: JsonSchema, data: bytes) -> str:
-    """See `Format`: the record is JSON, and is shown even if it violates the schema."""
+    """Decode a JSON record, even if it violates the schema; see `Format`."""
     del parsed
     return to_json(json.loads(data))

@@ -216,7 +216,7 @@ def _mark_entries(text: str) -> str:
 
 
 def objection(parsed: ProtobufSchema) -> str:
-    """See `Format`: always empty, because `parse` does all validation."""
+    """Return no import-only objection, because `parse` does all validation; see `Format`."""
     del parsed
     return ""
 
@@ -234,7 +234,7 @@ def shown(parsed: ProtobufSchema, text: str) -> str:
 
 
 def serialized(parsed: ProtobufSchema) -> str:
-    """Return the descriptor in base64, as Python's deserializer wants it."""
+    """Return the descriptor in base64, the format that Python's deserializer requires."""
     return base64.b64encode(parsed.file.SerializeToString()).decode()
 
 
@@ -244,7 +244,7 @@ def differences(reader: ProtobufSchema, writer: ProtobufSchema) -> list[str]:
 
 
 def decode(parsed: ProtobufSchema, data: bytes) -> str:
-    """See `Format`: the payload starts with the index of its message type in the schema."""
+    """Decode a payload to JSON; it starts with the index of its message type in the schema."""
     place, indexes = _indexes(data)
     kind: Descriptor
     pool = _kept_pool(parsed)
@@ -290,7 +290,7 @@ def _indexes(data: bytes) -> tuple[int, list[int]]:
 
 
 def _varint(data: bytes, place: int) -> tuple[int, int]:
-    """Read a zigzag number of up to 10 bytes."""
+    """Read a zigzag varint of up to 10 bytes; return the next position and the value."""
     value = 0
     for shift in range(0, 70, 7):
         if place >= len(data):

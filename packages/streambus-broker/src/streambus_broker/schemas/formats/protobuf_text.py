@@ -106,11 +106,11 @@ class _Scope:
     """
 
     def __init__(self, syntax: str) -> None:
-        self._explicit = syntax not in ("proto3", "editions")  # proto2 says optional always
+        self._explicit = syntax not in ("proto3", "editions")  # proto2 requires field labels
         self._is_edition = syntax == "editions"
 
     def reserved(self, names: Iterable[str]) -> str:
-        """Write reserved names; editions want them without quotes."""
+        """Format a ``reserved`` statement; Protobuf editions require unquoted names."""
         return f"reserved {', '.join(names if self._is_edition else map(_quoted, names))};"
 
     def message(self, message: DescriptorProto, indent: str) -> Iterator[str]:
@@ -203,7 +203,7 @@ class _Scope:
 def _entry(
     field: FieldDescriptorProto, nested: Iterable[DescriptorProto]
 ) -> DescriptorProto | None:
-    """The key and value types of a map; None for other fields."""
+    """Return the generated entry message of a map field; None for other fields."""
     name = field.type_name.split(".")[-1] if field.type == _F.TYPE_MESSAGE else ""
     return next((each for each in nested if each.options.map_entry and each.name == name), None)
 
