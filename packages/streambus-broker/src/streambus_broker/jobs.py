@@ -153,7 +153,7 @@ class Jobs:
             try:
                 done = job.work()
                 idle_s = await done if inspect.isawaitable(done) else done
-            except Exception as error:  # noqa: BLE001 - the broker serves on
+            except Exception as error:  # noqa: BLE001 - a failed job must not stop the broker
                 job.failures += 1
                 if job.problem != repr(error):
                     self._logger.error(job.name, "background work failed", category="internal",

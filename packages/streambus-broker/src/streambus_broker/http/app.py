@@ -92,7 +92,7 @@ async def serve_http(broker: BrokerView, listener: socket.socket) -> None:
     )
     app = SchemaPaths(app, broker)
     if is_open(broker):
-        credentials = None  # monitoring switches to TLS last
+        credentials = None  # a cluster that is migrating to TLS secures this port last
         if ip_address(listener.getsockname()[0]).is_loopback:
             app = HostCheck(app, split_address(broker.node.config.advertise or "localhost:0")[:1])
     config = uvicorn.Config(

@@ -56,7 +56,7 @@ class BoundedProtocol(HttpToolsProtocol):
     """An HTTP/1.1 connection that parses one request at a time, in bounded memory."""
 
     flow: _Flow
-    _is_put_off = False  # parsing goes on in the next turn of the event loop
+    _is_put_off = False  # parsing resumes in the next iteration of the event loop
     _is_in_body = False
     _body_left_bytes = 0  # of a body with a Content-Length
     _framing_bytes = 0  # parsed since the last request or the last byte of a body

@@ -104,7 +104,7 @@ class KafkaCall(OrderedCall):
 
     @property
     def operation(self) -> Any:
-        """See `Translation`."""
+        """The Kafka ACL operation to check, if it differs from the native API's."""
         return self.translation.operation
 
     def refusal(self, code: int, detail: str) -> bytes:
@@ -127,7 +127,7 @@ class KafkaCall(OrderedCall):
         if self.size_bytes < LARGE_REQUEST_BYTES and not is_large(message):
             return False
         connection = self.connection
-        if self.api is ApiKey.AUTHENTICATE:  # its frame changes the connection
+        if self.api is ApiKey.AUTHENTICATE:  # building its response changes the connection's state
             return False
         connection.pending += 1
         connection.hold_requests()
@@ -220,7 +220,7 @@ class KafkaConnection(Connection):
         self._decoding: asyncio.Task[Any] | None = None  # of the first request in the backlog
         self._mechanism = ""  # selected by SaslHandshake
         self.sends_without_acks = False
-        self.speaks_tokens = False  # the login's messages come without headers
+        self.speaks_tokens = False  # SASL tokens are exchanged without Kafka headers
 
     def data_received(self, data: bytes) -> None:
         """Decode the bytes, and serve every whole request."""
@@ -334,7 +334,7 @@ class KafkaConnection(Connection):
         self.server.flush_soon()
 
     def _take_general_way(self, frame: bytes, rest: deque[bytes]) -> ApiStats | None:
-        """Serve a request without the produce fast path.
+        """Dispatch a request frame to the handler of its API.
 
         Returns None if the request was requeued in ``rest``, or the connection was closed.
         """

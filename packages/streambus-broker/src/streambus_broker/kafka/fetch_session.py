@@ -174,7 +174,7 @@ class KafkaSession(ConsumerSession):
                 added.append(FetchPartition(topic.name, 0, 0, -1, 0))
             if block != topic.block:
                 self._take_block(topic, block)
-        if self.sent:  # Kafka repeats a result until the client moves on
+        if self.sent:  # Kafka resends records until the client advances its fetch offset
             self.due.update(dict.fromkeys(self.sent))
             self.sent.clear()
         return added

@@ -110,7 +110,7 @@ class EpochEndsTranslation(SlicedTranslation):
             for one in topic.partitions:
                 yield
                 error, _, epoch, end_offset = next(outcomes)
-                log = self.node.logs.get((topic.topic, one.partition))  # may change in a pause
+                log = self.node.logs.get((topic.topic, one.partition))  # may change during a yield
                 if not error and (log is None or not log.leads or is_restoring(self.node.state)):
                     error, epoch, end_offset = ErrorCode.NOT_LEADER, -1, -1
                 if not error and epoch < 0 <= one.leader_epoch:

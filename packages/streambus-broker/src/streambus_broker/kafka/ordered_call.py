@@ -6,7 +6,7 @@ from streambus_broker.network.calls import Call
 
 
 class OrderedCall(Call):
-    """A request and its place in the order of responses.
+    """A Kafka request in its connection's response queue, which preserves request order.
 
     Attributes:
         frame: The response frame, once it is ready; empty if the client expects no response.

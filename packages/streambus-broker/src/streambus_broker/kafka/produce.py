@@ -102,9 +102,9 @@ class ProduceCall(OrderedCall):
         self._codec = codec
         self._batches, outline = codec.read(frame)
         self._count, self._next = len(self._batches), 0
-        self._outlines = [(outline, 0, self._count)]  # of each request, with its range of places
+        self._outlines = [(outline, 0, self._count)]  # each merged request and its batch indexes
         self._checked: list[ProducePartition] = []
-        # The rest is keyed by the place of a batch in the request.
+        # These maps are keyed by the index of a batch in the request.
         self._refused: dict[int, tuple[KafkaErrorCode, str]] = {}
         self._firsts: dict[int, Stream] = {}
         self._keyed: dict[int, memoryview] = {}  # batches whose topics require keys
@@ -123,11 +123,11 @@ class ProduceCall(OrderedCall):
             try:
                 batches, outline = codec.read(frames[0])
             except ProtocolError:
-                return  # it fails again in its own turn
+                return  # the error is reported when that request is served by itself
             count = self._count + len(batches)
             partitions.update(map(_PARTITION_OF, batches))
             if len(partitions) < count:
-                return  # a batch is validated after the append of the one before it
+                return  # a partition's batch is validated only after its previous append
             self.request_bytes += len(frames.popleft())
             outlines.append((outline, self._count, count))
             self._batches += batches
@@ -176,7 +176,7 @@ class ProduceCall(OrderedCall):
             if place + 1 < self._count and node.steady_s() >= stop_s:
                 self._next = place + 1
                 return None
-        self._batches, self._checked = [], []  # a hundred requests may wait for the disk
+        self._batches, self._checked = [], []  # free the memory while the request awaits its sync
         codec = self._codec
         # A producer with acks=0 learns of a failure when the connection closes.
         acks = ACKS_LEADER if codec.acks == ACKS_NONE else codec.acks

@@ -38,14 +38,14 @@ class SaslAuthenticate(Translation):
         self.native = AuthenticateRequest(name, self.request.auth_bytes)
 
     def to_response(self, found: Any, throttle_ms: int) -> tuple[Any, ...]:
-        """See `Translation`."""
+        """Convert the native authentication result into a SaslAuthenticate response."""
         del throttle_ms
         assert isinstance(found, AuthenticateResponse)
         code = kafka_code(found.error)
         return SaslAuthenticateResponse(code, found.detail, found.data, max(found.session_ms, 0))
 
     def refused(self, code: ErrorCode, detail: str) -> Any:
-        """See `Translation`."""
+        """Build a native authentication response with the given error."""
         return AuthenticateResponse(code, detail, b"", -1)
 
 

@@ -143,7 +143,7 @@ class InitProducerId(TransactionRequest):
 
 
 class AddPartitionsToTxn(TransactionRequest):
-    """A producer names the partitions that it is about to write to."""
+    """Handles AddPartitionsToTxn: registers partitions before the producer writes to them."""
 
     async def serve(self, call: Any) -> Any:
         """Add the partitions to the transaction atomically."""
@@ -166,7 +166,7 @@ class AddPartitionsToTxn(TransactionRequest):
 
     @property
     def name(self) -> str:
-        """See `TransactionRequest`."""
+        """The ``transactional.id``, for which this request has a different field name."""
         name: str = self.request.v3_and_below_transactional_id
         return name
 
@@ -193,7 +193,7 @@ class AddPartitionsToTxn(TransactionRequest):
 
 
 class AddOffsetsToTxn(TransactionRequest):
-    """A producer names the group whose offsets it is about to commit."""
+    """Handles AddOffsetsToTxn: registers a group before the producer commits its offsets."""
 
     async def serve(self, call: Any) -> Any:
         """Add the log partition that stores the group's offsets to the producer's transaction."""
@@ -210,7 +210,7 @@ class AddOffsetsToTxn(TransactionRequest):
 
 
 class EndTxn(TransactionRequest):
-    """A producer commits its transaction, or aborts it."""
+    """Handles EndTxn: commits or aborts a producer's transaction."""
 
     async def serve(self, call: Any) -> Any:
         """Commit or abort the transaction, and wait until its markers are written.
@@ -233,7 +233,7 @@ class EndTxn(TransactionRequest):
 
 
 class TxnOffsetCommit(OffsetCommit):
-    """Offsets of a group that take effect once the producer's transaction is committed."""
+    """Handles TxnOffsetCommit: stores offsets that take effect when the transaction commits."""
 
     async def serve(self, call: Any) -> Any:
         """Store the offsets as pending until the transaction ends."""

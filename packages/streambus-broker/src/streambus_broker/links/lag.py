@@ -38,7 +38,7 @@ class Lag:
         self._source_end, self.behind_bytes = source_end, behind_bytes
         if self._goals and self._goals[-1][0] == source_end:
             self._goals.pop()
-        elif len(self._goals) >= _GOALS_MAX:  # fewer goals only overstate the lag
+        elif len(self._goals) >= _GOALS_MAX:  # dropping samples can only overstate the lag
             self._goals = deque(list(self._goals)[::2])
         self._goals.append((source_end, requested_s))
 

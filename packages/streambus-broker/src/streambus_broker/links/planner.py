@@ -130,7 +130,7 @@ def plan(
         here = state.topics.get(source.name)
         copy = None if here is None else here.read_only_copy
         if source.origin_cluster_id == state.cluster.cluster_id:
-            continue  # a link in the other direction copies it from here
+            continue  # that topic is itself a mirror of one in this cluster
         if here is None:
             planned.commands.append(_copy(state, link, source, factor, partitions_max))
         elif copy is not None and copy.link == link.name and (why := _why_obsolete(copy, source)):

@@ -228,7 +228,7 @@ class Reconciliation:
         if writable := [each for each in sources if each.settings["importing"] != "true"]:
             await self._copy_schemas(client)
             await self._close(client, writable)
-            return False  # the next list shows partitions that were added meanwhile
+            return False  # the next poll detects any partitions that were added meanwhile
         ends = await listing.ends(client, ((listing.topics[name], n) for name, n in copied))
         if not all(end.closed and end.high_watermark == copied[key] for key, end in ends.items()):
             return False
@@ -286,7 +286,7 @@ class Reconciliation:
         """Advance the checkpoint of an atomic link, and then the groups' offsets."""
         checkpointer = self._checkpointer
         if checkpointer and drained:
-            await checkpointer.clear()  # before the final offsets pass it
+            await checkpointer.clear()  # first, since the final offsets exceed the checkpoint
         try:
             if checkpointer and not drained:
                 active = {topic.topic_id for topic, _ in self._copied_partitions(listing)}

@@ -142,7 +142,7 @@ class LinkService:
 
     def _progress(self, name: str) -> LinkProgressResponse:
         node = self._node
-        self.arrange()  # cancels the tasks of a sealed link: the ends below are final
+        self.arrange()  # cancels a sealed link's tasks, so its end offsets are final
         running = self.running.get(name)
         if running is None or node.closing or node.lapsed():
             return LinkProgressResponse(None, ())

@@ -224,7 +224,7 @@ class SourceHandlers:
     async def _search_markers(self, request: LinkFetchRequest) -> None:
         """Find out which partitions have transactions, if compacted batches are requested."""
         for requested in request.partitions:
-            with suppress(RefusedError):  # reading reports it
+            with suppress(RefusedError):  # `_read_all` reports the error
                 replica = self._replica(requested)
                 if requested.offset < replica.stored.log.compaction.cleaning_to:
                     search = self._searches.setdefault(replica.partition_id, MarkerSearch())
@@ -251,7 +251,7 @@ class SourceHandlers:
         """
         unsynced = {}
         for requested in dict.fromkeys(request.partitions):
-            with suppress(RefusedError):  # reading reports it
+            with suppress(RefusedError):  # `_read_all` reports the error
                 replica = self._replica(requested)
                 _, stored = leading_of(self._node, replica)
                 if stored.log.stable_offset > max(requested.offset, stored.durable):

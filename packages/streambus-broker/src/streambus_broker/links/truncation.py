@@ -94,7 +94,7 @@ class Truncator:
             offset = quiet.offset
         if offset < log.next_offset:
             offset, _, _ = self._node.store.end_before(log, offset)
-        # Compaction may have removed a common record in favour of a record that is cut now.
+        # Compaction may have removed a common record in favour of one that is now truncated.
         compacted = any(mark.clean_to > offset for mark in log.compaction.marks)
         # Retention here may have deleted records that the new source keeps.
         shorter = log.log_start_offset > offset

@@ -150,7 +150,7 @@ class Control:
         return KeepaliveResponse(0, None, int(grant_s * 1000), self._common_time_ms())
 
     def _common_time_ms(self) -> int:
-        """As the controller: the median time of all brokers."""
+        """Return the median wall-clock time of all brokers, as seen by the controller."""
         node, now_s = self._node, self._node.steady_s()
         node.common_time.observe(node.config.node_id, node.own_time_ms(), now_s)
         time, brokers = node.common_time, set(node.state.brokers)

@@ -152,7 +152,7 @@ async def report_log_ends(
     if node.storage.is_final:
         return ReplicaEndsResponse(ErrorCode.STORAGE_FAILED, str(node.storage.error), (), ())
     if node.me is None and node.state.cluster.level >= PROOF_LEVEL:
-        # This broker's registration may yet report a loss.
+        # This broker may still report lost records when it registers.
         return ReplicaEndsResponse(ErrorCode.STALE_BROKER_EPOCH, "not registered yet", (), ())
     ends = [end_of(node.replicas.get(each)) for each in request.partition_ids]
     offsets, epochs = tuple(end for end, _ in ends), tuple(epoch for _, epoch in ends)

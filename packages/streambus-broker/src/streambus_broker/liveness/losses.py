@@ -67,13 +67,13 @@ async def with_losses(
         ends = tuple((each, node.replicas[each].stored.log.next_offset) for each in repaired)
         command = replace(command, repaired_ends=ends)
     tree = node.store.tree
-    with contextlib.suppress(StorageError):  # then it is unproven; appends report the failure
+    with contextlib.suppress(StorageError):  # treated as an unclean stop; appends report the error
         last = tree.last()
         highest_id = 0 if last is None else int.from_bytes(partition_of(last[0]))
         if highest_id >= node.state.cluster.next_partition_id:
             command = replace(command, unknown_id_max=highest_id)
         command = replace(command, stopped_cleanly=tree.get(CLEAN_STOP_KEY) or b"")
-        if not command.is_older_copy:  # else a new stamp would hide the loss from the next start
+        if not command.is_older_copy:  # a new generation number would hide the loss at restart
             command = replace(command, stamp=await node.stamps.write())
     return command
 

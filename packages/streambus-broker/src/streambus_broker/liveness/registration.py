@@ -103,7 +103,7 @@ class Registration:
         self._early_s = 0.0
 
     async def run(self) -> None:
-        """Keep this broker's registration, forever.
+        """Register this broker and keep renewing its lease, until cancelled.
 
         Raises:
             DuplicateBrokerError: Another broker has this node id.

@@ -305,7 +305,7 @@ class _Sweep:
         if kept is None:
             if header.magic != KAFKA_MAGIC:
                 return set_settled(bytes(found.value[TOTALS_BYTES:]))
-            kept = [True] * header.record_count  # Kafka's own checksum would need a package
+            kept = [True] * header.record_count  # re-encode: updating Kafka's CRC needs a library
         self.removed_records += kept.count(False)
         plain = header._replace(flags=header.flags & ~TRANSACTIONAL)
         return thinned(columns._replace(header=plain), kept)

@@ -326,5 +326,5 @@ def remember(
     old = [each for each in history if each[0] <= now_ms - retention_ms]
     kept = [*old[-1:], *history[len(old) :]]
     if len(kept) > 1 and now_ms - kept[-2][0] < retention_ms / _HISTORY_PARTS:
-        kept.pop()  # its part of the log counts as cleaned now, which is later
+        kept.pop()  # merged into the new entry, which only delays the removal of tombstones
     return (*kept, (now_ms, clean_to))

@@ -63,7 +63,7 @@ class WaitSet:
             self.by_partition.setdefault(partition_id, []).append(wait)
 
     def remove(self, wait: Wait) -> None:
-        """End a wait, whatever the reason; a second call does nothing."""
+        """Unregister a delayed fetch and mark it completed; a second call does nothing."""
         if wait.over:
             return
         wait.over = True

@@ -137,6 +137,6 @@ class DurabilityQueue:
             while waiting and (waiting[0][0] <= covered or error is not None):
                 waiting.popleft()[1](error)
         finally:  # a failing callback must not stop later syncs
-            self._is_wanted = bool(waiting)  # `advance` follows every outcome
+            self._is_wanted = bool(waiting)  # `advance` runs next, and starts that sync
             self._idle = not waiting
             self._reported()

@@ -1,7 +1,7 @@
-"""Reads the marks: the state that is stored beside the logs, under the partition id 0.
+"""Reads the per-partition state entries (marks), which are stored under the key prefix 0.
 
-Recovery needs five marks per partition. One scan is far cheaper than a lookup for each mark.
-The result of the scan is used only until the next write to the tree, so it is never stale.
+Recovery needs five entries per partition. One scan is far cheaper than a lookup for each entry. The
+result of the scan is used only until the next write to the tree, so it is never stale.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ class MarkReader:
     def __init__(self, tree: LSMTree) -> None:
         self._tree = tree
         self._marks: dict[bytes, bytes] = {}
-        self._sequence = -1  # of the tree, when the marks were read
+        self._sequence = -1  # the tree's sequence number at the last `preload`
 
     def preload(self) -> Iterable[bytes]:
         """Load all per-partition state entries into memory, and return their keys."""

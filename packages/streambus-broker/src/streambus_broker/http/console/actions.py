@@ -337,7 +337,7 @@ async def _alter_grants(
         _check((await visit.connection.ask(request, AlterGrantsResponse),))
     else:
         await visit.connection.ask(AlterGrantsRequest(user, (), ()), AlterGrantsResponse)
-    parse_grant(right)  # the preview has not sent it
+    parse_grant(right)  # validate the permission here, because a preview does not send it
     words = " ".join(map(shell_word, (user, *right.split(" "))))
     summary = f"Revokes “{right}” from {user}." if takes else f"Lets {user} {right}."
     option = " --remove" if takes else ""

@@ -159,7 +159,7 @@ def _first_waiting(group: Group) -> list[tuple[str, int, int]]:
 
 
 async def _held_up(visit: PageRequest, records: list[tuple[str, int, int]]) -> list[HeldUp]:
-    """Read the first few of ``records`` for display; each is a topic, partition and offset."""
+    """Read the first few records for display, given their topics, partitions and offsets."""
     found = []
     for name, partition, offset in records[:_HELD_UP_MAX]:
         topic = visit.broker.node.state.topics.get(name)

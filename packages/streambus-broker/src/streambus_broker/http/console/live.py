@@ -174,7 +174,7 @@ class _Tail:
             records += of_partition.get(partition, ())
             below = reached.get(partition, min(high, records[-1].offset) if records else high)
             is_open = partition in found.problems or (found.is_stopped and low < below)
-            looks += not found.problems  # a fetch that timed out has used up the others' budget
+            looks += not found.problems  # after a failed fetch, this poll does not count
             is_open = is_open and len(records) < _RECORDS_MAX
             if is_open and looks < _POLLS_MAX:
                 self._begun[partition] = _PartialRead(stop, below, records, looks)
@@ -209,7 +209,7 @@ async def _events(console: Console, visit: PageRequest) -> AsyncIterator[str]:
                     text = await console.render("rows", visit, {"records": lines, "opened": ""})
                     reported_s, place = loop.time(), tail.place
                     yield f"id: {place}\ndata: {json.dumps(text)}\n\n"
-                elif place != tail.place:  # or a reconnect would search the same records again
+                elif place != tail.place:  # so that a reconnect does not repeat the search
                     place = tail.place
                     yield f"id: {place}\n\n"
                 if tail.trouble != failure:

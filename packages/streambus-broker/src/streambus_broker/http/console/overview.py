@@ -78,7 +78,7 @@ async def overview(visit: PageRequest) -> Context:
     if any(each.code == "broker_down" for each in health.problems) or not all(
         each.live for each in health.brokers
     ):
-        visit.reader.lost_s += broker.node.loop.time() - began_s  # waiting is no load
+        visit.reader.lost_s += broker.node.loop.time() - began_s  # not counted as rendering time
     names = {each.topic for each in health.troubles}
     groups, _, stalled, problems = await listed(visit, find=wanted)
     alerts = [_alert(each) for each in health.problems if sees_cluster or each.partitions]

@@ -1,4 +1,4 @@
-"""One request for a page: its caller, the page's resources, and the response."""
+"""The per-request state of a console page: the caller, permissions and access to brokers."""
 
 from __future__ import annotations
 

@@ -229,7 +229,8 @@ class Reader:
         queries = (*(OffsetQuery(topic, each, EARLIEST) for each in numbers), *latest)
         chosen = DescribeReplicasRequest(tuple(TopicPartition(topic, each) for each in numbers))
         try:
-            # High watermarks first, or records that come in between would count as held back.
+            # Fetch the high watermarks first. Otherwise records appended between the two requests
+            # would appear to be blocked by an open transaction.
             highs = await self.ask(leader, ListOffsetsRequest(latest), ListOffsetsResponse)
             ends = await self.ask(leader, ListOffsetsRequest(queries, True), ListOffsetsResponse)
             copies = await self.ask(leader, chosen, DescribeReplicasResponse)

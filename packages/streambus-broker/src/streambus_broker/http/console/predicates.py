@@ -200,7 +200,7 @@ def may_fit(columns: Columns, needles: Sequence[bytes]) -> bool:
         return True
     text = b"\n".join(_payloads(columns)).lower()
     if b"\0" in text and is_encoded(columns):
-        return True  # numbers look different in these bytes
+        return True  # binary encodings must be decoded before they can be searched
     return b"\\" in text or all(needle in text for needle in needles)
 
 

@@ -269,7 +269,7 @@ def parse_time_ms(text: str, now_ms: int) -> int:
     """
     now = dt.datetime.fromtimestamp(now_ms / 1000, dt.UTC)
     moment = parse_moment(f"-{text}" if _SPAN.fullmatch(text) else text, now, dt.UTC)
-    if moment.note:  # a small number; a page has no place for the note
+    if moment.note:  # an ambiguous small number; the page cannot show the parser's warning
         raise invalid(text, "is not a time; write 14:00, 2026-12-17 14:00 or -5m")
     return moment.ms
 

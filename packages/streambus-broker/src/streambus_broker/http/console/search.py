@@ -79,7 +79,7 @@ class Budget:
 
     @property
     def took_ms(self) -> int:
-        """Time since the beginning."""
+        """Milliseconds since the search started."""
         return round((perf_counter() - self._began_s) * 1000)
 
     @property
@@ -155,7 +155,7 @@ class _ReverseCursor:
 
     @property
     def is_done(self) -> bool:
-        """Whether nothing is left."""
+        """Whether the partition has no more records to scan or return."""
         return self.head is None and self.below <= self._low
 
     @property
@@ -212,7 +212,7 @@ class _ReverseCursor:
             end = max(found.next_offset, batches[-1][0].next_offset if batches else -1)
             if not low < end < high or self._step == 1:
                 break
-            self._step = max(1, (end - low) * 3 // 4)  # so many fit into one piece
+            self._step = max(1, (end - low) * 3 // 4)  # retry with a range that fits one fetch
         wanted = [
             batch
             for header, batch in batches
@@ -279,7 +279,7 @@ async def find(
     slowly = _slow_test(node, budget) if _conditions(node) > _QUICK_CONDITIONS else None
     search = _Search(test_of(node), slowly, needles_of(node), node != All(()))
     records: list[Subject] = []
-    has_moved = False  # or a small budget would end each page at the same place
+    has_moved = False  # each page must make progress, however small its budget is
     while heap and len(records) < count:
         _, cursor = heapq.heappop(heap)
         if cursor.head is not None:

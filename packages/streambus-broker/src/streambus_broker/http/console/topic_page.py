@@ -145,7 +145,7 @@ async def search_topic(
     await visit.turn.wait_if_over()
     chosen = [each for each in extents if each.partition in bounds or each.problem]
     async with nullcontext() if is_look else visit.searching:
-        if not is_look and await visit.request.is_disconnected():  # while it waited for its turn
+        if not is_look and await visit.request.is_disconnected():  # while the search was queued
             raise ClientDisconnect
         chosen = await visit.reader.dated(topic.name, chosen)
         await visit.turn.wait_if_over()

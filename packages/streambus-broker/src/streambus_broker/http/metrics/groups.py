@@ -49,6 +49,6 @@ def group_metrics(broker: BrokerView) -> Steps[list[Metric]]:
         for name, (offset_sum, lag_sum) in sums.items():
             yield
             offset_sums.add_metric([group.name, name], offset_sum)
-            if name not in unknown:  # a false zero would keep the alert silent for two hours
+            if name not in unknown:  # a false zero would suppress the lag alert for two hours
                 lag_sums.add_metric([group.name, name], lag_sum)
     return [offsets, lags, offset_sums, lag_sums, members]

@@ -97,7 +97,7 @@ class Joining(NamedTuple):
         """The subscribed topics; None if the member does not use the consumer protocol."""
         if self.kind != "consumer":
             return None
-        # Every version of a subscription begins with its number, and the topics.
+        # Every subscription format starts with its version number, followed by the topics.
         metadata, at, topics = bytes(next(iter(self.protocols.values()))), 6, set()
         try:
             for _ in range(struct.unpack_from(">2xI", metadata)[0]):

@@ -87,7 +87,7 @@ class GroupRequest(Translation):
 
 
 class JoinGroup(GroupRequest):
-    """A member joins or rejoins."""
+    """Handles JoinGroup: adds a new member to a classic group, or lets a member rejoin."""
 
     def serve(self, call: Any) -> Any:
         """Respond when all members have joined."""
@@ -151,7 +151,7 @@ class JoinGroup(GroupRequest):
 
 
 class SyncGroup(GroupRequest):
-    """A member requests its assignment; the leader supplies those of all members."""
+    """Handles SyncGroup: distributes the group leader's assignment to the members."""
 
     def serve(self, call: Any) -> Any:
         """Respond once the leader has sent the assignment."""
@@ -210,7 +210,7 @@ class Heartbeat(GroupRequest):
 
     def failed(self, code: KafkaErrorCode) -> Any:
         """Build an error response."""
-        if code is KafkaErrorCode.COORDINATOR_LOAD_IN_PROGRESS:  # Java's members would give up
+        if code is KafkaErrorCode.COORDINATOR_LOAD_IN_PROGRESS:  # fatal to Java's consumer
             code = KafkaErrorCode.NONE
         return heartbeat.HeartbeatResponse(error_code=code)
 

@@ -101,7 +101,7 @@ class MemberAssignment:
         for epoch in response.taken:
             self._claims.pop(epoch, None)
             self._requested.discard(epoch)
-        # Claims are compared, not names: a recreated topic has another id.
+        # Compare ownership epochs too: a recreated topic has the same name, but a new id.
         now = {epoch: each for epoch, each in self._claims.items() if epoch not in self._requested}
         if now == self._reported and not wants_all:
             return None

@@ -12,7 +12,7 @@ from streambus_broker.coordinators.entries import Draft, Kept
 from streambus_broker.coordinators.group.offsets import keep
 from streambus_broker.coordinators.recovery import surviving_offset
 from streambus_broker.errors import RefusedError
-from streambus_broker.kafka.group.classic import State
+from streambus_broker.kafka.group.classic import ClassicGroup, State
 from streambus_broker.kafka.group.classic_requests import GroupRequest, NamedGroups
 from streambus_broker.kafka.group.consumer_requests import EPOCH_MAX
 from streambus_broker.kafka.large_responses import LARGE_REQUEST_BYTES, SlicedTranslation
@@ -201,7 +201,7 @@ class OffsetCommit(GroupRequest):
             return claim.owner in group.members and claim.owner != member_id
         return claim.owner != member_id or epoch < min(claim.epoch, EPOCH_MAX)
 
-    def _problem(self, classic: Any, native: Group | None) -> int:
+    def _problem(self, classic: ClassicGroup, native: Group | None) -> int:
         """Check whether this client may commit offsets; return an error code, or 0."""
         request = self.request
         generation = request.generation_id_or_member_epoch
@@ -209,10 +209,10 @@ class OffsetCommit(GroupRequest):
             busy = classic.members or (native is not None and native.members)
             return KafkaErrorCode.UNKNOWN_MEMBER_ID if busy else 0
         if native is not None and request.member_id in native.members:
-            return 0  # its coordinator knows its partitions: see `serve`
+            return 0  # `_is_stale` checks a KIP-848 member's ownership of each partition
         if classic.is_replaced(request.member_id, request.group_instance_id):
             return KafkaErrorCode.FENCED_INSTANCE_ID
-        problem: int = classic.check(request.member_id, generation)
+        problem = classic.check(request.member_id, generation)
         if not problem:
             classic.members[request.member_id].heard_s = self.groups.now_s
             if classic.state is State.COMPLETING:
