@@ -185,7 +185,7 @@ class BrokerError(ClientError):
         self.subject = subject
         self.detail = detail
         text = detail or code.advice
-        named = not subject or text.startswith(f"{subject} ")  # a broker names itself, too
+        named = not subject or text.startswith(f"{subject} ")  # avoid repeating the subject
         super().__init__(text if named else f"{subject}: {text}")
 
 

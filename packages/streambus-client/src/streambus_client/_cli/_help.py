@@ -161,7 +161,7 @@ def _names(option: Any) -> str:
 
 def _metavar(parameter: Any) -> str:
     name = str(parameter.metavar or parameter.name.upper())
-    optional = re.fullmatch(r"\[(\w+)\](?:\.\.\.)?", name)  # as typer wants it; `_placed` adds both
+    optional = re.fullmatch(r"\[(\w+)\](?:\.\.\.)?", name)  # `_placed` adds the brackets and dots
     return optional[1] if optional else name
 
 

@@ -48,9 +48,9 @@ class LineSplitter:
         self._delimiter = delimiter
         self._rest: list[bytes] = []
         self._rest_bytes = 0
-        self._edge = b""  # the end of the rest, which may hold the first bytes of a delimiter
-        self._number = 1  # the line that the rest belongs to
-        self._skipping = False  # the rest is the end of a line that is too long
+        self._edge = b""  # the last buffered bytes, which may be the start of a delimiter
+        self._number = 1  # the number of the buffered, incomplete line
+        self._skipping = False  # whether the current line is too long, and is being discarded
 
     def feed(self, chunk: bytes) -> Lines:
         """Consume a chunk, and return the lines that it completes."""

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 
 class Shape(StrEnum):
-    """The interface of an output format for consumed records."""
+    """The output format for consumed records."""
 
     lines = "lines"
     json = "json"

@@ -20,7 +20,7 @@ _RULES = (
     (re.compile(rf"(?i)(--{_NAMES}\s+){_VALUE}"), rf"\1{LEFT_OUT}"),
     (re.compile(r"(\w+://)[^/\s:@\"']*:[^/\s@\"']*@"), rf"\1{LEFT_OUT}@"),
     (re.compile(r"(\w+://[^\s?\"']*\?)[^\s\"']+"), rf"\1{LEFT_OUT}"),  # may hold a signature
-    # Bytes as Python writes them: parts of records.
+    # Python bytes literals, which may contain record data.
     (re.compile(r"""\bb(?:'(?:[^'\\]|\\.)*'|\\?"(?:[^"\\]|\\.)*?\\?")"""), f"b{LEFT_OUT}"),
 )
 _RANDOM = re.compile(r"[A-Za-z0-9+/_=.-]{32,}")

@@ -115,7 +115,7 @@ def run_target(name: str, target: str, arguments: list[str]) -> int:
 def _warn_of_unknown_variables() -> None:
     """Warn of unknown variables: a misspelt STREAMBUS_BROKERS would select another cluster."""
     _, warnings = read_environment(os.environ, [])
-    if warnings:  # they may be settings of a broker, whose import takes time
+    if warnings:  # they may be broker settings; import the broker only now, because it is slow
         from importlib.metadata import entry_points
 
         for serve in entry_points(group="streambus.commands", name="serve"):

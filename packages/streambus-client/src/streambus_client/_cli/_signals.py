@@ -34,7 +34,7 @@ def interrupted_by_sigterm() -> Iterator[None]:
     try:
         yield
     finally:
-        if signal.signal(signal.SIGTERM, signal.SIG_DFL) is not _interrupt:  # the signal has come
+        if signal.signal(signal.SIGTERM, signal.SIG_DFL) is not _interrupt:  # SIGTERM was received
             _terminate()
 
 

@@ -68,7 +68,7 @@ class FetchSession(Generic[R]):
         epoch, added, moved, forgotten = self.epoch, self._added, self.moved, self._forgotten
         self.epoch, self._added, self.moved, self._forgotten = 0, {}, {}, []
         if not epoch:
-            for slot in moved:  # a full request is served in order, so these wait their turn
+            for slot in moved:  # brokers serve a full request in order, so put these last
                 self.readers[slot] = self.readers.pop(slot)
             added, moved, forgotten = self.readers, {}, []
         fields = (

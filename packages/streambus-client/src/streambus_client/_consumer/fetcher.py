@@ -120,7 +120,7 @@ class Fetcher(FetchBuffer):
         self._place_s = session.options.metadata_age_s_max
         self._no_backoff = True  # nothing is backing off
         self.in_group = False  # then the coordinator reports missing topics and partitions
-        self.set_back: list[TopicPartition] = []  # for the group: were beyond their log's end
+        self.set_back: list[TopicPartition] = []  # rewound after log truncation; for the group
         self.changes = 0  # counts assignments and seeks
 
     def assign(self, partitions: Iterable[TopicPartition], start: Start) -> None:
@@ -172,7 +172,7 @@ class Fetcher(FetchBuffer):
         self.changes += 1
 
     def withhold(self, reader: PartitionReader, buffers_max: int) -> None:
-        """Neither fetch nor deliver a partition until `release`.
+        """Suspend fetching and delivery of a partition until `release` resumes it.
 
         To bound memory, only the ``buffers_max`` most recently suspended partitions keep their
         prefetched batches.
@@ -425,7 +425,7 @@ class Fetcher(FetchBuffer):
         """
         return [call for node, call in self._busy.items() if node not in known]
 
-    # --- Answers ----------------------------------------------------------------------------------
+    # --- Responses --------------------------------------------------------------------------------
 
     def answered(self, call: FetchCall, response: FetchResponse, now: float) -> None:
         """Process a broker's response."""
@@ -586,7 +586,7 @@ class Fetcher(FetchBuffer):
             return False
         if not 0 <= lost_from < reader.fetch_offset:
             reader.leader_epoch = newest
-            cluster.changes += 1  # prepared requests name the epoch
+            cluster.changes += 1  # invalidate prebuilt requests, which contain the old epoch
             return True
         self._no_backoff = False
         reader.blocked_until = now + reader.backoff.next_wait_s()

@@ -191,7 +191,7 @@ class Membership:
         self.parallel = False
         self.session_s = FIRST_SESSION_MS / 1000
         self._client_id = client_id
-        self._stalled_at: tuple[BusyRange, ...] = ()  # outlasts the claims that a stall has cost
+        self._stalled_at: tuple[BusyRange, ...] = ()  # kept after a stall revokes the partitions
         self._rack = rack
         self._draw_id = draw_id
         self._handler_timeout_s = handler_timeout_s
@@ -201,7 +201,7 @@ class Membership:
         self._hurries = True  # the next heartbeat asks for an immediate response
         self._sequence = 0
         self._touched: dict[TopicPartition, None] = {}  # see `active`
-        self._listed_changes = -1  # `changes` when the next two were built
+        self._listed_changes = -1  # the value of `changes` at the last `_list_claims`
         self._held: tuple[int, ...] = ()
         self._returning: tuple[int, ...] = ()
         self._leaves = False
@@ -260,7 +260,7 @@ class Membership:
     def answered(
         self, request: GroupHeartbeatRequest, response: GroupHeartbeatResponse, sent: float
     ) -> None:
-        """Apply the response to a heartbeat that was sent at this time, in seconds."""
+        """Apply the response to a heartbeat; ``sent`` is the heartbeat's send time, in seconds."""
         if request.member_id != self.member_id or self._leaves:
             return
         self.joined, self.problem = True, None

@@ -64,7 +64,7 @@ class Progress:
         self.rewound = False
         self._bounds = [bound for each in finished for bound in each]  # start, stop, start ...
         self._committed = Committable(offset, finished)
-        self._reached = offset  # an unanswered commit may have stored an offset up to this
+        self._reached = offset  # the highest offset that may have been committed
 
     def has_finished_from(self, offset: int) -> bool:
         """Whether any record at or after an offset is finished already."""

@@ -96,7 +96,7 @@ class GroupCore:
         self._polled: Polled | None = None
         self._aborted: set[Claim] = set()  # to be rewound before the next record is delivered
         self._warned_of_several = False
-        self._expects_done = True  # until the first `done` or `commit`, or the warning about it
+        self._expects_done = True  # until `done` or `commit` is called, or a warning is logged
         self.delivers = False
         self._unsaved: list[TopicPartition] = []  # lost while records were unfinished
         self._announced: list[Claim] = []  # being revoked, and listed in `revoked`
@@ -149,7 +149,7 @@ class GroupCore:
     def give_back(self) -> Operation[None]:
         """Commit and release the revoked partitions that have no record in progress."""
         requested = self.membership.asked_back()
-        if self.options.on_revoked is not None:  # the others wait for its next call
+        if self.options.on_revoked is not None:  # release only after the callback has run
             requested = [claim for claim in self._announced if self.membership.owns(claim)]
         if not requested:
             return

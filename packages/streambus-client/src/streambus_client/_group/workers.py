@@ -153,10 +153,11 @@ def busy_running() -> InvalidArgumentError:
 
 
 def check_start(topics: Iterable[str], dead_letters: str | None, *, running: bool) -> None:
-    """Reject a concurrent ``run``, or a ``run`` that would read its own dead letters.
+    """Check that ``run`` may start.
 
     Raises:
-        InvalidArgumentError: in both cases.
+        InvalidArgumentError: another ``run`` is in progress, or the consumer subscribes to its own
+            dead letter topic.
     """
     if running:
         raise busy_running()

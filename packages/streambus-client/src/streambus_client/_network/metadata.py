@@ -65,7 +65,7 @@ class ClusterView:
         self.brokers: dict[int, Address] = {}
         self.topics: dict[str, TopicRoute] = {}
         self.changes = 0  # counts the changes that may invalidate a routing decision
-        self.on_change: list[Callable[[], None]] = []  # called as each of those begins
+        self.on_change: list[Callable[[], None]] = []  # called at the start of each such change
         self.missing: dict[str, int] = {}
 
     def apply(

@@ -265,7 +265,7 @@ def request_any(
             for address in session.cluster.candidates():
                 left_s = deadline - session.clock()
                 if left_s <= 0 and reasons and session.cluster.cluster_id is not None:
-                    break  # a hopeless attempt closes a good connection, or costs a TLS handshake
+                    break  # a timeout would close a good connection, or waste a TLS handshake
                 attempt_s = max(min(left_s, wait_limit_s), attempt_s_min, 0.001)
                 timeout_s = min(session.options.request_timeout_s, attempt_s)
                 try:
@@ -319,7 +319,7 @@ def refresh(
     request = MetadataRequest(requested, session.creates)
     response, address = yield from request_any(session, request, deadline, attempt_s_min)
     session.cluster.apply(response, requested, address, session.clock())
-    return response  # type: ignore[no-any-return]  # ask_any carries every type of response
+    return response  # type: ignore[no-any-return]  # `request_any` returns any type of response
 
 
 def confirm_missing(

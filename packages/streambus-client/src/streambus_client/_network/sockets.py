@@ -47,8 +47,8 @@ class SelfClosingSocket(socket.socket):
 
     __slots__ = ()
 
-    # The method of the C type. It also works for a socket that the system could not make, and it
-    # runs no Python code, in which a Ctrl-C would get lost.
+    # Use the C implementation of close. It also works if creating the socket failed, and it runs no
+    # Python code, where a KeyboardInterrupt raised inside a finalizer would be ignored.
     __del__ = socket.SocketType.close
 
 

@@ -85,7 +85,7 @@ class Accumulator:
         """Whether the buffer can accept ``size_bytes`` more (rule 4)."""
         if self._buffered_bytes + size_bytes <= self._buffer_bytes_max:
             return True
-        # Recount: an interruption may have left a record out of one of the two sums.
+        # Recount: after an interruption, the total may differ from the sum of the batch sizes.
         held = self._buffered_bytes = sum(batch.size_bytes for batch in self.pending())
         return held == 0 or held + size_bytes <= self._buffer_bytes_max
 

@@ -54,7 +54,7 @@ def encode_pending(batch: PendingBatch, codec: int) -> bytes:
     if batch.encoded is None:
         values, keys, deltas = batch.values, batch.keys, batch.timestamp_deltas
         headers: Any = batch.headers  # tuples are encoded as lists are
-        if len(values) != batch.count:  # every call that adds records begins with their values
+        if len(values) != batch.count:  # an interrupted append left extra entries
             columns = values, keys, deltas, headers
             values, keys, deltas, headers = (_cut(column, batch.count) for column in columns)
         try:

@@ -66,7 +66,7 @@ class Sequencer:
         self.flags = flags
         self.exhausted = False
         self._epoch = epoch
-        self._marks: dict[TopicPartition, tuple[int, int]] = {}  # epoch and next number
+        self._marks: dict[TopicPartition, tuple[int, int]] = {}  # epoch and next sequence number
 
     def stamp(self, where: TopicPartition, count: int) -> ProducerStamp:
         """Assign the sequence number of a partition's next batch.

@@ -65,7 +65,7 @@ _PAUSE_S_MIN = 0.001
 _OVERDUE_PAUSE_S = 0.02
 _REST_SHARE_MAX = 0.1
 """The maximum fraction of the delivery timeout that a sender may wait in the rate limiter."""
-_REQUEST_BYTES = 4 * 1024 * 1024  # a request is full here: the broker needs twice as much memory
+_REQUEST_BYTES = 4 * 1024 * 1024  # the target request size; a broker needs twice this much memory
 _PER_PARTITION_BYTES = 300
 """The most that one partition's name and framing add to a request."""
 
@@ -164,7 +164,7 @@ class Sender:
     def schedule(self, where: TopicPartition) -> None:
         """Wake the background loops that would sleep past a new or closed batch's due time."""
         batch = self._accumulator.first(where)
-        if not batch.in_flight:  # otherwise its loop looks again after the response
+        if not batch.in_flight:  # otherwise the sender loop rechecks after the response
             self.wakeups.wake_by(self._loop_of(where), batch.due_at)
             self.wakeups.wake_by(UPKEEP, batch.deadline)
 
@@ -483,7 +483,7 @@ class Sender:
             error = self._timed_out(batch)
         return self._give_up(batch, error)
 
-    # --- Numbers of an idempotent producer -------------------------------------------------------
+    # --- Sequence numbers -------------------------------------------------------------------------
 
     def _number(self, batch: PendingBatch) -> None:
         if batch.stamp is None and self.sequencer is not None:

@@ -82,7 +82,7 @@ def check_depth(document: object, source: str) -> None:
     """
     level = [document]
     for _ in range(DEPTH_MAX + 1):
-        # By identity: YAML's aliases can repeat one node exponentially often.
+        # Deduplicate by identity, because YAML aliases can repeat a node exponentially often.
         containers = {id(each): each for each in level if isinstance(each, list | dict)}
         if not containers:
             return

@@ -34,7 +34,8 @@ _MARKS = (  # UTF-32 first: its little-endian mark starts with that of UTF-16
     (codecs.BOM_UTF8, UTF_8),
 )
 _HEAD_BYTES = 4
-# By the positions of the zero bytes in ASCII characters (RFC 4627, section 3).
+# Without a byte order mark, the positions of zero bytes identify the encoding (RFC 4627, section
+# 3).
 _UNMARKED: dict[tuple[bool, ...], str] = {
     (False, True, False, True): "utf-16-le",
     (True, False, True, False): "utf-16-be",
@@ -63,7 +64,7 @@ def to_utf8(chunks: Iterable[bytes], source: str) -> Iterator[bytes]:
     rest, head = iter(chunks), b""
     for chunk in rest:
         head += chunk
-        if len(head) >= _HEAD_BYTES or b"\n" in head:  # a short first line must not wait
+        if len(head) >= _HEAD_BYTES or b"\n" in head:  # do not block after a short first line
             break
     encoding, mark_bytes = detect_encoding(head)
     content = chain((head[mark_bytes:],), rest)

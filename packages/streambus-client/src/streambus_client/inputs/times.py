@@ -75,7 +75,7 @@ def parse_moment(text: str, now: dt.datetime, zone: dt.tzinfo | None = None) -> 
         moment = _moment(plain, now, zone)
     except InputError:
         raise
-    except (ValueError, OverflowError, OSError) as error:  # of datetime: month 13, year 0
+    except (ValueError, OverflowError, OSError) as error:  # from datetime: month 13, year 0
         raise invalid(text, f"is not a valid time: {error}") from None
     if moment.ms > _TIME_MS_MAX:
         raise invalid(text, f"is too far in the future; {_FORMS}")
@@ -196,7 +196,8 @@ def _numeric(text: str, now: dt.datetime, zone: dt.tzinfo | None) -> Moment:
         raise invalid(text, f"is ambiguous; {_FORMS}")
     if digits > 20:
         raise invalid(text, f"is too large for a time; {_FORMS}")
-    # Each unit covers the years 1973 to 5138. Smaller numbers are milliseconds.
+    # Infer the unit from the number of digits, so that the result lies in the years 1973 to 5138.
+    # Numbers with fewer than nine digits are milliseconds.
     per_second = 1 if 9 <= digits <= 11 else 1000 ** (1 + (digits > 14) + (digits > 17))
     scale = per_second * 10 ** len(fraction)
     ms = (int(whole + fraction) * 1000 + (scale // 2 if point else 0)) // scale

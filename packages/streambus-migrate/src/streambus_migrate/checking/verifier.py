@@ -224,7 +224,7 @@ class _Ahead:
         try:
             async for each in pieces:
                 await self._read.put(each)
-        except Exception as error:  # noqa: BLE001 - raised where it is read
+        except Exception as error:  # noqa: BLE001 - `next` re-raises it
             await self._read.put(error)
         else:
             await self._read.put(None)

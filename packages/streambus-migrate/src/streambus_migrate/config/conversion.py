@@ -25,7 +25,7 @@ DEFAULT_LINE = 0
 VALUE_CHARACTERS_MAX = 200
 _KEY_SHAPE = re.compile(
     r"[a-z_-]{1,24}|[a-z0-9_-]{1,40}(?:\.[a-zA-Z0-9_-]{1,40}){1,12}", re.ASCII
-)  # narrow, because a line of a pasted key or token is parsed as a key
+)  # strict, because a line of a pasted private key or token also parses as a configuration key
 
 
 @dataclass(frozen=True, slots=True)

@@ -97,7 +97,7 @@ def _key(variable: str) -> str:
 
 def _section(name: str, variables: Iterable[Entry], ignored: Iterable[tuple[int, str]]) -> Section:
     entries, unneeded = [], []
-    # The last entry of a key counts, and Bitnami's prefix overrides the plain one.
+    # The last entry for a key wins, so sort KAFKA_CFG_* last: it overrides KAFKA_*.
     for each in sorted(variables, key=lambda each: each.key.startswith(_BITNAMI_PREFIX)):
         if _IMAGE_VARIABLE.fullmatch(each.key):
             unneeded.append((each.line, each.key))

@@ -130,7 +130,7 @@ class Copier:
             while self.going and not (until_caught_up and self.has_caught_up):
                 await self._wait_idle()
                 for task in (*loops.values(), *self._writers.values()):
-                    if task.done():  # only a failed task stays listed
+                    if task.done():  # only failed tasks remain here once done; re-raise
                         task.result()
                 if until_caught_up:
                     self._check_progress()
@@ -397,7 +397,7 @@ class Copier:
         while one.chunks and one.where.topic not in self.stopped:
             chunk = one.chunks[0]
             epoch = chunk.epoch
-            if epoch < 0:  # no record supplied an epoch, but the copy's end needs one
+            if epoch < 0:  # no record supplied a leader epoch, but the import requires one
                 epoch = max(0, self._source.leaders[one.where][1])
             try:
                 reached = await self._importer.append(

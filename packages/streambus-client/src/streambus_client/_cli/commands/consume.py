@@ -151,7 +151,7 @@ def consume(
         with admin_of(brokers, timeout_s) as admin:
             for name in topics:
                 if not is_pattern(name):
-                    admin.describe_topic(name)  # a group would wait for it to be created
+                    admin.describe_topic(name)  # fail now if the topic does not exist
         with opened(topics=topics, group=group) as consumer, admin_of(brokers, timeout_s) as admin:
             batches = as_member(consumer, count, exit_at_end=exit_at_end)
             _print(decoded(batches, admin) if decode else batches, writer)
