@@ -63,7 +63,7 @@ class PlannedTopic:
         return "compact" in str(self.settings.get("cleanup_policy"))
 
     def change(self, found: MetadataResponseTopic | None) -> str:
-        """Say how Kafka's topic differs from the planned one; empty if it does not."""
+        """Describe how the Kafka topic has changed since planning; empty if it is unchanged."""
         if found is None:
             return "it was deleted in the source, or the caller may no longer see it"
         if found.topic_id.hex() != self.id:
@@ -121,7 +121,7 @@ class Plan:
 
 
 def encode_plan(plan: Plan) -> str:
-    """Write a plan as TOML, for `decode_plan` and for people."""
+    """Encode a plan as TOML that an operator can edit and `decode_plan` can parse."""
     import tomli_w
 
     topics = []
@@ -164,7 +164,10 @@ def decode_plan(path: str, content: str) -> Plan:
 
 
 def _check_table(table: dict[str, Any], shape: type[Plan | PlannedTopic], where: str) -> None:
-    """Check the keys and types of an edited table: ``moves = "false"`` would count as true."""
+    """Validate the keys and value types of a hand-edited TOML table.
+
+    Without this check, the string in ``moves = "false"`` would count as true.
+    """
     known = {each.name: each for each in fields(shape)}
     for key, value in table.items():
         if key not in known:

@@ -53,7 +53,7 @@ async def make_plan(
     try:
         sizes = await sizes_of(source)
     except (SourceRefusalError, SourceTooOldError):
-        sizes = {}  # only the forecast needs them
+        sizes = {}  # sizes are needed only for estimates
     rates = await _rates(source, known, watch_s)
     topics = []
     for name, found in sorted(known.items()):

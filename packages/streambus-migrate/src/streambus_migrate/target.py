@@ -1,4 +1,4 @@
-"""The StreamBus cluster that records move to."""
+"""Migration state, topic creation and reads on the target StreamBus cluster."""
 
 from __future__ import annotations
 

@@ -90,7 +90,7 @@ async def run_blocking(call: Callable[..., T], *args: Any) -> T:
     loop = _asyncio_loop()
     if loop is not None and _ANYIO_ON_ASYNCIO not in sys.modules:
         return await _to_its_end(loop.run_in_executor(None, call, *args))
-    with anyio.CancelScope(shield=True):  # against a scope of anyio's, not ``Task.cancel``
+    with anyio.CancelScope(shield=True):  # blocks anyio cancellation, but not ``Task.cancel``
         if loop is None:
             result = await anyio.to_thread.run_sync(call, *args)
         else:

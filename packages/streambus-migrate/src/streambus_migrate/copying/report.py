@@ -44,7 +44,7 @@ def progress_line(
     left_s: float,
     stopped_count: int,
 ) -> str:
-    """Format one line of progress; a lag of None is unknown. Pure."""
+    """Format one line of copy progress; a ``lag`` of None means that the source is unreachable."""
     done = (
         f"{copied_bytes / 1e6:,.0f} MB copied, {records:,} records, {bytes_per_s / 1e6:,.1f} MB/s"
     )

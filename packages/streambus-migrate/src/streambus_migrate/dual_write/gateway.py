@@ -134,7 +134,7 @@ class Gateway:
             peer = writer.get_extra_info("peername")
             self._notify(f"a client at {peer[0] if peer else '?'} was rejected: {error}")
         except (ConnectionError, asyncio.CancelledError):
-            pass  # its requests are still written and answered
+            pass  # requests already received are still forwarded and get responses
         try:
             async with asyncio.timeout(_CLOSING_S):
                 await responses.put(None)
@@ -149,7 +149,7 @@ class Gateway:
         writer: asyncio.StreamWriter,
         responses: asyncio.Queue[tuple[kafka.RequestHeader, Any] | None],
     ) -> None:
-        """Write responses in request order; after an error the client no longer reads them."""
+        """Write responses in request order; discard them once the connection has failed."""
         while (one := await responses.get()) is not None:
             header, response = one
             try:
@@ -220,7 +220,7 @@ class Gateway:
         return MetadataResponse(0, here, self._source.cluster_id, NODE_ID, tuple(topics))
 
     async def _producer_id(self, request: InitProducerIdRequest) -> InitProducerIdResponse:
-        """Get the id from Kafka, so that only one cluster allocates ids."""
+        """Request a producer id from Kafka, so that only one cluster allocates producer ids."""
         try:
             response: InitProducerIdResponse = await self._source.ask(request)
         except SourceError as error:

@@ -68,7 +68,7 @@ class Follower:
         await together(self._copy(), *map(self._follow, self._at_target))
 
     async def _copy(self) -> None:
-        """Copy Kafka's new records; after an error, resume at the copies' end offsets."""
+        """Copy Kafka's new records; after an error, resume at the target's end offsets."""
         while going := [each for each in self._at_source if each.name not in self.stopped]:
             copier = Copier(self._clusters, self._plan, going, warn=self._notify)
             try:

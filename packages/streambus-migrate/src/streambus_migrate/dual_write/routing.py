@@ -144,7 +144,7 @@ class Router:
 
 
 async def _refresh_leaders(cluster: KafkaCluster, parts: Parts) -> None:
-    """Refresh the leaders. If no broker responds, the producer's retry refreshes them."""
+    """Refresh the partition leaders, ignoring errors: the producer's retry refreshes them again."""
     with contextlib.suppress(SourceError):
         await cluster.topics(parts)
 

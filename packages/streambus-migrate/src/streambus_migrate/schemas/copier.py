@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from streambus_migrate.schemas.registry import Registry
 
 _NAMED = frozenset({"subject", "version", "id", "schemaType", "schema", "references", "deleted"})
-"""Fields of a version that `SchemaVersion` has attributes for."""
+"""The JSON fields of a schema version that map to attributes of `SchemaVersion`."""
 _ASSIGNED = frozenset({"guid", "ts"})
 """Fields that each registry assigns itself: they are neither copied nor compared."""
 
@@ -217,7 +217,8 @@ def _copy_configs(source: Registry, target: Registry, subjects: Iterable[str]) -
         lacking = _lacking(wanted, target.find(*path)) if wanted else {}
         if not lacking:
             continue
-        # The level goes first and alone, so that it is copied even if other fields are refused.
+        # Set the compatibility level in a separate, first request, so that it is copied even if the
+        # target rejects the other fields.
         others = {key: value for key, value in wanted.items() if key != "compatibilityLevel"}
         level = wanted.get("compatibilityLevel")
         body = {"compatibility": level} if level else {}

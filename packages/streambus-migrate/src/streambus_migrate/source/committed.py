@@ -96,7 +96,7 @@ def _whole(records: bytes | bytearray | memoryview) -> Iterator[memoryview]:
 
 
 def _reencoded(batch: bytes | memoryview, offset: int) -> bytes:
-    """Encode the records from an offset on as a batch of magic 2; nothing if there are none."""
+    """Re-encode the records from ``offset`` on as a magic 2 batch; empty if there are none."""
     [columns] = kafka.iterate_records(batch)
     header = columns.header
     rows = [place for place, each in enumerate(columns.offsets) if each >= offset]

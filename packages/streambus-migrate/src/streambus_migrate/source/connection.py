@@ -77,10 +77,10 @@ class _Frames(asyncio.BufferedProtocol):
 
 
 class KafkaConnection:
-    """An open connection; make it with `connect`.
+    """An open connection to one Kafka broker; create it with `connect`.
 
     Attributes:
-        address: ``host:port``.
+        address: The broker's ``host:port``.
     """
 
     def __init__(self, address: str, transport: asyncio.Transport, frames: _Frames) -> None:
@@ -127,7 +127,7 @@ class KafkaConnection:
         self._transport.abort()
 
     def version_of(self, request_type: type[Any]) -> int:
-        """The newest version of an API that both sides speak; -1 for none."""
+        """Return the newest API version that this client and the broker support; -1 for none."""
         return self._versions.get(_APIS[request_type].key, -1)
 
     async def ask(self, request: tuple[Any, ...], timeout_s: float = _RESPONSE_TIMEOUT_S) -> Any:
@@ -165,7 +165,7 @@ class KafkaConnection:
         ).message
 
     async def _negotiate_versions(self) -> None:
-        """Find the newest version of each API that both sides speak."""
+        """Find the newest version of each API that both this client and the broker support."""
         for version in (3, 0):  # brokers before 2.4 know only the old layout
             response = await self._exchange(
                 ApiVersionsRequest("streambus", "0.1"), version, _CONNECT_S

@@ -83,7 +83,7 @@ async def move_group(clusters: Clusters, group: str, topics: Collection[str]) ->
             return {"group": group, "outcome": BEHIND, "partitions": 0}
     outcome = f"{WAITS} of {waiting[0]}" if waiting else MOVED
     for where, end in (await high_watermarks(clusters.source, waiting)).items():
-        if theirs[where] > end:  # a negative lag: no copy will ever reach this offset
+        if theirs[where] > end:  # beyond the source's log end, so the target never reaches it
             outcome = (
                 f"has offset {theirs[where]} in {TopicPartition(*where)}, which ends at {end}:"
                 " reset the group in Kafka"

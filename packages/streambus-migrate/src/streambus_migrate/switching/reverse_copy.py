@@ -240,7 +240,7 @@ class ReverseCopy:
             self._saved = self.checkpoint
 
     async def _has_arrived(self) -> bool:
-        """Whether the next batch in Kafka is the pending batch."""
+        """Whether Kafka has appended the batch that the checkpoint records as in flight."""
         source, offset = self._clusters.source, self.checkpoint.source_end
         found = await fetch_committed(source, self.where, offset, offset + 1)
         records = [

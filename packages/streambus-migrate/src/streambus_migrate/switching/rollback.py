@@ -70,7 +70,7 @@ class Rollback:
     async def read_groups(self) -> None:
         """Record the offsets of the target's groups, including groups created after the cutover."""
         admin = self._clusters.admin
-        await admin.describe_cluster()  # refused for a user whose list of groups may be incomplete
+        await admin.describe_cluster()  # fails for a user who may not see all groups
         for group in await admin.list_groups():
             if group.name not in self._plan.groups_staying:
                 for where, offset in (await target_offsets(admin, group.name)).items():
@@ -107,7 +107,7 @@ class Rollback:
         config = {"importing": True, "imported_from": rolled_back(origin)}
         await admin.alter_topic(topic.name, config=config)
         rows = [await self._bring_back(way) for way in ways]
-        if await self._are_equal(topic, ways):  # the topic is a copy again
+        if await self._are_equal(topic, ways):  # copying from Kafka may resume
             await admin.alter_topic(topic.name, config={"imported_from": origin})
         return rows
 

@@ -61,7 +61,11 @@ class BackupPauseRequest(NamedTuple):
 
 
 class BackupPauseResponse(NamedTuple):
-    """Success means that the markers of all earlier commits are committed in their partitions."""
+    """The result of pausing transaction commits for a backup.
+
+    On success, every transaction that committed before the pause has its commit markers replicated
+    in all its partitions.
+    """
 
     error: UInt16
     detail: str | None

@@ -42,7 +42,7 @@ class EpochQuery(NamedTuple):
 
 
 class OffsetForLeaderEpochRequest(NamedTuple):
-    """Ask leaders where epochs end, to find out whether a log was truncated."""
+    """Request the end offsets of leader epochs from partition leaders, to detect log truncation."""
 
     partitions: tuple[EpochQuery, ...]
 

@@ -66,7 +66,7 @@ class PlainProduced:
         """
         try:
             head, answered_id, before, offset, between, start, behind = self._struct.unpack(frame)
-        except struct.error:  # another length
+        except struct.error:  # the frame has a different length
             return None
         if (
             answered_id == correlation_id

@@ -122,7 +122,10 @@ class ClaimOffset(NamedTuple):
 
 
 class CommitOffsetsRequest(NamedTuple):
-    """Commit a member's offsets; a partition that it no longer owns does not fail the others."""
+    """Commit a group member's offsets.
+
+    If the member no longer owns a partition, only that partition's commit fails.
+    """
 
     group: str
     member_id: str

@@ -1,4 +1,4 @@
-"""BROKER_STATUS: the facts from which the health of a cluster is assessed."""
+"""Messages of the BROKER_STATUS API, which supplies the data for cluster health checks."""
 
 from streambus_protocol._messages.cluster import ClusterMember
 from streambus_protocol._messages.data import HealthResponse

@@ -22,7 +22,7 @@ def transaction_coordinator(transaction_id: int) -> int:
 
 
 def transaction_producer(transaction_id: int) -> int:
-    """The part of the id that all transactions of one producer share."""
+    """Return the high bits of a transaction id, which identify the transaction's producer."""
     return transaction_id >> _SLOT_BITS
 
 
@@ -191,7 +191,7 @@ class OpenTransaction(NamedTuple):
 
 
 class CheckTransactionsRequest(NamedTuple):
-    """A partition's leader asks one coordinator about transactions that stay open."""
+    """A partition leader's request to a coordinator for the state of long-open transactions."""
 
     broker_id: Int32
     transactions: tuple[OpenTransaction, ...]

@@ -53,7 +53,7 @@ KAFKA_BATCH_BYTES_MIN = HEADER.size + 6
 _KAFKA_ADDED_BYTES = KAFKA_BATCH_BYTES_MIN - 61  # stored header size minus Kafka's header size
 _MAGIC_AT = CHECKED_FROM + 4
 _COPY_BYTES_MAX = 4096
-_EXPANSION_MAX = 4  # a consumer allocates the decompressed size: no bombs in the log
+_EXPANSION_MAX = 4  # rejects decompression bombs: consumers allocate the declared size
 RECORDS_MAX = 1_000_000
 """The maximum number of records in a batch."""
 NO_PRODUCER_ID = -1

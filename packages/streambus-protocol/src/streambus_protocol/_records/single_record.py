@@ -64,7 +64,7 @@ def read_lone_record(batch: bytes) -> LoneRecord | None:
     if behind == _NOTHING_ELSE:
         key = None
     else:
-        key_bytes = len(behind) - 6  # two marks, the length, and the bytes after the key
+        key_bytes = len(behind) - 6  # minus 2 type bytes, 1 length byte and 3 nil columns
         if (
             key_bytes < 0
             or behind[:2] != _KEYS

@@ -27,6 +27,6 @@ def pack_value(value: Any) -> bytes:
     except IndexError:
         packer = msgpack.Packer(buf_size=65536)
     data: bytes = packer.pack(value)
-    if len(data) <= _KEPT_BYTES_MAX:  # its buffer has grown to the largest value
+    if len(data) <= _KEPT_BYTES_MAX:  # do not pool a packer whose buffer has grown large
         _idle.append(packer)
     return data

@@ -1,7 +1,8 @@
 """Compression of Kafka's records, whose uncompressed size is not declared.
 
-The block lengths of each format give an upper bound on that size. That much memory is allocated up
-front, unless it exceeds the caller's cap. So a decompression bomb costs only the check.
+The block lengths of each format give an upper bound on the uncompressed size. The output buffer is
+allocated in advance, and is limited by the caller's maximum size. So a decompression bomb cannot
+exhaust memory.
 """
 
 from __future__ import annotations

@@ -13,7 +13,7 @@ from streambus_protocol.errors import CorruptBatchError
 from streambus_protocol.kafka._records import decode_any, read_headers, read_zigzag
 
 _RUN_MIN = 24
-"""Minimum number of consecutive same-size records to validate in bulk; fewer are faster singly."""
+"""The minimum number of consecutive same-size records for which bulk validation is faster."""
 _RUN_MAX = 512
 """Maximum records per bulk check, which limits the wasted work if their layouts differ."""
 _OFFSETS_MAX = 1 << 14
@@ -47,7 +47,7 @@ def check_records(section: bytes, count: int) -> int:
         if largest is not None:
             return largest
     except (IndexError, CorruptBatchError):
-        pass  # the decoder names the fault
+        pass  # the slow decoder below reports the exact error
     try:
         columns = decode_any(section, count)
     except IndexError:

@@ -1,6 +1,7 @@
-"""The stored keys of a password: enough to check it, not enough to log in with it.
+"""SCRAM keys, which let a server verify a password but are not sufficient to log in.
 
-Source: RFC 5802, section 3. StoredKey checks a client, ServerKey proves the server to the client.
+Source: RFC 5802, section 3. StoredKey verifies the client, and ServerKey authenticates the server
+to the client.
 """
 
 from __future__ import annotations

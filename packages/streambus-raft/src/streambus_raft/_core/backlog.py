@@ -24,12 +24,12 @@ class Backlog:
         self.bytes = 0
 
     def add(self, last: Index, size_bytes: int) -> None:
-        """Add a group that ends at ``last``."""
+        """Add a group of log entries whose last index is ``last``."""
         self.groups.append((last, size_bytes))
         self.bytes += size_bytes
 
     def release(self, index: Index) -> None:
-        """Remove the groups that end at or before ``index``."""
+        """Remove the groups of log entries that end at or before ``index``."""
         groups = self.groups
         while groups and groups[0][0] <= index:
             self.bytes -= groups.popleft()[1]

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 
 def is_pending(node: Node) -> bool:
-    """Whether a change is in progress."""
+    """Whether a membership change is in progress: its configuration is uncommitted or joint."""
     return node.track.index > node.commit or node.track.current.is_joint
 
 

@@ -119,7 +119,7 @@ class RaftCore:
         self._settle()
 
     def quiet_ticks(self) -> int:
-        """Return how many upcoming ticks will only advance counters."""
+        """Return the number of upcoming ticks that trigger no timeout, heartbeat or write."""
         return quiet_ticks(self._node)
 
     @property
@@ -438,7 +438,7 @@ class RaftCore:
         )
 
     def _applicable(self) -> Index:
-        """The last entry that may be applied: committed, and durable here."""
+        """Return the highest index that may be applied: committed, and durable on this node."""
         return min(self._node.commit, self._node.log.stable)
 
     def _has_to_send(self) -> bool:
@@ -567,7 +567,7 @@ class RaftCore:
 
 
 def quiet_ticks(node: Node) -> int:
-    """Return how many upcoming ticks will only advance counters.
+    """Return the number of upcoming ticks that trigger no timeout, heartbeat or write.
 
     The leader of a single-node cluster has no timeout to wait for, and gets ``QUIET_TICKS_MAX``.
     """

@@ -69,7 +69,7 @@ def _is_persisting_vote(node: Node) -> bool:
 
 
 def vote_persisted(node: Node, took_ticks: int) -> None:
-    """Extend the wait for an election's result after a sync that was slower than a heartbeat."""
+    """Extend the election timeout if persisting the vote took longer than a heartbeat interval."""
     if node.leader == NO_NODE and took_ticks > node.config.heartbeat_ticks:
         node.timeout_ticks += (1 + _SYNCS_AWAITED) * took_ticks
 

@@ -41,7 +41,7 @@ def start_transfer(node: Node, target: NodeId) -> None:
 
 
 def finish_if_caught_up(node: Node) -> None:
-    """Tell the target to campaign as soon as it holds the whole log."""
+    """Send ``TimeoutNow`` to the transfer's target once its log matches the leader's."""
     target = node.transfer.target
     if target == NO_NODE or node.transfer.notified:
         return

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 
 def start_read(node: Node) -> int:
-    """Start a local read. A later ``Ready`` reports its ticket as confirmed or failed."""
+    """Start a local read and return its id; a later ``Ready`` reports it as confirmed or failed."""
     ticket = node.reads.next_ticket
     node.reads.next_ticket += 1
     if node.role == Role.LEADER:
@@ -94,7 +94,7 @@ def begin_round(node: Node) -> int:
 
 
 def acknowledge_round(node: Node, member: NodeId, number: int) -> None:
-    """Record that a member has acknowledged a round."""
+    """Record that a member has acknowledged a heartbeat round."""
     if number > node.reads.round:
         node.ignored += 1
     elif number > node.reads.rounds_acked.get(member, 0):
@@ -102,12 +102,12 @@ def acknowledge_round(node: Node, member: NodeId, number: int) -> None:
 
 
 def _confirmed_round(node: Node) -> int:
-    """The last round that a quorum has acknowledged."""
+    """Return the number of the last heartbeat round that a quorum has acknowledged."""
     return quorum_value(node.track.current, {**node.reads.rounds_acked, node.id: node.reads.round})
 
 
 def release_reads(node: Node) -> None:
-    """Release the reads whose round a quorum has acknowledged."""
+    """Confirm the pending reads whose heartbeat round a quorum has acknowledged."""
     if not node.reads.waiting and len(node.reads.round_times) < 2:
         return
     confirmed = _confirmed_round(node)
@@ -140,7 +140,7 @@ def set_clock(node: Node, now_seconds: float) -> None:
 
 
 def confirmed_at(node: Node, now_seconds: float) -> float | None:
-    """The start time of the last round that a quorum acknowledged, or None."""
+    """Return the start time of the last heartbeat round that a quorum acknowledged, or None."""
     if not node.committed_in_term():
         return None
     if node.is_only_voter():

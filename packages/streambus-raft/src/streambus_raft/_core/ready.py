@@ -29,7 +29,7 @@ class ReadState(NamedTuple):
     """A read that this node's state machine may serve once it has applied ``index``."""
 
     ticket: int
-    """The ticket that ``read_index`` returned."""
+    """The id of the read, as returned by ``RaftCore.read_index``."""
     index: Index  # type: ignore[assignment]  # hides tuple.index on purpose
 
 
@@ -63,7 +63,7 @@ class Ready(NamedTuple):
     reads: list[ReadState]
     """Serve each read when its index is applied, not earlier."""
     reads_failed: list[int]
-    """Tickets of reads that failed after a leader change or a lost message. Retry these reads."""
+    """The ids of reads that failed after a leader change or a lost message. Retry these reads."""
     standing: Standing | None
     """The new role, term and leader if any of them changed; otherwise None."""
     quarantine: str | None

@@ -53,7 +53,7 @@ class Reads:
         Each is (round number, read index, origin node, ticket).
         """
         self.forwarded: dict[int, int] = {}
-        """Maps each forwarded read's ticket to the tick at which the read was sent."""
+        """Maps the id of each read forwarded to the leader to the tick at which it was sent."""
         self.next_ticket = random.randrange(1, NUMBER_MAX // 2)
         """The next read's id. It starts at random, so replies from before a restart never match."""
         self.answered: list[ReadState] = []
@@ -194,7 +194,7 @@ class Node:
     # Durability
 
     def is_dirty(self) -> bool:
-        """Whether the next ``Ready`` has a write that messages or members may depend on."""
+        """Whether there are entries, a term, a vote or snapshot data not yet sent to storage."""
         writes, written = self.writes, self.writes.hard_state
         return self.quarantine is None and (
             self.log.handed < self.log.last
@@ -239,7 +239,7 @@ class Node:
         self.elapsed_ticks = 0
 
     def protects_leader(self) -> bool:
-        """Whether this node must ignore candidates, because a live leader relies on it."""
+        """Whether this node must ignore vote requests because a leader's lease may be valid."""
         if not self.config.check_quorum or self.elapsed_ticks >= self.config.election_ticks:
             return False
         return self.leader != NO_NODE or self.grace

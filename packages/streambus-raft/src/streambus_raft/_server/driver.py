@@ -132,7 +132,7 @@ class Driver:
         self._now_seconds = 0.0
         self._ticks_due = 0
         self._persisted = 0
-        """The latest write that was reported as durable since the last turn."""
+        """The sequence number of the latest durable write not yet reported to the core, or 0."""
         self._durable = 0
         self._to_apply: deque[SnapshotMeta | list[Entry]] = deque()
         self._restoring: SnapshotMeta | None = None
@@ -182,7 +182,7 @@ class Driver:
         self._signal.set()
 
     def quiet_ticks(self) -> int:
-        """Return how many upcoming ticks will only advance counters."""
+        """Return the number of upcoming ticks that trigger no timeout, heartbeat or write."""
         if self._ticks_due or self._halted or self._relay.is_holding or self.proposals.forwarded:
             return 0
         return 0 if self.reading.pending_count else self.core.quiet_ticks()
@@ -397,7 +397,7 @@ class Driver:
             self._finish(ready)
 
     def _write_of(self, ready: Ready) -> bool:
-        """Store the write of a ``Ready``; pause if the storage is full."""
+        """Pass a ``Ready``'s write to the storage; if it is full, pause and return False."""
         if ready.write is not None and self.failure is None:
             try:
                 self._write(ready.write)

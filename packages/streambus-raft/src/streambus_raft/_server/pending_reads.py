@@ -55,13 +55,13 @@ class PendingReads:
         self._requested[ticket] = reads
 
     def confirmed(self, ticket: int, index: int) -> None:
-        """The reads of ``ticket`` may be served once ``index`` is applied."""
+        """Record that the read batch with id ``ticket`` may be served once ``index`` is applied."""
         reads = self._requested.pop(ticket, None)
         if reads is not None:
             self._confirmed.append((index, reads))
 
     def failed(self, ticket: int) -> None:
-        """Keep the reads of ``ticket`` for another attempt: the core could not confirm them."""
+        """Queue the read batch with id ``ticket`` for a retry: the core could not confirm it."""
         self._retry += self._requested.pop(ticket, ())
 
     def retry_requests(self) -> bool:

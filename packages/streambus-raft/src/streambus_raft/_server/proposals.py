@@ -139,7 +139,7 @@ class Proposals:
         return groups
 
     def lone_group(self, command: bytes, waiter: Waiter[Any]) -> Group:
-        """Make a group of one proposal, which the caller appends."""
+        """Wrap a single proposal in its own batch, which the caller appends to the log."""
         return self._group([command], [waiter], None)
 
     def _group(
@@ -173,7 +173,10 @@ class Proposals:
         return None if ticket is None else self.forwarded.pop(ticket, None)
 
     def dropped_before(self, term: int) -> list[Group]:
-        """Return the groups that are lost because an entry of the later ``term`` was applied."""
+        """Remove and return the proposal batches that were appended before ``term``.
+
+        Call when an entry of ``term`` is applied: those batches can no longer be committed.
+        """
         if not self._appended or self._appended[0].term >= term:
             return []
         dropped = [group for group in self._appended if group.term < term]
@@ -191,7 +194,7 @@ class Proposals:
         return jumped
 
     def overdue(self, tick: int) -> list[Group]:
-        """Remove and return the forwarded groups that have timed out."""
+        """Remove and return the forwarded proposal batches that have timed out."""
         late = [group for group in self.forwarded.values() if group.deadline_tick <= tick]
         for group in late:
             del self.forwarded[group.ticket]

@@ -48,11 +48,11 @@ class Replica:
             return self._apply_plain(index, envelope.commands)
         results: list[Any] = [None] * len(envelope.commands)
         fresh: list[bytes] = []
-        places: list[int] = []  # for each new command: the place of its result
-        first: dict[tuple[int, int], int] = {}  # for each new request: the place of its result
+        places: list[int] = []  # the result index of each new command
+        first: dict[tuple[int, int], int] = {}  # the result index of each new request
         repeated: list[
             tuple[int, int]
-        ] = []  # (place of the result, place of the first request's result)
+        ] = []  # (result index of a duplicate request, result index of the original)
         for place, (command, request) in enumerate(
             zip(envelope.commands, envelope.requests, strict=True)
         ):
@@ -70,7 +70,7 @@ class Replica:
                 first[request[:2]] = place
             fresh.append(command)
             places.append(place)
-        # One call for all of them: the state machine may rely on seeing an index once.
+        # Apply all commands in one call: the state machine may rely on seeing each index once.
         if fresh:
             for place, result in zip(places, self._apply_plain(index, fresh), strict=True):
                 results[place] = result

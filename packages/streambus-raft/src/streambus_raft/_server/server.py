@@ -172,7 +172,7 @@ class RaftServer:
         self._command_bytes_max = self.config.command_bytes_max - ENVELOPE_BYTES
         self._stopped: str | None = "it was not started"
         self._run_context = self._running()
-        self._engine: Engine  # once it is made
+        self._engine: Engine  # set when the server starts
         self._made = False
 
     # --- running ---
@@ -197,7 +197,7 @@ class RaftServer:
 
     @asynccontextmanager
     async def _running(self) -> AsyncIterator[None]:
-        """Own the resources that live as long as the server."""
+        """Initialize the log and run the background tasks; close the storage on exit."""
         try:
             await run_blocking(self._begin_log)
             self._engine = self._make_engine()

@@ -129,7 +129,7 @@ class Sessions:
 def _unpack_result(packed: bytes) -> Any:
     try:
         return msgpack.unpackb(packed, strict_map_key=False)
-    except TypeError:  # a tuple was the key of a dict, which a list cannot be
+    except TypeError:  # the result has tuple keys, which are unhashable if decoded as lists
         return msgpack.unpackb(packed, strict_map_key=False, use_list=False)
 
 

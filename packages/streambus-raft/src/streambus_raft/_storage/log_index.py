@@ -150,7 +150,7 @@ class LogIndex:
         return found
 
     def valid_until(self, place: Place) -> Index:
-        """Return the last valid index in the record at ``place``; the next record has the rest."""
+        """Return the last log index to read from a segment record; later records have the rest."""
         at = bisect_right(self._places, place.first, key=_first)
         return self._places[at].first - 1 if at < len(self._places) else self.last_index
 

@@ -165,7 +165,7 @@ class LogWriter:
             if isinstance(step, _Rotate):
                 self._rotate(step)
                 continue
-            self._sync()  # a chunk must not be durable before the term it came in
+            self._sync()  # persist the leader's term before its snapshot chunks
             if isinstance(step, SnapshotPiece):
                 with self._snapshot_lock:
                     self._snapshots.add_piece(step)
