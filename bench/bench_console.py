@@ -82,12 +82,12 @@ def pages(records: int, repeats: int) -> list[Row]:
             searched_s = min(visitor.time_ms(search) for _ in range(3)) / 1000
         finally:
             broker.stop()
-    what = f"the newest 50 of {records:,} records, as a page"
+    what = f"topic page, newest 50 of {records:,} records"
     rate = size_bytes * _SEARCHED / records / 1e6 / searched_s
     return [
         Row(what, views.median, "ms", target=at_most(100), sample=views),
-        Row("the first page of all", first_ms, "ms"),
-        Row("search in JSON, at half of a core", rate, "MB/s"),
+        Row("first page load", first_ms, "ms"),
+        Row("JSON search, limited to half a core", rate, "MB/s"),
     ]
 
 
@@ -106,7 +106,7 @@ def memory() -> list[Row]:
             grown_mb = broker.memory_mb() - before_mb
         finally:
             broker.stop()
-    what = "memory that the console adds, after a look at each page"
+    what = "added memory after loading every page"
     return [Row(what, grown_mb, "MiB", target=at_most(25))]
 
 

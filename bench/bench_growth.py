@@ -46,12 +46,12 @@ def _rows(part: str, curve: dict[int, Reading]) -> list[Row]:
     at, beside = f"{max(curve):,} {part}", f"with {min(curve):,}:"
     line = statistics.linear_regression([*curve], [each.memory_mib for each in curve.values()])
     return [
-        Row(f"{at}: send, p50", large.send_us / large.echo_us, "echoes", beside,
+        Row(f"{at}: send, p50", large.send_us / large.echo_us, "× echo", beside,
             small.send_us / small.echo_us, _FLAT),
-        Row(f"{at}: fetch, p50", large.fetch_us / large.echo_us, "echoes", beside,
+        Row(f"{at}: fetch, p50", large.fetch_us / large.echo_us, "× echo", beside,
             small.fetch_us / small.echo_us, _FLAT),
         Row(f"{at}: memory", large.memory_mib, "MiB", beside, small.memory_mib),
-        Row(f"memory for each further {part.removesuffix('s')}", 1024 * line.slope, "KiB"),
+        Row(f"memory per additional {part.removesuffix('s')}", 1024 * line.slope, "KiB"),
     ]  # fmt: skip
 
 

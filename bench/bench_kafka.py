@@ -82,7 +82,7 @@ def messages(batch: bytes) -> dict[str, dict[str, Callable[[], Any]]]:
         write["kafka-python"] = lambda: known.encode(version=12)
     for name, function in write.items():
         assert function() == answered, f"{name} writes other bytes"
-    return {"read a Produce 9 request": read, "write a Fetch 12 response": write}
+    return {"decode a Produce v9 request": read, "encode a Fetch v12 response": write}
 
 
 def records(count: int, key_bytes: int) -> dict[str, dict[str, Callable[[], Any]]]:
@@ -114,7 +114,7 @@ def records(count: int, key_bytes: int) -> dict[str, dict[str, Callable[[], Any]
         assert kafka.decode_record_batch(python_write()).values == values
         read["kafka-python"], write["kafka-python"] = python_read, python_write
     suffix = f"{count:,} records of 100 bytes" + (f", keys of {key_bytes}" if key_bytes else "")
-    return {f"read a batch: {suffix}": read, f"write a batch: {suffix}": write}
+    return {f"decode a batch: {suffix}": read, f"encode a batch: {suffix}": write}
 
 
 def stored() -> dict[str, dict[str, Callable[[], Any]]]:
@@ -125,9 +125,9 @@ def stored() -> dict[str, dict[str, Callable[[], Any]]]:
     kept = kafka.wrap_record_batch(batch)
     unwrap = kafka.unwrap_record_batch
     return {
-        "store a batch of a Kafka client": {OURS: lambda: kafka.wrap_record_batch(batch)},
-        "give it to a Kafka client": {OURS: lambda: unwrap(kept, verify=False)},
-        "give a native batch to a Kafka client": {OURS: lambda: unwrap(native, verify=False)},
+        "store a Kafka batch": {OURS: lambda: kafka.wrap_record_batch(batch)},
+        "serve a stored Kafka batch": {OURS: lambda: unwrap(kept, verify=False)},
+        "convert a native batch to Kafka's format": {OURS: lambda: unwrap(native, verify=False)},
     }
 
 

@@ -99,7 +99,7 @@ def main(arguments: list[str]) -> int:
             copies.fill(batch_records)
             contenders = {"link": copies.link, "new replica": copies.replicate}
             samples = interleave(contenders, repeats=options.repeats, warm_up=True)
-            what = f"a link catches up, batches of {batch_records * VALUE_BYTES // 1000} KB"
+            what = f"link catch-up, batches of {batch_records * VALUE_BYTES // 1000} KB"
             bar = ratio_at_least(0.8)
             report.add(
                 compare(what, samples, "MB/s", ours="link", baseline="new replica", target=bar)

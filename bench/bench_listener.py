@@ -204,15 +204,15 @@ def confluent_figures(count: int) -> Iterator[Figure]:
     consumes = partial(confluent_consumes, count=count)
     yield Figure("consume, confluent-kafka", "records/s", consumes, _FASTER)
     for what, work in (("produce", confluent_produces), ("consume", confluent_consumes)):
-        yield Figure(f"processor time of the broker, {what}", "s", partial(cost, work))
+        yield Figure(f"broker CPU time, {what}", "s", partial(cost, work))
     for name, share in (("p50", 0.5), ("p99", 0.99)):
-        yield Figure(f"from a producer to a consumer, {name}", "µs", partial(latency, share), _HALF)
+        yield Figure(f"end-to-end latency, {name}", "µs", partial(latency, share), _HALF)
 
 
 PARTS = {"java": java_figures, "confluent": confluent_figures}
 _ONCE = (
-    Figure("memory after that", "MB", Contender.memory_mb, ratio_at_most(0.15)),
-    Figure("from start to the first record", "s", lambda one: one.start_s, ratio_at_most(0.2)),
+    Figure("broker memory after the run", "MB", Contender.memory_mb, ratio_at_most(0.15)),
+    Figure("start to first record", "s", lambda one: one.start_s, ratio_at_most(0.2)),
 )
 
 

@@ -171,13 +171,14 @@ def main(arguments: list[str]) -> int:
         report.add(
             Row("copy", copied.median, "MB/s", target=at_least(100), sample=copied),
             Row(
-                "copy, beside a plain consumer", copied.median, "MB/s", "confluent-kafka",
+                "copy, relative to a consumer", copied.median, "MB/s", "confluent-kafka",
                 plain.median, ratio_at_least(0.8), "", copied, plain,
             ),
             Row(
                 "verify", verified.median, "MB/s", "copy", copied.median, ratio_at_least(0.8), "",
                 verified, copied,
             ),
-            Row("memory gained behind a quarter", max(moves.grown_mib), "MiB", target=at_most(32)),
+            Row("memory growth after the first 25% of the copy", max(moves.grown_mib), "MiB",
+                target=at_most(32)),
         )  # fmt: skip
     return report.finish(save=options.record, strict=options.strict)

@@ -99,7 +99,7 @@ def versus(
     interleave(calls, repeats=given.repeats)
     lost = sum(math.isnan(load.per_second) for load in loads["PySyncObj"])
     loads["PySyncObj"] = [each for each in loads["PySyncObj"] if not math.isnan(each.per_second)]
-    notes = [f"PySyncObj broke down in {lost} of {given.repeats} runs"] if lost else []
+    notes = [f"PySyncObj failed in {lost} of {given.repeats} runs"] if lost else []
     if latency:
         samples = {name: Sample(tuple(each.p50_us for each in loads[name])) for name in loads}
         target: Target | None = ratio_at_most(1.0)
@@ -116,7 +116,7 @@ def versus(
         ]
         if goal:
             figure = samples["ours"].median
-            report.add(Row(f"{what}, the figure itself", figure, "/s", target=at_least(100_000)))
+            report.add(Row(what, figure, "/s", target=at_least(100_000)))
     mine, other = samples["ours"], samples["PySyncObj"]
     baseline = other.median if other.values else None
     unit, note = "µs" if latency else "/s", "; ".join(notes)
@@ -211,5 +211,5 @@ def simulator(report: Report, given: argparse.Namespace) -> None:
     """Measure the simulator, with all faults enabled and all invariants checked at each event."""
     rates = [simulating.hours_per_cpu_hour(100 * repeat, 100) for repeat in range(given.repeats)]
     sample = Sample(tuple(rates))
-    what = "simulated hours in a CPU hour, with faults"
+    what = "simulated hours per CPU hour, with faults"
     report.add(Row(what, sample.median, "h", target=at_least(500), sample=sample))

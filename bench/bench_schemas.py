@@ -95,8 +95,8 @@ def _kind_rows(
     known = [client.time_ms("POST", path, body) for path, body in asked]
     return [
         _row(f"register a new schema, {kind.lower()}", new, floor),
-        _row(f"register it again, {kind.lower()}", register(client, asked)),
-        _row(f"look one up, {kind.lower()}", known),
+        _row(f"re-register a schema, {kind.lower()}", register(client, asked)),
+        _row(f"look up a schema, {kind.lower()}", known),
     ]
 
 

@@ -23,9 +23,9 @@ def _series(moments: list[soak.Moment]) -> dict[tuple[str, str], list[float]]:
     return {
         ("memory", "MiB"): [now.reading.memory_mib for _, now in steps],
         ("descriptors", "open"): [now.reading.descriptors for _, now in steps],
-        ("send beside the load, p50", "µs"): [now.reading.send_us for _, now in steps],
-        ("fetch beside the load, p50", "µs"): [now.reading.fetch_us for _, now in steps],
-        ("processor time of the broker", "µs a record"): [
+        ("send under load, p50", "µs"): [now.reading.send_us for _, now in steps],
+        ("fetch under load, p50", "µs"): [now.reading.fetch_us for _, now in steps],
+        ("broker CPU time", "µs/record"): [
             1e6 * (now.processor_s - then.processor_s) / max(1, now.written - then.written)
             for then, now in steps
         ],

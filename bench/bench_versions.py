@@ -35,8 +35,8 @@ _ROWS: tuple[tuple[str, str, str, Target | None], ...] = (
     ("start", "start: exec to first acknowledged record", "s", NOT_SLOWER),
     ("send", "send acks=1, one core (p50)", "µs", NOT_SLOWER),
     ("fetch", "fetch one ready record, one core (p50)", "µs", NOT_SLOWER),
-    ("idle", "processor time of an idle broker, a second", "ms", at_most(8)),
-    ("idle_of_three", "the same, each of a cluster of three", "ms", at_most(8)),
+    ("idle", "idle CPU per second, single broker", "ms", at_most(8)),
+    ("idle_of_three", "idle CPU per second, each of three brokers", "ms", at_most(8)),
 )
 
 

@@ -138,7 +138,7 @@ def _comparison(row: dict[str, Any]) -> str:
     if row["baseline_name"]:
         words.append(f"{row['baseline_name']} {number(row['baseline'])}")
     if row["ratio"] is not None:
-        words.append(f"({number(row['ratio'])}×)")
+        words.append(f"({float(format(row['ratio'], '.3g')):,g}×)")
     if row["target"]:
         verdict = {True: "meets", False: "**misses**", None: "target"}[row["met"]]
         words.append(f"{verdict} {row['target'].replace(' ×', '×')}")

@@ -33,12 +33,12 @@ def compaction(keys: int, rounds: int) -> list[Row]:
         size_bytes, settled_s = _settled(directory, 30 + keys / 5_000)
     mib = 1 << 20
     note = (
-        f"written in {written_s:.0f} s, {largest / last_bytes:.1f} × at most after a round;"
+        f"written in {written_s:.0f} s, {largest / last_bytes:.1f} × live data at peak;"
         f" settled {settled_s:.0f} s later"
     )
     return [
         Row(f"{keys:,} keys of 1 KiB overwritten {rounds} times, on disk", size_bytes / mib, "MiB",
-            "each key's last record", last_bytes / mib, target=ratio_at_most(1.3), note=note)
+            "live data", last_bytes / mib, target=ratio_at_most(1.3), note=note)
     ]  # fmt: skip
 
 

@@ -233,17 +233,18 @@ def pauses(seconds: float) -> list[Row]:
         raise RuntimeError("nothing was flushed: produce for longer")
     worked = result["worked_late_ms"]
     own = (
-        f"with the loop at work: p99.9 {percentile(worked, 0.999):.2f}, largest"
+        f"caused by the loop itself: p99.9 {percentile(worked, 0.999):.2f}, largest"
         f" {max(worked):.2f} ms; the rest is other threads and programs"
     )
     work = f"{result['flushes']} flushes, {result['merges']} merges, {result['moves']} moves"
     note = f"{records / seconds:,.0f} records/s of 100 bytes, {work}"
-    name = "idle loop beside"
+    name = "idle process"
     return [
         Row("loop stall while producing at full rate, p99.9", percentile(late, 0.999), "ms",
             name, percentile(beside, 0.999), target=at_most(2), note=note),
-        Row("the same, largest", max(late), "ms", name, max(beside), target=at_most(10), note=own),
-        Row("garbage collector pause, largest", max(collector), "ms", target=at_most(1),
+        Row("loop stall while producing, max", max(late), "ms", name, max(beside),
+            target=at_most(10), note=own),
+        Row("GC pause, max", max(collector), "ms", target=at_most(1),
             note=f"{len(result['pauses_ms'])} collections"),
     ]  # fmt: skip
 

@@ -37,7 +37,7 @@ def rows(gigabytes: float) -> list[Row]:
     return [
         Row(what, size_bytes / 1e6 / taken_s, "MB/s", "write + fdatasync",
             size_bytes / 1e6 / plain_s, note=note),
-        Row(f"{what}, the time itself", taken_s, "s"),
+        Row(f"{what}, duration", taken_s, "s"),
     ]  # fmt: skip
 
 

@@ -133,11 +133,11 @@ def pause_rows(pauses: Sequence[Pause]) -> list[Row]:
     found = []
     for what, sample in (
         ("the next acknowledged record", Sample(tuple(each.acked_s for each in pauses))),
-        ("a consumer has it", Sample(tuple(each.read_s for each in pauses))),
+        ("the next consumed record", Sample(tuple(each.read_s for each in pauses))),
     ):
         found += [
             Row(f"leader paused until {what}, median", sample.median, "s", sample=sample,
-                note=f"{controllers} of {len(pauses)} controllers"),
+                note=f"{controllers} of {len(pauses)} were the controller"),
             Row(f"leader paused until {what}, max", sample.high, "s", target=at_most(3.0)),
         ]  # fmt: skip
     return found
@@ -147,7 +147,10 @@ def gap_rows(prefix: str, kills: Sequence[Kill]) -> list[Row]:
     """Shortest, median and longest of some kills; how many met the controller stands beside."""
     gaps = Sample(tuple(each.gap_s for each in kills))
     controllers = sum(each.controlled for each in kills)
-    what, of = f"{prefix}leader killed to next record", f"{controllers} of {len(kills)} controllers"
+    what, of = (
+        f"{prefix}leader killed to next record",
+        f"{controllers} of {len(kills)} were the controller",
+    )
     return [
         Row(f"{what}, min", gaps.low, "s"),
         Row(f"{what}, median", gaps.median, "s", target=at_most(1.0),

@@ -66,7 +66,7 @@ def _compared(directory: str, kind: str, sends: int, batched: int, rounds: int) 
 
 def _rate(what: str, rates: dict[str, Sample], ours: str, other: str) -> Row:
     mine, theirs = rates[ours], rates[other]
-    note = f"pieces of {BATCH:,} records, one after the other" if "files" in other else ""
+    note = f"sequential batches of {BATCH:,} records" if "files" in other else ""
     return Row(
         what, mine.median, "records/s", other, theirs.median,
         note=note, sample=mine, baseline_sample=theirs,

@@ -91,15 +91,15 @@ def rows(cost: Cost) -> list[Row]:
     many = f"{cost.partitions:,} partitions"
     whole = Sample(tuple(each.whole_s for each in cost.kills))
     found = [
-        Row(f"{many}: a topic created, all replicas in sync", cost.created_s, "s"),
+        Row(f"{many}: topic creation to full ISR", cost.created_s, "s"),
         Row(f"{many}: memory of the largest broker", cost.memory_mib, "MiB"),
-        Row(f"{many}: start of all three to the first acknowledged record", cost.started_s, "s"),
-        Row(f"{many}: start of all three until all replicas are in sync", cost.whole_s, "s"),
+        Row(f"{many}: cluster start to first acknowledged record", cost.started_s, "s"),
+        Row(f"{many}: cluster start to full ISR", cost.whole_s, "s"),
     ]
     if cost.kills:
         found += [
             *gap_rows(f"{many}: ", cost.kills),
-            Row(f"{many}: the killed one back, until all replicas are in sync", whole.median, "s",
+            Row(f"{many}: broker restart to full ISR", whole.median, "s",
                 sample=whole),
         ]  # fmt: skip
     return found

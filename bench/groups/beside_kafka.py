@@ -79,7 +79,7 @@ def rows(count: int) -> list[Row]:
         ours_s, theirs_s = _takeover_s(_WORKER, server.address), _takeover_s(_KAFKA_WORKER, kafka)
     return [
         *found,
-        Row("a new worker reads a killed one's partition", ours_s, "s", _KAFKA, theirs_s),
+        Row("takeover from a killed consumer", ours_s, "s", _KAFKA, theirs_s),
     ]
 
 

@@ -52,11 +52,11 @@ def rows(groups: int) -> list[Row]:
     several = _measured(groups, MEMBERS)
     one = _measured(1, groups * MEMBERS)
     return [
-        Row(f"{what}: of a core", 100 * several.core_share, "%", target=at_most(15 * share)),
+        Row(f"{what}: broker CPU", 100 * several.core_share, "%", target=at_most(15 * share)),
         Row(f"{what}: memory", several.more_bytes / 2**20, "MiB", target=at_most(30 * share)),
-        Row(f"{what}: to join", several.join_s, "s"),
-        Row(f"one group of {groups * MEMBERS:,} members: to join", one.join_s, "s"),
-        Row(f"one group of {groups * MEMBERS:,} members: of a core", 100 * one.core_share, "%"),
+        Row(f"{what}: join time", several.join_s, "s"),
+        Row(f"one group of {groups * MEMBERS:,} members: join time", one.join_s, "s"),
+        Row(f"one group of {groups * MEMBERS:,} members: broker CPU", 100 * one.core_share, "%"),
     ]
 
 

@@ -112,7 +112,7 @@ def rows(partitions: int) -> list[Row]:
                 time.sleep(1)
                 wait_s = crew.longest_wait_s(began)
                 found.append(
-                    Row(f"{what}: a partition waits", wait_s, "s", target=at_most(limit_s))
+                    Row(f"{what}: longest consumption pause", wait_s, "s", target=at_most(limit_s))
                 )
 
             began = time.time()
@@ -126,7 +126,7 @@ def rows(partitions: int) -> list[Row]:
             measure("a member is paused", 1, 12.0)
             for how, hit, limit_s in (("paused", _paused, 3.0), ("killed", _killed, 1.0)):
                 wait_whole(brokers)
-                what = f"the coordinator is {how}: a commit takes"
+                what = f"the coordinator is {how}: longest commit"
                 found.append(
                     Row(what, _longest_commit_s(brokers, hit), "s", target=at_most(limit_s))
                 )

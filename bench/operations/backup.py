@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 _OTHER_DEVICE = "/dev/shm"  # a backup does not belong on the broker's disk
 _RESTORED_MB = 500
-_LOADS = {"one after the other": 0.0, "500 a second": 0.002}
+_LOADS = {"sequential": 0.0, "500 records/s": 0.002}
 """Seconds from one send to the next."""
 _SAVED, _PLAIN = _CONTENDERS = ("ours", "no backup")
 
@@ -52,7 +52,7 @@ def latency(folder: Path, repeats: int) -> list[Row]:
     ]
     return [
         compare(
-            f"send under backup, acks=all, 1 KiB, {load}, p99",
+            f"send during backup, acks=all, 1 KiB, {load}, p99",
             {
                 name: Sample(tuple(each for half in halves for each in half[load][name].values))
                 for name in _CONTENDERS
@@ -142,7 +142,7 @@ def restore(folder: Path, repeats: int) -> list[Row]:
 
     baseline = "copy + fdatasync"
     found = interleave({"ours": ours, baseline: copy}, repeats=repeats)
-    note, target = f"{size_mb:.0f} MB, with the command's start", ratio_at_least(0.5)
+    note, target = f"{size_mb:.0f} MB, including CLI startup", ratio_at_least(0.5)
     return [
         compare(
             "restore into one broker",

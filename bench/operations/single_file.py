@@ -29,10 +29,10 @@ def start(folder: Path, repeats: int) -> list[Row]:
 
     first_s = packed()
     found = interleave({"ours": packed, "wheels": installed}, repeats=repeats, warm_up=True)
-    what = "single file: exec until the broker listens"
+    what = "single file: start time"
     return [
         compare(what, found, "s", ours="ours", baseline="wheels", target=ratio_at_most(1.05)),
-        Row("single file: the first start, which unpacks it", first_s, "s"),
+        Row("single file: first start, with unpacking", first_s, "s"),
         Row("single file: size", file.stat().st_size / 1e6, "MB"),
     ]
 

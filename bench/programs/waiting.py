@@ -32,9 +32,9 @@ def rows(repeats: int, records: int = 1_000) -> list[Row]:
     """Measure, in turns with their baselines, on whatever cores there are."""
     with servers.broker() as address, tempfile.NamedTemporaryFile() as file:
         ways = compare_latencies(
-            "from send to a waiting consumer",
+            "end-to-end latency",
             partial(ways_us, address, records),
-            "a send and a fetch",
+            "send + fetch",
             partial(_send_and_fetch_us, address, records),
             repeats=repeats,
             p50=ratio_at_most(1.5),
@@ -53,7 +53,7 @@ def rows(repeats: int, records: int = 1_000) -> list[Row]:
 
 def _syncing_echo(file: int, repeats: int, calls: int) -> Row:
     """The floor of a synced ``send``: a server that only writes, syncs and answers."""
-    what, plain = "an echo that syncs, p50", "write + fdatasync"
+    what, plain = "echo with fdatasync, p50", "write + fdatasync"
     with tempfile.NamedTemporaryFile() as log, servers.echo(*SEND_BYTES, log.name) as echo:
         turns = {
             what: partial(echo_us, echo, *SEND_BYTES, calls),

@@ -51,7 +51,7 @@ def memory() -> list[Row]:
                 kept[name] = (broker.memory_mb() - before) * 1024 / _HELD
                 for each in held:
                     each.close()
-    what = "memory of an open TLS connection"
+    what = "memory per TLS connection"
     return [Row(what, kept["TLS"], "KiB", "plain", kept["plain"])]
 
 
@@ -77,7 +77,7 @@ def short_ones(count: int) -> list[Row]:
 
             before = open_and_close(first)
             grown = open_and_close(count) - before
-    what = f"growth over {count:,} short TLS connections, after {first:,} others"
+    what = f"memory growth over {count:,} short TLS connections, after {first:,} for warm-up"
     return [Row(what, grown, "MiB", target=at_most(10))]
 
 
@@ -85,18 +85,18 @@ def stalls(repeats: int) -> list[Row]:
     """Measure how long the event loop stands still while many clients come at once."""
     late, idle, worked = map(Sample, zip(*(_storm() for _ in range(repeats)), strict=True))
     beyond = Sample(tuple(a - b for a, b in zip(late.values, idle.values, strict=True)))
-    what = f"longest loop stall while {_AT_ONCE} clients shake hands"
+    what = f"longest loop stall during {_AT_ONCE} TLS handshakes"
     return [
-        Row(what, late.median, "ms", "idle loop beside", idle.median, None, "", late, idle),
+        Row(what, late.median, "ms", "idle process", idle.median, None, "", late, idle),
         Row(
-            "that stall minus the idle loop's",
+            "longest handshake stall, minus an idle process's",
             beyond.median,
             "ms",
             target=at_most(10),
             sample=beyond,
         ),
         Row(
-            "longest stall by the loop's own work",
+            "longest handshake stall caused by the loop itself",
             worked.median,
             "ms",
             target=at_most(10),

@@ -43,7 +43,10 @@ def without_certificates(repeats: int) -> list[Row]:
     """Measure plain loopback beside the last version that had no security."""
     rows = []
     with both_versions(_BEFORE, None) as sides:
-        for name, what in (("send", "plain send acks=1"), ("fetch", "plain fetch of one record")):
+        for name, what in (
+            ("send", "plaintext send acks=1"),
+            ("fetch", "plaintext fetch of one record"),
+        ):
             contenders = {
                 key: partial(one_core.measure, name) for key, (_, one_core) in sides.items()
             }
@@ -145,5 +148,5 @@ def verdicts(repeats: int) -> list[Row]:
     )
     times = [min(timer.repeat(5, _VERDICTS)) / _VERDICTS * 1e6 for _ in range(repeats)]
     sample = Sample(tuple(times))
-    what = "allow a repeated request (beside the fast lanes, which ask for nothing)"
+    what = "cached authorization check, outside the fast paths"
     return [Row(what, sample.median, "µs", target=at_most(0.2), sample=sample)]

@@ -74,7 +74,9 @@ def scans_beside_writes(arena: Arena) -> list[Row]:
     after_what = f"scan of 10 right after {len(pairs):,} puts"
     return [
         *rows(after_what, each(after), "µs", limit),
-        *rows("a put and a scan of 10 in turns", each(in_turns), "µs", limit, "after the same"),
+        *rows(
+            "alternating put and scan of 10", each(in_turns), "µs", limit, "after the initial puts"
+        ),
     ]
 
 
@@ -151,4 +153,4 @@ def keys_alone(arena: Arena) -> list[Row]:
             contender.close()
             engines.wipe(arena.path(name, "keys"))
     note = f"{LARGE_VALUES:,} values of {LARGE_VALUE_BYTES:,} bytes"
-    return rows("keys alone, a key", samples, "µs", {"LevelDB": ratio_at_most(2.0)}, note)
+    return rows("key-only scan, per key", samples, "µs", {"LevelDB": ratio_at_most(2.0)}, note)

@@ -67,7 +67,7 @@ def growth_rows(found: Curves) -> list[Row]:
             if name == OURS and len(of_engine) > 1:
                 continue
             made.extend(
-                Row(f"{operation} of {size:,}, an entry", cost, "µs", *beside)
+                Row(f"{operation} of {size:,}, per entry", cost, "µs", *beside)
                 for (size, cost), beside in zip(mine, _beside(name, points), strict=True)
             )
             if len(points) > 1:

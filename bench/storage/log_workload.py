@@ -33,7 +33,7 @@ GROUP_BYTES = 1 << 20
 COPY_BYTES = 16 << 20
 """This equals the size of the tree's flushes."""
 
-TWICE = "the same bytes twice"
+TWICE = "double write"
 
 KEPT_SHARE = 0.5
 """Retention keeps this share of the written data; the rest is range-deleted meanwhile."""

@@ -154,9 +154,9 @@ def _warm_reads(arena: Arena, names: list[str]) -> list[Row]:
         return [
             *rows("get, warm cache", each(lambda c: gets(c, present)), "µs", rocks),
             *rows("get, missing key", each(lambda c: gets(c, missing)), "µs", {}),
-            *rows("multi_get of 100, a key", each(many), "µs", {}),
-            *rows("scan forward, an entry", each(scan), "µs", level),
-            *rows("scan backward, an entry", each(scan_backward), "µs", {}),
+            *rows("multi_get of 100, per key", each(many), "µs", {}),
+            *rows("scan forward, per entry", each(scan), "µs", level),
+            *rows("scan backward, per entry", each(scan_backward), "µs", {}),
             *rows("first by prefix", each(first), "µs", {}),
             *rows("last by prefix", each(last), "µs", {}),
         ]

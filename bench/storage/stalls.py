@@ -108,7 +108,7 @@ def stalls(arena: Arena, seconds: float) -> tuple[list[Row], dict[str, list[floa
                     f"loop stall {what}, {name}",
                     percentile(late, share),
                     "ms",
-                    "no tree",
+                    "without storage",
                     percentile(plain, share),
                     target,
                     f"{len(late):,} ticks in {seconds:g} s of writing {written[name]:.0f} MB/s",

@@ -13,7 +13,7 @@ PROGRAMS = (
     ("submit_async", "await submit", "records/s"),
     ("iterate", "for record in consumer", "records/s"),
     ("poll", "poll", "records/s"),
-    ("way", "from send to a waiting consumer, p50", "µs"),
+    ("way", "end-to-end latency, p50", "µs"),
 )
 """The programs that `bench.versions.side` runs: name, title and unit."""
 
