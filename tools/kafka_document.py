@@ -96,7 +96,7 @@ created with the default retention and cleanup policy.
 - [Connect, Streams, Flink, Spark and Debezium](connectors.md)
 - TLS with SASL: kcat, confluent-kafka, kafka-python and Kafka's console producer
 
-[25 bugs of other implementations](../testing/kafka-failures.md) each have a test.
+[25 bugs of other implementations](../../tests/catalogs/kafka.md) each have a test.
 [The benchmarks](../benchmarks/kafka.md#kafka-clients) compare speed and memory with Apache Kafka.
 
 ## Upstream test suites

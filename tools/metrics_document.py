@@ -19,8 +19,16 @@ These metrics appear in addition:
 
 - With TLS: `streambus_certificate_expires_seconds` (label `kind`), `streambus_audit_entries_total`,
   and `streambus_audit_problem` (1 while the audit log cannot be written).
-- On the controller, once a backup has begun: `streambus_backup_behind_records` (committed records
-  not yet saved), and the [ages of restore points](../operations/backup.md)."""
+- On the controller, once a [backup](../operations/backup.md) has begun:
+
+| Metric | Meaning |
+|---|---|
+| `streambus_backup_age_seconds` | Age of the newest restore point; alert above 60. |
+| `streambus_backup_exact_age_seconds` | Age of the newest exact restore point, \
+or of the first if none is exact; alert above 60. |
+| `streambus_backup_verified_age_seconds` | Age of the newest verified restore point. |
+| `streambus_backup_restored_age_seconds` | Age of the newest point that passed a restore test. |
+| `streambus_backup_behind_records` | Committed records that are not saved yet. |"""
 
 
 def _table(url: str) -> list[str]:

@@ -8,14 +8,14 @@ import pytest
 
 from tests.repository.conftest import ROOT
 
-FOLDER = ROOT / "docs/testing"
+FOLDER = ROOT / "tests/catalogs"
 _ROW = re.compile(r"^\| (\d+) \|.*\| ([^|]+) \|$", re.MULTILINE)
 _TEST = re.compile(r"\[`(\w+)`\]\(([^)]+)\)")
 
 
 @pytest.mark.parametrize(
     ("table", "count"),
-    [("failures.md", 56), ("kafka-failures.md", 25), ("security-failures.md", 50)],
+    [("coordination.md", 56), ("kafka.md", 25), ("security.md", 50)],
 )
 def test_each_failure_has_a_test(table: str, count: int) -> None:
     rows = _ROW.findall((FOLDER / table).read_text("utf-8"))

@@ -1,1 +1,1 @@
-"""Attacks on a secured broker, and the seeded bugs of docs/testing/security-failures.md."""
+"""Attacks on a secured broker, and the seeded bugs of tests/catalogs/security.md."""

@@ -1,4 +1,4 @@
-"""For each row of docs/testing/security-failures.md, its guards taken out one at a time.
+"""For each row of tests/catalogs/security.md, its guards taken out one at a time.
 
 A name begins with the number of its row. The row links to the test that has to fail.
 """

@@ -15,7 +15,7 @@ from tests.security.mutant_list import MUTANTS
 if TYPE_CHECKING:
     from tests.support.seeded_bugs import Mutant
 
-_TABLE = ROOT / "docs/testing/security-failures.md"
+_TABLE = ROOT / "tests/catalogs/security.md"
 
 
 def row_of(mutant: Mutant) -> int:

@@ -1,4 +1,4 @@
-"""Failures of other systems that no other test covers (`docs/testing/failures.md`)."""
+"""Failures of other systems that no other test covers (`tests/catalogs/coordination.md`)."""
 
 from __future__ import annotations
 
