@@ -65,7 +65,7 @@ def main(arguments: list[str]) -> int:
         rows, kills = failover.rows(given.kills)
         add("failover", rows)
         if save:
-            plots.gaps(kills)
+            plots.plot_failover(kills)
     if "catchup" in given.only:
         add("catchup", catching_up.rows(given.gigabytes))
     if "partitions" in given.only:
@@ -79,5 +79,5 @@ def main(arguments: list[str]) -> int:
             else:
                 add("partitions", partitions.rows(costs[-1]))
         if save and costs:
-            plots.many(costs)
+            plots.plot_partitions(costs)
     return report.finish(save=save) or failed

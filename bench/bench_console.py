@@ -21,7 +21,7 @@ _BATCH_RECORDS, _REQUEST_RECORDS = 1000, 100_000
 _SEARCHED = 120_000
 
 
-class Visitor:
+class ConsoleClient:
     """Reads pages over one connection, as a browser does."""
 
     def __init__(self, address: str) -> None:
@@ -74,7 +74,7 @@ def pages(records: int, repeats: int) -> list[Row]:
         try:
             size_bytes = _fill(broker.address, records)
             time.sleep(_SETTLE_S)
-            visitor = Visitor(http)
+            visitor = ConsoleClient(http)
             first_ms = visitor.time_ms("")
             views = Sample(tuple(visitor.time_ms("topic?name=orders") for _ in range(repeats)))
             line = f"value.user = nobody and offset < {_SEARCHED // _PARTITIONS}"
@@ -100,7 +100,7 @@ def memory() -> list[Row]:
             _fill(broker.address, 1000)
             time.sleep(_SETTLE_S)
             before_mb = broker.memory_mb()
-            visitor = Visitor(http)
+            visitor = ConsoleClient(http)
             for page in _PAGES:
                 visitor.time_ms(page)
             grown_mb = broker.memory_mb() - before_mb

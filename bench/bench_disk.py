@@ -39,7 +39,7 @@ def _wait(condition: Callable[[], bool], interval_s: float) -> None:
 
 
 @contextlib.contextmanager
-def _serving(folder: Path) -> Iterator[tuple[str, int]]:
+def _running_broker(folder: Path) -> Iterator[tuple[str, int]]:
     """Run a broker; give its address and process id once it accepts connections."""
     with socket.create_server(("127.0.0.1", 0)) as probe:
         port = probe.getsockname()[1]
@@ -103,7 +103,7 @@ def measure(folder: Path, partitions: int, gigabytes: float, batch_bytes: int | 
     """Fill a broker, restart it and delete its topic."""
     batch_bytes = batch_bytes or min(512 << 10, ROUND_BYTES // partitions)
     tree = folder / "data"
-    with _serving(folder) as (address, pid):
+    with _running_broker(folder) as (address, pid):
         began = time.monotonic()
         written = _fill(address, partitions, gigabytes * 1e9, batch_bytes)
         rate = written / (time.monotonic() - began) / 1e6
@@ -112,7 +112,7 @@ def measure(folder: Path, partitions: int, gigabytes: float, batch_bytes: int | 
         peak_kib = _counter(pid, "status", "VmHWM")
         files = len(list(tree.iterdir()))
     began = time.monotonic()
-    with _serving(folder) as (address, pid), Admin(address) as admin:
+    with _running_broker(folder) as (address, pid), Admin(address) as admin:
         ends = {each.latest for each in admin.describe_topic("large").partitions}
         start_s = time.monotonic() - began
         assert ends == {written // max(batch_bytes, len(MARK)) // partitions}, ends

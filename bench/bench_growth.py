@@ -13,7 +13,7 @@ from dataclasses import replace
 
 from bench.client import servers
 from bench.growth import plots, sizes
-from bench.growth.gauge import Reading, gauged
+from bench.growth.gauge import Reading, monitored_broker
 from bench.report import Report, Row, ratio_at_most
 
 _PARTS = {
@@ -32,7 +32,7 @@ _FLAT = ratio_at_most(1.2)
 def _curve(part: str) -> dict[int, Reading]:
     grow, steps = _PARTS[part]
     curve = {}
-    with servers.one_core(), gauged(*_ADMIT_ALL) as gauge:
+    with servers.one_core(), monitored_broker(*_ADMIT_ALL) as gauge:
         for size in grow(gauge.address, steps):
             time.sleep(_SETTLE_S)
             curve[size] = gauge.read()

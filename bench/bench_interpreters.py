@@ -14,7 +14,7 @@ from contextlib import ExitStack, closing
 from functools import partial
 
 from bench.report import Report, compare, interleave
-from bench.versions.environments import PROGRAMS, Side
+from bench.versions.environments import PROGRAMS, VersionProcess
 
 _DESCRIBE = """
 import platform, sys, sysconfig
@@ -40,7 +40,7 @@ def main(arguments: list[str]) -> int:
         for python in (options.baseline, *options.others):
             version = subprocess.check_output([python, "-c", _DESCRIBE], text=True)
             compiled = stack.enter_context(tempfile.TemporaryDirectory(prefix="streambus-bench-"))
-            sides[f"on {version}:"] = stack.enter_context(closing(Side(python, compiled)))
+            sides[f"on {version}:"] = stack.enter_context(closing(VersionProcess(python, compiled)))
         baseline, *others = sides
         for name, what, unit in PROGRAMS:
             turns = {version: partial(side.measure, name) for version, side in sides.items()}

@@ -117,7 +117,7 @@ def records(count: int, key_bytes: int) -> dict[str, dict[str, Callable[[], Any]
     return {f"decode a batch: {suffix}": read, f"encode a batch: {suffix}": write}
 
 
-def stored() -> dict[str, dict[str, Callable[[], Any]]]:
+def storage_cases() -> dict[str, dict[str, Callable[[], Any]]]:
     """Time a broker's work on a batch of 1,000 records: storing, serving, translating."""
     values: list[bytes | None] = [b"x" * 100] * 1000
     batch = kafka.encode_record_batch(values, base_timestamp_ms=_NOW_MS)
@@ -162,5 +162,5 @@ def main(arguments: list[str]) -> int:
     report.add(*rows(messages(small), options.repeats, _LOOPS, [3.6, 2.6]))
     report.add(*rows(records(1000, 0), options.repeats, 2, [1650, 570]))
     report.add(*rows(records(1000, 8), options.repeats, 2, [1970, 750]))
-    report.add(*rows(stored(), options.repeats, 5, [20, 20, 750]))
+    report.add(*rows(storage_cases(), options.repeats, 5, [20, 20, 750]))
     return report.finish(save=options.record, strict=options.strict)

@@ -33,7 +33,7 @@ def _seconds_until(holds: Callable[[], bool], began_s: float) -> float:
     return time.perf_counter() - began_s
 
 
-class Copies:
+class CopyBenchmark:
     """A topic on broker 1 of the source, which is copied repeatedly."""
 
     def __init__(self, address: str, source: Admin, target: Admin, megabytes: int) -> None:
@@ -45,7 +45,7 @@ class Copies:
     def fill(self, batch_records: int) -> None:
         """Create the topic, with the given number of records per batch."""
         self._source.create_topic(TOPIC, partitions=PARTITIONS, replication_factor=1)
-        self._place((1,))
+        self._reassign((1,))
         values = [os.urandom(VALUE_BYTES) for _ in range(batch_records)]
         size_bytes = batch_records * VALUE_BYTES
         with Producer(self._address, acks=1) as producer:
@@ -54,15 +54,15 @@ class Copies:
                     producer.submit_many(TOPIC, values, partition=partition)
                 producer.flush()
 
-    def _place(self, replicas: tuple[int, ...]) -> float:
+    def _reassign(self, replicas: tuple[int, ...]) -> float:
         began_s, admin = time.perf_counter(), self._source
         admin.reassign({TopicPartition(TOPIC, each): replicas for each in range(PARTITIONS)})
         return _seconds_until(lambda: not admin.describe_cluster().troubles, began_s)
 
     def replicate(self) -> float:
         """Add a second replica, then remove it; return MB/s."""
-        taken_s = self._place((1, 2))
-        self._place((1,))
+        taken_s = self._reassign((1, 2))
+        self._reassign((1,))
         return self._megabytes / taken_s
 
     def link(self) -> float:
@@ -94,7 +94,7 @@ def main(arguments: list[str]) -> int:
         west.start()
         stack.callback(west.stop)
         source, target = (stack.enter_context(Admin(each.address)) for each in (east, west))
-        copies = Copies(east.address, source, target, options.megabytes)
+        copies = CopyBenchmark(east.address, source, target, options.megabytes)
         for batch_records in (200, 8):
             copies.fill(batch_records)
             contenders = {"link": copies.link, "new replica": copies.replicate}

@@ -78,7 +78,7 @@ class Contender:
         text = Path(f"/proc/{self.pid}/stat").read_text(encoding="ascii")
         return text.rpartition(") ")[2].split()
 
-    def processor_s(self) -> float:
+    def cpu_s(self) -> float:
         """The CPU time used so far."""
         fields = self._stat()
         return (int(fields[11]) + int(fields[12])) / _TICKS_PER_S
@@ -89,12 +89,12 @@ class Contender:
 
     def cost_of(self, work: Callable[[], float]) -> float:
         """Measure the broker's cost of a client workload."""
-        before_s = self.processor_s()
+        before_s = self.cpu_s()
         work()
-        return self.processor_s() - before_s
+        return self.cpu_s() - before_s
 
 
-def _tool(name: str, contender: Contender, *arguments: str) -> str:
+def _run_perf_tool(name: str, contender: Contender, *arguments: str) -> str:
     """The output of one of Kafka's performance tools."""
     command = (
         "java", "-Xmx512m", "-Dorg.slf4j.simpleLogger.defaultLogLevel=error", "-cp", f"{jars()}/*",
@@ -104,23 +104,23 @@ def _tool(name: str, contender: Contender, *arguments: str) -> str:
     return subprocess.run(command, capture_output=True, text=True, check=True).stdout
 
 
-def java_produces(contender: Contender, count: int, acks: str) -> float:
+def java_produce_rate(contender: Contender, count: int, acks: str) -> float:
     """Records a second."""
-    output = _tool(
+    output = _run_perf_tool(
         "ProducerPerformance", contender, "--topic", _TOPICS[acks], "--num-records", str(count),
         "--throughput", "-1", "--command-property", f"acks={acks}",
     )  # fmt: skip
     return float(output.rpartition(" sent, ")[2].split()[0])
 
 
-def java_echoes(contender: Contender, count: int) -> float:
+def java_latency_us(contender: Contender, count: int) -> float:
     """Mean microseconds from sending a record to reading it."""
     arguments = ("--topic", "echo", "--num-records", str(count), "--producer-acks", "1")
-    output = _tool("EndToEndLatency", contender, *arguments)
+    output = _run_perf_tool("EndToEndLatency", contender, *arguments)
     return float(output.partition("Avg latency:")[2].split()[0]) * 1000
 
 
-def confluent_produces(contender: Contender, count: int, acks: str = "1") -> float:
+def confluent_produce_rate(contender: Contender, count: int, acks: str = "1") -> float:
     """Records a second."""
     library, topic = import_module("confluent_kafka"), _TOPICS[acks]
     settings = {"bootstrap.servers": contender.address, "acks": acks, "linger.ms": 5}
@@ -133,7 +133,7 @@ def confluent_produces(contender: Contender, count: int, acks: str = "1") -> flo
     return count / (time.perf_counter() - began_s)
 
 
-def confluent_consumes(contender: Contender, count: int) -> float:
+def confluent_consume_rate(contender: Contender, count: int) -> float:
     """Records per second, measured from the first record."""
     library = import_module("confluent_kafka")
     settings = {"bootstrap.servers": contender.address, "group.id": "bench"}
@@ -149,7 +149,7 @@ def confluent_consumes(contender: Contender, count: int) -> float:
     return count / took_s
 
 
-def echoes(contender: Contender, count: int) -> Sample:
+def end_to_end_latencies_us(contender: Contender, count: int) -> Sample:
     """Microseconds from sending a record to reading it, record by record."""
     library = import_module("confluent_kafka")
     producer = library.Producer({"bootstrap.servers": contender.address, "acks": 1, "linger.ms": 0})
@@ -183,9 +183,9 @@ class Figure(NamedTuple):
 def java_figures(count: int) -> Iterator[Figure]:
     """Measure with Kafka's own performance tools; each round starts a new JVM."""
     for acks in _TOPICS:
-        produces = partial(java_produces, count=count, acks=acks)
+        produces = partial(java_produce_rate, count=count, acks=acks)
         yield Figure(f"produce, ProducerPerformance, acks={acks}", "records/s", produces, _FASTER)
-    echo = partial(java_echoes, count=count // _RECORDS_PER_ECHO)
+    echo = partial(java_latency_us, count=count // _RECORDS_PER_ECHO)
     yield Figure("EndToEndLatency, mean", "µs", echo, _HALF)
 
 
@@ -196,14 +196,16 @@ def confluent_figures(count: int) -> Iterator[Figure]:
         return contender.cost_of(lambda: work(contender, count))
 
     def latency(share: float, contender: Contender) -> float:
-        return percentile(echoes(contender, count // _RECORDS_PER_ECHO).values, share)
+        return percentile(
+            end_to_end_latencies_us(contender, count // _RECORDS_PER_ECHO).values, share
+        )
 
     for acks in _TOPICS:
-        produces = partial(confluent_produces, count=count, acks=acks)
+        produces = partial(confluent_produce_rate, count=count, acks=acks)
         yield Figure(f"produce, confluent-kafka, acks={acks}", "records/s", produces, _FASTER)
-    consumes = partial(confluent_consumes, count=count)
+    consumes = partial(confluent_consume_rate, count=count)
     yield Figure("consume, confluent-kafka", "records/s", consumes, _FASTER)
-    for what, work in (("produce", confluent_produces), ("consume", confluent_consumes)):
+    for what, work in (("produce", confluent_produce_rate), ("consume", confluent_consume_rate)):
         yield Figure(f"broker CPU time, {what}", "s", partial(cost, work))
     for name, share in (("p50", 0.5), ("p99", 0.99)):
         yield Figure(f"end-to-end latency, {name}", "µs", partial(latency, share), _HALF)
@@ -216,7 +218,9 @@ _ONCE = (
 )
 
 
-def measured(contenders: dict[str, Contender], figure: Figure, repeats: int, part: str) -> Row:
+def measure_figure(
+    contenders: dict[str, Contender], figure: Figure, repeats: int, part: str
+) -> Row:
     """Measure both brokers in turns."""
     what, unit, measure, target = figure
     functions = {name: partial(measure, one) for name, one in contenders.items()}
@@ -234,7 +238,7 @@ def _start_ours(stack: ExitStack) -> Contender:
     return Contender(address, broker.popen.pid)
 
 
-def _child(word: str) -> int:
+def _find_child(word: str) -> int:
     """Find our process whose command line contains this word."""
     mine = os.getpid()
     children = Path(f"/proc/{mine}/task/{mine}/children").read_text(encoding="ascii").split()
@@ -265,12 +269,12 @@ def main(arguments: list[str]) -> int:
         ours = _start_ours(stack)
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="streambus-bench-")))
         theirs = Contender(
-            stack.enter_context(running_kafka(folder, jvm=SERVER_JVM)), _child("kafka.Kafka")
+            stack.enter_context(running_kafka(folder, jvm=SERVER_JVM)), _find_child("kafka.Kafka")
         )
         contenders = {THEIRS: theirs, OURS: ours}
         for part in options.only:
             for figure in PARTS[part](options.records):
-                report.add(measured(contenders, figure, options.repeats, part))
+                report.add(measure_figure(contenders, figure, options.repeats, part))
         if "confluent" in options.only:
-            report.add(*(measured(contenders, figure, 1, "confluent") for figure in _ONCE))
+            report.add(*(measure_figure(contenders, figure, 1, "confluent") for figure in _ONCE))
     return report.finish(save=options.record, strict=options.strict)

@@ -26,9 +26,9 @@ from streambus_migrate.checking.verifier import verify_topic
 from streambus_migrate.clusters import open_clusters
 from streambus_migrate.copying.copier import Copier
 from streambus_migrate.planning import make_plan
-from streambus_migrate.source.access import Access
+from streambus_migrate.source.access import SecurityConfig
 from streambus_migrate.source.cluster import KafkaCluster
-from streambus_migrate.target import create_copy
+from streambus_migrate.target import create_target_topic
 from tests.support.kafka import SERVER_JVM, KafkaMissingError, running_kafka
 
 if TYPE_CHECKING:
@@ -38,7 +38,7 @@ TOPIC, PARTITIONS, VALUE_BYTES = "records", 2, 1024
 _PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 
 
-class Moves:
+class MigrationBenchmark:
     """A topic that is copied repeatedly.
 
     Args:
@@ -54,7 +54,7 @@ class Moves:
         self._confluent: Any = import_module("confluent_kafka")
         self.grown_mib: list[float] = []
         self._fill(records)
-        self._plan: Plan = asyncio.run(self._look())
+        self._plan: Plan = asyncio.run(self._inspect_source())
 
     def _fill(self, records: int) -> None:
         admin = import_module("confluent_kafka.admin")
@@ -70,8 +70,8 @@ class Moves:
                 producer.flush()
         producer.flush()
 
-    async def _look(self) -> Plan:
-        async with KafkaCluster(self._source, Access()) as cluster:
+    async def _inspect_source(self) -> Plan:
+        async with KafkaCluster(self._source, SecurityConfig()) as cluster:
             return await make_plan(cluster, self._source, "", self._target, [TOPIC], 0)
 
     def consume(self) -> float:
@@ -101,9 +101,9 @@ class Moves:
         return asyncio.run(self._copy())
 
     async def _copy(self) -> float:
-        plan, [topic] = self._plan, self._plan.moving
+        plan, [topic] = self._plan, self._plan.included_topics
         async with open_clusters(plan) as clusters:
-            await create_copy(clusters.admin, plan, topic)
+            await create_target_topic(clusters.admin, plan, topic)
             copier = Copier(clusters, plan, [topic])
             began_s = time.perf_counter()
             copying = asyncio.create_task(copier.run(until_caught_up=True))
@@ -123,12 +123,12 @@ class Moves:
         return asyncio.run(self._verify())
 
     async def _verify(self) -> float:
-        [topic] = self._plan.moving
+        [topic] = self._plan.included_topics
         async with open_clusters(self._plan) as clusters:
             began_s = time.perf_counter()
             proofs = await verify_topic(clusters, self._plan, topic)
             passed_s = time.perf_counter() - began_s
-        assert all(proof.is_whole for proof in proofs)
+        assert all(proof.is_complete for proof in proofs)
         return self._megabytes / passed_s
 
 
@@ -164,7 +164,7 @@ def main(arguments: list[str]) -> int:
         except KafkaMissingError as error:
             print(f"nothing to move: {error}", file=sys.stderr)
             return 0
-        moves = Moves(source, target, options.records)
+        moves = MigrationBenchmark(source, target, options.records)
         contenders = {"consumer": moves.consume, "copy": moves.copy, "verify": moves.verify}
         samples = interleave(contenders, repeats=options.repeats, warm_up=True)
         plain, copied, verified = samples.values()

@@ -75,7 +75,7 @@ def main(arguments: list[str]) -> int:
     return verdict
 
 
-def versus(
+def compare_with_pysyncobj(
     report: Report,
     what: str,
     given: argparse.Namespace,
@@ -126,7 +126,7 @@ def versus(
 def memory(report: Report, given: argparse.Namespace) -> None:
     """The library alone: three nodes in one process."""
     for clients in (1, 1000):
-        versus(
+        compare_with_pysyncobj(
             report,
             f"in memory, 3 nodes, 16 B, {clients:,} client{'s' * (clients > 1)}",
             given,
@@ -167,12 +167,12 @@ def disk(report: Report, given: argparse.Namespace) -> None:
     ):
         for name, size in SIZES.items():
             for clients in (1, 1000):
-                versus(
+                compare_with_pysyncobj(
                     report,
                     f"on disk, 3 processes, {name}, {clients:,} client{'s' * (clients > 1)}",
                     given,
                     partial(processes.load, ours, clients, size, given.seconds),
-                    partial(processes.load_theirs, clients, size, given.seconds),
+                    partial(processes.load_pysyncobj, clients, size, given.seconds),
                     latency=clients == 1,
                 )
 

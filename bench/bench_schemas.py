@@ -31,7 +31,7 @@ def schema(kind: str, number: int, fields: int) -> dict[str, str]:
     return {"schema": whole % (number, listed), "schemaType": kind}
 
 
-class Serializer:
+class RegistryClient:
     """Sends requests over one connection, as serializers do."""
 
     def __init__(self, address: str) -> None:
@@ -76,14 +76,14 @@ def _row(what: str, times_ms: list[float], bare_ms: list[float] | None = None) -
 
 
 def _kind_rows(
-    client: Serializer, bare: Serializer, kind: str, count: int, fields: int
+    client: RegistryClient, bare: RegistryClient, kind: str, count: int, fields: int
 ) -> list[Row]:
     """Measure the calls for one format; new schemas go to the broker and the baseline in turns."""
     first, *asked = [
         (f"/subjects/{kind}{each}", schema(kind, each, fields)) for each in range(count + 1)
     ]
 
-    def register(to: Serializer, some: list[tuple[str, dict[str, str]]]) -> list[float]:
+    def register(to: RegistryClient, some: list[tuple[str, dict[str, str]]]) -> list[float]:
         return [to.time_ms("POST", f"{path}/versions", body) for path, body in some]
 
     register(client, [first])  # loads the libraries
@@ -108,7 +108,7 @@ def calls(count: int, fields: int) -> list[Row]:
         stack.callback(BrokerProcess(f"{folder}/broker", "--http", http).stop)
         baseline = BrokerProcess(folder, module="bench.programs.bare_registry", data=False)
         stack.callback(baseline.stop)
-        client, bare = Serializer(http), Serializer(baseline.address)
+        client, bare = RegistryClient(http), RegistryClient(baseline.address)
         client.wait()
         rows = [row for kind in _KINDS for row in _kind_rows(client, bare, kind, count, fields)]
         by_id = [client.time_ms("GET", "/schemas/ids/1") for _ in range(count)]

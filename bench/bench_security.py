@@ -31,12 +31,12 @@ def main(arguments: list[str]) -> int:
     repeats = options.repeats
     for part, measure in (
         ("plain", partial(cost.without_certificates, repeats)),
-        ("cost", partial(cost.verdicts, repeats)),
+        ("cost", partial(cost.authorization_cost, repeats)),
         ("cost", partial(cost.round_trips, repeats, options.sends)),
         ("cost", partial(cost.bulk, repeats, options.records)),
         ("connections", partial(connections.memory)),
         ("connections", partial(connections.stalls, repeats)),
-        ("short", partial(connections.short_ones, options.short)),
+        ("short", partial(connections.connection_churn, options.short)),
     ):
         if part in (options.only or PARTS):
             report.add(*(replace(row, part=part) for row in measure()))

@@ -66,7 +66,7 @@ def main(arguments: list[str]) -> int:
     options = parser.parse_args(arguments)
     report = Report("soak", title="A long time under load", options={"minutes": options.minutes})
     moments = []
-    for moment in soak.moments(60 * options.minutes, 60 * options.minutes / _READINGS):
+    for moment in soak.run_soak(60 * options.minutes, 60 * options.minutes / _READINGS):
         print(moment, flush=True)
         moments.append(moment)
     report.add(*_rows(moments))

@@ -59,11 +59,15 @@ class _Run:
         topics = [f"topic-{number}" for number in range(options.topics)]
         groups = [f"group-{number}" for number in range(options.groups)]
         numbers = range(options.partitions // options.topics)
-        ask = partial(requests.ask_kafka, kafka)
+        ask = partial(requests.call_kafka, kafka)
         if options.profile:
             self._call("profile")
         requests.get(http, "/health")
-        measure("create topics", partial(ask, *requests.creation(topics, numbers)), always=True)
+        measure(
+            "create topics",
+            partial(ask, *requests.create_topics_request(topics, numbers)),
+            always=True,
+        )
         with Producer(address) as producer:
             for number in numbers[:100]:
                 producer.submit(topics[0], b"record", partition=number)
@@ -72,7 +76,7 @@ class _Run:
             self._call("add_groups", groups, topics[0])
             for name, action in requests.native(admin, topics, numbers).items():
                 measure(f"native: {name}", action, always=name.startswith("reset"))
-        for request, version in requests.of_kafka(topics, numbers, groups):
+        for request, version in requests.kafka_requests(topics, numbers, groups):
             name = type(request).__name__.removesuffix("Request")
             measure(f"Kafka: {name}", partial(ask, request, version))
         for path in requests.pages(topics[0]):
@@ -85,7 +89,7 @@ class _Run:
         self.rows.append(Row("garbage collection", self._collection_ms, "ms", target=_TARGET))
         self._call("collect_everything")
         self.rows.append(Row("a forced full collection", self._longest().step_ms, "ms"))
-        measure("delete topics", partial(ask, *requests.deletion(topics)))
+        measure("delete topics", partial(ask, *requests.delete_topics_request(topics)))
         measure("job: coordinate, after the deletion", partial(self._call, "run_job", "coordinate"))
 
 

@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING
 
 from bench.report import Report
 from bench.storage import contenders, everyday, growth, log_workload, opening, plots, points, stalls
-from bench.storage.arena import Arena
+from bench.storage.arena import Workspace
 from bench.storage.ours import StreamBus
 
 if TYPE_CHECKING:
@@ -63,14 +63,14 @@ def main(arguments: list[str]) -> int:
     if given.engines:
         makers = {n: makers[n] for n in makers if n in given.engines or n == StreamBus.name}
     try:
-        arena = Arena(scratch, given.entries, given.repeats, given.seed, makers)
+        arena = Workspace(scratch, given.entries, given.repeats, given.seed, makers)
         gc.freeze()  # keep the shared test data out of each contender's GC time
         return run(arena, given)
     finally:
         shutil.rmtree(scratch, ignore_errors=True)
 
 
-def run(arena: Arena, given: argparse.Namespace) -> int:
+def run(arena: Workspace, given: argparse.Namespace) -> int:
     """Run the parts in their order."""
     options = {
         "entries": arena.entries,
@@ -97,9 +97,9 @@ def run(arena: Arena, given: argparse.Namespace) -> int:
             title = f"{arena.entries:,} entries of 16 + 100 bytes"
             plots.bars(report.rows, "µs", "storage-points", title)
     if "everyday" in given.only:
-        add("everyday", everyday.scans_beside_writes(arena))
-        add("everyday", everyday.beyond_the_cache(arena))
-        add("everyday", everyday.keys_alone(arena))
+        add("everyday", everyday.scans_with_writes(arena))
+        add("everyday", everyday.uncached_reads(arena))
+        add("everyday", everyday.key_only_scans(arena))
     if "range" in given.only:
         add("range", points.range_deletes(arena))
     if "space" in given.only:
@@ -107,7 +107,7 @@ def run(arena: Arena, given: argparse.Namespace) -> int:
     if "open" in given.only:
         add("open", opening.after_crash(arena))
     if "large" in given.only:
-        add("large", opening.with_much_data(arena, given.open_gib))
+        add("large", opening.open_large_tree(arena, given.open_gib))
     if "log" in given.only:
         rows = log_workload.log_rows(arena, given.log_mib << 20)
         add("log", rows)

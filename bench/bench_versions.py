@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from bench.report import BENCH, Report, at_most, compare, interleave, ratio_at_most
-from bench.versions.environments import PROGRAMS, Side
+from bench.versions.environments import PROGRAMS, VersionProcess
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -58,7 +58,9 @@ def _install(commit: str, directory: Path) -> str:
 
 
 @contextlib.contextmanager
-def both_versions(commit: str, python: str | None) -> Iterator[dict[str, tuple[Side, Side]]]:
+def both_versions(
+    commit: str, python: str | None
+) -> Iterator[dict[str, tuple[VersionProcess, VersionProcess]]]:
     """Start ``this`` version and a commit's version, each on all cores and on one core."""
     with (
         tempfile.TemporaryDirectory(prefix="streambus-bench-") as name,
@@ -70,8 +72,8 @@ def both_versions(commit: str, python: str | None) -> Iterator[dict[str, tuple[S
         for version, interpreter in (("this", sys.executable), (commit, earlier)):
             compiled = str(directory / "compiled" / version)
             sides[version] = (
-                Side(interpreter, compiled),
-                Side(interpreter, compiled, "--one-core"),
+                VersionProcess(interpreter, compiled),
+                VersionProcess(interpreter, compiled, "--one-core"),
             )
             for side in sides[version]:
                 stack.callback(side.close)

@@ -23,7 +23,7 @@ from bench.report import RESULTS, Report
 from bench.workloads import results
 from bench.workloads.clusters import Kafka, streambus
 from bench.workloads.shapes import SHAPES, SYSTEMS, Shape, parse_shape
-from bench.workloads.tables import markdown, shown
+from bench.workloads.tables import format_figure, markdown
 from bench.workloads.turn import Timing, measure
 
 if TYPE_CHECKING:
@@ -77,7 +77,7 @@ class Runner:
                 del self._kafkas[shape.brokers]
                 self._warmed.clear()
             raise
-        text = ", ".join(f"{metric} {shown(figures, metric)}" for metric in figures)
+        text = ", ".join(f"{metric} {format_figure(figures, metric)}" for metric in figures)
         elapsed_s = time.monotonic() - self._began_s
         print(f"{elapsed_s:4.0f} s  {label:18}{system:12}{text}", flush=True)
         return figures
@@ -166,5 +166,7 @@ def main(arguments: list[str]) -> int:
     Console(width=None if sys.stdout.isatty() else 140).print(Markdown(markdown(figures)))
     if failed:
         print(f"not measured: {'; '.join(failed)}", file=sys.stderr)
-    missed = any(each.level == "floor" and each.met is False for each in results.judge(figures))
+    missed = any(
+        each.level == "floor" and each.met is False for each in results.check_targets(figures)
+    )
     return int(bool(failed) or (options.strict and missed))

@@ -61,7 +61,7 @@ class Speeds(NamedTuple):
     restore_bytes_per_s: float
 
 
-def measured() -> Speeds:
+def load_speeds() -> Speeds:
     """Read the speeds from ``bench/results``."""
 
     def figure(suite: str, what: str, field: str = "figure") -> float:
@@ -120,7 +120,7 @@ def _positive(text: str) -> float:
     raise argparse.ArgumentTypeError(f"{text!r} is not a number above 0")
 
 
-def answer(arguments: list[str]) -> str:
+def render_plan(arguments: list[str]) -> str:
     """Return the command's output."""
     parser = argparse.ArgumentParser(prog="hatch run capacity", description=__doc__)
     for name, text in _HELP.items():
@@ -129,9 +129,9 @@ def answer(arguments: list[str]) -> str:
             f"--{name.replace('_', '-')}", type=_positive, default=default, metavar="N",
             required=default is None, help=f"{text} [{default or 'required'}]",
         )  # fmt: skip
-    lines = plan(Load(**vars(parser.parse_args(arguments))), measured())
+    lines = plan(Load(**vars(parser.parse_args(arguments))), load_speeds())
     return "".join(f"{label:22}{text}\n" for label, text in lines.items())
 
 
 if __name__ == "__main__":
-    print(answer(sys.argv[1:]), end="")
+    print(render_plan(sys.argv[1:]), end="")

@@ -12,7 +12,7 @@ from xml.sax.saxutils import escape
 
 from bench.workloads.results import from_rows, offered_rate
 from bench.workloads.shapes import SHAPES, SYSTEMS
-from bench.workloads.tables import shown
+from bench.workloads.tables import format_figure
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -84,10 +84,10 @@ def throughput(content: dict[str, Any]) -> str:
         f"One Python program, {options['value_bytes']}-byte values in batches, not synced;"
         f" {machine['cores']} cores, {content['measured_at'][:10]}"
     )
-    return _picture(" and ".join(_PARTS.values()).lower(), lines, y, note)
+    return _render_svg(" and ".join(_PARTS.values()).lower(), lines, y, note)
 
 
-def beside_kafka(content: dict[str, Any]) -> str:
+def kafka_comparison(content: dict[str, Any]) -> str:
     """Draw every comparison with Kafka as a factor: wins to the right, losses to the left.
 
     Args:
@@ -116,7 +116,7 @@ def beside_kafka(content: dict[str, Any]) -> str:
         "Python programs, a call for each record; Kafka with confluent-kafka;"
         f" {content['machine']['cores']} cores; logarithmic"
     )
-    return _picture("StreamBus beside Apache Kafka", lines, y + _GAP, note)
+    return _render_svg("StreamBus beside Apache Kafka", lines, y + _GAP, note)
 
 
 def workloads(content: dict[str, Any]) -> str:
@@ -140,7 +140,7 @@ def workloads(content: dict[str, Any]) -> str:
         y += _THIN_ROW
         lines += [
             f'  <text class="title" x="0" y="{y + 14}">{name}</text>',
-            _small(0, y + 28, f"{SHAPES[name].rate:,} records/s"),
+            _small_text(0, y + 28, f"{SHAPES[name].rate:,} records/s"),
         ]
         for system in SYSTEMS:
             y += _THIN_ROW
@@ -150,27 +150,27 @@ def workloads(content: dict[str, Any]) -> str:
         f"Logarithmic from 1 ms. Clients and brokers share {content['machine']['cores']} cores."
         " StreamBus fsyncs; default Kafka does not."
     )
-    return _picture(title, lines, y + _GAP, note)
+    return _render_svg(title, lines, y + _GAP, note)
 
 
 def _latency_bar(shape: str, system: str, figures: dict[str, float], y: int) -> list[str]:
     p50, p99 = (max(2, round(_DECADE * math.log10(figures[name]))) for name in ("p50", "p99"))
-    label = f"{shown(figures, 'p50')} / {shown(figures, 'p99')}"
+    label = f"{format_figure(figures, 'p50')} / {format_figure(figures, 'p99')}"
     if not offered_rate(shape).met_by(figures["delivered"]):
-        label += f", delivers {shown(figures, 'delivered')}/s"
+        label += f", delivers {format_figure(figures, 'delivered')}/s"
     bar = f'  <rect fill="{_COLOURS[system]}" x="{_LABEL}" y="{y - 9}" height="10"'
     return [
         f'{bar} width="{p99}" opacity="0.4"/>',
         f'{bar} width="{p50}"/>',
-        _small(_LABEL + p99 + 6, y, label),
+        _small_text(_LABEL + p99 + 6, y, label),
     ]
 
 
-def _small(x: int, y: int, text: str) -> str:
+def _small_text(x: int, y: int, text: str) -> str:
     return f'  <text x="{x}" y="{y}" style="font-size: 11px">{text}</text>'
 
 
-def _picture(title: str, lines: list[str], y: int, note: str) -> str:
+def _render_svg(title: str, lines: list[str], y: int, note: str) -> str:
     """Add a note below content that ends at ``y``, and wrap both in the SVG frame."""
     lines.append(f'  <text x="0" y="{y + 8}">{escape(note)}</text>')
     height = y + 16

@@ -55,7 +55,7 @@ class Target:
         return value <= self.limit if self.sense == "≤" else value >= self.limit
 
     def __str__(self) -> str:
-        return f"{self.sense} {number(self.limit)}{' ×' if self.of == 'ratio' else ''}"
+        return f"{self.sense} {format_number(self.limit)}{' ×' if self.of == 'ratio' else ''}"
 
 
 def at_most(limit: float) -> Target:
@@ -224,7 +224,7 @@ def percentile(values: Sequence[float], share: float) -> float:
     return ranked[min(len(ranked) - 1, max(0, -int(-share * len(ranked) // 1) - 1))]
 
 
-def _merged(before: list[dict[str, Any]], rows: list[dict[str, Any]]) -> list[dict[str, Any]]:
+def _merge_rows(before: list[dict[str, Any]], rows: list[dict[str, Any]]) -> list[dict[str, Any]]:
     """Replace each part's old rows with its new rows, in place; new parts come last."""
     fresh: dict[str, list[dict[str, Any]]] = {}
     for row in rows:
@@ -270,7 +270,7 @@ def _cpu_model() -> str:
     return platform.processor()
 
 
-def number(value: float | None) -> str:
+def format_number(value: float | None) -> str:
     """Three significant digits, thousands separated; "–" for None."""
     if value is None:
         return "–"
@@ -305,12 +305,16 @@ class Report:
             table.add_column(heading, justify="left" if heading == "unit" else "right")
         table.add_column("")
         for row in self.rows:
-            baseline = f"{row.baseline_name} {number(row.baseline)}" if row.baseline_name else ""
+            baseline = (
+                f"{row.baseline_name} {format_number(row.baseline)}" if row.baseline_name else ""
+            )
             verdict = {True: "[green]met[/]", False: "[red]missed[/]", None: ""}[row.met]
             what = f"{row.what}\n[dim]{row.note}[/]" if row.note else row.what
-            ratio = "" if row.ratio is None else f"{number(row.ratio)} ×"
+            ratio = "" if row.ratio is None else f"{format_number(row.ratio)} ×"
             target = "" if row.target is None else str(row.target)
-            table.add_row(what, number(row.figure), row.unit, baseline, ratio, target, verdict)
+            table.add_row(
+                what, format_number(row.figure), row.unit, baseline, ratio, target, verdict
+            )
         return table
 
     def _caption(self) -> str:
@@ -341,7 +345,7 @@ class Report:
         parts = {row.part: run for row in self.rows if row.part}
         if parts and path.exists():
             before = json.loads(path.read_text(encoding="utf-8"))
-            rows = _merged(before["rows"], rows)
+            rows = _merge_rows(before["rows"], rows)
             parts = {**before.get("parts", {}), **parts}
         content = {
             "version": JSON_VERSION,

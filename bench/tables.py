@@ -15,9 +15,9 @@ import json
 import re
 from typing import TYPE_CHECKING, Any
 
-from bench.capacity import answer
-from bench.chart import beside_kafka, throughput
-from bench.report import BENCH, PLOTS, RESULTS, number
+from bench.capacity import render_plan
+from bench.chart import kafka_comparison, throughput
+from bench.report import BENCH, PLOTS, RESULTS, format_number
 from bench.workloads.results import from_rows
 from bench.workloads.tables import markdown
 
@@ -32,7 +32,7 @@ PAGES = (
 )
 CHARTS = {
     PLOTS / "throughput.svg": ("client", throughput),
-    PLOTS / "beside-kafka.svg": ("programs", beside_kafka),
+    PLOTS / "beside-kafka.svg": ("programs", kafka_comparison),
 }
 _INLINE = re.compile(
     r"(<!--= (\w+) \| ([^|]+) \| ([^|]*?) ?\| (figure|baseline|ratio) -->).*?(<!--/-->)"
@@ -41,17 +41,19 @@ _MARKED = re.compile(r"(<!-- table (\w+)( targets)? -->\n).*?(<!-- end -->)", re
 _CAPACITY = re.compile(r"(\$ hatch run capacity ([^\n]*)\n).*?(?=```)", re.DOTALL)
 
 
-def filled(text: str) -> str:
+def fill_page(text: str) -> str:
     """Fill every table and figure of a page from the results; a suite without results says so."""
     text = _MARKED.sub(
         lambda match: f"{match[1]}{_summary(match[2], targets_only=bool(match[3]))}\n{match[4]}",
         text,
     )
-    text = _CAPACITY.sub(lambda match: match[1] + answer(match[2].split()), text)
-    return _INLINE.sub(lambda match: f"{match[1]}{_single(*match.groups()[1:5])}{match[6]}", text)
+    text = _CAPACITY.sub(lambda match: match[1] + render_plan(match[2].split()), text)
+    return _INLINE.sub(
+        lambda match: f"{match[1]}{_inline_figure(*match.groups()[1:5])}{match[6]}", text
+    )
 
 
-def _single(suite: str, what: str, baseline: str, field: str) -> str:
+def _inline_figure(suite: str, what: str, baseline: str, field: str) -> str:
     """Format one figure for a sentence, with two significant digits."""
     rows = json.loads((RESULTS / f"{suite}.json").read_text(encoding="utf-8"))["rows"]
     value = next(
@@ -74,7 +76,8 @@ def details(suite: str) -> str:
     """Return every result of a suite, with the date, machine and options of each part."""
     content = json.loads((RESULTS / f"{suite}.json").read_text(encoding="utf-8"))
     runs = [
-        f"- {part}: {_run(run)}" for part, run in content.get("parts", {suite: content}).items()
+        f"- {part}: {_describe_run(run)}"
+        for part, run in content.get("parts", {suite: content}).items()
     ]
     return "\n".join([*runs, "", _table(content["rows"], targets_only=False)])
 
@@ -113,7 +116,7 @@ def _machine(machine: dict[str, Any]) -> str:
     return "{cpu}, {cores} cores, {implementation} {python}".format_map(machine)
 
 
-def _run(run: dict[str, Any]) -> str:
+def _describe_run(run: dict[str, Any]) -> str:
     """When, where and how a run, or a part of one, was measured."""
     machine = run["machine"]
     options = ", ".join(f"{name} {value}" for name, value in run["options"].items())
@@ -127,7 +130,7 @@ def _line(rows: list[dict[str, Any]]) -> str:
     notes = "; ".join(dict.fromkeys(row["note"] for row in rows if row["note"]))
     cells = (
         f"{first['what']} ({notes})" if notes else first["what"],
-        f"{number(first['figure'])} {first['unit']}",
+        f"{format_number(first['figure'])} {first['unit']}",
         "; ".join(filter(None, map(_comparison, rows))),
     )
     return "| " + " | ".join(cell.replace("|", "\\|") for cell in cells) + " |"
@@ -136,7 +139,7 @@ def _line(rows: list[dict[str, Any]]) -> str:
 def _comparison(row: dict[str, Any]) -> str:
     words = []
     if row["baseline_name"]:
-        words.append(f"{row['baseline_name']} {number(row['baseline'])}")
+        words.append(f"{row['baseline_name']} {format_number(row['baseline'])}")
     if row["ratio"] is not None:
         words.append(f"({float(format(row['ratio'], '.3g')):,g}×)")
     if row["target"]:
@@ -148,7 +151,7 @@ def _comparison(row: dict[str, Any]) -> str:
 def write() -> None:
     """Write the recorded figures into the documents."""
     for page in PAGES:
-        page.write_text(filled(page.read_text(encoding="utf-8")), encoding="utf-8")
+        page.write_text(fill_page(page.read_text(encoding="utf-8")), encoding="utf-8")
     for path in CHARTS:
         path.write_text(chart(path), encoding="utf-8")
 

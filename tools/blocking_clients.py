@@ -78,7 +78,7 @@ SENTENCES = {
 }
 
 
-def blocking(name: str) -> str:
+def render_blocking(name: str) -> str:
     """Return the unformatted source of a blocking client."""
     text = (HOME / "_aio" / f"{name}.py").read_text(encoding="utf-8")
     text = text.replace("The async", "The blocking", 1).replace(TITLE, NOTE.rstrip("\n") + "\n", 1)
@@ -90,7 +90,7 @@ def blocking(name: str) -> str:
     return text
 
 
-def meaning(text: str) -> str:
+def normalize_source(text: str) -> str:
     """Normalise source for comparison, ignoring formatting and import order."""
     tree = ast.parse(text)
     blocks = [tree.body, *(node.body for node in tree.body if isinstance(node, ast.If))]
@@ -104,5 +104,5 @@ def meaning(text: str) -> str:
 
 if __name__ == "__main__":
     for each in NAMES:
-        (HOME / "_blocking" / f"{each}.py").write_text(blocking(each), encoding="utf-8")
+        (HOME / "_blocking" / f"{each}.py").write_text(render_blocking(each), encoding="utf-8")
     print("written; now run: hatch run lint:fix")

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from streambus_broker.kafka.sasl import SASL_HANDSHAKE
-from streambus_broker.kafka.settings import FIXED, SHARED, WITHOUT_EFFECT
-from streambus_broker.kafka.table import API_VERSIONS, SERVED, api_versions_response
+from streambus_broker.kafka.settings import FIXED, IGNORED, SHARED
+from streambus_broker.kafka.table import API_VERSIONS, SUPPORTED_APIS, api_versions_response
 from streambus_protocol import kafka
 from tools import ROOT
 
@@ -160,7 +160,7 @@ def render() -> str:
     """The whole document."""
     rows = [
         (row.key, f"{row.version_min} to {row.version_max}")
-        for row in sorted(SERVED.values(), key=lambda row: row.key)
+        for row in sorted(SUPPORTED_APIS.values(), key=lambda row: row.key)
     ]
     _, newest = api_versions_response(4)
     rows.append((API_VERSIONS, f"0 to {newest}"))
@@ -172,7 +172,7 @@ def render() -> str:
     ]
     settings = _SETTINGS.format(
         settings=", ".join(f"`{name}`" for name in SHARED),
-        without_effect=", ".join(f"`{name}`" for name in sorted(WITHOUT_EFFECT)),
+        without_effect=", ".join(f"`{name}`" for name in sorted(IGNORED)),
         fixed="\n".join(
             f"| `{name}` | {f'`{value}`' if value else 'empty'} | {reason} |"
             for name, (value, reason) in FIXED.items()

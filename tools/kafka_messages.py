@@ -71,7 +71,7 @@ class Versions(NamedTuple):
         return cls(low, high) if low <= high else None
 
 
-def note_of(versions: Versions, within: Versions) -> str:
+def format_versions(versions: Versions, within: Versions) -> str:
     """Format a version range; empty if it covers all versions."""
     if versions == within:
         return ""
@@ -80,7 +80,7 @@ def note_of(versions: Versions, within: Versions) -> str:
     return f"{versions.first}-{versions.last}"
 
 
-def snake(name: str) -> str:
+def snake_case(name: str) -> str:
     """Turn ``LastKnownElr`` into ``last_known_elr``."""
     return _WORD.sub("_", name).lower()
 
@@ -128,18 +128,18 @@ class Module:
         if versions is None:
             return None
         kind = field["type"].removeprefix("[]")
-        name = _RENAMED.get(snake(field["name"]), snake(field["name"]))
+        name = _RENAMED.get(snake_case(field["name"]), snake_case(field["name"]))
         if kind[0].isupper():
             kind = self._structure(kind, field, f"{owner}.{name}", versions)
         hint = {**_PLAIN, **_OWN}.get(kind, kind)
         if field["type"].startswith("[]"):
             hint = f"tuple[{hint}, ...]"
-        notes = [note_of(versions, within)]
+        notes = [format_versions(versions, within)]
         nullable = Versions.parse(field.get("nullableVersions", "none"), versions)
         if nullable:
             hint += " | None"
             if nullable != versions:
-                notes.append(f"null {note_of(nullable, versions)}")
+                notes.append(f"null {format_versions(nullable, versions)}")
         if "tag" in field:
             assert Versions.parse(field["taggedVersions"], versions) == versions
             notes.append(f"tag {field['tag']}")
@@ -277,7 +277,7 @@ def render(*, with_errors: bool = True) -> dict[str, str]:
         files["_error_codes.py"] = render_errors()
     for request, response in pairs:
         module = Module(request, response)
-        files[f"messages/{snake(module.name)}.py"] = module.render()
+        files[f"messages/{snake_case(module.name)}.py"] = module.render()
     return files
 
 

@@ -7,7 +7,7 @@ import re
 from typing import Any
 
 from tools import ROOT
-from tools.monitoring_table import BROKERS, CLUSTER, TABLE, TRAFFIC, Alarm, Row
+from tools.monitoring_table import BROKERS, CLUSTER, TABLE, TRAFFIC, AlertRule, Panel
 
 FOLDER = ROOT / "deploy" / "monitoring"
 TITLES = {
@@ -28,7 +28,7 @@ def rules() -> str:
     return "\n".join(lines) + "\n"
 
 
-def _rule(alarm: Alarm) -> list[str]:
+def _rule(alarm: AlertRule) -> list[str]:
     severity = "critical" if alarm.urgent else "warning"
     return [
         f"      - alert: {alarm.name}",
@@ -41,7 +41,7 @@ def _rule(alarm: Alarm) -> list[str]:
     ]
 
 
-def scraping() -> str:
+def scrape_config() -> str:
     """A Prometheus configuration template; group metrics are scraped from every broker, too."""
     jobs = "".join(
         f"  - job_name: {name}\n    metrics_path: {path}\n"
@@ -77,14 +77,14 @@ def dashboard(name: str) -> str:
     return json.dumps(whole, indent=1) + "\n"
 
 
-def of_one_cluster(expression: str) -> str:
+def scope_to_cluster(expression: str) -> str:
     """Restrict a query to the selected cluster, and match its rate windows to the graph's step."""
     expression = re.sub(r"\b(streambus|process)_\w+", r'\g<0>{job="$cluster"}', expression)
     expression = re.sub(r"\bkafka_\w+", r'\g<0>{job="${cluster}-groups"}', expression)
     return expression.replace("[1m]", "[$__rate_interval]")
 
 
-def _panel(number: int, row: Row) -> dict[str, Any]:
+def _panel(number: int, row: Panel) -> dict[str, Any]:
     return {
         "id": number + 1,
         "type": "timeseries",
@@ -98,7 +98,7 @@ def _panel(number: int, row: Row) -> dict[str, Any]:
             {
                 "refId": chr(65 + at),
                 "datasource": SOURCE,
-                "expr": of_one_cluster(expression),
+                "expr": scope_to_cluster(expression),
                 "legendFormat": legend,
             }
             for at, (expression, legend) in enumerate(row.curves)
@@ -108,7 +108,7 @@ def _panel(number: int, row: Row) -> dict[str, Any]:
 
 def files() -> dict[str, str]:
     """Name → content of every file."""
-    texts = {"alerts.yml": rules(), "prometheus.yml": scraping()}
+    texts = {"alerts.yml": rules(), "prometheus.yml": scrape_config()}
     return texts | {f"{name}.json": dashboard(name) for name in TITLES}
 
 

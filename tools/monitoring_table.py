@@ -11,7 +11,7 @@ CLUSTER, TRAFFIC, BROKERS = "cluster", "traffic", "brokers"
 """The dashboards."""
 
 
-class Alarm(NamedTuple):
+class AlertRule(NamedTuple):
     """A Prometheus alert rule.
 
     Attributes:
@@ -31,7 +31,7 @@ class Alarm(NamedTuple):
     do: str
 
 
-class Row(NamedTuple):
+class Panel(NamedTuple):
     """One dashboard panel.
 
     Attributes:
@@ -46,7 +46,7 @@ class Row(NamedTuple):
     title: str
     unit: str
     curves: tuple[tuple[str, str], ...]
-    alarms: tuple[Alarm, ...] = ()
+    alarms: tuple[AlertRule, ...] = ()
 
 
 _BROKER_JOBS = '{job=~"streambus.*", job!~".*-groups"}'
@@ -57,21 +57,21 @@ _HANDLING = (
 )
 _SEE_HEALTH = "streambus cluster health names the cause and the remedy."
 TABLE = (
-    Row(
+    Panel(
         CLUSTER, "Can write, read, lose a broker", "short",
         (("max by (job) (streambus_cluster_can_write)", "write"),
          ("max by (job) (streambus_cluster_can_read)", "read"),
          ("max by (job) (streambus_cluster_can_lose_broker)", "lose a broker")),
         (  # Use the maximum: a partitioned broker reports an outage that clients do not see.
-            Alarm(
+            AlertRule(
                 "StreambusCannotWrite", "max by (job) (streambus_cluster_can_write) == 0",
                 "1m", True, "Partitions of {{ $labels.job }} accept no records.", _SEE_HEALTH,
             ),
-            Alarm(
+            AlertRule(
                 "StreambusCannotRead", "max by (job) (streambus_cluster_can_read) == 0",
                 "1m", True, "Records of {{ $labels.job }} cannot be read.", _SEE_HEALTH,
             ),
-            Alarm(
+            AlertRule(
                 "StreambusCannotLoseBroker",
                 "max by (job) (streambus_cluster_can_lose_broker) == 0"
                 ' unless on (job) streambus_cluster_warnings{code="single_broker"}',
@@ -80,69 +80,69 @@ TABLE = (
             ),
         ),
     ),
-    Row(
+    Panel(
         CLUSTER, "Health findings", "short",
         (("max by (job, code) (streambus_cluster_problems)", "{{code}}"),
          ("max by (job, code) (streambus_cluster_warnings)", "warning: {{code}}")),
         (
-            Alarm(
+            AlertRule(
                 "StreambusUnhealthy", "max by (job, code) (streambus_cluster_problems) > 0",
                 "15m", False, "{{ $labels.job }} has the problem {{ $labels.code }}.", _SEE_HEALTH,
             ),
-            Alarm(
+            AlertRule(
                 "StreambusDiskSlow",
                 'max by (job) (streambus_cluster_warnings{code="slow_disk"}) > 0',
                 "15m", False, "Syncs take over a second on {{ $value }} broker(s).", _SEE_HEALTH,
             ),
         ),
     ),
-    Row(
+    Panel(
         CLUSTER, "Brokers", "short",
         (("max by (job, state) (streambus_brokers) > 0", "{{state}}"),),
         (
-            Alarm(
+            AlertRule(
                 "StreambusBrokerAway", 'max by (job) (streambus_brokers{state="fenced"}) > 0',
                 "5m", False, "{{ $value }} broker(s) of {{ $labels.job }} are down.",
                 "Restart them; if a broker is lost, run streambus cluster replace.",
             ),
-            Alarm(
+            AlertRule(
                 "StreambusBrokerReadOnly",
                 'max by (job) (streambus_brokers{state="read_only"}) > 0',
                 "5m", True, "The storage of {{ $value }} broker(s) rejects writes.",
                 "Free space on their disks, or replace them: streambus cluster members names "
 "them.",
             ),
-            Alarm(
+            AlertRule(
                 "StreambusBrokerDown", f"up{_BROKER_JOBS} == 0", "5m", False,
                 "{{ $labels.instance }} does not respond.",
                 "Check that the broker is running, and read its log.",
             ),
         ),
     ),
-    Row(
+    Panel(
         CLUSTER, "Partitions that need attention", "short",
         (("max by (job, problem) (streambus_troubled_partitions)", "{{problem}}"),),
         (
-            Alarm(
+            AlertRule(
                 "StreambusPartitionsOffline",
                 'max by (job) (streambus_troubled_partitions{problem="offline"}) > 0',
                 "1m", True, "{{ $value }} partition(s) have no leader and are offline.",
                 "Bring back the brokers that hold them: streambus cluster check names them.",
             ),
-            Alarm(
+            AlertRule(
                 "StreambusPartitionsUnderMinInSync",
                 'max by (job) (streambus_troubled_partitions{problem="under_min_in_sync"}) > 0',
                 "1m", True, "{{ $value }} partition(s) refuse records sent with acks=all.",
                 "Bring back the brokers that hold them: streambus cluster check names them.",
             ),
-            Alarm(
+            AlertRule(
                 "StreambusPartitionsUnderReplicated",
                 'max by (job) (streambus_troubled_partitions{problem="under_replicated"}) > 0',
                 "15m", False, "{{ $value }} partition(s) have too few replicas in sync.",
                 "See streambus cluster check; streambus cluster copies shows the catch-up "
 "progress.",
             ),
-            Alarm(
+            AlertRule(
                 "StreambusMoveTakesLong",
                 'max by (job) (streambus_troubled_partitions{problem="reassigning"}) > 0',
                 "1d", False, "{{ $value }} partition(s) have been moving for a day.",
@@ -150,55 +150,55 @@ TABLE = (
             ),
         ),
     ),
-    Row(
+    Panel(
         CLUSTER, "Controllers", "short",
         (("sum by (job) (streambus_controller)", "controllers"),),
         (
-            Alarm(
+            AlertRule(
                 "StreambusNoController", "sum by (job) (streambus_controller) == 0", "1m", True,
                 "{{ $labels.job }} has no controller: no majority of its voters agree.",
                 "Start voters until a majority runs: streambus cluster members names them.",
             ),
         ),
     ),
-    Row(
+    Panel(
         CLUSTER, "Damage on disks", "short",
         (
             ("streambus_damaged_places", "{{instance}} not mended"),
             ("increase(streambus_damage_found_total[1d])", "{{instance}} found in a day"),
         ),
         (
-            Alarm(
+            AlertRule(
                 "StreambusRecordsDamaged", "streambus_damaged_places > 0", "10m", True,
                 "{{ $labels.instance }} has damaged records that no other broker could replace.",
                 "streambus cluster health names them and the remedy.",
             ),
-            Alarm(
+            AlertRule(
                 "StreambusDiskLosesBits", "increase(streambus_damage_found_total[7d]) > 2",
                 "0m", False, "The disk of {{ $labels.instance }} was damaged in several places.",
                 "Replace the disk: streambus cluster replace.",
             ),
         ),
     ),
-    Row(
+    Panel(
         CLUSTER, "Time since the last full scrub", "s",
         (("streambus_scrub_age_seconds", "{{instance}}"),),
         (
-            Alarm(
+            AlertRule(
                 "StreambusNotScrubbed", "streambus_scrub_age_seconds > 30 * 86400", "1h", False,
                 "{{ $labels.instance }} has not completed a scrub for a month.",
                 "Raise scrub_bytes_per_s: a round has to end before the broker restarts.",
             ),
         ),
     ),
-    Row(
+    Panel(
         CLUSTER, "Cluster level", "short",
         (
             ("max by (job) (streambus_cluster_level)", "in force"),
             ("min by (job) (streambus_cluster_level_possible)", "possible"),
         ),
         (
-            Alarm(
+            AlertRule(
                 "StreambusUpgradeNotEnded",
                 "min by (job) (streambus_cluster_level_possible)"
                 " > max by (job) (streambus_cluster_level)",
@@ -207,11 +207,11 @@ TABLE = (
             ),
         ),
     ),
-    Row(
+    Panel(
         TRAFFIC, "Records written", "wps",
         (("sum by (instance) (rate(streambus_produced_records_total[1m]))", "{{instance}}"),),
     ),
-    Row(
+    Panel(
         TRAFFIC, "Bytes written and read", "Bps",
         (
             ("sum (rate(streambus_produced_bytes_total[1m]))", "written"),
@@ -219,12 +219,12 @@ TABLE = (
             ("sum (rate(streambus_replicated_out_bytes_total[1m]))", "replicated"),
         ),
     ),
-    Row(
+    Panel(
         TRAFFIC, "Lag of groups", "short",
         (("sum by (consumergroup, topic) (kafka_consumergroup_lag_sum)",
           "{{consumergroup}} {{topic}}"),),
         (
-            Alarm(
+            AlertRule(
                 "StreambusGroupFallsBehind",
                 "min_over_time(kafka_consumergroup_lag_sum[1h]) > 1000"
                 " and delta(kafka_consumergroup_lag_sum[1h]) > 0",
@@ -233,84 +233,84 @@ TABLE = (
             ),
         ),
     ),
-    Row(
+    Panel(
         TRAFFIC, "Time to handle a request", "s",
         ((_HANDLING, "{{api}}"),),
     ),
-    Row(
+    Panel(
         TRAFFIC, "Refused requests and batches", "cps",
         (
             ("sum by (api) (rate(streambus_request_errors_total[1m])) > 0", "{{api}}"),
             ("sum by (error) (rate(streambus_rejected_batches_total[1m])) > 0", "{{error}}"),
         ),
     ),
-    Row(
+    Panel(
         TRAFFIC, "Oldest open transaction", "s",
         (("streambus_transaction_open_seconds_max", "{{instance}}"),),
         (
-            Alarm(
+            AlertRule(
                 "StreambusTransactionHangs", "streambus_transaction_open_seconds_max > 3600",
                 "5m", False, "A transaction has been open for an hour: its readers wait.",
                 "Find it with streambus transaction list, then abort it.",
             ),
         ),
     ),
-    Row(
+    Panel(
         BROKERS, "Ready", "bool", (("streambus_ready", "{{instance}}"),),
         (
-            Alarm(
+            AlertRule(
                 "StreambusBrokerNotReady", "streambus_ready == 0", "5m", True,
                 "{{ $labels.instance }} is running, but not ready.",
                 "streambus cluster health says why.",
             ),
         ),
     ),
-    Row(
+    Panel(
         BROKERS, "Free disk space", "percentunit",
         (("streambus_disk_free_bytes / streambus_disk_bytes", "{{instance}}"),),
         (
-            Alarm(
+            AlertRule(
                 "StreambusDiskFills", "streambus_disk_free_bytes / streambus_disk_bytes < 0.1",
                 "10m", False, "The disk of {{ $labels.instance }} is 90 % full.",
                 "Shorten the retention of large topics, or add a broker and rebalance.",
             ),
-            Alarm(
+            AlertRule(
                 "StreambusStorageFailed", "streambus_storage_failed == 1", "1m", True,
                 "The storage of {{ $labels.instance }} refuses writes.",
                 "streambus cluster health says why.",
             ),
         ),
     ),
-    Row(
+    Panel(
         BROKERS, "Time to sync", "s",
         (("rate(streambus_fsync_seconds_sum[1m]) / (rate(streambus_fsync_seconds_count[1m]) > 0)",
           "{{instance}}"),),
     ),
-    Row(
+    Panel(
         BROKERS, "Event loop lag", "s",
         (("streambus_loop_lag_max_seconds", "{{instance}}"),),
         (
-            Alarm(
+            AlertRule(
                 "StreambusBrokerOverloaded", "streambus_loop_lag_max_seconds > 0.5", "10m", False,
                 "The event loop of {{ $labels.instance }} lags by half a second.",
                 "Use a faster core, or move partition leadership to other brokers.",
             ),
         ),
     ),
-    Row(
+    Panel(
         BROKERS, "Internal errors", "short",
         (
             ("increase(streambus_unexpected_errors_total[5m])", "{{instance}} requests"),
             ("sum by (instance) (increase(streambus_job_failures_total[5m]))", "{{instance}} jobs"),
         ),
         (
-            Alarm(
+            AlertRule(
                 "StreambusUnexpectedErrors",
                 "increase(streambus_unexpected_errors_total[15m]) > 0", "0m", False,
                 "{{ $labels.instance }} had internal errors.",
                 "Run streambus diagnose, and report them.",
             ),
-            Alarm(
+            AlertRule(
                 "StreambusJobFails",
                 # The first part stays true for 15 minutes after the last failure.
                 "increase(streambus_job_failures_total[15m]) > 3"
@@ -320,44 +320,44 @@ TABLE = (
             ),
         ),
     ),
-    Row(
+    Panel(
         CLUSTER, "Links: recovery point", "s",
         (("max by (job, link) (streambus_link_lag_seconds)", "{{link}}"),),
         (
-            Alarm(
+            AlertRule(
                 "StreambusLinkBehind", "max by (job, link) (streambus_link_lag_seconds) > 60",
                 "5m", False, "Link {{ $labels.link }} is more than a minute behind its source.",
                 "streambus link status names the topics.",
             ),
-            Alarm(
+            AlertRule(
                 "StreambusLinkFails", "max by (job, link) (streambus_link_failing) > 0",
                 "5m", True, "Link {{ $labels.link }} cannot copy all records or offsets.",
                 "streambus link status says why.",
             ),
-            Alarm(
+            AlertRule(
                 "StreambusLinkStopped", "max by (job, link) (streambus_link_stopped_topics) > 0",
                 "1m", True, "Link {{ $labels.link }} has stopped copying {{ $value }} topic(s).",
                 "streambus link status says why, and what to do.",
             ),
         ),
     ),
-    Row(
+    Panel(
         CLUSTER, "Links: left to copy", "bytes",
         (("sum by (job, link) (streambus_link_lag_bytes)", "{{link}}"),),
     ),
-    Row(
+    Panel(
         CLUSTER, "Age of the backup", "s",
         (("max by (job) (streambus_backup_age_seconds)", "saved"),
          ("max by (job) (streambus_backup_exact_age_seconds)", "exact"),
          ("max by (job) (streambus_backup_verified_age_seconds)", "verified"),
          ("max by (job) (streambus_backup_restored_age_seconds)", "restored")),
         (
-            Alarm(
+            AlertRule(
                 "StreambusBackupBehind", "max by (job) (streambus_backup_age_seconds) > 60",
                 "5m", True, "The backup of {{ $labels.job }} is {{ $value }} seconds behind.",
                 "Run streambus backup status. Raise the throttle, or bring missing brokers back.",
             ),
-            Alarm(
+            AlertRule(
                 "StreambusBackupInexact",
                 "max by (job) (streambus_backup_exact_age_seconds) > 60"
                 " unless max by (job) (streambus_backup_age_seconds) > 60",
@@ -366,24 +366,24 @@ TABLE = (
 "seconds.",
                 "A partition is offline or cannot commit: streambus cluster check names it.",
             ),
-            Alarm(
+            AlertRule(
                 "StreambusBackupFails", "max by (job) (streambus_backup_failing) == 1",
                 "5m", True, "The backup of {{ $labels.job }} cannot be written or restored.",
                 "streambus backup status names the cause.",
             ),
         ),
     ),
-    Row(
+    Panel(
         BROKERS, "Connections", "short", (("streambus_connections", "{{instance}}"),),
     ),
-    Row(
+    Panel(
         BROKERS, "Memory", "bytes", (("process_resident_memory_bytes", "{{instance}}"),),
     ),
-    Row(
+    Panel(
         BROKERS, "Open files", "percentunit",
         (("process_open_fds / process_max_fds", "{{instance}}"),),
         (
-            Alarm(
+            AlertRule(
                 "StreambusFilesRunOut",
                 f"process_open_fds{_BROKER_JOBS} / process_max_fds > 0.9", "5m", False,
                 "{{ $labels.instance }} is close to its open file limit.",
@@ -391,18 +391,18 @@ TABLE = (
             ),
         ),
     ),
-    Row(
+    Panel(
         BROKERS, "Certificates end in", "s",
         (("min by (instance, kind) (streambus_certificate_expires_seconds)",
           "{{instance}} {{kind}}"),),
         (
-            Alarm(
+            AlertRule(
                 "StreambusCertificateEnds", "streambus_certificate_expires_seconds < 7 * 86400",
                 "1h", True,
                 "{{ $labels.instance }}: the {{ $labels.kind }} certificate expires soon.",
                 "Brokers renew certificates automatically: see streambus security check.",
             ),
-            Alarm(
+            AlertRule(
                 "StreambusAuditLogFails", "streambus_audit_problem == 1", "1m", True,
                 "{{ $labels.instance }} cannot write its audit log, and refuses changes.",
                 "Free space on the broker's disk; its log shows the error.",

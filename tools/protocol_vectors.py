@@ -127,14 +127,14 @@ def frame_of(vector: dict[str, Any]) -> bytes:
 def batch_of(vector: dict[str, Any]) -> bytes:
     """Encode the batch that a vector describes."""
     if vector.get("flags", 0) & BatchFlags.THINNED:
-        return thinned_of(vector)
+        return compacted_batch_of(vector)
     headers = vector.get("headers")
     return encode_batch(
         [unhex(value) for value in vector["values"]],
         [unhex(key) for key in vector["keys"]] if "keys" in vector else None,
         base_timestamp_ms=vector["base_timestamp_ms"],
         timestamp_deltas=vector.get("timestamp_deltas"),
-        flat_headers=[flat_of(pairs) for pairs in headers] if headers else None,
+        flat_headers=[flatten_headers(pairs) for pairs in headers] if headers else None,
         offset_deltas=vector.get("offset_deltas"),
         codec=Codec.parse(vector.get("codec", "none")),
         flags=vector.get("flags", 0),
@@ -144,7 +144,7 @@ def batch_of(vector: dict[str, Any]) -> bytes:
     )
 
 
-def thinned_of(vector: dict[str, Any]) -> bytes:
+def compacted_batch_of(vector: dict[str, Any]) -> bytes:
     """Encode a whole batch, then remove the records that the vector omits."""
     places, count = vector["offset_deltas"], vector["last_offset_delta"] + 1
     whole: dict[str, Any] = {"offset_deltas": None, "flags": 0}
@@ -155,7 +155,7 @@ def thinned_of(vector: dict[str, Any]) -> bytes:
     return thin_batch(decode_columns(batch_of(vector | whole)), kept)
 
 
-def flat_of(pairs: list[list[Any]] | None) -> list[str | bytes | None] | None:
+def flatten_headers(pairs: list[list[Any]] | None) -> list[str | bytes | None] | None:
     """The flat form of a record's headers in a vector."""
     if pairs is None:
         return None

@@ -38,7 +38,7 @@ PICTURES: Mapping[str, tuple[str, dict[str, str], str]] = {
 """File → page, its parameters, colour scheme."""
 
 
-def order(random: Random, number: int) -> bytes:
+def random_order(random: Random, number: int) -> bytes:
     """Invent an order."""
     items = [
         {"sku": f"A-{random.randrange(1000)}", "count": random.randrange(1, 5)}
@@ -82,7 +82,9 @@ class Shop:
             while not self._over.wait(0.2):
                 for _ in range(random.randrange(1, 30)):
                     number += 1
-                    producer.submit("orders", order(random, number), key=b"order-%d" % number)
+                    producer.submit(
+                        "orders", random_order(random, number), key=b"order-%d" % number
+                    )
                 producer.flush()
 
     def _read(self, group: str, client: str, hangs_after: int) -> None:
@@ -114,11 +116,11 @@ def main() -> int:
                 admin.create_topic(name, partitions=partitions)
             with Shop(broker.address):
                 time.sleep(_CURVES_S)
-                _take(f"http://{broker.http_address}/console/")
+                _capture(f"http://{broker.http_address}/console/")
     return 0
 
 
-def _take(console: str) -> None:
+def _capture(console: str) -> None:
     with sync_playwright() as playwright:
         browser = playwright.chromium.launch(executable_path=CHROMIUM, args=FLAGS)
         for name, (path, query, scheme) in PICTURES.items():

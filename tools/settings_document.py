@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from streambus_broker import BrokerConfig, TopicSettings
-from streambus_broker.config.table import Facts, settings_of
+from streambus_broker.config.table import SettingSpec, settings_of
 from tools import ROOT
 
 DOCUMENT = ROOT / "docs/reference/settings.md"
@@ -29,7 +29,7 @@ Unset values come from `default_<setting>`.
 """
 
 
-def _range(facts: Facts) -> str:
+def _range(facts: SettingSpec) -> str:
     if facts.choices:
         return ", ".join(f"`{choice}`" for choice in facts.choices)
     if facts.minimum is None:

@@ -49,7 +49,7 @@ def _release() -> str:
 def _levels() -> list[str]:
     lines = ["| level | adds |", "|---|---|"]
     for level in range(1, commands.LEVEL_MAX + 1):
-        brought = commands.brought_by(level)
+        brought = commands.introduced_in(level)
         named = ", ".join(f"`{each}`" for each in brought) if level > 1 else "the initial commands"
         lines.append(f"| {level} | {named} |")
     return lines

@@ -7,7 +7,7 @@ import random
 import tempfile
 import time
 
-from bench.broker.rows import running
+from bench.broker.rows import running_broker
 from bench.report import Row, ratio_at_most
 from streambus_client import Admin, Producer
 
@@ -20,7 +20,7 @@ def compaction(keys: int, rounds: int) -> list[Row]:
     largest = last_bytes = 0
     with (
         tempfile.TemporaryDirectory(prefix="streambus-bench-") as directory,
-        running("--retention-check-ms=1000", directory=directory) as broker,
+        running_broker("--retention-check-ms=1000", directory=directory) as broker,
     ):
         with Admin(broker.address) as admin:
             admin.create_topic("t", partitions=1, config={"cleanup_policy": "compact"})
@@ -30,7 +30,7 @@ def compaction(keys: int, rounds: int) -> list[Row]:
                 last_bytes = _write(producer, keys)
                 largest = max(largest, _size_bytes(directory))
         written_s = time.perf_counter() - began_s
-        size_bytes, settled_s = _settled(directory, 30 + keys / 5_000)
+        size_bytes, settled_s = _wait_for_stable_size(directory, 30 + keys / 5_000)
     mib = 1 << 20
     note = (
         f"written in {written_s:.0f} s, {largest / last_bytes:.1f} × live data at peak;"
@@ -68,7 +68,7 @@ def _size_bytes(directory: str) -> int:
     return size_bytes
 
 
-def _settled(directory: str, quiet_s: float) -> tuple[int, float]:
+def _wait_for_stable_size(directory: str, quiet_s: float) -> tuple[int, float]:
     """Wait until the size has not changed for some time; return it, and when it was reached."""
     before, began_s = -1, time.perf_counter()
     since_s = began_s

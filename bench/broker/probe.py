@@ -20,7 +20,7 @@ from typing import Any
 
 from streambus_broker import Broker, BrokerConfig
 from streambus_broker.commands.collector import tune_collector
-from streambus_broker.environment import event_loop
+from streambus_broker.environment import new_event_loop
 
 _TICK_S = 0.001
 
@@ -36,7 +36,7 @@ class Probe:
 
     def start(self) -> None:
         """Begin to measure."""
-        gc.callbacks.append(self._collecting)
+        gc.callbacks.append(self._on_gc)
         self._worked_s = time.thread_time()
         self._due_s = time.perf_counter() + _TICK_S
         asyncio.get_running_loop().call_later(_TICK_S, self._tick)
@@ -52,7 +52,7 @@ class Probe:
         self._due_s = time.perf_counter() + _TICK_S
         asyncio.get_running_loop().call_later(_TICK_S, self._tick)
 
-    def _collecting(self, phase: str, _: dict[str, Any]) -> None:
+    def _on_gc(self, phase: str, _: dict[str, Any]) -> None:
         if phase == "start":
             self._began_s = time.perf_counter()
         else:
@@ -98,5 +98,5 @@ async def main(directory: str) -> None:
 
 
 if __name__ == "__main__":
-    with asyncio.Runner(loop_factory=event_loop) as runner:
+    with asyncio.Runner(loop_factory=new_event_loop) as runner:
         runner.run(idle() if sys.argv[1] == "--idle" else main(sys.argv[1]))

@@ -16,7 +16,7 @@ from bench.growth import sizes
 from bench.report import Row, Sample, at_most, compare, interleave, percentile
 from streambus_broker import BrokerConfig
 from streambus_broker.data_directory import data_tree_options
-from streambus_broker.log.keys import KEY, STAMPED_TOTALS, TOTALS_BYTES, batch_key
+from streambus_broker.log.keys import BATCH_PREFIX, KEY, TOTALS_BYTES, batch_key
 from streambus_client import Admin, Consumer, Producer
 from streambus_storage import LSMTree, Options
 
@@ -81,7 +81,7 @@ class BrokerProcess:
 
 
 @contextlib.contextmanager
-def running(*flags: str, directory: str | None = None) -> Iterator[BrokerProcess]:
+def running_broker(*flags: str, directory: str | None = None) -> Iterator[BrokerProcess]:
     """Run a broker with every part that it has by default, HTTP included."""
     with tempfile.TemporaryDirectory(prefix="streambus-bench-") as temporary:
         broker = BrokerProcess(directory or temporary, "--http", "127.0.0.1:0", *flags)
@@ -95,10 +95,10 @@ def memory(repeats: int) -> list[Row]:
     """Measure resident memory: idle, and with many connections and partitions."""
     idle, full = [], []
     for _ in range(repeats):
-        with running() as broker:
+        with running_broker() as broker:
             time.sleep(_SETTLE_S)
             idle.append(broker.memory_mb())
-        with running(
+        with running_broker(
             f"--connections-per-address-max={2 * CONNECTIONS}",
             f"--connections-new-per-address-per-s-max={10 * CONNECTIONS}",
         ) as broker:
@@ -135,7 +135,10 @@ def start(repeats: int, gigabytes: float) -> list[Row]:
         _start_s(None)  # which compiles the modules
         for what, data, limit in cases:
             samples = interleave(
-                {"broker": lambda data=data: _start_s(data), "python -c pass": _pass_s},  # type: ignore[misc]  # bound at once
+                {
+                    "broker": lambda data=data: _start_s(data),
+                    "python -c pass": _interpreter_start_s,
+                },  # type: ignore[misc]  # bound at once
                 repeats=repeats,
             )
             what = f"start: exec to first acknowledged record, {what}"
@@ -148,7 +151,7 @@ def start(repeats: int, gigabytes: float) -> list[Row]:
 
 def _start_s(directory: str | None) -> float:
     began_s = time.perf_counter()
-    with running(directory=directory) as broker:
+    with running_broker(directory=directory) as broker:
         with Admin(broker.address) as admin:
             topic = f"t{time.time_ns()}"
             admin.create_topic(topic, partitions=1)
@@ -157,7 +160,7 @@ def _start_s(directory: str | None) -> float:
             return time.perf_counter() - began_s
 
 
-def _pass_s() -> float:
+def _interpreter_start_s() -> float:
     began_s = time.perf_counter()
     subprocess.run([sys.executable, "-c", "pass"], check=True)
     return time.perf_counter() - began_s
@@ -169,7 +172,7 @@ def _fill(directory: str, gigabytes: float) -> None:
     The copies go straight into the data tree's tables, with offsets and totals as the broker gives
     them. Through a producer, ten gigabytes would take many minutes.
     """
-    with running(directory=directory) as broker:
+    with running_broker(directory=directory) as broker:
         with Admin(broker.address) as admin:
             admin.create_topic("large", partitions=_FILLED_PARTITIONS)
         with Producer(broker.address, acks="all") as producer:
@@ -184,7 +187,7 @@ def _fill(directory: str, gigabytes: float) -> None:
         assert len(firsts) == _FILLED_PARTITIONS, len(firsts)
         copies = int(gigabytes * 1e9 / sum(len(value) for _, value in firsts))
         tree.ingest(
-            (batch_key(KEY.unpack(key)[0], number), _copy_of(value, number))
+            (batch_key(KEY.unpack(key)[0], number), _batch_at_offset(value, number))
             for key, value in firsts
             for number in range(copies)
         )
@@ -192,7 +195,7 @@ def _fill(directory: str, gigabytes: float) -> None:
 
 def _check_filled(directory: str) -> None:
     """A broker must take the copies for its own: read the last of them."""
-    with running(directory=directory) as broker:
+    with running_broker(directory=directory) as broker:
         with Admin(broker.address) as admin:
             latest = [partition.latest for partition in admin.describe_topic("large").partitions]
         assert len(set(latest)) == 1, latest
@@ -202,11 +205,11 @@ def _check_filled(directory: str) -> None:
         assert [record.offset for record in records] == [latest[0] - 1]
 
 
-def _copy_of(stored: bytes, number: int) -> bytes:
+def _batch_at_offset(stored: bytes, number: int) -> bytes:
     """A stored batch of one record as the one with that offset: its checksum covers neither."""
-    _, newest_ms, _, epoch = STAMPED_TOTALS.unpack_from(stored)
+    _, newest_ms, _, epoch = BATCH_PREFIX.unpack_from(stored)
     position = number * (len(stored) - TOTALS_BYTES)
-    return STAMPED_TOTALS.pack(position, newest_ms, number, epoch) + stored[STAMPED_TOTALS.size :]
+    return BATCH_PREFIX.pack(position, newest_ms, number, epoch) + stored[BATCH_PREFIX.size :]
 
 
 def pauses(seconds: float) -> list[Row]:

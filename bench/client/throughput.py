@@ -54,12 +54,18 @@ def rows(repeats: int, records: int, records_of_baselines: int) -> tuple[list[Ro
             missing.append("nats-server")
         produced = interleave(produce, repeats=repeats)
         consumed = interleave(consume, repeats=repeats)
-    made = _judge("produce, batched, acks=1", produced, at_least(1_000_000), ratio_at_least(5))
-    made += _judge("consume, as columns", consumed, at_least(2_000_000), ratio_at_least(3))
+    made = _comparison_rows(
+        "produce, batched, acks=1", produced, at_least(1_000_000), ratio_at_least(5)
+    )
+    made += _comparison_rows(
+        "consume, as columns", consumed, at_least(2_000_000), ratio_at_least(3)
+    )
     return made, missing
 
 
-def _judge(what: str, samples: dict[str, Sample], absolute: Target, relative: Target) -> list[Row]:
+def _comparison_rows(
+    what: str, samples: dict[str, Sample], absolute: Target, relative: Target
+) -> list[Row]:
     ours = samples["ours"]
     made = [Row(what, ours.median, "records/s", target=absolute, sample=ours)]
     others = {name: sample for name, sample in samples.items() if name != "ours"}

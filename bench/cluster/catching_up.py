@@ -7,7 +7,7 @@ import shutil
 import tempfile
 import time
 
-from bench.cluster.running import TOPIC, cluster, wait_whole
+from bench.cluster.running import TOPIC, cluster, wait_in_sync
 from bench.report import Row
 from streambus_client import Producer
 
@@ -29,9 +29,9 @@ def rows(gigabytes: float) -> list[Row]:
             _fill(brokers.address, size_bytes)
             began_s = time.monotonic()
             server.start()
-            wait_whole(brokers, timeout_s=600.0)
+            wait_in_sync(brokers, timeout_s=600.0)
             taken_s = time.monotonic() - began_s
-        plain_s = _plain(f"{directory}/plain", size_bytes)
+        plain_s = _file_write_s(f"{directory}/plain", size_bytes)
     what = f"an empty follower catches up with {gigabytes:g} GB"
     note = "from its start until it is in sync"
     return [
@@ -49,7 +49,7 @@ def _fill(address: str, size_bytes: int) -> None:
         producer.flush()
 
 
-def _plain(path: str, size_bytes: int) -> float:
+def _file_write_s(path: str, size_bytes: int) -> float:
     """Seconds of writing so much to one file, synced after each piece."""
     piece = os.urandom(PIECE_BYTES)
     began_s = time.monotonic()

@@ -11,7 +11,7 @@ import threading
 import time
 from typing import TYPE_CHECKING, NamedTuple
 
-from bench.cluster.running import TOPIC, busiest, cluster, send_somehow, wait_whole
+from bench.cluster.running import TOPIC, busiest_leader, cluster, send_with_retries, wait_in_sync
 from bench.report import Row, Sample, at_most
 from streambus_client import Admin, Consumer, Producer
 
@@ -54,17 +54,17 @@ class Kill(NamedTuple):
 
 def kill_leader(brokers: ClusterProcesses) -> Kill:
     """Kill the broker that leads most, and bring it back."""
-    leader = busiest(brokers)
+    leader = busiest_leader(brokers)
     server = brokers.servers[leader.node]
     with Producer(brokers.address, acks="all", delivery_timeout_ms=DELIVERY_TIMEOUT_MS) as producer:
-        send_somehow(producer, leader.partition)
+        send_with_retries(producer, leader.partition)
         began_s = time.monotonic()
         server.kill()
-        send_somehow(producer, leader.partition)
+        send_with_retries(producer, leader.partition)
         gap_s = time.monotonic() - began_s
     began_s = time.monotonic()
     server.start()
-    wait_whole(brokers)
+    wait_in_sync(brokers)
     return Kill(gap_s, time.monotonic() - began_s, leader.controls)
 
 
@@ -76,18 +76,18 @@ def pause_leader(brokers: ClusterProcesses, *, controller: bool) -> Pause:
         controller: Whether the leader must be the controller, too; control is handed over if need
             be.
     """
-    leader = busiest(brokers)
+    leader = busiest_leader(brokers)
     if controller != leader.controls:
         others = [node for node in brokers.servers if node != leader.node]
         with Admin(brokers.address) as admin:
             admin.alter_member(leader.node if controller else others[0], "transfer")
-        wait_whole(brokers)
-        leader = busiest(brokers)
+        wait_in_sync(brokers)
+        leader = busiest_leader(brokers)
     server = brokers.servers[leader.node]
     acked_s: list[float] = []
 
     def send() -> None:
-        send_somehow(producer, leader.partition)
+        send_with_retries(producer, leader.partition)
         acked_s.append(time.monotonic() - began_s)
 
     with (
@@ -96,7 +96,7 @@ def pause_leader(brokers: ClusterProcesses, *, controller: bool) -> Pause:
     ):
         consumer.assign([(TOPIC, leader.partition)])
         consumer.poll(timeout=_WAITS_S)
-        send_somehow(producer, leader.partition)
+        send_with_retries(producer, leader.partition)
         while not consumer.poll(timeout=1.0):
             pass
         began_s = time.monotonic()
@@ -110,7 +110,7 @@ def pause_leader(brokers: ClusterProcesses, *, controller: bool) -> Pause:
             sender.join()
         finally:
             server.resume()
-    wait_whole(brokers)
+    wait_in_sync(brokers)
     return Pause(acked_s[0], read_s, leader.controls)
 
 

@@ -29,28 +29,28 @@ MEMORY = "/dev/shm"
 def rows(sends: int, batched: int, rounds: int) -> list[Row]:
     """All rows: synced, and unsynced where there is a file system in memory."""
     with tempfile.TemporaryDirectory(prefix="streambus-bench-") as directory:
-        found = _compared(directory, "", sends, batched, rounds)
+        found = _comparison_rows(directory, "", sends, batched, rounds)
     if os.path.ismount(MEMORY) and os.access(MEMORY, os.W_OK):
         with tempfile.TemporaryDirectory(prefix="streambus-bench-", dir=MEMORY) as directory:
-            found += _compared(directory, ", unsynced (in memory)", sends, batched, rounds)
+            found += _comparison_rows(directory, ", unsynced (in memory)", sends, batched, rounds)
     else:
         print(f"nothing unsynced: there is no {MEMORY}")
     return found
 
 
-def _compared(directory: str, kind: str, sends: int, batched: int, rounds: int) -> list[Row]:
+def _comparison_rows(directory: str, kind: str, sends: int, batched: int, rounds: int) -> list[Row]:
     one, three, plain = "one broker", "three brokers", f"write + fdatasync of {FILES} files"
     singly: dict[str, list[float]] = {one: [], three: [], plain: []}
-    with _single(f"{directory}/single") as alone, cluster(f"{directory}/cluster") as brokers:
+    with _single_broker(f"{directory}/single") as alone, cluster(f"{directory}/cluster") as brokers:
         for _ in range(rounds):
-            singly[plain] += plain_singly(directory, sends)
+            singly[plain] += file_sync_latencies(directory, sends)
             singly[one] += send_singly(alone, sends)
             singly[three] += send_singly(brokers.address, sends)
         rates = interleave(
             {
                 one: lambda: send_batched(alone, batched),
                 three: lambda: send_batched(brokers.address, batched),
-                plain: lambda: plain_batched(directory, batched),
+                plain: lambda: file_sync_rate(directory, batched),
             },
             repeats=rounds,
         )
@@ -74,7 +74,7 @@ def _rate(what: str, rates: dict[str, Sample], ours: str, other: str) -> Row:
 
 
 @contextlib.contextmanager
-def _single(directory: str) -> Iterator[str]:
+def _single_broker(directory: str) -> Iterator[str]:
     server = ServerProcess(directory)
     server.start()
     try:
@@ -109,17 +109,17 @@ def send_batched(address: str, count: int) -> float:
         return count // BATCH * BATCH / (time.perf_counter() - began)
 
 
-def plain_singly(directory: str, count: int) -> list[float]:
+def file_sync_latencies(directory: str, count: int) -> list[float]:
     """Seconds of writing and syncing one value to three files at once."""
-    return _written(directory, VALUE, count)
+    return _time_file_syncs(directory, VALUE, count)
 
 
-def plain_batched(directory: str, count: int) -> float:
+def file_sync_rate(directory: str, count: int) -> float:
     """Records per second, a batch's bytes written and synced to three files at once."""
-    return count / sum(_written(directory, VALUE * BATCH, count // BATCH))
+    return count / sum(_time_file_syncs(directory, VALUE * BATCH, count // BATCH))
 
 
-def _written(directory: str, piece: bytes, count: int) -> list[float]:
+def _time_file_syncs(directory: str, piece: bytes, count: int) -> list[float]:
     """Seconds of each of ``count`` times of writing and syncing a piece to three files at once."""
     handles = [
         os.open(f"{directory}/floor-{number}", os.O_CREAT | os.O_WRONLY | os.O_TRUNC, 0o600)

@@ -13,8 +13,8 @@ from bench.cluster.running import (
     VALUE,
     cluster,
     create_topic,
-    send_somehow,
-    wait_whole,
+    send_with_retries,
+    wait_in_sync,
 )
 from bench.report import Row, Sample
 from streambus_client import Producer
@@ -54,13 +54,13 @@ def measure(partitions: int, kills: int) -> Cost:
     ):
         began_s = time.monotonic()
         create_topic(brokers, partitions)
-        wait_whole(brokers)
+        wait_in_sync(brokers)
         created_s = time.monotonic() - began_s
         _fill(brokers.address, partitions)
         time.sleep(_SETTLE_S)
         memory = [server.memory_bytes() or 0 for server in brokers.servers.values()]
         made = tuple(kill_leader(brokers) for _ in range(kills))
-        started_s, whole_s = _start_again(brokers)
+        started_s, whole_s = _restart_cluster(brokers)
     return Cost(partitions, created_s, max(memory) / (1 << 20), started_s, whole_s, made)
 
 
@@ -71,7 +71,7 @@ def _fill(address: str, partitions: int) -> None:
         producer.flush()
 
 
-def _start_again(brokers: ClusterProcesses) -> tuple[float, float]:
+def _restart_cluster(brokers: ClusterProcesses) -> tuple[float, float]:
     """Stop all and start all; seconds to the first record, and until all are in sync."""
     brokers.stop()
     began_s = time.monotonic()
@@ -80,9 +80,9 @@ def _start_again(brokers: ClusterProcesses) -> tuple[float, float]:
     for server in brokers.servers.values():
         server.wait_listening()
     with Producer(brokers.address, acks="all", delivery_timeout_ms=120_000) as producer:
-        send_somehow(producer, 0)
+        send_with_retries(producer, 0)
     started_s = time.monotonic() - began_s
-    wait_whole(brokers)
+    wait_in_sync(brokers)
     return started_s, time.monotonic() - began_s
 
 

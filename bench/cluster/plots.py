@@ -17,7 +17,7 @@ _COLOURS = ("#c2410c", "#1d4ed8", "#0f766e")
 _BIN_S = 0.1
 
 
-def gaps(kills: Sequence[Kill], name: str = "cluster-failover") -> Path:
+def plot_failover(kills: Sequence[Kill], name: str = "cluster-failover") -> Path:
     """How often which gap, by whether the killed leader was the controller besides."""
     figure, axes = plt.subplots(figsize=(7, 3.6))
     series = {
@@ -39,7 +39,7 @@ def gaps(kills: Sequence[Kill], name: str = "cluster-failover") -> Path:
     return save(figure, name)
 
 
-def many(costs: Sequence[Cost], name: str = "cluster-partitions") -> Path:
+def plot_partitions(costs: Sequence[Cost], name: str = "cluster-partitions") -> Path:
     """Seconds and memory over the number of partitions."""
     figure, (times, memory) = plt.subplots(1, 2, figsize=(9, 3.6))
     counts = [cost.partitions for cost in costs]

@@ -60,7 +60,7 @@ def create_topic(brokers: ClusterProcesses, partitions: int) -> None:
         admin.create_topic(TOPIC, partitions=partitions, replication_factor=REPLICAS)
 
 
-def busiest(brokers: ClusterProcesses) -> Leader:
+def busiest_leader(brokers: ClusterProcesses) -> Leader:
     """The broker that leads most partitions."""
     with Admin(brokers.address) as admin:
         partitions = admin.describe_topic(TOPIC).partitions
@@ -70,7 +70,7 @@ def busiest(brokers: ClusterProcesses) -> Leader:
     return Leader(node, led, node == controller)
 
 
-def send_somehow(producer: Producer, partition: int) -> None:
+def send_with_retries(producer: Producer, partition: int) -> None:
     """Send one record, retrying after temporary errors."""
     while True:
         try:
@@ -98,7 +98,7 @@ def wait_until(what: str, holds: Callable[[Admin], bool], address: str, timeout_
     raise TimeoutError(f"{what}: not within {timeout_s:g} s")
 
 
-def wait_whole(brokers: ClusterProcesses, timeout_s: float = 120.0) -> None:
+def wait_in_sync(brokers: ClusterProcesses, timeout_s: float = 120.0) -> None:
     """Wait until every broker lives, and every replica is in sync, by what each of them knows.
 
     A broker that has just restarted still has its old view of the cluster.

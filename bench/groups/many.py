@@ -15,7 +15,7 @@ from typing import NamedTuple, cast
 from bench.report import Row, at_most
 from streambus_broker.demo.server import ServerProcess
 from streambus_client import Admin
-from streambus_client._consumer.membership import Membership, Stage
+from streambus_client._consumer.membership import ClaimState, Membership
 from streambus_protocol import (
     ApiKey,
     ErrorResponse,
@@ -37,7 +37,7 @@ SETTLE_S = 5.0
 _TICKS = os.sysconf("SC_CLK_TCK")
 
 
-class Measured(NamedTuple):
+class GroupCost(NamedTuple):
     """Seconds until all members had joined, and what the broker took after that."""
 
     join_s: float
@@ -49,8 +49,8 @@ def rows(groups: int) -> list[Row]:
     """The members in groups of ten, then in one."""
     what = f"{groups:,} groups of {MEMBERS} members"
     share = groups / 1000  # the targets are for 10,000 members
-    several = _measured(groups, MEMBERS)
-    one = _measured(1, groups * MEMBERS)
+    several = _run_case(groups, MEMBERS)
+    one = _run_case(1, groups * MEMBERS)
     return [
         Row(f"{what}: broker CPU", 100 * several.core_share, "%", target=at_most(15 * share)),
         Row(f"{what}: memory", several.more_bytes / 2**20, "MiB", target=at_most(30 * share)),
@@ -60,7 +60,7 @@ def rows(groups: int) -> list[Row]:
     ]
 
 
-def _measured(groups: int, members: int) -> Measured:
+def _run_case(groups: int, members: int) -> GroupCost:
     with tempfile.TemporaryDirectory(prefix="streambus-bench-") as directory:
         server = ServerProcess(directory)
         server.start()
@@ -73,7 +73,7 @@ def _measured(groups: int, members: int) -> Measured:
             time.sleep(SETTLE_S)
             idle = (_cpu_s(server.pid) - before_s) / SETTLE_S
             join_s, busy = asyncio.run(_measure(server, groups, members))
-            return Measured(join_s, busy - idle, (server.memory_bytes() or 0) - before_bytes)
+            return GroupCost(join_s, busy - idle, (server.memory_bytes() or 0) - before_bytes)
         finally:
             server.stop()
 
@@ -85,10 +85,10 @@ def _cpu_s(pid: int) -> float:
 
 
 async def _measure(server: ServerProcess, groups: int, members: int) -> tuple[float, float]:
-    return await _Crowd(server, groups, members).measure()
+    return await _MemberPool(server, groups, members).measure()
 
 
-class _Crowd:
+class _MemberPool:
     """Members that do nothing but belong to their groups, many on each connection.
 
     They are the client's own memberships over bare frames: ten thousand whole clients would need
@@ -111,7 +111,7 @@ class _Crowd:
         began = time.monotonic()
         for first in self._all[::PER_CONNECTION]:
             members = _Members(self, self._all[first : first + PER_CONNECTION])
-            await self.loop.create_connection(partial(_itself, members), host, int(port))
+            await self.loop.create_connection(partial(_identity, members), host, int(port))
         await asyncio.wait_for(self._joined.wait(), JOIN_S)
         join_s = time.monotonic() - began
         await asyncio.sleep(4)
@@ -123,22 +123,22 @@ class _Crowd:
         """Record a member's state."""
         for claim in membership.gained():
             self._reading.add((membership.group, claim.where.partition))
-            claim.stage = Stage.READ
-        for claim in membership.asked_back():
-            membership.gave_back(claim)
+            claim.state = ClaimState.READ
+        for claim in membership.ready_to_revoke():
+            membership.release(claim)
         self._outside.discard(number)
         if not self._outside and len(self._reading) == self._wanted:
             self._joined.set()
 
 
-def _itself(members: _Members) -> _Members:
+def _identity(members: _Members) -> _Members:
     return members
 
 
 class _Members(asyncio.Protocol):
     """The members on one connection; the number of each is the correlation id of its requests."""
 
-    def __init__(self, crowd: _Crowd, numbers: range) -> None:
+    def __init__(self, crowd: _MemberPool, numbers: range) -> None:
         self._crowd = crowd
         self._numbers = numbers
         self._decoder = FrameDecoder()
@@ -166,7 +166,7 @@ class _Members(asyncio.Protocol):
             membership = self._members[number]
             membership.answered(self._sent[number][0], answer, self._sent[number][1])
             self._crowd.answered(number, membership)
-            self._beat(number)
+            self._send_heartbeat(number)
 
     def _begin(self, number: int) -> None:
         self._members[number] = membership = Membership(
@@ -174,9 +174,9 @@ class _Members(asyncio.Protocol):
             draw_id=lambda: f"member {number}", handler_timeout_s=1e9,
         )  # fmt: skip
         membership.topics = ("bench",)
-        self._beat(number)
+        self._send_heartbeat(number)
 
-    def _beat(self, number: int) -> None:
+    def _send_heartbeat(self, number: int) -> None:
         now = self._crowd.loop.time()
         request = self._members[number].request(now)
         self._sent[number] = request, now

@@ -16,7 +16,7 @@ import time
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from bench.cluster.running import TOPIC, cluster, wait_whole
+from bench.cluster.running import TOPIC, cluster, wait_in_sync
 from bench.report import Row, at_most
 from streambus_client import Admin, Consumer, Producer
 from streambus_client.errors import ClientError
@@ -41,7 +41,7 @@ with Consumer(sys.argv[1], "bench", group="bench", start="latest") as consumer:
 """
 
 
-class Crew:
+class WorkerPool:
     """Workers that share the topic, and what they noted."""
 
     def __init__(self, address: str, directory: str, partitions: int) -> None:
@@ -50,20 +50,20 @@ class Crew:
         self.processes: list[subprocess.Popen[bytes]] = []
         self._directory = Path(directory)
 
-    def hire(self) -> None:
+    def start_worker(self) -> None:
         """Start another worker."""
         notes = self._directory / f"worker{len(self.processes)}"
         with notes.open("wb") as file:
             command = [sys.executable, "-c", WORKER, self.address]
             self.processes.append(subprocess.Popen(command, stdout=file))
 
-    def dismiss(self) -> None:
+    def stop_all(self) -> None:
         """End all of them."""
         for process in self.processes:
             process.kill()
             process.wait()
 
-    def wait_shared(self, members: int) -> None:
+    def wait_balanced(self, members: int) -> None:
         """Wait until so many have partitions, and none is moving."""
         deadline = time.monotonic() + WAIT_S_MAX
         with Admin(self.address) as admin:
@@ -100,15 +100,15 @@ def rows(partitions: int) -> list[Row]:
         cluster(directory, partitions) as brokers,
         _load(brokers.address, partitions),
     ):
-        crew = Crew(brokers.address, directory, partitions)
+        crew = WorkerPool(brokers.address, directory, partitions)
         try:
             for _ in range(2):
-                crew.hire()
-            crew.wait_shared(2)
+                crew.start_worker()
+            crew.wait_balanced(2)
             time.sleep(1)
 
             def measure(what: str, members: int, limit_s: float) -> None:
-                crew.wait_shared(members)
+                crew.wait_balanced(members)
                 time.sleep(1)
                 wait_s = crew.longest_wait_s(began)
                 found.append(
@@ -116,7 +116,7 @@ def rows(partitions: int) -> list[Row]:
                 )
 
             began = time.time()
-            crew.hire()
+            crew.start_worker()
             measure("a member joins", 3, 0.2)
             began = time.time()
             crew.processes[0].kill()
@@ -125,13 +125,13 @@ def rows(partitions: int) -> list[Row]:
             crew.processes[1].send_signal(signal.SIGSTOP)
             measure("a member is paused", 1, 12.0)
             for how, hit, limit_s in (("paused", _paused, 3.0), ("killed", _killed, 1.0)):
-                wait_whole(brokers)
+                wait_in_sync(brokers)
                 what = f"the coordinator is {how}: longest commit"
                 found.append(
                     Row(what, _longest_commit_s(brokers, hit), "s", target=at_most(limit_s))
                 )
         finally:
-            crew.dismiss()
+            crew.stop_all()
     return found
 
 

@@ -76,7 +76,7 @@ class Gauge:
             self._process.num_fds(),
         )
 
-    def processor_s(self) -> float:
+    def cpu_s(self) -> float:
         """Processor time that the broker's own process has used so far."""
         used = self._process.cpu_times()
         return float(used.user + used.system)
@@ -90,7 +90,7 @@ def _resident_bytes(process: psutil.Process) -> int:
 
 
 @contextmanager
-def gauged(*flags: str) -> Iterator[Gauge]:
+def monitored_broker(*flags: str) -> Iterator[Gauge]:
     """Run a broker with these flags on a temporary directory, which is deleted afterwards."""
     with ExitStack() as stack:
         directory = stack.enter_context(tempfile.TemporaryDirectory(prefix="streambus-bench-"))

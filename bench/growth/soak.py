@@ -13,7 +13,7 @@ from functools import partial
 from itertools import count
 from typing import TYPE_CHECKING, NamedTuple
 
-from bench.growth.gauge import Reading, gauged
+from bench.growth.gauge import Reading, monitored_broker
 from bench.programs.contenders import KEYS, VALUE
 from streambus_client import Admin, Consumer, Producer
 
@@ -65,7 +65,7 @@ def _consume(address: str, consumed: c_longlong) -> None:
             consumed.value += len(batch.values)
 
 
-def _started(program: Callable[[], None]) -> BaseProcess:
+def _start_process(program: Callable[[], None]) -> BaseProcess:
     process = _SPAWN.Process(target=program, daemon=True)
     process.start()
     return process
@@ -76,18 +76,18 @@ def _kill(process: BaseProcess) -> None:
     process.join()
 
 
-def moments(seconds: float, interval_s: float) -> Iterator[Moment]:
+def run_soak(seconds: float, interval_s: float) -> Iterator[Moment]:
     """Run the load for ``seconds``, and take a reading every ``interval_s`` if the machine can.
 
     Raises:
         RuntimeError: A client ended by itself; it has printed why.
     """
-    with gauged("--retention-check-ms=5000") as gauge, Admin(gauge.address) as admin:
+    with monitored_broker("--retention-check-ms=5000") as gauge, Admin(gauge.address) as admin:
         admin.create_topic(_TOPIC, partitions=_PARTITIONS, config=_RETENTION)
         counters = [_SPAWN.RawValue("q"), _SPAWN.RawValue("q")]
         programs = [partial(_produce, gauge.address, 1), partial(_produce, gauge.address, "all")]
         programs += [partial(_consume, gauge.address, counter) for counter in counters]
-        clients = [_started(program) for program in programs]
+        clients = [_start_process(program) for program in programs]
         began_s = time.monotonic()
         try:
             for turn in count(1):
@@ -102,13 +102,13 @@ def moments(seconds: float, interval_s: float) -> Iterator[Moment]:
                     sum(each.latest for each in partitions),
                     sum(each.earliest for each in partitions),
                     sum(counter.value for counter in counters),
-                    gauge.processor_s(),
+                    gauge.cpu_s(),
                 )
                 if time.monotonic() >= began_s + seconds:
                     return
                 victim = turn % len(clients)
                 _kill(clients[victim])
-                clients[victim] = _started(programs[victim])
+                clients[victim] = _start_process(programs[victim])
         finally:
             for client in clients:
                 _kill(client)

@@ -11,7 +11,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from bench.broker.rows import running
+from bench.broker.rows import running_broker
 from bench.report import Row, Sample, compare, interleave, percentile, ratio_at_least, ratio_at_most
 from streambus_broker.backup.coordinator import SAVE_S
 from streambus_client import Admin, Producer
@@ -47,7 +47,7 @@ def latency(folder: Path, repeats: int) -> list[Row]:
     contender starts first in one half, and each half has ``repeats`` rounds.
     """
     halves = [
-        _half(folder / str(number), order, repeats)
+        _measure_in_order(folder / str(number), order, repeats)
         for number, order in enumerate((_CONTENDERS, _CONTENDERS[::-1]))
     ]
     return [
@@ -66,12 +66,14 @@ def latency(folder: Path, repeats: int) -> list[Row]:
     ]
 
 
-def _half(folder: Path, order: Sequence[str], repeats: int) -> dict[str, dict[str, Sample]]:
+def _measure_in_order(
+    folder: Path, order: Sequence[str], repeats: int
+) -> dict[str, dict[str, Sample]]:
     """Start the contenders in this order; give their percentiles by load and name."""
     with (
         tempfile.TemporaryDirectory(dir=_OTHER_DEVICE) as url,
-        running(directory=str(folder / "first")) as first,
-        running(directory=str(folder / "second")) as second,
+        running_broker(directory=str(folder / "first")) as first,
+        running_broker(directory=str(folder / "second")) as second,
     ):
         brokers = dict(zip(order, (first.address, second.address), strict=True))
         for name, address in brokers.items():
@@ -111,7 +113,7 @@ def restore(folder: Path, repeats: int) -> list[Row]:
     """Restore a backup into a new broker, beside a synced copy of the backup's folder."""
     url = str(folder / "backup")
     os.mkdir(url)
-    with running() as broker, Admin(broker.address) as admin:
+    with running_broker() as broker, Admin(broker.address) as admin:
         admin.create_topic("t", partitions=4)
         admin.start_backup(url)
         values = [os.urandom(1000) for _ in range(1000)]
@@ -123,7 +125,7 @@ def restore(folder: Path, repeats: int) -> list[Row]:
     size_mb = sum(each.stat().st_size for each in files) / 1e6
 
     def ours() -> float:
-        with running() as target, Admin(target.address) as admin:
+        with running_broker() as target, Admin(target.address) as admin:
             admin.describe_cluster()
             began_s = time.perf_counter()
             restore_into(target.address, url)

@@ -22,10 +22,10 @@ def start(folder: Path, repeats: int) -> list[Row]:
     build(file, [ROOT / "packages" / f"streambus-{name}" for name in MEMBERS])
 
     def packed() -> float:
-        return _listens_s([str(file)], STREAMBUS_CACHE=str(cache))
+        return _startup_s([str(file)], STREAMBUS_CACHE=str(cache))
 
     def installed() -> float:
-        return _listens_s(["-m", "streambus_client"], PYTHONPATH=str(next(cache.iterdir())))
+        return _startup_s(["-m", "streambus_client"], PYTHONPATH=str(next(cache.iterdir())))
 
     first_s = packed()
     found = interleave({"ours": packed, "wheels": installed}, repeats=repeats, warm_up=True)
@@ -37,7 +37,7 @@ def start(folder: Path, repeats: int) -> list[Row]:
     ]
 
 
-def _listens_s(program: list[str], **variables: str) -> float:
+def _startup_s(program: list[str], **variables: str) -> float:
     with tempfile.TemporaryDirectory() as data:
         serve = ["serve", "--data-dir", data, "--listen", "127.0.0.1:0", "--http", "off"]
         began_s = time.perf_counter()

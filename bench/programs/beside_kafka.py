@@ -42,7 +42,7 @@ _WARMING_SENDS = 20_000
 
 
 @contextmanager
-def _kafkas(count: int) -> Iterator[str]:
+def _kafka_cluster(count: int) -> Iterator[str]:
     """Run Kafka brokers, of which the first is the controller too; give their addresses."""
     if find_spec("confluent_kafka") is None:
         raise KafkaMissingError("confluent-kafka is not installed")
@@ -58,7 +58,7 @@ def _kafkas(count: int) -> Iterator[str]:
         yield ",".join(broker.address for broker in brokers)
 
 
-def _sends(
+def _send_latency_rows(
     what: str, ours: StreamBus, theirs: Confluent, repeats: int, p99: Target | None = None
 ) -> list[Row]:
     mine, other = partial(ours.send, _SENDS), partial(theirs.send, _SENDS)
@@ -71,7 +71,7 @@ def one_broker(records: int, repeats: int) -> list[Row]:
     Raises:
         KafkaMissingError: Java, Maven or confluent-kafka is missing.
     """
-    with _kafkas(1) as kafka, servers.broker() as broker:
+    with _kafka_cluster(1) as kafka, servers.broker() as broker:
         ours, theirs = StreamBus(broker), Confluent(kafka)
         in_turns = partial(interleave, repeats=repeats, warm_up=True)
         plain = in_turns({
@@ -101,9 +101,9 @@ def one_broker(records: int, repeats: int) -> list[Row]:
                 rows += [beside(baseline=peer, target=ratio_at_least(ratio)) for peer in peers]
                 rows += [beside(baseline=floors.BARE)] if floors.BARE in samples else []
         theirs.send(_WARMING_SENDS)
-        rows += _sends("send, acks=1", ours, theirs, repeats)
+        rows += _send_latency_rows("send, acks=1", ours, theirs, repeats)
         synced = StreamBus(broker, "all"), Confluent(kafka, "all")
-        return rows + _sends("send, acks=all, synced", *synced, repeats)
+        return rows + _send_latency_rows("send, acks=all, synced", *synced, repeats)
 
 
 def three_brokers(records: int, repeats: int) -> list[Row]:
@@ -111,7 +111,7 @@ def three_brokers(records: int, repeats: int) -> list[Row]:
     modes: dict[Literal[1, "all"], str] = {1: "acks=1", "all": "acks=all, synced"}
     rows = []
     with (
-        _kafkas(3) as kafka,
+        _kafka_cluster(3) as kafka,
         tempfile.TemporaryDirectory(prefix="streambus-bench-") as directory,
         cluster(directory, partitions=0) as brokers,
     ):
@@ -124,5 +124,5 @@ def three_brokers(records: int, repeats: int) -> list[Row]:
             rates = interleave(turns, repeats=repeats, warm_up=True)
             once, half = ratio_at_least(1), ratio_at_most(0.5)
             rows.append(compare(what, rates, "records/s", ours=what, baseline=KAFKA, target=once))
-            rows += _sends(f"three brokers: send, {mode}", ours, theirs, repeats, half)
+            rows += _send_latency_rows(f"three brokers: send, {mode}", ours, theirs, repeats, half)
     return rows

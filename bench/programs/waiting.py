@@ -33,7 +33,7 @@ def rows(repeats: int, records: int = 1_000) -> list[Row]:
     with servers.broker() as address, tempfile.NamedTemporaryFile() as file:
         ways = compare_latencies(
             "end-to-end latency",
-            partial(ways_us, address, records),
+            partial(end_to_end_latencies_us, address, records),
             "send + fetch",
             partial(_send_and_fetch_us, address, records),
             repeats=repeats,
@@ -69,7 +69,7 @@ def _new_topic(address: str) -> str:
     return topic
 
 
-def ways_us(address: str, records: int) -> list[float]:
+def end_to_end_latencies_us(address: str, records: int) -> list[float]:
     """Send records to a consumer that waits in another process: µs until it has each."""
     topic = _new_topic(address)
     command = [sys.executable, "-m", "bench.programs.waiting", address, topic, str(records)]

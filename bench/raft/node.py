@@ -36,10 +36,10 @@ async def serve(node: int, directory: str, ports: list[int], tick_seconds: float
     )
     async with server:
         while line := await anyio.to_thread.run_sync(sys.stdin.readline, abandon_on_cancel=True):
-            print(json.dumps(await answer(server, json.loads(line))), flush=True)
+            print(json.dumps(await handle_request(server, json.loads(line))), flush=True)
 
 
-async def answer(server: RaftServer, request: list[Any]) -> Any:
+async def handle_request(server: RaftServer, request: list[Any]) -> Any:
     """Carry out one request."""
     if request[0] == "leader":
         return await server.wait_for_leader()

@@ -65,7 +65,7 @@ class Processes:
     def ask(self, node: int, *request: Any) -> Any:
         """Ask a node and wait for its answer."""
         self.tell(node, *request)
-        return self.hear(node)
+        return self.receive(node)
 
     def tell(self, node: int, *request: Any) -> None:
         """Ask without waiting."""
@@ -77,7 +77,7 @@ class Processes:
         except BrokenPipeError:
             raise ContenderFailedError(f"node {node} of {self._module} has ended") from None
 
-    def hear(self, node: int) -> Any:
+    def receive(self, node: int) -> Any:
         """Wait for an answer, for up to a minute.
 
         Raises:
@@ -127,7 +127,7 @@ def load(processes: Processes, clients: int, size_bytes: int, seconds: float) ->
     return Load(*processes.ask(leader, "load", clients, size_bytes, seconds))
 
 
-def load_theirs(clients: int, size_bytes: int, seconds: float) -> Load:
+def load_pysyncobj(clients: int, size_bytes: int, seconds: float) -> Load:
     """Measure PySyncObj in fresh processes, so that a failure cannot spoil the next figure.
 
     Under heavy load its journal breaks (an IndexError for every message). The result is then NaN.

@@ -19,7 +19,7 @@ _OFTEN = ("--connections-new-per-address-per-s-max", "1000000")
 FLAGS = (*_MANY, *_OFTEN, "--http", "off")  # HTTP is loaded late, which would count as growth
 
 
-def certify(folder: Path) -> Security:
+def write_certificates(folder: Path) -> Security:
     """Write a broker's certificates into ``folder/security``; gives those of its administrator."""
     authority = Authority.create()
     for path, stem, kind, name, hosts in (
@@ -34,9 +34,9 @@ def certify(folder: Path) -> Security:
 
 
 @contextmanager
-def secured() -> Iterator[tuple[str, Security]]:
+def tls_broker() -> Iterator[tuple[str, Security]]:
     """A broker that speaks TLS alone; gives its address, and the administrator's certificate."""
     with tempfile.TemporaryDirectory(prefix="streambus-bench-") as folder:
-        security = certify(Path(folder))
+        security = write_certificates(Path(folder))
         with servers.broker(*FLAGS, data_dir=folder) as address:
             yield address, security

@@ -10,9 +10,9 @@ from concurrent.futures import ThreadPoolExecutor
 from itertools import cycle, islice
 from pathlib import Path
 
-from bench.broker.rows import BrokerProcess, running
+from bench.broker.rows import BrokerProcess, running_broker
 from bench.report import Row, Sample, at_most
-from bench.security.brokers import FLAGS, certify
+from bench.security.brokers import FLAGS, write_certificates
 from streambus_client import Security
 from streambus_protocol import ApiKey, HandshakeRequest, encode_frame, encode_message
 
@@ -43,8 +43,8 @@ def memory() -> list[Row]:
     kept = {}
     for name in ("plain", "TLS"):
         with tempfile.TemporaryDirectory(prefix="streambus-bench-") as folder:
-            context = certify(Path(folder)).context() if name == "TLS" else None
-            with running(*FLAGS, directory=folder) as broker:
+            context = write_certificates(Path(folder)).context() if name == "TLS" else None
+            with running_broker(*FLAGS, directory=folder) as broker:
                 held = [_connect(broker.address, context) for _ in range(_WARM)]
                 before = broker.memory_mb()
                 held += [_connect(broker.address, context) for _ in range(_HELD)]
@@ -55,16 +55,16 @@ def memory() -> list[Row]:
     return [Row(what, kept["TLS"], "KiB", "plain", kept["plain"])]
 
 
-def short_ones(count: int) -> list[Row]:
+def connection_churn(count: int) -> list[Row]:
     """Open and close many connections; tell how much the broker grows after a warm-up."""
     first = count // 50
     with tempfile.TemporaryDirectory(prefix="streambus-bench-") as folder:
-        admin = certify(Path(folder))
+        admin = write_certificates(Path(folder))
         stranger = Security(admin.authority).context()
         stranger.check_hostname, stranger.verify_mode = False, ssl.CERT_NONE  # spares the client
         contexts = cycle([admin.context(), *[stranger] * 9])
         with (
-            running(*FLAGS, directory=folder) as broker,
+            running_broker(*FLAGS, directory=folder) as broker,
             ThreadPoolExecutor(_HANDSHAKES) as pool,
         ):
 
@@ -83,7 +83,9 @@ def short_ones(count: int) -> list[Row]:
 
 def stalls(repeats: int) -> list[Row]:
     """Measure how long the event loop stands still while many clients come at once."""
-    late, idle, worked = map(Sample, zip(*(_storm() for _ in range(repeats)), strict=True))
+    late, idle, worked = map(
+        Sample, zip(*(_handshake_burst() for _ in range(repeats)), strict=True)
+    )
     beyond = Sample(tuple(a - b for a, b in zip(late.values, idle.values, strict=True)))
     what = f"longest loop stall during {_AT_ONCE} TLS handshakes"
     return [
@@ -105,11 +107,11 @@ def stalls(repeats: int) -> list[Row]:
     ]
 
 
-def _storm() -> tuple[float, float, float]:
+def _handshake_burst() -> tuple[float, float, float]:
     """The longest stalls in ms: of the broker, of an idle loop, and by the broker's own work."""
     probe = "bench.broker.probe"
     with tempfile.TemporaryDirectory(prefix="streambus-bench-") as folder:
-        context = certify(Path(folder)).context()
+        context = write_certificates(Path(folder)).context()
         broker = BrokerProcess(folder, module=probe, data=False)
         beside = BrokerProcess("--idle", module=probe, data=False)
         with ThreadPoolExecutor(_AT_ONCE) as pool:

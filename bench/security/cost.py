@@ -21,11 +21,11 @@ from bench.report import (
     ratio_at_least,
     ratio_at_most,
 )
-from bench.security.brokers import secured
+from bench.security.brokers import tls_broker
 from streambus_broker.controller.grants import parse_grant
 from streambus_broker.controller.state import ClusterState
 from streambus_broker.network.connection import Connection
-from streambus_broker.requests.authorizer import GrantRules, Operation, Resource
+from streambus_broker.requests.authorizer import GrantAuthorizer, Operation, Resource
 from streambus_broker.security.principal import Principal
 from streambus_client import Admin, Consumer, Producer
 
@@ -70,7 +70,7 @@ def round_trips(repeats: int, sends: int) -> list[Row]:
     with servers.one_core(), ExitStack() as stack:
         places: dict[str, Place] = {
             "plain": (stack.enter_context(servers.broker()), None),
-            "TLS": stack.enter_context(secured()),
+            "TLS": stack.enter_context(tls_broker()),
         }
         contenders = {}
         for name, (address, security) in places.items():
@@ -92,7 +92,7 @@ def bulk(repeats: int, records: int) -> list[Row]:
     with ExitStack() as stack:
         places: dict[str, Place] = {
             "plain": (stack.enter_context(servers.broker()), None),
-            "TLS": stack.enter_context(secured()),
+            "TLS": stack.enter_context(tls_broker()),
         }
         topics = dict.fromkeys(places, "")
 
@@ -132,13 +132,13 @@ def bulk(repeats: int, records: int) -> list[Row]:
     ]
 
 
-def verdicts(repeats: int) -> list[Row]:
+def authorization_cost(repeats: int) -> list[Row]:
     """Time the authorisation of a request that was allowed before."""
     state = ClusterState()
     state.grants = {"bob": tuple(parse_grant(f"write topic-{number}") for number in range(100))}
-    rules = GrantRules("d", state)
+    rules = GrantAuthorizer("d", state)
     connection = object.__new__(Connection)  # it needs no server for this
-    connection.principal, connection.allowed = Principal("d", "user", "bob"), frozenset()
+    connection.principal, connection.permission_cache = Principal("d", "user", "bob"), frozenset()
     asked = connection, Operation.WRITE, Resource("topic", "topic-99")
     timer = timeit.Timer(
         "authorise(connection, operation, resource)",

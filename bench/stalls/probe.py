@@ -20,9 +20,9 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from streambus_broker.broker import Broker
 from streambus_broker.commands.collector import tune_collector
 from streambus_broker.config.broker import BrokerConfig
-from streambus_broker.coordinators.group.offsets import NewOffset
-from streambus_broker.environment import event_loop
-from streambus_broker.network.steps import at_once
+from streambus_broker.coordinators.group.offsets import OffsetReset
+from streambus_broker.environment import new_event_loop
+from streambus_broker.network.steps import run_to_completion
 
 if TYPE_CHECKING:
     from multiprocessing.connection import Connection
@@ -105,9 +105,9 @@ class Probe:
         partitions = self._broker.node.state.topics[topic].partitions
         for count, name in enumerate(names):
             number = count % len(partitions)
-            offset = NewOffset(partitions[number].partition_id, topic, number, 0)
+            offset = OffsetReset(partitions[number].partition_id, topic, number, 0)
             coordinator = self._broker.coordinators.of(name)
-            at_once(coordinator.reset(name, [offset], dry_run=False))
+            run_to_completion(coordinator.reset(name, [offset], dry_run=False))
             if count % 100 == 0:
                 await coordinator.committed()
 
@@ -129,5 +129,5 @@ def serve(folder: str, parent: Connection) -> None:
                 method, *arguments = await asyncio.to_thread(parent.recv)
                 parent.send(await getattr(probe, method)(*arguments))
 
-    with asyncio.Runner(loop_factory=event_loop) as runner:
+    with asyncio.Runner(loop_factory=new_event_loop) as runner:
         runner.run(run())

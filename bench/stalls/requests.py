@@ -58,7 +58,7 @@ def native(admin: Admin, topics: list[str], numbers: range) -> dict[str, Callabl
     }
 
 
-def of_kafka(topics: list[str], numbers: range, groups: list[str]) -> list[tuple[Any, int]]:
+def kafka_requests(topics: list[str], numbers: range, groups: list[str]) -> list[tuple[Any, int]]:
     """Kafka's requests with their versions; each names all partitions, topics or groups."""
 
     def each_topic(kind: Any, partition: Callable[[int], Any]) -> tuple[Any, ...]:
@@ -96,13 +96,13 @@ def of_kafka(topics: list[str], numbers: range, groups: list[str]) -> list[tuple
     ]
 
 
-def creation(topics: list[str], numbers: range) -> tuple[Any, int]:
+def create_topics_request(topics: list[str], numbers: range) -> tuple[Any, int]:
     """Kafka's request that creates the topics."""
     wanted = tuple(create_topics.CreatableTopic(name, len(numbers), 1) for name in topics)
     return create_topics.CreateTopicsRequest(wanted, TIMEOUT_S * 1000), 7
 
 
-def deletion(topics: list[str]) -> tuple[Any, int]:
+def delete_topics_request(topics: list[str]) -> tuple[Any, int]:
     """Kafka's request that deletes the topics."""
     return delete_topics.DeleteTopicsRequest((), tuple(topics), TIMEOUT_S * 1000), 5
 
@@ -115,7 +115,7 @@ def pages(topic: str) -> list[str]:
     return probes + [f"/console/{page}" for page in (*console, *more)]
 
 
-def ask_kafka(address: str, request: Any, version: int) -> None:
+def call_kafka(address: str, request: Any, version: int) -> None:
     """Send a request, and check that its response reports no error."""
     with (
         socket.create_connection(split_address(address), TIMEOUT_S) as connection,

@@ -54,7 +54,7 @@ def random_pairs(count: int, seed: int) -> list[Pair]:
 
 
 @dataclass(slots=True)
-class Arena:
+class Workspace:
     """One run: its directory, its size, its contenders by name."""
 
     directory: Path

@@ -70,7 +70,7 @@ class Contender(Protocol):
     def scan_backward(self) -> Iterable[Pair]:
         """Iterate over everything, descending."""
 
-    def scan_some(self, start: bytes, count: int) -> list[Pair]:
+    def scan_from(self, start: bytes, count: int) -> list[Pair]:
         """Return the first ``count`` entries from ``start`` on."""
 
     def all_keys(self) -> Iterable[bytes]:
@@ -143,7 +143,7 @@ class LevelDB:
             for key in self._db.iterator(start=start, stop=stop, include_value=False):
                 batch.delete(key)
 
-    def scan_some(self, start: bytes, count: int) -> list[Pair]:
+    def scan_from(self, start: bytes, count: int) -> list[Pair]:
         """See Contender."""
         with self._db.iterator(start=start) as iterator:
             return [*islice(iterator, count)]
@@ -226,7 +226,7 @@ class RocksDB:
         """See Contender."""
         self._db.delete_range(start, stop)
 
-    def scan_some(self, start: bytes, count: int) -> list[Pair]:
+    def scan_from(self, start: bytes, count: int) -> list[Pair]:
         """See Contender."""
         return [*islice(self._db.items(from_key=start), count)]
 
@@ -304,7 +304,7 @@ class LMDB:
         """Not measured: LMDB is here for reads."""
         raise NotImplementedError
 
-    def scan_some(self, start: bytes, count: int) -> list[Pair]:
+    def scan_from(self, start: bytes, count: int) -> list[Pair]:
         """See Contender."""
         with self._reader.cursor() as cursor:
             return [*islice(cursor, count)] if cursor.set_range(start) else []
@@ -387,7 +387,7 @@ class SQLite:
         """See Contender."""
         self._db.execute("DELETE FROM kv WHERE k >= ? AND k < ?", (start, stop))
 
-    def scan_some(self, start: bytes, count: int) -> list[Pair]:
+    def scan_from(self, start: bytes, count: int) -> list[Pair]:
         """See Contender."""
         query = "SELECT k, v FROM kv WHERE k >= ? ORDER BY k LIMIT ?"
         return self._db.execute(query, (start, count)).fetchall()

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 
 from bench.report import Row, interleave, ratio_at_most
 from bench.storage import contenders as engines
-from bench.storage.arena import Arena, random_pairs
+from bench.storage.arena import Workspace, random_pairs
 from bench.storage.points import WRITERS, Samples, gets, rows
 
 if TYPE_CHECKING:
@@ -33,7 +33,7 @@ LARGE_VALUE_BYTES = 10_000
 ZIPF_EXPONENT = 0.99
 
 
-def _names(arena: Arena) -> list[str]:
+def _names(arena: Workspace) -> list[str]:
     return [name for name in WRITERS if name in arena.makers]
 
 
@@ -41,11 +41,11 @@ def _scan_each(contender: Contender, starts: list[bytes], count: int) -> float:
     """µs for a scan of ``count`` entries from each start."""
     begin = now()
     for start in starts:
-        contender.scan_some(start, count)
+        contender.scan_from(start, count)
     return (now() - begin) / len(starts) * 1e6
 
 
-def scans_beside_writes(arena: Arena) -> list[Row]:
+def scans_with_writes(arena: Workspace) -> list[Row]:
     """Scans of 10 entries right after the writes, and in turns with them."""
     pairs = arena.pairs[:200_000]
     starts = [random.Random(arena.seed + at).randbytes(16) for at in range(SCANS)]
@@ -64,7 +64,7 @@ def scans_beside_writes(arena: Arena) -> list[Row]:
             begin = now()
             for (key, value), start in zip(fresh, starts, strict=True):
                 contender.put(key, value)
-                contender.scan_some(start, 10)
+                contender.scan_from(start, 10)
             return (now() - begin) / len(starts) * 1e6
 
     def each(work: Callable[[str], float]) -> Samples:
@@ -80,7 +80,7 @@ def scans_beside_writes(arena: Arena) -> list[Row]:
     ]
 
 
-def beyond_the_cache(arena: Arena) -> list[Row]:
+def uncached_reads(arena: Workspace) -> list[Row]:
     """Settled data in a block cache of 32 MiB: gets, short scans, and opening."""
     names = _names(arena)
     source = random.Random(arena.seed)
@@ -130,7 +130,7 @@ def beyond_the_cache(arena: Arena) -> list[Row]:
     return made
 
 
-def keys_alone(arena: Arena) -> list[Row]:
+def key_only_scans(arena: Workspace) -> list[Row]:
     """The keys of large values, without the values."""
     names = _names(arena)
     value = random.Random(arena.seed).randbytes(LARGE_VALUE_BYTES)

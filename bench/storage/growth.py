@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from bench.report import Row
 from bench.storage import contenders as engines
-from bench.storage.arena import Arena, now
+from bench.storage.arena import Workspace, now
 from bench.storage.points import OURS, WRITERS
 
 if TYPE_CHECKING:
@@ -21,7 +21,7 @@ OPERATIONS = ("batch put", "get, warm", "scan")
 Curves = dict[str, dict[str, list[tuple[int, float]]]]
 
 
-def curves(arena: Arena, largest: int) -> Curves:
+def curves(arena: Workspace, largest: int) -> Curves:
     """Operation → engine → (entries, µs an entry), for 10⁴, 10⁵, … up to ``largest``."""
     names = [name for name in WRITERS if name in arena.makers]
     found: Curves = {operation: {name: [] for name in names} for operation in OPERATIONS}
@@ -35,7 +35,7 @@ def curves(arena: Arena, largest: int) -> Curves:
     return found
 
 
-def _costs(arena: Arena, name: str) -> tuple[float, float, float]:
+def _costs(arena: Workspace, name: str) -> tuple[float, float, float]:
     """µs an entry: load in batches (settling included), get, scan."""
     wanted = [key for key, _ in random.Random(arena.seed).sample(arena.pairs, GETS)]
     start = now()
@@ -68,7 +68,7 @@ def growth_rows(found: Curves) -> list[Row]:
                 continue
             made.extend(
                 Row(f"{operation} of {size:,}, per entry", cost, "µs", *beside)
-                for (size, cost), beside in zip(mine, _beside(name, points), strict=True)
+                for (size, cost), beside in zip(mine, _baselines(name, points), strict=True)
             )
             if len(points) > 1:
                 ratio = mine[-1][1] / mine[0][1], points[-1][1] / points[0][1]
@@ -77,6 +77,6 @@ def growth_rows(found: Curves) -> list[Row]:
     return made
 
 
-def _beside(name: str, points: list[tuple[int, float]]) -> list[tuple[str, float] | tuple[()]]:
+def _baselines(name: str, points: list[tuple[int, float]]) -> list[tuple[str, float] | tuple[()]]:
     """The baselines of our figures; none where we are alone."""
     return [() if name == OURS else (name, cost) for _, cost in points]

@@ -27,7 +27,7 @@ from streambus_storage import LSMTree, Options
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from bench.storage.arena import Arena
+    from bench.storage.arena import Workspace
 
 GROUP_BYTES = 1 << 20
 COPY_BYTES = 16 << 20
@@ -49,7 +49,7 @@ def _key(partition: int, offset: int) -> bytes:
 
 
 def _append_to_tree(
-    arena: Arena, values: list[bytes], count: int, prefixes: int, found: dict[str, float]
+    arena: Workspace, values: list[bytes], count: int, prefixes: int, found: dict[str, float]
 ) -> float:
     """MB/s through the tree; stores write amplification and the remainder in ``found``."""
     path = arena.path(OURS, "log")
@@ -86,7 +86,7 @@ def _append_to_tree(
 
 
 def _append_to_file(
-    arena: Arena,
+    arena: Workspace,
     values: list[bytes],
     count: int,
     appended: Callable[[int], object] = int,
@@ -111,7 +111,7 @@ def _append_to_file(
     return count * size / taken / 1e6
 
 
-def _append_twice(arena: Arena, values: list[bytes], count: int) -> float:
+def _append_twice(arena: Workspace, values: list[bytes], count: int) -> float:
     """MB/s of plain write and fdatasync, while a thread writes all of it once more."""
     path = arena.directory / "second.log"
     size = len(values[0])
@@ -143,7 +143,7 @@ def _append_twice(arena: Arena, values: list[bytes], count: int) -> float:
             path.with_suffix(f".{part}").unlink()
 
 
-def log_rows(arena: Arena, total_bytes: int) -> list[Row]:
+def log_rows(arena: Workspace, total_bytes: int) -> list[Row]:
     """Throughput and write amplification for 64 KiB and 1 KiB values under 1, 100, 10⁴ prefixes."""
     made: list[Row] = []
     source = random.Random(arena.seed)

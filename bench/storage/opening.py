@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from bench.report import Row, Sample, interleave
 from bench.storage import contenders as engines
-from bench.storage.arena import BATCH_ENTRIES, ENTRY_BYTES, Arena, now, random_pairs
+from bench.storage.arena import BATCH_ENTRIES, ENTRY_BYTES, Workspace, now, random_pairs
 from bench.storage.points import WRITERS, rows
 
 if TYPE_CHECKING:
@@ -22,7 +22,7 @@ ROOMY_BYTES = 256 << 20  # a memtable that the whole log fits into, so that noth
 LARGE_VALUE_BYTES = 1_000
 
 
-def _write_and_die(arena: Arena, name: str, pairs: list[Pair]) -> None:
+def _write_and_die(arena: Workspace, name: str, pairs: list[Pair]) -> None:
     """In a child process: write without flushing, and end as SIGKILL would end it."""
     contender = arena.open(name, "crash", memtable_bytes=ROOMY_BYTES)
     for start in range(0, len(pairs), BATCH_ENTRIES):
@@ -30,7 +30,7 @@ def _write_and_die(arena: Arena, name: str, pairs: list[Pair]) -> None:
     os._exit(0)
 
 
-def after_crash(arena: Arena) -> list[Row]:
+def after_crash(arena: Workspace) -> list[Row]:
     """Open a database whose process died with 64 MiB in its write-ahead log, and get one key."""
     pairs = random_pairs(WAL_BYTES // ENTRY_BYTES, arena.seed + 2)
     names = [name for name in WRITERS if name in arena.makers]
@@ -61,7 +61,7 @@ def after_crash(arena: Arena) -> list[Row]:
     return rows("open after a crash, 64 MiB of WAL", samples, "ms", {}, f"{len(pairs):,} entries")
 
 
-def with_much_data(arena: Arena, gib: float) -> list[Row]:
+def open_large_tree(arena: Workspace, gib: float) -> list[Row]:
     """Open a large closed database with a cold page cache, and get one key.
 
     Ascending keys and 1,000-byte values, so that loading takes minutes and not hours. The time to

@@ -53,7 +53,7 @@ class StreamBus:
         """See `Contender`."""
         return self.tree.scan(reverse=True)
 
-    def scan_some(self, start: bytes, count: int) -> list[Pair]:
+    def scan_from(self, start: bytes, count: int) -> list[Pair]:
         """See `Contender`."""
         return [*self.tree.scan(start, limit=count)]
 

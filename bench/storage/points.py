@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from bench.report import Row, Sample, compare, interleave, ratio_at_most
 from bench.storage import contenders as engines
-from bench.storage.arena import BATCH_ENTRIES, Arena, fill, now
+from bench.storage.arena import BATCH_ENTRIES, Workspace, fill, now
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -42,7 +42,7 @@ def rows(
     ]
 
 
-def writes(arena: Arena) -> list[Row]:
+def writes(arena: Workspace) -> list[Row]:
     """Put and batch put into an empty database, flushes and compactions included."""
     pairs = arena.pairs[: max(BATCH_ENTRIES, arena.entries // 2)]
     names = [name for name in WRITERS if name in arena.makers]
@@ -70,7 +70,7 @@ def writes(arena: Arena) -> list[Row]:
     ]
 
 
-def memtable_gets(arena: Arena) -> list[Row]:
+def memtable_gets(arena: Workspace) -> list[Row]:
     """Get of keys that have not been flushed yet."""
     pairs = arena.pairs[: min(arena.entries, 20_000)]
     wanted = random.Random(arena.seed).sample([key for key, _ in pairs], len(pairs))
@@ -93,7 +93,7 @@ def gets(contender: Contender, keys: list[bytes], clock: Callable[[], float] = n
     return (clock() - start) / len(keys) * 1e6
 
 
-def reads(arena: Arena) -> list[Row]:
+def reads(arena: Workspace) -> list[Row]:
     """Every read on a loaded, settled database: warm, cold, missing, many, scans, prefixes."""
     names = [name for name in READERS if name in arena.makers]
     for name in names:
@@ -105,7 +105,7 @@ def reads(arena: Arena) -> list[Row]:
             engines.wipe(arena.path(name, "read"))
 
 
-def _warm_reads(arena: Arena, names: list[str]) -> list[Row]:
+def _warm_reads(arena: Workspace, names: list[str]) -> list[Row]:
     source = random.Random(arena.seed)
     present = [key for key, _ in source.sample(arena.pairs, min(WARM_GETS, arena.entries))]
     # Another stream than the keys': an aligned part of the same one would be keys that exist.
@@ -182,7 +182,7 @@ def check_agreement(
         assert [one.last(p) for p in prefixes] == [two.last(p) for p in prefixes], name
 
 
-def _cold_gets(arena: Arena, names: list[str]) -> list[Row]:
+def _cold_gets(arena: Workspace, names: list[str]) -> list[Row]:
     """Reopen with an empty block cache and an empty page cache; the first gets pay for both."""
     keys = [key for key, _ in random.Random(arena.seed + 1).sample(arena.pairs, COLD_GETS)]
 
@@ -199,7 +199,7 @@ def _cold_gets(arena: Arena, names: list[str]) -> list[Row]:
     return rows("get, cold", samples, "µs", {}, note)
 
 
-def range_deletes(arena: Arena) -> list[Row]:
+def range_deletes(arena: Workspace) -> list[Row]:
     """Delete the middle 80 % of a settled database by one range, then scan the rest."""
     count = max(BATCH_ENTRIES, arena.entries // 10)
     pairs = arena.pairs[:count]
@@ -226,7 +226,7 @@ def range_deletes(arena: Arena) -> list[Row]:
     return rows("delete_range of 80 %, then scan", samples, "ms", {}, f"{count:,} entries")
 
 
-def amplification(arena: Arena) -> list[Row]:
+def amplification(arena: Workspace) -> list[Row]:
     """Bytes written and bytes kept for the bytes given, after a random load that is settled."""
     given = arena.entries * (len(arena.pairs[0][0]) + len(arena.pairs[0][1]))
     names = [name for name in WRITERS if name in arena.makers]

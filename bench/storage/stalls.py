@@ -26,7 +26,7 @@ from streambus_storage import LSMTree, Options, WriteStallError
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from bench.storage.arena import Arena
+    from bench.storage.arena import Workspace
 
 SLICE_S = 0.001
 TICK_S = 0.001
@@ -58,7 +58,7 @@ async def _measure(work: Callable[[], None], seconds: float) -> list[float]:
     return late
 
 
-def stalls(arena: Arena, seconds: float) -> tuple[list[Row], dict[str, list[float]]]:
+def stalls(arena: Workspace, seconds: float) -> tuple[list[Row], dict[str, list[float]]]:
     """Rows for random small writes and for log appends; and all the pauses, for the plot."""
     source = random.Random(arena.seed)
     series: dict[str, list[float]] = {}

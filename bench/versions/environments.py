@@ -18,7 +18,7 @@ PROGRAMS = (
 """The programs that `bench.versions.side` runs: name, title and unit."""
 
 
-class Side:
+class VersionProcess:
     """One version or interpreter, measured in a process of its own.
 
     Args:

@@ -20,7 +20,7 @@ if "--one-core" in sys.argv:  # there, neighbours weigh less; clients look for c
     os.sched_setaffinity(0, {min(os.sched_getaffinity(0))})
 
 from bench.programs.contenders import StreamBus
-from bench.programs.waiting import ways_us
+from bench.programs.waiting import end_to_end_latencies_us
 from streambus_client import Admin, Consumer, Producer
 
 if TYPE_CHECKING:
@@ -157,7 +157,7 @@ MEASUREMENTS: dict[str, Callable[[], float]] = {
     "submit_async": lambda: _programs().produce_async(_RECORDS),
     "iterate": lambda: _programs().iterate(_RECORDS),
     "poll": lambda: _programs().poll(_RECORDS),
-    "way": lambda: statistics.median(ways_us(_address(), 300)),
+    "way": lambda: statistics.median(end_to_end_latencies_us(_address(), 300)),
     "start": start_s,
     "send": send_us,
     "fetch": fetch_us,

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import psutil
 
-from bench.security.brokers import certify
+from bench.security.brokers import write_certificates
 from bench.workloads.clients import SETUP_S_MAX, Job
 from streambus_broker.demo.cluster import local_addresses
 from tests.support.kafka import SERVER_JVM, KafkaBroker
@@ -95,14 +95,14 @@ def wait_for(what: str, holds: Callable[[], bool]) -> None:
         time.sleep(0.05)
 
 
-def family(pid: int) -> list[psutil.Process]:
+def process_tree(pid: int) -> list[psutil.Process]:
     """Return a process and its descendants."""
     process = psutil.Process(pid)
     return [process, *process.children(recursive=True)]
 
 
-def _kill_family(pid: int) -> None:
-    for process in family(pid):
+def _kill_process_tree(pid: int) -> None:
+    for process in process_tree(pid):
         with suppress(psutil.NoSuchProcess):
             process.kill()
 
@@ -115,7 +115,7 @@ def streambus(shape: Shape) -> Iterator[Cluster]:
         voters = ",".join(f"{node}@{address}" for node, address in enumerate(native, 1))
         pids, certificates = [], ""
         if shape.feature == "tls":
-            certify(Path(home, "0"))
+            write_certificates(Path(home, "0"))
             certificates = f"{home}/0/admin"
         for index in range(shape.brokers):
             command = [
@@ -125,7 +125,7 @@ def streambus(shape: Shape) -> Iterator[Cluster]:
                 *(["--voters", voters] if shape.brokers > 1 else []),
             ]  # fmt: skip
             process = stack.enter_context(subprocess.Popen(command, stdout=subprocess.DEVNULL))
-            stack.callback(_kill_family, process.pid)
+            stack.callback(_kill_process_tree, process.pid)
             pids.append(process.pid)
         yield Cluster(pids, ",".join(kafka), ",".join(native), certificates)
 
@@ -135,7 +135,7 @@ class Kafka:
 
     def __init__(self, count: int, stack: ExitStack) -> None:
         home = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="streambus-bench-")))
-        certify(home)
+        write_certificates(home)
         keys, self._certificates = home / "security", str(home / "admin")
         pair = (keys / "broker.key").read_bytes() + (keys / "broker.crt").read_bytes()
         (keys / "broker.pem").write_bytes(pair)

@@ -130,7 +130,7 @@ def offered_rate(shape: str) -> Target:
     return at_least(parse_shape(shape).rate * _DELIVERED_SHARE)
 
 
-def judge(figures: Figures) -> Iterator[Verdict]:
+def check_targets(figures: Figures) -> Iterator[Verdict]:
     """Compare StreamBus's figures with their targets; the baseline is default Kafka."""
     for shape, systems in figures.items():
         kafka, targets = systems.get("kafka", {}), list(_TARGETS)

@@ -2,8 +2,15 @@
 
 from __future__ import annotations
 
-from bench.report import number
-from bench.workloads.results import SUSTAINABLE, UNITS, Figures, Verdict, is_lower_bound, judge
+from bench.report import format_number
+from bench.workloads.results import (
+    SUSTAINABLE,
+    UNITS,
+    Figures,
+    Verdict,
+    check_targets,
+    is_lower_bound,
+)
 from bench.workloads.shapes import SYSTEMS
 
 _TABLES = {
@@ -16,21 +23,21 @@ _TABLES = {
 }
 
 
-def shown(figures: dict[str, float], metric: str) -> str:
+def format_figure(figures: dict[str, float], metric: str) -> str:
     """Format one figure."""
     if metric not in figures:
         return "–"
     value = figures[metric]
     rounded = round(value, 0 if value >= 10 else 2 if UNITS[metric] == "cores" else 1)
-    return "≥" * is_lower_bound(figures, metric) + number(rounded)
+    return "≥" * is_lower_bound(figures, metric) + format_number(rounded)
 
 
 def markdown(figures: Figures) -> str:
     """Return the count of targets met, and a table for each group of metrics."""
-    verdicts = set(judge(figures))
+    verdicts = set(check_targets(figures))
 
     def marked(shape: str, system: str, metric: str) -> str:
-        text = shown(figures[shape].get(system, {}), metric)
+        text = format_figure(figures[shape].get(system, {}), metric)
         if Verdict(shape, system, metric, "floor", met=False) in verdicts:
             return f"**{text}** ✗"
         return text + " ✓" * (Verdict(shape, system, metric, "goal", met=True) in verdicts)

@@ -18,7 +18,7 @@ import psutil
 
 from bench.report import BENCH
 from bench.workloads.clients import SETUP_S_MAX, Job, Schedule, prime, write_backlog
-from bench.workloads.clusters import Cluster, family, wait_for
+from bench.workloads.clusters import Cluster, process_tree, wait_for
 from bench.workloads.results import delivery
 from tests.support.kafka import jars
 
@@ -99,8 +99,8 @@ def _usage(brokers: list[int], clients: list[int], schedule: Schedule) -> dict[s
         while (left_s := until - time.monotonic()) > 0:
             time.sleep(min(left_s, _MEMORY_SAMPLE_S))
             for pid in brokers:
-                peak = max(peak, _total(family(pid), lambda each: each.memory_info().rss))
-        sides = ([each for pid in brokers for each in family(pid)], client_processes)
+                peak = max(peak, _total(process_tree(pid), lambda each: each.memory_info().rss))
+        sides = ([each for pid in brokers for each in process_tree(pid)], client_processes)
         cpu_s = [_total(side, lambda each: sum(each.cpu_times()[:4])) for side in sides]
         readings.append((time.monotonic(), *cpu_s))
     took_s, broker_s, client_s = (after - before for before, after in zip(*readings, strict=True))

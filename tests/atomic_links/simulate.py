@@ -98,7 +98,7 @@ class Scenario:
         await old.admin.reverse_link(LINK, new.address, atomic=True)
         [orders] = [each for each in (await old.caught_up()).topics if each.topic == TOPIC]
         await asyncio.sleep(3)  # for compaction
-        after = [*await new.values(), *old.cut_values(orders)]
+        after = [*await new.values(), *old.truncated_values(orders)]
         assert set(before) <= set(after)
         assert len(after) == len(set(after)), "replaying the files would duplicate a record"
         for name, count in PARTITIONS.items():

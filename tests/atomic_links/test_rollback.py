@@ -91,7 +91,7 @@ async def test_a_partial_transaction_is_dropped_and_saved(east, west):
     east.heal()
     await east.admin.reverse_link(LINK, west.address)
     orders, _ = (await east.caught_up()).topics
-    assert east.cut_values(orders) == [b"half debit", b"half fee", b"half credit"]
+    assert east.truncated_values(orders) == [b"half debit", b"half fee", b"half credit"]
     assert await east.values() == await west.values() == [WHOLE[0], b"new", WHOLE[1]]
 
 

@@ -31,7 +31,7 @@ class Collector(ThreadingHTTPServer):
     """
 
     def __init__(self) -> None:
-        super().__init__(("127.0.0.1", 0), _Receive)
+        super().__init__(("127.0.0.1", 0), _Handler)
         self.spans: list[Span] = []
         self.paths: set[str] = set()
         self.arrived = threading.Event()
@@ -41,7 +41,7 @@ class Collector(ThreadingHTTPServer):
         return f"http://127.0.0.1:{self.server_address[1]}"
 
 
-class _Receive(BaseHTTPRequestHandler):
+class _Handler(BaseHTTPRequestHandler):
     def do_POST(self) -> None:
         request = ExportTraceServiceRequest()
         request.ParseFromString(self.rfile.read(int(self.headers["Content-Length"])))

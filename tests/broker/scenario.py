@@ -17,7 +17,7 @@ from streambus_broker.config import BrokerConfig
 from streambus_broker.environment import Environment
 from streambus_broker.testing import Faults, SimulatedProcess, Simulation
 from streambus_storage.testing import SimulatedClock, SimulatedFileSystem, SimulatedScheduler
-from tests.support.clients import Clients, Writing
+from tests.support.clients import Clients, ProducerProfile
 from tests.support.history import History
 
 if TYPE_CHECKING:
@@ -27,7 +27,11 @@ if TYPE_CHECKING:
 BROKER, CLIENTS = "10.0.0.1", "10.0.0.2"
 ADDRESS = f"{BROKER}:9092"
 PARTITIONS = 2
-PRODUCERS = (Writing(1, 200), Writing("all", 200), Writing("all", 50, records_max=8))
+PRODUCERS = (
+    ProducerProfile(1, 200),
+    ProducerProfile("all", 200),
+    ProducerProfile("all", 50, records_max=8),
+)
 
 
 @dataclass(slots=True)
@@ -76,7 +80,7 @@ class Scenario:
         history = self.history
         history.check(self.simulation.run(self._script, limit_s=600))
         return Outcome(
-            self.simulation.seed, history.acknowledged_count, history.unanswered_count, self.kills,
+            self.simulation.seed, history.acknowledged_count, history.unacknowledged_count, self.kills,
             history.power_cuts, history.consumed_count, self.simulation.loop.time(),
             self.simulation.digest, self.simulation.counts, self.simulation.lines,
         )  # fmt: skip

@@ -5,7 +5,7 @@ from __future__ import annotations
 import datetime as dt
 from typing import TYPE_CHECKING
 
-from streambus_broker.security.authority import Authority, Pair, write_files
+from streambus_broker.security.authority import Authority, CertificateAndKey, write_files
 from streambus_client import Security
 
 if TYPE_CHECKING:
@@ -32,11 +32,11 @@ class Certificates:
         """Use a broker's key as a client's credentials."""
         return self.security(f"stolen-{node_id}", self.authority.issue("broker", str(node_id)))
 
-    def security(self, folder: str, pair: Pair) -> Security:
+    def security(self, folder: str, pair: CertificateAndKey) -> Security:
         written = self.write(folder, "client", pair)
         return Security(written / "ca.crt", written / "client.crt", written / "client.key")
 
-    def write(self, folder: str, stem: str, pair: Pair) -> Path:
+    def write(self, folder: str, stem: str, pair: CertificateAndKey) -> Path:
         files = {f"{stem}.crt": pair.certificate, f"{stem}.key": pair.key}
         files["ca.crt"] = self.authority.trusted
         write_files(self.path / folder, files)

@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from streambus_broker.log.marker_index import SPANS_MAX, MarkerIndex, unfinished
+from streambus_broker.log.marker_index import SPANS_MAX, MarkerIndex, subtract_ranges
 
 
 @pytest.mark.parametrize("seed", range(5))
@@ -43,5 +43,5 @@ def test_nothing_is_read_near_the_end_or_without_markers():
 
 
 def test_finished_ranges_are_left_out():
-    assert unfinished(3, 20, [(0, 4), (6, 8), (18, 30)]) == [(4, 6), (8, 18)]
-    assert unfinished(5, 2, []) == []
+    assert subtract_ranges(3, 20, [(0, 4), (6, 8), (18, 30)]) == [(4, 6), (8, 18)]
+    assert subtract_ranges(5, 2, []) == []

@@ -4,7 +4,7 @@ import datetime as dt
 from contextlib import contextmanager
 
 from streambus_broker.embedded import EmbeddedBroker
-from streambus_broker.network.steps import at_once
+from streambus_broker.network.steps import run_to_completion
 from streambus_broker.status.reporter import redact_topics
 from streambus_client import Admin, ClusterFacts, assess_cluster
 from streambus_protocol import BrokerStatusRequest
@@ -31,7 +31,9 @@ def test_a_user_without_monitor_sees_only_own_topics(tmp_path):
         with Admin(running.address, security=certificates.user("bob")) as bob:
             health = bob.cluster_health()
         assert admin.cluster_health().partition_count == 3
-        status = at_once(running.broker.status.status(BrokerStatusRequest(with_layout=True)))
+        status = run_to_completion(
+            running.broker.status.status(BrokerStatusRequest(with_layout=True))
+        )
     assert (health.healthy, health.partition_count, health.ca_key_holders) == (True, 1, None)
     assert "limited_view" in {each.code for each in health.warnings}
     down = assess_cluster(ClusterFacts(redact_topics(status, "mine".__eq__).layout, {}))

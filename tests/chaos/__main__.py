@@ -104,7 +104,7 @@ class Run:
             clocks = {node: tools.WallClock(directory / f"clock-{node}") for node in nodes}
         for node, clock in clocks.items():
             prefixes[node] += clock.prefix()
-        net = None if network.missing() else network.Network(nodes)
+        net = None if network.unavailable_reason() else network.Network(nodes)
         addresses = local_addresses(BROKERS)
         http = local_addresses(BROKERS)
         if net is not None:
@@ -119,7 +119,7 @@ class Run:
             str(directory), addresses, TOPIC, own_flags=own, prefixes=prefixes,
             security=Security.chosen(),
         )  # fmt: skip
-        if not disk.missing():
+        if not disk.unavailable_reason():
             size = DISK_BYTES + int(options.minutes * DISK_BYTES_PER_MINUTE)
             self._disks = {n: SmallDisk(directory / str(n) / "data", size) for n in nodes}
         self.brokers = Brokers(self.cluster, directory, options.patience)
@@ -132,12 +132,12 @@ class Run:
         settings = str(self._directory / str(node) / SETTINGS_FILE)
         return "--config", settings, "--rack", rack_of(node), "--http", self._http[node], *security
 
-    def _admit_workers(self) -> str:
+    def _authorize_workers(self) -> str:
         """Give the workers their grants; return their profile."""
         if self._credentials is None:
             return PLAIN
         groups = [f"group:{each.group}" for each in (WorkerGroup, Copiers)]
-        self._credentials.admit_workers(reads=[TOPIC, *groups], writes=[COPIES])
+        self._credentials.authorize_workers(reads=[TOPIC, *groups], writes=[COPIES])
         return self._credentials.worker
 
     @property
@@ -169,14 +169,14 @@ class Run:
         features, clients, verifications = self.features, (), ()
         if features is not None:
             features.start()
-            self.problems += self._wait_whole("at the start")
+            self.problems += self._wait_in_sync("at the start")
             watch = partial(self.health.run, load, features.ledger)
             clients = watch, features.ledger.write, features.ledger.read, features.feed
             verifications = (
                 features.verify_ledger, features.verify_links, features.verify_backup,
                 self.brokers.wait_equal, lambda: list(self.health.problems.values()),
             )  # fmt: skip
-        told = self.cluster.address, self._directory, self._rng, self._admit_workers()
+        told = self.cluster.address, self._directory, self._rng, self._authorize_workers()
         self.worker_group, self.copiers = worker_groups = WorkerGroup(*told), Copiers(*told)
         self.faults.worker_groups = worker_groups
         threading.excepthook = self._thread_failed
@@ -192,12 +192,12 @@ class Run:
             ends_s = time.monotonic() + options.minutes * 60
             while time.monotonic() < ends_s and not (self.problems or self.interrupted):
                 pause_s = self._rng.uniform(0.5, 1.5) * options.every
-                self._rest(pause_s)
+                self._sleep(pause_s)
                 if not self.interrupted:
                     self._try_fault(load, self._next_kind(kinds))
                 self.problems += self.faults.problems
                 self.faults.problems.clear()
-                self._note_progress()
+                self._save_progress()
         finally:
             print("verifying", *self.problems, sep="\n", file=sys.stderr, flush=True)
             counted.set()
@@ -206,7 +206,7 @@ class Run:
                 counter.join()
         # Run and report every check, even if an earlier one fails.
         judges: tuple[Callable[[], list[str]], ...] = (
-            lambda: self._wait_whole("at the end"),
+            lambda: self._wait_in_sync("at the end"),
             load.problems,
             *(
                 partial(each.problems, load.senders, CAUGHT_UP_S_MAX * options.patience)
@@ -227,12 +227,12 @@ class Run:
         fewest = min(self.counts[kind] for kind in kinds)
         return self._rng.choice([kind for kind in kinds if self.counts[kind] == fewest])
 
-    def _rest(self, seconds: float) -> None:
+    def _sleep(self, seconds: float) -> None:
         ends_s = time.monotonic() + seconds
         while not self.interrupted and (left_s := ends_s - time.monotonic()) > 0:
             time.sleep(min(left_s, 0.1))
 
-    def _note_progress(self) -> None:
+    def _save_progress(self) -> None:
         """Leave something even if this process is killed."""
         if self._options.json is not None:
             told = summary(self._options, self, len(self.seconds))
@@ -278,19 +278,19 @@ class Run:
 
     def _fault(self, load: Load, kind: str) -> None:
         self.counts[kind] += 1
-        self.brokers.revive()
-        load.listen()
-        said = self.faults.make(kind)
+        self.brokers.restart_exited()
+        load.reset_stall_timers()
+        said = self.faults.inject(kind)
         ended_s = time.monotonic()
         limit_s = HEALED_S_MAX if kind in NETWORK_FAULTS else RESTARTED_S_MAX
         stalled = self.brokers.wait(lambda _: load.stalled(ended_s), limit_s)
         flows_s = None if stalled else time.monotonic() - ended_s
         self.problems += [f"{said}: {each}" for each in stalled]
-        problems = self._wait_whole(said)
+        problems = self._wait_in_sync(said)
         whole_s = time.monotonic() - ended_s
         if kind in FILE_FAULTS and not problems:  # only one replica at a time may lack data
             problems = [f"{said}: {each}" for each in self.brokers.wait_equal()]
-        silence_s = load.silence_s
+        silence_s = load.longest_stall_s
         if flows_s is not None:
             self.times.setdefault(kind, []).append((flows_s, whole_s, silence_s))
         self.problems += problems
@@ -302,7 +302,7 @@ class Run:
             flush=True,
         )
 
-    def _wait_whole(self, said: str) -> list[str]:
+    def _wait_in_sync(self, said: str) -> list[str]:
         """Wait until all replicas are in sync, and health agrees; rebuild damaged brokers."""
         limit_s = IN_SYNC_S_MAX
         if self.load is not None:  # a rebuilt broker copies everything
@@ -363,16 +363,16 @@ def parse(arguments: list[str]) -> argparse.Namespace:
 def main(arguments: list[str]) -> int:
     """Run; 0 if everything held, 8 if not."""
     options = parse(arguments)
-    if not network.missing():
+    if not network.unavailable_reason():
         code = network.enter([*arguments, "--seed", str(options.seed)])
         if code is not None:
             return code
     early = f"`kill {os.getpid()}` ends it early, and judges it"
     print(f"seed {options.seed}; {early}", file=sys.stderr, flush=True)
     for what, reason in (
-        ("links", network.missing()),
-        ("disks and power", disk.missing()),
-        ("system calls", tools.no_strace()),
+        ("links", network.unavailable_reason()),
+        ("disks and power", disk.unavailable_reason()),
+        ("system calls", tools.strace_unavailable_reason()),
         ("clocks", "" if tools.faketime_library() else "it needs libfaketime"),
     ):
         if reason:
@@ -398,7 +398,7 @@ def main(arguments: list[str]) -> int:
     return 0
 
 
-def _spread(values: Sequence[float]) -> dict[str, float]:
+def _percentiles(values: Sequence[float]) -> dict[str, float]:
     """Median, 90th percentile and the largest."""
     ranked = sorted(values)
     return {
@@ -435,7 +435,7 @@ def summary(options: argparse.Namespace, run: Run, took_s: float) -> dict[str, A
         "unreported_stall_s_max": round(run.health.unreported_s_max, 1),
         "recoveries": {
             kind: {
-                name: _spread([each[place] for each in times])
+                name: _percentiles([each[place] for each in times])
                 for place, name in enumerate(("flows_s", "in_sync_s", "silence_s"))
             }
             for kind, times in sorted(run.times.items())

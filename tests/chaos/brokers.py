@@ -113,17 +113,17 @@ class Brokers:
             finally:
                 limit.cancel()
         for node, refusal in refusals.items():
-            self._follow_advice(node, refusal)
+            self._apply_remedy(node, refusal)
 
-    def revive(self) -> None:
+    def restart_exited(self) -> None:
         """Follow the advice of brokers that have exited by themselves; raises as `start`."""
         for node in self.servers.keys() - self._down:
             try:
                 self.servers[node].check()
             except BrokerDiedError as error:
-                self._follow_advice(node, error)
+                self._apply_remedy(node, error)
 
-    def _follow_advice(self, node: int, error: BrokerDiedError) -> None:
+    def _apply_remedy(self, node: int, error: BrokerDiedError) -> None:
         message = str(error).splitlines()[-1]
         if node not in self.damaged:
             raise BrokerDiedError(f"broker {node} exited, though it was not damaged: {error}")
@@ -154,7 +154,7 @@ class Brokers:
             except ClientError:
                 if time.monotonic() > ends_s:
                     raise
-                self.revive()
+                self.restart_exited()
                 time.sleep(_LOOK_S)
 
     def wait(self, check: Callable[[Admin], str | None], limit_s: float) -> list[str]:
@@ -162,7 +162,7 @@ class Brokers:
         limit_s *= self._patience
         began_s = time.monotonic()
         while True:
-            self.revive()
+            self.restart_exited()
             try:
                 with Admin(self.address, security=Security.chosen()) as admin:
                     problem = check(admin)

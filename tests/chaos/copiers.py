@@ -70,11 +70,11 @@ class Copiers(WorkerGroup):
     program = _PROGRAM
     transactions = 0
 
-    def _writes_to(self, number: int) -> str:
+    def _destination(self, number: int) -> str:
         del number
         return COPIES
 
-    def _judge(self, senders: Sequence[Sender]) -> list[str]:
+    def _verify(self, senders: Sequence[Sender]) -> list[str]:
         ranges: dict[int, list[tuple[int, int]]] = {sender.number: [] for sender in senders}
         with Consumer(self._address, TOPIC, security=Security.chosen()) as consumer:
             ends = {where.partition: end for where, end in consumer.latest().items()}
@@ -90,7 +90,7 @@ class Copiers(WorkerGroup):
         return [
             f"copies of partition {number}: {problem}"
             for number, found in ranges.items()
-            if (problem := misfit(found, ends[number])) is not None
+            if (problem := find_gap_or_overlap(found, ends[number])) is not None
         ]
 
     def _unfinished(self) -> str | None:
@@ -111,7 +111,7 @@ class Copiers(WorkerGroup):
         return super().problems(senders, limit_s)
 
 
-def misfit(ranges: Sequence[tuple[int, int]], end: int) -> str | None:
+def find_gap_or_overlap(ranges: Sequence[tuple[int, int]], end: int) -> str | None:
     """Say where ranges are not everything from 0 to ``end``, once and in order; None: they are."""
     position = 0
     for start, stop in ranges:

@@ -22,7 +22,7 @@ _WITNESS_BYTES = 1 << 20
 _RELEASED_S_MAX = 20.0
 
 
-def missing() -> str:
+def unavailable_reason() -> str:
     """Say why there can be no small file systems; empty where there can."""
     if os.name != "posix" or os.geteuid() != 0:
         return "it needs root"
@@ -76,7 +76,7 @@ class SmallDisk:
         (self._directory / "filler.rest").unlink(missing_ok=True)
 
     def cut_power(self) -> None:
-        """Lose everything that was not synced; until `mount_again` nothing can be read or written.
+        """Lose everything that was not synced; until `remount` nothing can be read or written.
 
         A witness is written first, which the cut has to take.
         """
@@ -87,7 +87,7 @@ class SmallDisk:
         finally:
             os.close(handle)
 
-    def mount_again(self) -> bool:
+    def remount(self) -> bool:
         """Remount the idle disk after a power cut; return whether the witness file was lost."""
         with open("/proc/self/mounts", encoding="utf-8") as mounts:
             [device] = [line.split()[0] for line in mounts if f" {self._directory} " in line]

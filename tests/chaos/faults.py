@@ -19,7 +19,7 @@ from tests.chaos.brokers import out_of_sync
 from tests.chaos.health import hides_outage
 from tests.chaos.load import TOPIC as LOAD
 from tests.chaos.pinned import TOPIC as DEPOSED
-from tests.chaos.pinned import Acknowledgements, Pinned
+from tests.chaos.pinned import Acknowledgements, PinnedClient
 from tests.chaos.security import tls_context
 from tests.chaos.tools import (
     RIGHT,
@@ -27,7 +27,7 @@ from tests.chaos.tools import (
     SYSTEM_CALLS,
     FailingCalls,
     WallClock,
-    no_strace,
+    strace_unavailable_reason,
 )
 
 if TYPE_CHECKING:
@@ -135,13 +135,13 @@ class Faults:
             kinds += NETWORK_FAULTS
         if self._disks:
             kinds += DISK_FAULTS
-        if not no_strace():
+        if not strace_unavailable_reason():
             kinds += CALL_FAULTS
         if self._clocks:
             kinds += CLOCK_FAULTS
         return kinds
 
-    def make(self, kind: str) -> str:
+    def inject(self, kind: str) -> str:
         """Inject one fault, undo it, and return its description."""
         method: Callable[[], str] = getattr(self, f"_{kind}")
         return method()
@@ -149,9 +149,9 @@ class Faults:
     # --- processes -----------------------------------------------------------------------------
 
     def _kill(self) -> str:
-        node = self._someone()
+        node = self._pick_broker()
         self._brokers.kill(node)
-        self._last(self._rng.uniform(0, 4))
+        self._hold_fault(self._rng.uniform(0, 4))
         self._brokers.start(node)
         return f"broker {node} killed"
 
@@ -159,7 +159,7 @@ class Faults:
         nodes = self._rng.sample(sorted(self._brokers.servers), 2)
         self._brokers.kill(*nodes)
         try:
-            self._last(self._some_time())
+            self._hold_fault(self._random_duration_s())
             self._expect("two brokers killed", hides_outage)
         finally:
             order = self._start_in_any_order(nodes)
@@ -176,28 +176,30 @@ class Faults:
         try:
             for node in early:
                 self._brokers.start(node)
-            self._last(self._some_time())
-            self._brokers.revive()
+            self._hold_fault(self._random_duration_s())
+            self._brokers.restart_exited()
         finally:
             self._brokers.start(late)
         return order
 
     def _pause(self) -> str:
-        node, for_s = self._leader_mostly(), self._some_time()
+        node, for_s = self._pick_likely_leader(), self._random_duration_s()
         with self._pinned(node):
             self._brokers.servers[node].pause()
             try:
-                self._last(for_s)
+                self._hold_fault(for_s)
             finally:
                 self._brokers.servers[node].resume()
             time.sleep(_LINGER_S)
         return f"broker {node} paused for {for_s:.1f} s"
 
     def _worker_kill(self) -> str:
-        return self._rng.choice(self.worker_groups).kill(self._last)
+        return self._rng.choice(self.worker_groups).kill(self._hold_fault)
 
     def _worker_pause(self) -> str:
-        return self._rng.choice(self.worker_groups).pause(self._last, self._some_time())
+        return self._rng.choice(self.worker_groups).pause(
+            self._hold_fault, self._random_duration_s()
+        )
 
     def _rolling(self) -> str:
         for node in self._brokers.servers:
@@ -211,7 +213,7 @@ class Faults:
 
     def _unequal_flags(self) -> str:
         """One broker gets other settings, and keeps them during the following faults."""
-        node = self._someone()
+        node = self._pick_broker()
         if self._odd_node not in (None, node):
             self._brokers.configure(self._odd_node, {})
             self._restart(self._odd_node)
@@ -224,30 +226,30 @@ class Faults:
     # --- files ---------------------------------------------------------------------------------
 
     def _damage(self) -> str:
-        node = self._someone()
+        node = self._pick_broker()
         said = self._lose_data(node, files.flip)
         self._expect(said, out_of_sync, _WHOLE_S_MAX)
         self._restart(node)  # a refusal must come now, not when another broker is damaged
         return said
 
     def _truncate(self) -> str:
-        return self._lose_data(self._someone(), files.truncate)
+        return self._lose_data(self._pick_broker(), files.truncate)
 
     def _delete(self) -> str:
-        return self._lose_data(self._someone(), files.delete)
+        return self._lose_data(self._pick_broker(), files.delete)
 
     def _stale(self) -> str:
-        node = self._someone()
+        node = self._pick_broker()
         return self._lose_data(node, self._older_copy(node))
 
     def _kill_all_truncate(self) -> str:
-        return self._kill_all_and_lose_data(self._someone(), files.truncate)
+        return self._kill_all_and_lose_data(self._pick_broker(), files.truncate)
 
     def _kill_all_delete(self) -> str:
-        return self._kill_all_and_lose_data(self._someone(), files.delete)
+        return self._kill_all_and_lose_data(self._pick_broker(), files.delete)
 
     def _kill_all_stale(self) -> str:
-        node = self._someone()
+        node = self._pick_broker()
         return self._kill_all_and_lose_data(node, self._older_copy(node))
 
     def _older_copy(self, node: int) -> Damage:
@@ -261,7 +263,7 @@ class Faults:
                     files.copy_tree(folder / "data" / tree, older / tree)
             finally:
                 server.resume()
-            self._last(self._rng.uniform(1, 4))
+            self._hold_fault(self._rng.uniform(1, 4))
         return lambda tree, rng: files.revert(tree, older / tree.name, rng)
 
     def _lose_data(self, node: int, damage: Damage) -> str:
@@ -282,7 +284,7 @@ class Faults:
             self._brokers.kill(behind)
             before = f"broker {behind} and later "
             self._expect(f"broker {behind} killed", self._cannot_write, _WHOLE_S_MAX)
-            self._last(self._rng.uniform(1, 4))
+            self._hold_fault(self._rng.uniform(1, 4))
         self._brokers.kill(*nodes)
         try:
             said = self._corrupt(node, damage, 1)
@@ -302,74 +304,74 @@ class Faults:
 
     def _partition(self) -> str:
         """A broker loses the others and keeps its clients: it must not acknowledge to them."""
-        return self._parted(clients=False)
+        return self._isolate_broker(clients=False)
 
     def _cut_off(self) -> str:
-        return self._parted(clients=True)
+        return self._isolate_broker(clients=True)
 
-    def _parted(self, *, clients: bool) -> str:
-        node, for_s = self._leader_mostly(), self._some_time()
+    def _isolate_broker(self, *, clients: bool) -> str:
+        node, for_s = self._pick_likely_leader(), self._random_duration_s()
         with self._pinned(node):
-            with self._healed() as net:
+            with self._faulty_network() as net:
                 net.part([node], clients=clients)
-                self._last(for_s)
+                self._hold_fault(for_s)
             time.sleep(_LINGER_S)
         whom = "everybody" if clients else "the other brokers"
         return f"broker {node} cut from {whom} for {for_s:.1f} s"
 
     def _one_way(self) -> str:
-        node, for_s = self._leader_mostly(), self._some_time()
+        node, for_s = self._pick_likely_leader(), self._random_duration_s()
         with self._pinned(node):
-            with self._healed() as net:
+            with self._faulty_network() as net:
                 net.drop_inbound(node, [net.host(each) for each in net.nodes if each != node])
-                self._last(for_s)
+                self._hold_fault(for_s)
             time.sleep(_LINGER_S)
         return f"broker {node} hears no other broker for {for_s:.1f} s, and is heard"
 
     def _bridge(self) -> str:
         """Two brokers lose each other, and both keep the third."""
-        for_s = self._some_time()
-        with self._healed() as net:
+        for_s = self._random_duration_s()
+        with self._faulty_network() as net:
             one, other = self._rng.sample(net.nodes, 2)
             net.drop_inbound(one, [net.host(other)])
             net.drop_inbound(other, [net.host(one)])
-            self._last(for_s)
+            self._hold_fault(for_s)
         return f"brokers {one} and {other} lose each other for {for_s:.1f} s"
 
     def _ring(self) -> str:
         """Each broker hears its neighbour on the left alone; no two hear each other."""
-        for_s = self._some_time()
-        with self._healed() as net:
+        for_s = self._random_duration_s()
+        with self._faulty_network() as net:
             for place, node in enumerate(net.nodes):
                 left = net.nodes[place - 1]
                 net.drop_inbound(
                     node, [net.host(each) for each in net.nodes if each not in (node, left)]
                 )
-            self._last(for_s)
+            self._hold_fault(for_s)
         return f"each broker hears its neighbour alone for {for_s:.1f} s"
 
     def _blip(self) -> str:
-        node = self._someone()
-        with self._healed() as net:
+        node = self._pick_broker()
+        with self._faulty_network() as net:
             net.part([node], clients=True)
             time.sleep(_BLIP_S)
         return f"broker {node} cut off for {_BLIP_S * 1000:.0f} ms"
 
     def _loss(self) -> str:
-        for_s, percent = self._some_time(), self._rng.randint(1, 50)
-        with self._healed() as net:
+        for_s, percent = self._random_duration_s(), self._rng.randint(1, 50)
+        with self._faulty_network() as net:
             for node in net.nodes:
                 net.drop_inbound(
                     node, [net.host(each) for each in net.nodes if each != node], percent
                 )
-            self._last(for_s)
+            self._hold_fault(for_s)
         return f"{percent} % of the packets between brokers lost for {for_s:.1f} s"
 
     # --- disks ---------------------------------------------------------------------------------
 
     def _disk_full(self) -> str:
         """Reads continue, and writes get a retriable error."""
-        node, for_s = self._leader_mostly(), self._rng.uniform(_FULL_S_MIN, _FULL_S_MAX)
+        node, for_s = self._pick_likely_leader(), self._rng.uniform(_FULL_S_MIN, _FULL_S_MAX)
         with self._pinned(node), self._full([node]):
             self._read_while_full([node], for_s)
             state = self._brokers.ask(lambda admin: _states(admin)[node])
@@ -408,18 +410,18 @@ class Faults:
             time.sleep(_SLICE_S * len(nodes))
 
     def _disk_slow(self) -> str:
-        node, for_s = self._someone(), self._rng.uniform(_FULL_S_MIN, _FULL_S_MAX)
+        node, for_s = self._pick_broker(), self._rng.uniform(_FULL_S_MIN, _FULL_S_MAX)
         with self._slow([node]):
-            self._last(for_s)
+            self._hold_fault(for_s)
             self._expect(f"the disk of broker {node} slow", self._cannot_write, _WHOLE_S_MAX)
         return f"syncs of 2 s at broker {node} for at least {for_s:.1f} s"
 
     def _all_disks_slow(self) -> str:
         """The controller dies meanwhile; the others must elect leaders and take writes."""
-        said, node = "syncs of 2 s at all brokers", self._someone("controller")
+        said, node = "syncs of 2 s at all brokers", self._pick_broker("controller")
         try:
             with self._slow(sorted(self._brokers.servers)):
-                self._last(self._some_time())
+                self._hold_fault(self._random_duration_s())
                 self._brokers.kill(node)
                 self._expect(said, self._cannot_write, _WHOLE_S_MAX)
         finally:
@@ -460,7 +462,7 @@ class Faults:
             disk.cut_power()
         self._brokers.kill(*servers)
         for node, disk in self._disks.items():
-            if not disk.mount_again():
+            if not disk.remount():
                 self.problems.append(f"the cut took nothing from the disk of broker {node}")
         self._brokers.start(*servers)
         return "power cut everywhere at once"
@@ -469,12 +471,12 @@ class Faults:
 
     def _io_error(self) -> str:
         """One kind of call fails with EIO for some time; then the operator starts it again."""
-        node, call = self._leader_mostly(), self._rng.choice(SYSTEM_CALLS)
+        node, call = self._pick_likely_leader(), self._rng.choice(SYSTEM_CALLS)
         first, for_s = self._rng.randint(1, 20), self._rng.uniform(1, 5)
         server = self._brokers.servers[node]
         calls = FailingCalls(server.pid, call, first, self._brokers.folder(node) / "strace")
         with self._pinned(node), calls:
-            self._last(for_s)
+            self._hold_fault(for_s)
         failed = calls.failed()
         self.io_errors += failed
         server.resume_and_stop()
@@ -483,9 +485,9 @@ class Faults:
 
     def _clock(self) -> str:
         """Set the clock of one broker or of all; sometimes a broker starts under the wrong one."""
-        nodes = list(self._clocks) if self._rng.random() < 0.3 else [self._someone()]
+        nodes = list(self._clocks) if self._rng.random() < 0.3 else [self._pick_broker()]
         offsets = _CLOCKS if tls_context() is None else _CLOCKS_WITH_TLS
-        offset, for_s = self._rng.choice(offsets), self._some_time()
+        offset, for_s = self._rng.choice(offsets), self._random_duration_s()
         said = ""
         try:
             for node in nodes:
@@ -495,7 +497,7 @@ class Faults:
                 self._brokers.servers[nodes[0]].kill()
                 self._brokers.start(nodes[0])
                 said = f", and broker {nodes[0]} started under it"
-            self._last(for_s)
+            self._hold_fault(for_s)
         finally:
             for node in nodes:
                 self._clocks[node].set(RIGHT)
@@ -505,7 +507,7 @@ class Faults:
     # --- choices -------------------------------------------------------------------------------
 
     @contextmanager
-    def _healed(self) -> Iterator[Network]:
+    def _faulty_network(self) -> Iterator[Network]:
         """The network, which lets everything through again afterwards."""
         network = self._network
         assert network is not None, "kinds() names no fault of a network without one"
@@ -514,7 +516,7 @@ class Faults:
         finally:
             network.heal()
 
-    def _last(self, seconds: float) -> None:
+    def _hold_fault(self, seconds: float) -> None:
         """Wait for the duration of a fault, or until the run is stopped."""
         ends_s = time.monotonic() + seconds
         while not self.stopping and (left_s := ends_s - time.monotonic()) > 0:
@@ -541,23 +543,23 @@ class Faults:
         with Consumer(address, LOAD, start="earliest", security=Security.chosen()) as consumer:
             return None if consumer.poll(1, timeout=10) else "a new consumer gets no record"
 
-    def _pinned(self, node: int) -> Pinned:
+    def _pinned(self, node: int) -> PinnedClient:
         """A client that stays with a broker while the context is open."""
         servers = self._brokers.servers
         others = [server.address for other, server in servers.items() if other != node]
-        return Pinned(self.acknowledgements, servers[node].address, others, node)
+        return PinnedClient(self.acknowledgements, servers[node].address, others, node)
 
-    def _leader_mostly(self) -> int:
+    def _pick_likely_leader(self) -> int:
         """The leader that a pinned client can be tried on, or sometimes anybody."""
         if self._rng.random() < 0.3:
-            return self._someone()
+            return self._pick_broker()
         node = self._brokers.ask(lambda admin: admin.describe_topic(DEPOSED).partitions[0].leader)
-        return node if node in self._brokers.servers else self._someone()
+        return node if node in self._brokers.servers else self._pick_broker()
 
-    def _some_time(self) -> float:
+    def _random_duration_s(self) -> float:
         return self._rng.uniform(0.5, self._pause_s_max)
 
-    def _someone(self, whom: str = "") -> int:
+    def _pick_broker(self, whom: str = "") -> int:
         """A leader, the controller, or anybody."""
         whom = whom or self._rng.choice(("leader", "controller", "anybody"))
         nodes = sorted(self._brokers.servers)

@@ -17,7 +17,7 @@ TREES = ("meta", "data")
 
 def flip(tree: Path, rng: Random) -> str:
     """Flip one bit."""
-    path = _some_file(tree, rng)
+    path = _pick_file(tree, rng)
     content = bytearray(path.read_bytes())
     at = rng.randrange(_used_bytes(path))
     content[at] ^= 1 << rng.randrange(8)
@@ -27,7 +27,7 @@ def flip(tree: Path, rng: Random) -> str:
 
 def truncate(tree: Path, rng: Random) -> str:
     """Cut off the end of a file; often only a little, which is the hardest loss to notice."""
-    path = _some_file(tree, rng)
+    path = _pick_file(tree, rng)
     used = _used_bytes(path)
     size = used - rng.randint(1, rng.choice((used, min(used, 4096))))
     with path.open("r+b") as file:
@@ -40,7 +40,7 @@ def delete(tree: Path, rng: Random) -> str:
     if rng.random() < 0.2:
         shutil.rmtree(tree)
         return f"{tree.name} deleted"
-    path = _some_file(tree, rng)
+    path = _pick_file(tree, rng)
     path.unlink()
     return f"{tree.name}/{path.name} deleted"
 
@@ -69,7 +69,7 @@ def copy_tree(tree: Path, target: Path) -> None:
             shutil.copy(path, target)
 
 
-def _some_file(tree: Path, rng: Random) -> Path:
+def _pick_file(tree: Path, rng: Random) -> Path:
     """A file with content; every second time the fullest segment of the write-ahead log."""
     paths = [path for path in sorted(tree.iterdir()) if path.name != _LOCK and _used_bytes(path)]
     logs = [path for path in paths if path.suffix == ".wal"]

@@ -57,7 +57,7 @@ class HealthMonitor:
         while not stop.wait(_LOOK_S):
             now, now_s = set(_busy_clients(load, ledger)), time.monotonic()
             stalled, before = now & before, now
-            self.observe(stalled, _claims(address) if stalled else set(), now_s)
+            self.observe(stalled, _reported_capabilities(address) if stalled else set(), now_s)
 
     def observe(self, stalled: set[Client], claims: set[str], now_s: float) -> None:
         """Compare the stalled clients with the attributes of the health that are true."""
@@ -82,7 +82,7 @@ def _busy_clients(load: Load, ledger: Ledger) -> Iterator[Client]:
         yield Client("the ledger's reader", "can_read", len(ledger.seen))
 
 
-def _claims(address: str) -> set[str]:
+def _reported_capabilities(address: str) -> set[str]:
     try:
         with Admin(address, request_timeout_ms=10_000, security=Security.chosen()) as admin:
             health = admin.cluster_health()

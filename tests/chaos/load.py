@@ -80,7 +80,7 @@ class Sender:
             else:
                 self._submit(producer, stop)
 
-    def listen(self) -> None:
+    def reset_stall_timer(self) -> None:
         """Measure the silence from now on."""
         self.silence_s = 0.0
 
@@ -160,13 +160,13 @@ class Reader:
             with Consumer(
                 address, TOPIC, start="earliest", client_rack=rack, security=Security.chosen()
             ) as consumer:
-                if not self._go_on(consumer):
+                if not self._resume(consumer):
                     continue
                 ends_s = time.monotonic() + _STAY_S
                 while time.monotonic() < ends_s and not (stop.is_set() or self.problems):
                     self._poll(consumer)
 
-    def _go_on(self, consumer: Consumer) -> bool:
+    def _resume(self, consumer: Consumer) -> bool:
         """Start a new consumer after the last record read; return whether it found its position."""
         try:
             for partition, log in self.seen.items():
@@ -258,13 +258,13 @@ class Load:
         """How many records were."""
         return sum(sender.acknowledged for sender in self.senders)
 
-    def listen(self) -> None:
+    def reset_stall_timers(self) -> None:
         """Measure the longest silence of a producer from now on."""
         for sender in self.senders:
-            sender.listen()
+            sender.reset_stall_timer()
 
     @property
-    def silence_s(self) -> float:
+    def longest_stall_s(self) -> float:
         """The longest time that a producer waited for an acknowledgement since `listen`."""
         return max(sender.silence_s for sender in self.senders)
 

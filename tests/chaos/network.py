@@ -26,7 +26,7 @@ HUB = f"{_SUBNET}.254"
 """The address of the clients."""
 
 
-def missing() -> str:
+def unavailable_reason() -> str:
     """Say why there can be no networks; empty where there can."""
     if os.name != "posix" or os.geteuid() != 0:
         return "it needs root"

@@ -55,7 +55,7 @@ class Acknowledgements:
         return self.problems + wrong[:10]
 
 
-class Pinned:
+class PinnedClient:
     """One client, pinned while the context is open.
 
     Args:
@@ -95,11 +95,11 @@ class Pinned:
                     self._others, request_timeout_ms=1_000, security=Security.chosen()
                 ) as admin:
                     while not self._stop.wait(0.05):
-                        self._look(admin)
+                        self._check_leader(admin)
             except ClientError:
                 continue
 
-    def _look(self, admin: Admin) -> None:
+    def _check_leader(self, admin: Admin) -> None:
         """An ``acks=1`` record counts if the same successor led before and after its response.
 
         Otherwise the broker may have been elected again, and such a record may rightly be lost.
@@ -121,11 +121,11 @@ class Pinned:
                 with RawClient(self._leader, timeout_s=_PATIENCE_S, tls=tls_context()) as client:
                     while not self._stop.wait(_PAUSE_S):
                         number += 1
-                        self._one(client, number)
+                        self._produce_one(client, number)
             except OSError:
                 self._stop.wait(_PAUSE_S)
 
-    def _one(self, client: RawClient, number: int) -> None:
+    def _produce_one(self, client: RawClient, number: int) -> None:
         acks = _ACKS[number % 2]
         value = b"%d %d %d" % (id(self), number, acks)
         # While the broker is paused the request waits in its socket, which is the point.

@@ -40,7 +40,7 @@ class Credentials:
 
     Attributes:
         admin: The administrator's profile.
-        worker: The workers' profile; `admit_workers` writes it.
+        worker: The workers' profile; `authorize_workers` writes it.
     """
 
     def __init__(self, directory: Path, addresses: Sequence[str]) -> None:
@@ -49,7 +49,7 @@ class Credentials:
         self._bootstrap = ",".join(addresses)
         self._where = "--data-dir", str(directory), "--profile", self.admin
         brokers = ",".join(f"{node}@{address}" for node, address in enumerate(addresses, 1))
-        self._must("security", "init", *self._where, "--brokers", brokers)
+        self._run_checked("security", "init", *self._where, "--brokers", brokers)
         for node in range(2, len(addresses) + 1):
             (self._folder_of(1) / f"broker-{node}").rename(self._folder_of(node))
 
@@ -57,14 +57,14 @@ class Credentials:
         """The flags that turn security on at a broker."""
         return "--security", str(self._folder_of(node)), "--session-ms-max", str(_SESSION_MS)
 
-    def admit_workers(self, reads: Sequence[str], writes: Sequence[str]) -> None:
+    def authorize_workers(self, reads: Sequence[str], writes: Sequence[str]) -> None:
         """Add the workers' user, with a role and a quota; the cluster has to run."""
-        self._must("user", "add", _USER, "--profile", self.worker)
+        self._run_checked("user", "add", _USER, "--profile", self.worker)
         for right, resources in (("read", reads), ("write", writes)):
             for resource in resources:
-                self._must("role", "working", right, resource)
-        self._must("grant", _USER, "role:working")
-        self._must("quota", _USER, "bytes_out_per_s=1MiB")
+                self._run_checked("role", "working", right, resource)
+        self._run_checked("grant", _USER, "role:working")
+        self._run_checked("quota", _USER, "bytes_out_per_s=1MiB")
 
     def problems(self) -> list[str]:
         """The findings of ``security check`` and ``audit verify``."""
@@ -74,7 +74,7 @@ class Credentials:
     def _folder_of(self, node: int) -> Path:
         return self._directory / ("security" if node == 1 else f"security-{node}")
 
-    def _must(self, *arguments: str) -> None:
+    def _run_checked(self, *arguments: str) -> None:
         done = self._run(*arguments)
         if done.returncode:
             raise subprocess.SubprocessError(_failure(done))

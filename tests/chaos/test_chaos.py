@@ -32,8 +32,8 @@ def chaos(*arguments: str) -> subprocess.CompletedProcess[str]:
 @pytest.mark.timeout(600)  # seconds may become minutes on a busy machine
 def test_nothing_is_lost_in_a_few_seconds_of_chaos(tmp_path: Path) -> None:
     faults = ["kill", "worker_kill"]
-    faults += [] if network.missing() else ["partition"]
-    faults += [] if disk.missing() else ["disk_full"]
+    faults += [] if network.unavailable_reason() else ["partition"]
+    faults += [] if disk.unavailable_reason() else ["disk_full"]
     result = tmp_path / "result.json"
     done = chaos(
         "--minutes", "0.08", "--every", "1", "--pause-max", "2", "--rate", "300", "--patience", "4",
@@ -100,7 +100,9 @@ def test_record_encodes_its_number(value: bytes | None, number: int) -> None:
     assert number_of(value, b"1-") == number
 
 
-@pytest.mark.skipif(bool(disk.missing()), reason=disk.missing() or "there are small disks")
+@pytest.mark.skipif(
+    bool(disk.unavailable_reason()), reason=disk.unavailable_reason() or "there are small disks"
+)
 def test_power_cut_loses_only_unsynced_data(tmp_path: Path) -> None:
     small = disk.SmallDisk(tmp_path / "disk", 16 << 20)
     try:
@@ -109,7 +111,7 @@ def test_power_cut_loses_only_unsynced_data(tmp_path: Path) -> None:
             file.flush()
             os.fsync(file.fileno())
         small.cut_power()
-        assert small.mount_again()
+        assert small.remount()
         assert (tmp_path / "disk" / "synced").read_bytes() == b"kept"
         small.fill()
         with pytest.raises(OSError, match="No space left"):
@@ -120,7 +122,10 @@ def test_power_cut_loses_only_unsynced_data(tmp_path: Path) -> None:
         small.close()
 
 
-@pytest.mark.skipif(bool(tools.no_strace()), reason=tools.no_strace() or "there is strace")
+@pytest.mark.skipif(
+    bool(tools.strace_unavailable_reason()),
+    reason=tools.strace_unavailable_reason() or "there is strace",
+)
 def test_injected_system_call_failures_last_while_enabled(tmp_path: Path) -> None:
     program = (
         "import os, sys\n"

@@ -31,7 +31,7 @@ def broker_prefix(folder: Path) -> tuple[str, ...]:
     return *DIES_WITH_PARENT, "env", f"PYTHONPATH={path}", slow
 
 
-def no_strace() -> str:
+def strace_unavailable_reason() -> str:
     """Say why system calls cannot be made to fail; empty where they can."""
     if shutil.which("strace") is None:
         return "it needs strace"

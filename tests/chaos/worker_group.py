@@ -74,13 +74,13 @@ class WorkerGroup:
         self._workers = [self._start(number) for number in range(WORKERS)]
 
     def _start(self, number: int) -> subprocess.Popen[bytes]:
-        told = self._address, TOPIC, self.group, self._writes_to(number)
+        told = self._address, TOPIC, self.group, self._destination(number)
         with (self._directory / f"{self.name}-{number}.log").open("ab") as log:
             return subprocess.Popen(
                 [sys.executable, "-c", self.program, *told], stderr=log, env=self._environment
             )
 
-    def _writes_to(self, number: int) -> str:
+    def _destination(self, number: int) -> str:
         """The destination to which a worker logs its handled records."""
         return str(self._directory / f"{self.name}-{number}")
 
@@ -116,10 +116,10 @@ class WorkerGroup:
             problem = self._unfinished()
         if problem is not None:
             return [f"{limit_s:g} s after the last fault {problem}"]
-        return self._judge(senders)
+        return self._verify(senders)
 
-    def _judge(self, senders: Sequence[Sender]) -> list[str]:
-        notes = [Path(self._writes_to(number)) for number in range(WORKERS)]
+    def _verify(self, senders: Sequence[Sender]) -> list[str]:
+        notes = [Path(self._destination(number)) for number in range(WORKERS)]
         lines = [line for each in notes if each.exists() for line in each.read_text().splitlines()]
         counts = count(lines)
         self.twice = sum(times.count(2) for times in counts.values())

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 SHELLS = ["blocking", "asyncio", "uvloop", "trio"]
 
 
-class Shell:
+class ClientFactory:
     """Creates clients of one variant, blocking or async, and awaits their results."""
 
     def __init__(self, name: str) -> None:
@@ -64,15 +64,15 @@ class Shell:
                 yield thing
 
 
-async def ready(result: Any) -> Any:
+async def maybe_await(result: Any) -> Any:
     """The result of a method of either shell."""
     return await result if inspect.isawaitable(result) else result
 
 
-def run_on(name: str, scenario: Callable[[Shell], Coroutine[Any, Any, None]]) -> None:
+def run_on(name: str, scenario: Callable[[ClientFactory], Coroutine[Any, Any, None]]) -> None:
     """Run a scenario on a shell."""
     if name == "uvloop":
-        anyio.run(partial(scenario, Shell(name)), backend_options={"use_uvloop": True})
+        anyio.run(partial(scenario, ClientFactory(name)), backend_options={"use_uvloop": True})
     else:
         backend = "trio" if name == "trio" else "asyncio"
-        anyio.run(partial(scenario, Shell(name)), backend=backend)
+        anyio.run(partial(scenario, ClientFactory(name)), backend=backend)

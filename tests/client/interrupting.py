@@ -25,7 +25,7 @@ class Interruption(Exception):  # noqa: N818 - like KeyboardInterrupt, it is no 
 
 
 @cache
-def _quiet_lines(path: str) -> frozenset[int]:
+def _uninterruptible_lines(path: str) -> frozenset[int]:
     """Lines before which no handler can run: the interpreter looks for signals at calls and jumps.
 
     So a line behind a plain assignment is none of its places. Nor is the `with` line that tracing
@@ -91,7 +91,7 @@ def interrupted(
             return None
         if path.endswith("polled.py"):  # the program's own loop over records that it has received
             return None
-        if event == "line" and frame.f_lineno not in _quiet_lines(path):
+        if event == "line" and frame.f_lineno not in _uninterruptible_lines(path):
             left -= 1
             if left == 0:
                 place.append(f"{path[len(_HOME) :]}:{frame.f_lineno}")

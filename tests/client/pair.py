@@ -10,7 +10,7 @@ from streambus_client.errors import ClientError
 from tests.support.waiting import wait_until
 
 
-class Pair(ExitStack):
+class BrokerPair(ExitStack):
     """The topic "t" has one partition, on both brokers. The first broker is the only voter."""
 
     def __init__(self) -> None:
@@ -21,7 +21,7 @@ class Pair(ExitStack):
         wait_until(lambda: len(self.admin.cluster().brokers) == 2)
         self.admin.create_topic("t", replication_factor=2, config={"min_insync_replicas": 1})
 
-    def lead(self, node_id: int) -> None:
+    def set_leader(self, node_id: int) -> None:
         """Make a broker the partition's leader."""
         self.admin.reassign({TopicPartition("t", 0): (node_id, 3 - node_id)})
 

@@ -28,8 +28,8 @@ def slow_link(target: str, delay_s: float) -> Iterator[str]:
         mine = int(str(found["port"]))
         with suppress(OSError, asyncio.CancelledError):
             await asyncio.gather(
-                _carry(reader, there[1], delay_s, b"", b""),
-                _carry(there[0], writer, delay_s, _uint16(int(port)), _uint16(mine)),
+                _forward(reader, there[1], delay_s, b"", b""),
+                _forward(there[0], writer, delay_s, _uint16(int(port)), _uint16(mine)),
             )
 
     async def serve() -> None:
@@ -62,7 +62,7 @@ def _uint16(port: int) -> bytes:
     return b"\xcd" + port.to_bytes(2, "big")
 
 
-async def _carry(
+async def _forward(
     reader: asyncio.StreamReader,
     writer: asyncio.StreamWriter,
     delay_s: float,

@@ -10,7 +10,7 @@ import pytest
 
 from streambus_broker import EmbeddedBroker
 from streambus_client import Admin, Consumer, Producer
-from tests.client.both import Shell, ready, run_on
+from tests.client.both import ClientFactory, maybe_await, run_on
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -21,7 +21,7 @@ WAIT_S_MAX = 30.0
 both = pytest.mark.parametrize("shell", ["blocking", "asyncio"])
 
 
-class Stage(ExitStack):
+class GroupHarness(ExitStack):
     """The topic "t" with the given number of records per partition, and the group "g"."""
 
     def __init__(self, partitions: int = 1, records: int = 10) -> None:
@@ -39,14 +39,14 @@ class Stage(ExitStack):
         """A member of the group, not yet joined."""
         return kind(self.address, "t", group="g", **{"start": "earliest", **options})
 
-    def rival(self) -> None:
+    def idle_member(self) -> None:
         """Let another member join; it reads nothing."""
         self.enter_context(self.member()).poll(timeout=0)
 
-    def play(self, shell: str, scenario: Callable[[Any], Awaitable[None]], **options: Any) -> None:
+    def run(self, shell: str, scenario: Callable[[Any], Awaitable[None]], **options: Any) -> None:
         """Run a scenario with one member."""
 
-        async def with_member(clients: Shell) -> None:
+        async def with_member(clients: ClientFactory) -> None:
             with anyio.fail_after(WAIT_S_MAX):
                 async with self.member(clients.consumer, **options) as consumer:
                     await scenario(consumer)
@@ -63,7 +63,7 @@ async def take(consumer: Any, count: int) -> list[Record]:
     """Poll exactly the given number of records."""
     found: list[Record] = []
     while len(found) < count:
-        found += await ready(consumer.poll(count - len(found)))
+        found += await maybe_await(consumer.poll(count - len(found)))
         await anyio.sleep(0)
     return found
 

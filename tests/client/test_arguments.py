@@ -11,7 +11,7 @@ import pytest
 
 from streambus_client import Admin, AsyncProducer, Consumer, Importer, Producer, Security, Timestamp
 from streambus_client.errors import InvalidArgumentError
-from tests.client.both import SHELLS, Shell, ready, run_on
+from tests.client.both import SHELLS, ClientFactory, maybe_await, run_on
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -51,16 +51,16 @@ WRONG_RECORDS: list[tuple[dict[str, Any], str]] = [
 def test_only_invalid_record_is_rejected(name: str, address: str, new_topic: Any) -> None:
     topic = new_topic()
 
-    async def scenario(shell: Shell) -> None:
+    async def scenario(shell: ClientFactory) -> None:
         async with shell.producer(address, linger_ms=50) as producer:
             for method in ("send", "submit"):
-                good = await ready(producer.submit(topic, b"good"))
+                good = await maybe_await(producer.submit(topic, b"good"))
                 for wrong, message in WRONG_RECORDS:
                     arguments = {"topic": topic, "value": b"bad"} | wrong
                     with pytest.raises(InvalidArgumentError, match=message):
-                        await ready(getattr(producer, method)(**arguments))
-                await ready(good.result(timeout=40))
-                assert (await ready(producer.send(topic, b"good"))).offset > 0
+                        await maybe_await(getattr(producer, method)(**arguments))
+                await maybe_await(good.result(timeout=40))
+                assert (await maybe_await(producer.send(topic, b"good"))).offset > 0
             for values, keys in [
                 ([b"", "x"], None),
                 ("text", None),
@@ -70,11 +70,11 @@ def test_only_invalid_record_is_rejected(name: str, address: str, new_topic: Any
                 (None, None),
             ]:
                 with pytest.raises(InvalidArgumentError):
-                    await ready(producer.submit_many(topic, values, keys))
+                    await maybe_await(producer.submit_many(topic, values, keys))
             with pytest.raises(InvalidArgumentError):
-                await ready(producer.submit_many(topic, [b""], timestamp_ms=1.5))
+                await maybe_await(producer.submit_many(topic, [b""], timestamp_ms=1.5))
         async with shell.consumer(address, topic, start="earliest") as consumer:
-            seen = [record.value for record in await ready(consumer.poll(timeout=40))]
+            seen = [record.value for record in await maybe_await(consumer.poll(timeout=40))]
         assert seen == [b"good"] * 4
 
     run_on(name, scenario)
@@ -85,21 +85,21 @@ def test_compatible_argument_types_are_converted(name: str, address: str, new_to
     """Whole numbers of any type, headers as a dict, columns of any kind; copied where mutable."""
     topic = new_topic(partitions=3)
 
-    async def scenario(shell: Shell) -> None:
+    async def scenario(shell: ClientFactory) -> None:
         headers, values = [("a", b"1")], [b"1", b"2"]
         async with shell.producer(address, linger_ms=200) as producer:
             place: Any = {"partition": Whole(2), "timestamp_ms": Whole(7)}
-            await ready(producer.send(topic, b"0", headers={"h": b"x", "n": None}, **place))
-            await ready(producer.submit(topic, b"", headers=headers, **place))
+            await maybe_await(producer.send(topic, b"0", headers={"h": b"x", "n": None}, **place))
+            await maybe_await(producer.submit(topic, b"", headers=headers, **place))
             headers[0] = ("b", b"2")
             headers.append(("c", b"3"))
-            await ready(producer.submit_many(topic, values, **place))
+            await maybe_await(producer.submit_many(topic, values, **place))
             values[:] = [b"changed"]
-            await ready(producer.submit_many(topic, (value for value in [b"3"]), **place))
+            await maybe_await(producer.submit_many(topic, (value for value in [b"3"]), **place))
         async with shell.consumer(address, topic, start="earliest") as consumer:
             records: list[Any] = []
             while len(records) < 5:
-                records += await ready(consumer.poll(timeout=40))
+                records += await maybe_await(consumer.poll(timeout=40))
         assert [record.value for record in records] == [b"0", b"", b"1", b"2", b"3"]
         assert {(record.partition, record.timestamp_ms) for record in records} == {(2, 7)}
         assert records[0].headers == (("h", b"x"), ("n", None))
@@ -154,15 +154,15 @@ def test_wrong_calls_of_a_consumer_leave_it_usable(
 ) -> None:
     topic = new_topic()
 
-    async def scenario(shell: Shell) -> None:
+    async def scenario(shell: ClientFactory) -> None:
         async with (
             shell.producer(address) as producer,
             shell.consumer(address, topic, start="earliest") as consumer,
         ):
             for number in range(5):
-                await ready(producer.send(topic, b"%d" % number))
+                await maybe_await(producer.send(topic, b"%d" % number))
             with pytest.raises(InvalidArgumentError, match="pass timeout="):
-                await ready(consumer.poll(1.0))
+                await maybe_await(consumer.poll(1.0))
             wrong: list[Callable[[], Any]] = [
                 lambda: consumer.poll(0),
                 lambda: consumer.poll(timeout="1"),
@@ -185,8 +185,8 @@ def test_wrong_calls_of_a_consumer_leave_it_usable(
             ]
             for call in wrong:
                 with pytest.raises(InvalidArgumentError):
-                    await ready(call())
-            records = await ready(consumer.poll(3, timeout=40))
+                    await maybe_await(call())
+            records = await maybe_await(consumer.poll(3, timeout=40))
             assert [record.value for record in records] == [b"0", b"1", b"2"]
 
     run_on(name, scenario)

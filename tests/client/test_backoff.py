@@ -39,7 +39,7 @@ def test_success_resets_backoff() -> None:
     backoff = Backoff(Random(1), BackoffPolicy(jitter=0.0))
     first_s = backoff.next_wait_s()
     backoff.next_wait_s()
-    backoff.succeeded()
+    backoff.reset()
     assert backoff.next_wait_s() == first_s
 
 

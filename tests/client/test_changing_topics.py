@@ -10,7 +10,7 @@ import pytest
 
 from streambus_client import Admin, Producer, TopicPartition
 from streambus_client.errors import ClientError, PartitionNotFoundError, TopicNotFoundError
-from tests.client.both import SHELLS, Shell, ready, run_on
+from tests.client.both import SHELLS, ClientFactory, maybe_await, run_on
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -25,7 +25,7 @@ async def read(consumer: Any, count: int) -> list[bytes]:
     while len(seen) < count:
         assert time.monotonic() < deadline, seen
         try:
-            seen += [record.value for record in await ready(consumer.poll(timeout=0.5))]
+            seen += [record.value for record in await maybe_await(consumer.poll(timeout=0.5))]
         except TopicNotFoundError:
             continue
     return seen
@@ -44,28 +44,28 @@ def test_missing_topics_do_not_keep_others_from_being_read(
     living, deleted = new_topic(), new_topic()
     absent = f"{living}-absent"
 
-    async def scenario(shell: Shell) -> None:
+    async def scenario(shell: ClientFactory) -> None:
         async with (
             shell.producer(address) as producer,
             shell.consumer(address, [living, deleted, absent], start="earliest") as consumer,
         ):
-            await ready(producer.send(living, b"1"))
+            await maybe_await(producer.send(living, b"1"))
             assert await read(consumer, 1) == [b"1"]
             with Admin(address) as admin:
                 admin.delete_topic(deleted)
-            await ready(producer.send(living, b"2"))
+            await maybe_await(producer.send(living, b"2"))
             assert await read(consumer, 1) == [b"2"]
             errors = 0
             end = time.monotonic() + 1.5
             while time.monotonic() < end:
                 try:
-                    await ready(consumer.poll(timeout=0.1))
+                    await maybe_await(consumer.poll(timeout=0.1))
                 except TopicNotFoundError:
                     errors += 1
             assert errors <= 2, "each missing topic is told of once in a while"
             with Admin(address) as admin:
                 admin.create_topic(absent)
-            await ready(producer.send(absent, b"3"))
+            await maybe_await(producer.send(absent, b"3"))
             assert await read(consumer, 1) == [b"3"], "it is noticed when it comes"
 
     run_on(name, scenario)
@@ -92,21 +92,21 @@ def test_recreated_topic_is_read_from_first_record(
     """With more records than the old one had, and with fewer; the consumer is away meanwhile."""
     topic = new_topic()
 
-    async def scenario(shell: Shell) -> None:
+    async def scenario(shell: ClientFactory) -> None:
         async with (
             shell.producer(address) as producer,
             shell.consumer(address, topic, start="latest", fetch_wait_ms=50) as consumer,
         ):
-            await ready(consumer.positions())
+            await maybe_await(consumer.positions())
             for number in range(10):
-                await ready(producer.send(topic, b"old %d" % number))
+                await maybe_await(producer.send(topic, b"old %d" % number))
             assert len(await read(consumer, 10)) == 10
             time.sleep(0.2)  # let the last fetch complete, so no response reveals the deletion
             make_again(address, topic)
             with caplog.at_level(logging.WARNING, "streambus_client"):
                 sent = [b"new %d" % number for number in range(new_count)]
                 for value in sent:
-                    await ready(producer.send(topic, value))
+                    await maybe_await(producer.send(topic, value))
                 assert await read(consumer, new_count) == sent
             assert "deleted and re-created" in caplog.text
 
@@ -119,7 +119,7 @@ def test_topic_recreated_with_fewer_partitions_stays_usable(
 ) -> None:
     topic = new_topic(partitions=5)
 
-    async def scenario(shell: Shell) -> None:
+    async def scenario(shell: ClientFactory) -> None:
         async with (
             shell.producer(address) as producer,
             shell.consumer(address, topic, start="earliest", fetch_wait_ms=50) as consumer,
@@ -127,19 +127,19 @@ def test_topic_recreated_with_fewer_partitions_stays_usable(
         ):
             assigned.assign([(topic, 0), (topic, 4)])
             for number in range(20):
-                await ready(producer.send(topic, b"", key=b"%d" % number))
+                await maybe_await(producer.send(topic, b"", key=b"%d" % number))
             assert len(await read(consumer, 20)) == 20
-            await ready(assigned.poll(timeout=DEADLINE_S))
+            await maybe_await(assigned.poll(timeout=DEADLINE_S))
             make_again(address, topic, partitions=2)
             for number in range(20):
-                await ready(producer.send(topic, b"%d" % number, key=b"%d" % number))
+                await maybe_await(producer.send(topic, b"%d" % number, key=b"%d" % number))
             seen: set[bytes] = set()  # some may come twice: the fetch under way named no topic id
             while len(seen) < 20:
                 seen.update(await read(consumer, 1))
             assert consumer.assignment() == [TopicPartition(topic, 0), TopicPartition(topic, 1)]
             with pytest.raises(PartitionNotFoundError, match="it has 0 to 1"):
                 for _ in range(100):
-                    await ready(assigned.poll(timeout=0.2))
+                    await maybe_await(assigned.poll(timeout=0.2))
 
     run_on(name, scenario)
 
@@ -151,39 +151,41 @@ def test_records_for_removed_partition_are_rerouted(
     """All records move, except records with an explicit partition, even within one batch."""
     topic = new_topic(partitions=6)
 
-    async def scenario(shell: Shell) -> None:
+    async def scenario(shell: ClientFactory) -> None:
         async with shell.producer(address, linger_ms=1_000, partitioner="crc32") as producer:
-            await ready(producer.send(topic, b"", partition=0))  # it knows of six partitions
+            await maybe_await(producer.send(topic, b"", partition=0))  # it knows of six partitions
             make_again(address, topic, partitions=2)
             keyed = [
-                await ready(
+                await maybe_await(
                     producer.submit(topic, b"%d" % n, key=b"%d" % (n % 20), headers={"n": b""})
                 )
                 for n in range(200)
             ]
-            unkeyed = [await ready(producer.submit(topic, b"unkeyed")) for _ in range(20)]
-            pinned = [await ready(producer.submit(topic, b"pinned", partition=n)) for n in range(6)]
-            many = await ready(
+            unkeyed = [await maybe_await(producer.submit(topic, b"unkeyed")) for _ in range(20)]
+            pinned = [
+                await maybe_await(producer.submit(topic, b"pinned", partition=n)) for n in range(6)
+            ]
+            many = await maybe_await(
                 producer.submit_many(topic, [b"many"] * 20, keys=[b"%d" % n for n in range(20)])
             )
             places = {}
             for number, future in enumerate(keyed):
-                place = await ready(future.result(timeout=DEADLINE_S))
+                place = await maybe_await(future.result(timeout=DEADLINE_S))
                 places[place.partition, place.offset] = b"%d" % number
             for future in unkeyed:
-                place = await ready(future.result(timeout=DEADLINE_S))
+                place = await maybe_await(future.result(timeout=DEADLINE_S))
                 places[place.partition, place.offset] = b"unkeyed"
             for number, future in enumerate(pinned):
-                error = await ready(future.exception(timeout=DEADLINE_S))
+                error = await maybe_await(future.exception(timeout=DEADLINE_S))
                 assert isinstance(error, PartitionNotFoundError) is (number >= 2), error
-            for run in await ready(many.result(timeout=DEADLINE_S)):
+            for run in await maybe_await(many.result(timeout=DEADLINE_S)):
                 for offset in range(run.first_offset, run.first_offset + run.record_count):
                     places[run.partition, offset] = b"many"
             assert len(places) == 240
         async with shell.consumer(address, topic, start="earliest") as consumer:
             records: list[Any] = []
             while len(records) < 242:
-                records += await ready(consumer.poll(1_000, timeout=DEADLINE_S))
+                records += await maybe_await(consumer.poll(1_000, timeout=DEADLINE_S))
         found = {(record.partition, record.offset): record.value for record in records}
         assert found.items() >= places.items()
         of_key: dict[Any, list[int]] = {}
@@ -220,7 +222,7 @@ def test_paused_partitions_keep_their_records_and_stop_no_others(
 ) -> None:
     topic = new_topic(partitions=3)
 
-    async def scenario(shell: Shell) -> None:
+    async def scenario(shell: ClientFactory) -> None:
         async with (
             shell.producer(address) as producer,
             shell.consumer(
@@ -228,12 +230,12 @@ def test_paused_partitions_keep_their_records_and_stop_no_others(
             ) as consumer,
         ):
             for number in range(6):
-                await ready(producer.send(topic, bytes(100_000), partition=number % 2))
-            assert len(await ready(consumer.poll(1, timeout=DEADLINE_S))) == 1
-            await ready(consumer.pause((topic, 0), (topic, 1)))
-            await ready(producer.send(topic, b"other", partition=2))
+                await maybe_await(producer.send(topic, bytes(100_000), partition=number % 2))
+            assert len(await maybe_await(consumer.poll(1, timeout=DEADLINE_S))) == 1
+            await maybe_await(consumer.pause((topic, 0), (topic, 1)))
+            await maybe_await(producer.send(topic, b"other", partition=2))
             assert await read(consumer, 1) == [b"other"]
-            await ready(consumer.resume())
+            await maybe_await(consumer.resume())
             assert len(await read(consumer, 5)) == 5
 
     run_on(name, scenario)

@@ -9,32 +9,32 @@ from hypothesis import strategies as st
 
 from streambus_client._addresses import Address
 from streambus_client._backoff import Backoff, BackoffPolicy
-from streambus_client._circuit import FAILURES_MAX, TRIAL_S, Circuits
+from streambus_client._circuit import FAILURES_MAX, TRIAL_S, CircuitBreakers
 from streambus_client._network.endpoints import Endpoints
-from streambus_client._waits import Waits
+from streambus_client._waits import WaitTracker
 
 HERE, THERE = Address("a", 1), Address("b", 1)
 
 
-def make() -> Circuits:
+def make() -> CircuitBreakers:
     policy = BackoffPolicy(first_s=0.1, max_s=2.0, jitter=0.0)
-    return Circuits(lambda: Backoff(Random(1), policy, quick_for_s=0.0))
+    return CircuitBreakers(lambda: Backoff(Random(1), policy, quick_for_s=0.0))
 
 
 def test_a_circuit_opens_after_failures_in_a_row_and_tries_one_connection() -> None:
     circuits = make()
     for _ in range(FAILURES_MAX):
-        assert circuits.refuses(HERE, 0.0) is None
+        assert circuits.rejection_reason(HERE, 0.0) is None
         circuits.failed(HERE, "refused", 0.0)
-    assert "refused" in (circuits.refuses(HERE, 0.05) or "")
-    assert circuits.refuses(THERE, 0.05) is None
+    assert "refused" in (circuits.rejection_reason(HERE, 0.05) or "")
+    assert circuits.rejection_reason(THERE, 0.05) is None
     assert circuits.states(0.05)[0].state == "open"
     assert circuits.states(0.2)[0].state == "half_open"
-    assert circuits.refuses(HERE, 0.2) is None, "the trial"
-    assert circuits.refuses(HERE, 0.2), "others wait for its end"
+    assert circuits.rejection_reason(HERE, 0.2) is None, "the trial"
+    assert circuits.rejection_reason(HERE, 0.2), "others wait for its end"
     circuits.answered(HERE)
-    assert circuits.refuses(HERE, 0.2) is None
-    assert not circuits.troubled
+    assert circuits.rejection_reason(HERE, 0.2) is None
+    assert not circuits.failing
     assert circuits.states(0.2) == ()
 
 
@@ -44,7 +44,7 @@ def test_failed_probe_keeps_circuit_open_longer() -> None:
     for _ in range(FAILURES_MAX - 1):
         circuits.failed(HERE, "x", now)
     for _ in range(6):
-        assert circuits.refuses(HERE, now) is None
+        assert circuits.rejection_reason(HERE, now) is None
         circuits.failed(HERE, "x", now)
         pauses.append(circuits.states(now)[0].retry_in_s)
         now += pauses[-1]
@@ -56,11 +56,11 @@ def test_interrupted_probe_does_not_block_forever() -> None:
     circuits = make()
     for _ in range(FAILURES_MAX):
         circuits.failed(HERE, "x", 0.0)
-    assert circuits.refuses(HERE, 1.0) is None
-    assert circuits.refuses(HERE, 1.0)
-    circuits.trial_cut_off(HERE)
-    assert circuits.refuses(HERE, 1.0) is None
-    assert circuits.refuses(HERE, 1.0 + TRIAL_S) is None, "also where nobody could say so"
+    assert circuits.rejection_reason(HERE, 1.0) is None
+    assert circuits.rejection_reason(HERE, 1.0)
+    circuits.cancel_trial(HERE)
+    assert circuits.rejection_reason(HERE, 1.0) is None
+    assert circuits.rejection_reason(HERE, 1.0 + TRIAL_S) is None, "also where nobody could say so"
 
 
 @given(silent=st.lists(st.integers(0, 4), max_size=20))
@@ -82,17 +82,17 @@ def test_the_address_that_failed_last_is_tried_last(silent: list[int]) -> None:
 def test_wait_is_logged_after_one_second_with_backoff() -> None:
     now = 0.0
     said: list[str] = []
-    waits = Waits(lambda: now, said.append)
+    waits = WaitTracker(lambda: now, said.append)
     times: list[float] = []
     for step in range(1, 400):
-        waits.note("t[0]", "refused")
+        waits.record("t[0]", "refused")
         if len(said) > len(times):
             times.append(now)
         now = step * 0.25
     assert times == [1.0, 5.0, 25.0]
     assert said[0] == "waiting for t[0] for 1.0 s: refused"
     assert waits.all()[0].reason == "refused"
-    waits.over("t[0]")
+    waits.finish("t[0]")
     assert not waits
-    waits.note("t[0]", "again")
+    waits.record("t[0]", "again")
     assert len(said) == 3, "another wait begins anew"

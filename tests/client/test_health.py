@@ -14,7 +14,7 @@ import pytest
 
 from streambus_client import Admin
 from streambus_client.errors import BrokerUnreachableError, ClientError, TopicExistsError
-from tests.client.both import Shell, ready, run_on
+from tests.client.both import ClientFactory, maybe_await, run_on
 from tests.client.producer.test_transactions import block
 from tests.support.ports import free_ports
 
@@ -33,20 +33,20 @@ def test_unavailable_broker_is_logged_after_one_second(name: str, way: str, capl
     (port,) = free_ports(1)
     address = f"127.0.0.1:{port}"
 
-    async def scenario(shell: Shell) -> None:
+    async def scenario(shell: ClientFactory) -> None:
         options: dict[str, Any] = {"request_timeout_ms": 1_500, **FAST}
         with caplog.at_level(logging.WARNING, "streambus_client"), pytest.raises(ClientError):
             if way == "poll":
                 async with shell.consumer(address, "t", **options) as consumer:
-                    await ready(consumer.poll(timeout=1.5))
+                    await maybe_await(consumer.poll(timeout=1.5))
             elif way == "admin":
                 async with shell.admin(address, **options) as admin:
-                    await ready(admin.list_topics())
+                    await maybe_await(admin.list_topics())
             else:
                 async with shell.producer(
                     address, delivery_timeout_ms=1_500, **options
                 ) as producer:
-                    await ready(getattr(producer, way)("t", b""))
+                    await maybe_await(getattr(producer, way)("t", b""))
 
     run_on(name, scenario)
     waits = [text for text in caplog.messages if text.startswith("waiting for a broker")]
@@ -67,17 +67,17 @@ def test_health_shows_circuits_and_waits_and_their_end(
             while not holds():
                 await anyio.sleep(0.02)
 
-    async def scenario(shell: Shell) -> None:
+    async def scenario(shell: ClientFactory) -> None:
         async with (
             shell.producer(broker.address, acks=1, **FAST) as producer,
             shell.consumer(broker.address, topic, start="earliest", **FAST) as consumer,
         ):
-            await ready(producer.send(topic, b"0"))
-            assert await ready(consumer.poll(timeout=40))
+            await maybe_await(producer.send(topic, b"0"))
+            assert await maybe_await(consumer.poll(timeout=40))
             assert producer.health().ok
             assert consumer.health().ok
             broker.kill()
-            future = await ready(producer.submit(topic, b"1"))
+            future = await maybe_await(producer.submit(topic, b"1"))
             await until(lambda: any(one.state != "closed" for one in producer.health().brokers))
             health = producer.health()
             assert health.brokers[0].address == broker.address
@@ -87,10 +87,10 @@ def test_health_shows_circuits_and_waits_and_their_end(
             deadline = time.monotonic() + 60
             while not (consumer.health().brokers and consumer.health().waiting):
                 assert time.monotonic() < deadline
-                await ready(consumer.poll(timeout=0.1))
+                await maybe_await(consumer.poll(timeout=0.1))
             broker.start()
-            assert (await ready(future.result(timeout=60))).offset == 1
-            while not await ready(consumer.poll(timeout=1)):
+            assert (await maybe_await(future.result(timeout=60))).offset == 1
+            while not await maybe_await(consumer.poll(timeout=1)):
                 assert time.monotonic() < deadline + 60
             await until(lambda: producer.health().ok)
             health = consumer.health()
@@ -106,15 +106,17 @@ def test_health_of_a_producer_includes_its_transactions(
     broker = broker_process
     topic = broker.new_topic()
 
-    async def scenario(shell: Shell) -> None:
+    async def scenario(shell: ClientFactory) -> None:
         async with (
             shell.producer(broker.address, batch_bytes_max=1_000, **FAST) as producer,
             block(producer.transaction()) as transaction,
         ):
-            await ready(transaction.send(topic, bytes(600)))
+            await maybe_await(transaction.send(topic, bytes(600)))
             assert producer.health().buffered_bytes > 0
             broker.kill()
-            await ready(transaction.send(topic, bytes(600)))  # the first batch is full, and leaves
+            await maybe_await(
+                transaction.send(topic, bytes(600))
+            )  # the first batch is full, and leaves
             with anyio.fail_after(60):
                 while not producer.health().brokers:
                     await anyio.sleep(0.02)
@@ -140,10 +142,10 @@ def test_immediate_disconnect_suggests_broker_limit(name: str) -> None:
         thread.start()
         address = f"127.0.0.1:{server.getsockname()[1]}"
 
-        async def scenario(shell: Shell) -> None:
+        async def scenario(shell: ClientFactory) -> None:
             async with shell.admin(address, request_timeout_ms=300, **FAST) as admin:
                 with pytest.raises(BrokerUnreachableError, match="connections_per_address_max"):
-                    await ready(admin.list_topics())
+                    await maybe_await(admin.list_topics())
 
         run_on(name, scenario)
         server.shutdown(socket.SHUT_RDWR)

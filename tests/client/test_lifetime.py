@@ -20,7 +20,7 @@ import pytest
 from streambus_client import Admin, AsyncConsumer, AsyncProducer, Consumer, Producer, SendFuture
 from streambus_client._blocking._connection import BlockingConnection
 from streambus_client.errors import ClientClosedError, OtherProcessError
-from tests.client.both import Shell, ready, run_on
+from tests.client.both import ClientFactory, maybe_await, run_on
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -312,11 +312,11 @@ def test_sys_exit_within_the_block_flushes_and_ctrl_c_counts_the_losses(
 ) -> None:
     topic = new_topic()
 
-    async def scenario(clients: Shell) -> None:
+    async def scenario(clients: ClientFactory) -> None:
         for end in (SystemExit, KeyboardInterrupt):
             with pytest.raises(end):
                 async with clients.producer(address, linger_ms=60_000) as producer:
-                    await ready(producer.submit(topic, end.__name__.encode()))
+                    await maybe_await(producer.submit(topic, end.__name__.encode()))
                     raise end
 
     run_on(shell, scenario)

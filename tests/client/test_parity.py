@@ -87,9 +87,9 @@ def test_every_argument_of_a_client_is_described() -> None:
 @pytest.mark.parametrize("name", blocking_clients.NAMES)
 def test_generated_blocking_clients_are_current(name: str) -> None:
     committed = (blocking_clients.HOME / "_blocking" / f"{name}.py").read_text(encoding="utf-8")
-    assert blocking_clients.meaning(blocking_clients.blocking(name)) == blocking_clients.meaning(
-        committed
-    ), "run: python -m tools.blocking_clients"
+    assert blocking_clients.normalize_source(
+        blocking_clients.render_blocking(name)
+    ) == blocking_clients.normalize_source(committed), "run: python -m tools.blocking_clients"
 
 
 def test_exports_match_public_names() -> None:

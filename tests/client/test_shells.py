@@ -24,7 +24,7 @@ from streambus_client.errors import (
     TopicExistsError,
     TopicNotFoundError,
 )
-from tests.client.both import SHELLS, Shell, ready, run_on
+from tests.client.both import SHELLS, ClientFactory, maybe_await, run_on
 
 pytestmark = pytest.mark.parametrize("name", SHELLS)
 
@@ -36,8 +36,8 @@ async def drain(consumer: Any, count: int, timeout_s: float = 30.0) -> list[Any]
     records: list[Any] = []
     deadline = time.monotonic() + timeout_s
     while len(records) < count and time.monotonic() < deadline:
-        records += await ready(consumer.poll(timeout=1.0))
-    records += await ready(consumer.poll(timeout=0.05))
+        records += await maybe_await(consumer.poll(timeout=1.0))
+    records += await maybe_await(consumer.poll(timeout=0.05))
     assert len(records) == count
     return records
 
@@ -53,10 +53,10 @@ def test_send_is_read_back_whole(name: str, acks: Any, address: str, new_topic: 
         (b"x" * 70_000, None, None),
     ]
 
-    async def scenario(shell: Shell) -> None:
+    async def scenario(shell: ClientFactory) -> None:
         async with shell.producer(address, acks=acks) as producer:
             for number, (value, key, headers) in enumerate(cases):
-                sent = await ready(
+                sent = await maybe_await(
                     producer.send(
                         topic, value, key=key, headers=headers, timestamp_ms=1000 + number
                     )
@@ -77,17 +77,17 @@ def test_submitted_records_arrive_once_and_in_order_for_each_key(
     topic = new_topic(partitions=3)
     count = 2_000
 
-    async def scenario(shell: Shell) -> None:
+    async def scenario(shell: ClientFactory) -> None:
         async with shell.producer(
             address, acks=1, compression=compression, batch_bytes_max=4096, linger_ms=1
         ) as producer:
             futures = [
-                await ready(producer.submit(topic, b"%d" % number, key=b"%d" % (number % 7)))
+                await maybe_await(producer.submit(topic, b"%d" % number, key=b"%d" % (number % 7)))
                 for number in range(count)
             ]
-            await ready(producer.flush())
+            await maybe_await(producer.flush())
             assert all(future.done() for future in futures)
-            places = [await ready(future.result()) for future in futures]
+            places = [await maybe_await(future.result()) for future in futures]
         async with shell.consumer(address, topic, start="earliest") as consumer:
             records = await drain(consumer, count)
         assert sorted(int(record.value) for record in records) == list(range(count))
@@ -108,10 +108,10 @@ def test_columns_are_submitted_and_come_back_as_columns(
     topic = new_topic()
     values = [b"%d" % number for number in range(10_000)]
 
-    async def scenario(shell: Shell) -> None:
+    async def scenario(shell: ClientFactory) -> None:
         async with shell.producer(address, acks=1, batch_bytes_max=20_000) as producer:
-            future = await ready(producer.submit_many(topic, values, timestamp_ms=77))
-            runs: list[RecordRange] = await ready(future.result())
+            future = await maybe_await(producer.submit_many(topic, values, timestamp_ms=77))
+            runs: list[RecordRange] = await maybe_await(future.result())
             assert next(run.first_offset for run in runs) == 0
             assert sum(run.record_count for run in runs) == len(values)
             for before, after in itertools.pairwise(runs):
@@ -140,11 +140,11 @@ def test_keyed_columns_keep_keys_together_and_spread_them(
     keys = [b"%d" % (number % 50) for number in range(5_000)]
     values = [b"%d" % number for number in range(5_000)]
 
-    async def scenario(shell: Shell) -> None:
+    async def scenario(shell: ClientFactory) -> None:
         async with shell.producer(address, acks=1, partitioner="murmur2") as producer:
-            await ready(producer.submit_many(topic, values, keys))
-            single = await ready(producer.submit(topic, b"last", key=b"7"))
-            place = await ready(single.result())
+            await maybe_await(producer.submit_many(topic, values, keys))
+            single = await maybe_await(producer.submit(topic, b"last", key=b"7"))
+            place = await maybe_await(single.result())
         async with shell.consumer(address, topic, start="earliest") as consumer:
             records = await drain(consumer, 5_001)
         homes: dict[bytes, set[int]] = {}
@@ -162,12 +162,12 @@ def test_send_is_ordered_after_earlier_submits(
 ) -> None:
     topic = new_topic()
 
-    async def scenario(shell: Shell) -> None:
+    async def scenario(shell: ClientFactory) -> None:
         async with shell.producer(address, acks=1, linger_ms=20) as producer:
             for number in range(20):
-                await ready(producer.submit(topic, b"s%d" % number))
+                await maybe_await(producer.submit(topic, b"s%d" % number))
                 if number % 5 == 4:
-                    sent = await ready(producer.send(topic, b"w%d" % number))
+                    sent = await maybe_await(producer.send(topic, b"w%d" % number))
                     assert sent.offset == number + (number + 1) // 5
 
     run_on(name, scenario)
@@ -177,32 +177,32 @@ def test_starts_seeks_and_positions(name: str, address: str, new_topic: NewTopic
     topic = new_topic()
     where = TopicPartition(topic, 0)
 
-    async def first_of(shell: Shell, start: Any) -> int:
+    async def first_of(shell: ClientFactory, start: Any) -> int:
         async with shell.consumer(address, topic, start=start) as consumer:
-            return int((await ready(consumer.poll(max_records=1)))[0].offset)
+            return int((await maybe_await(consumer.poll(max_records=1)))[0].offset)
 
-    async def scenario(shell: Shell) -> None:
+    async def scenario(shell: ClientFactory) -> None:
         async with shell.producer(address, acks=1) as producer:
             for number in range(10):
-                await ready(producer.send(topic, b"%d" % number, timestamp_ms=1000 * number))
+                await maybe_await(producer.send(topic, b"%d" % number, timestamp_ms=1000 * number))
             assert await first_of(shell, "earliest") == 0
             assert await first_of(shell, 4) == 4
             assert await first_of(shell, Timestamp(5500)) == 6
             assert await first_of(shell, datetime.fromtimestamp(7, tz=UTC)) == 7
             async with shell.consumer(address, topic, start="latest") as consumer:
-                assert await ready(consumer.positions()) == {where: 10}
-                assert await ready(consumer.earliest()) == {where: 0}
-                assert await ready(consumer.latest()) == {where: 10}
-                assert await ready(consumer.offsets_at(Timestamp(3001))) == {where: 4}
-                assert await ready(consumer.offsets_at(Timestamp(99_000))) == {where: 10}
-                await ready(producer.send(topic, b"new"))
+                assert await maybe_await(consumer.positions()) == {where: 10}
+                assert await maybe_await(consumer.earliest()) == {where: 0}
+                assert await maybe_await(consumer.latest()) == {where: 10}
+                assert await maybe_await(consumer.offsets_at(Timestamp(3001))) == {where: 4}
+                assert await maybe_await(consumer.offsets_at(Timestamp(99_000))) == {where: 10}
+                await maybe_await(producer.send(topic, b"new"))
                 assert [record.value for record in await drain(consumer, 1)] == [b"new"]
-                await ready(consumer.seek(topic, 0, 8))
-                assert await ready(consumer.positions()) == {where: 8}
+                await maybe_await(consumer.seek(topic, 0, 8))
+                assert await maybe_await(consumer.positions()) == {where: 8}
                 assert [record.offset for record in await drain(consumer, 3)] == [8, 9, 10]
-                await ready(consumer.seek(topic, 0, "earliest"))
-                assert len(await ready(consumer.poll(max_records=2))) == 2
-                assert await ready(consumer.positions()) == {where: 2}
+                await maybe_await(consumer.seek(topic, 0, "earliest"))
+                assert len(await maybe_await(consumer.poll(max_records=2))) == 2
+                assert await maybe_await(consumer.positions()) == {where: 2}
 
     run_on(name, scenario)
 
@@ -210,22 +210,24 @@ def test_starts_seeks_and_positions(name: str, address: str, new_topic: NewTopic
 def test_resumed_iteration_loses_nothing(name: str, address: str, new_topic: NewTopic) -> None:
     topic = new_topic()
 
-    async def scenario(shell: Shell) -> None:
+    async def scenario(shell: ClientFactory) -> None:
         async with shell.producer(address, acks=1) as producer:
-            await ready(producer.submit_many(topic, [b"%d" % number for number in range(100)]))
-            await ready(producer.flush())
+            await maybe_await(
+                producer.submit_many(topic, [b"%d" % number for number in range(100)])
+            )
+            await maybe_await(producer.flush())
         async with shell.consumer(address, topic, start="earliest") as consumer:
             seen: list[int] = []
             while len(seen) < 40:
                 async with aclosing(shell.iterate(consumer)) as records:
                     async for record in records:
                         seen.append(record.offset)
-                        assert await ready(consumer.positions()) == {
+                        assert await maybe_await(consumer.positions()) == {
                             TopicPartition(topic, 0): record.offset + 1
                         }
                         if len(seen) % 10 == 0:
                             break
-            seen += [record.offset for record in await ready(consumer.poll(max_records=7))]
+            seen += [record.offset for record in await maybe_await(consumer.poll(max_records=7))]
             async with aclosing(shell.iterate(consumer.batches())) as batches:
                 async for columns in batches:
                     seen += columns.offsets
@@ -238,19 +240,19 @@ def test_resumed_iteration_loses_nothing(name: str, address: str, new_topic: New
 def test_partition_pause_and_resume(name: str, address: str, new_topic: NewTopic) -> None:
     topic = new_topic(partitions=2)
 
-    async def scenario(shell: Shell) -> None:
+    async def scenario(shell: ClientFactory) -> None:
         async with shell.producer(address, acks=1) as producer:
             for number in range(6):
-                await ready(producer.send(topic, b"%d" % number, partition=number % 2))
+                await maybe_await(producer.send(topic, b"%d" % number, partition=number % 2))
         async with shell.consumer(address, topic, start="earliest") as consumer:
-            await ready(consumer.pause((topic, 1)))
+            await maybe_await(consumer.pause((topic, 1)))
             assert {record.partition for record in await drain(consumer, 3)} == {0}
-            await ready(consumer.resume((topic, 1)))
+            await maybe_await(consumer.resume((topic, 1)))
             assert {record.partition for record in await drain(consumer, 3)} == {1}
-            await ready(consumer.seek(topic, 0, 0))
-            await ready(consumer.pause())
-            assert await ready(consumer.poll(timeout=0.1)) == []
-            await ready(consumer.resume())
+            await maybe_await(consumer.seek(topic, 0, 0))
+            await maybe_await(consumer.pause())
+            assert await maybe_await(consumer.poll(timeout=0.1)) == []
+            await maybe_await(consumer.resume())
             assert len(await drain(consumer, 3)) == 3
 
     run_on(name, scenario)
@@ -259,11 +261,11 @@ def test_partition_pause_and_resume(name: str, address: str, new_topic: NewTopic
 def test_assignment_of_single_partitions(name: str, address: str, new_topic: NewTopic) -> None:
     first, second = new_topic(partitions=3), new_topic()
 
-    async def scenario(shell: Shell) -> None:
+    async def scenario(shell: ClientFactory) -> None:
         async with shell.producer(address, acks=1) as producer:
             for number in range(3):
-                await ready(producer.send(first, b"%d" % number, partition=number))
-            await ready(producer.send(second, b"other"))
+                await maybe_await(producer.send(first, b"%d" % number, partition=number))
+            await maybe_await(producer.send(second, b"other"))
         async with shell.consumer(address, start="earliest") as consumer:
             consumer.assign([(first, 2), (second, 0)])
             values = {record.value for record in await drain(consumer, 2)}
@@ -272,7 +274,7 @@ def test_assignment_of_single_partitions(name: str, address: str, new_topic: New
             consumer.subscribe([first])
             assert len(await drain(consumer, 2)) == 2, "partition 2 goes on where it was"
             with pytest.raises(InvalidArgumentError, match="not assigned"):
-                await ready(consumer.seek(second, 0, 0))
+                await maybe_await(consumer.seek(second, 0, 0))
 
     run_on(name, scenario)
 
@@ -282,16 +284,16 @@ def test_partitions_added_later_are_read_from_their_beginning(
 ) -> None:
     topic = new_topic()
 
-    async def scenario(shell: Shell) -> None:
+    async def scenario(shell: ClientFactory) -> None:
         async with shell.admin(address) as admin, shell.producer(address, acks=1) as producer:
             async with shell.consumer(address, topic, metadata_age_ms_max=100) as consumer:
-                assert await ready(consumer.positions()) == {TopicPartition(topic, 0): 0}
-                await ready(admin.alter_topic(topic, partitions=2))
+                assert await maybe_await(consumer.positions()) == {TopicPartition(topic, 0): 0}
+                await maybe_await(admin.alter_topic(topic, partitions=2))
                 async with shell.producer(address, acks=1) as fresh:
-                    sent = await ready(fresh.send(topic, b"early", partition=1))
+                    sent = await maybe_await(fresh.send(topic, b"early", partition=1))
                     assert sent.offset == 0
                 assert (await drain(consumer, 1))[0].value == b"early"
-            assert await ready(producer.partition_count(topic)) == 2
+            assert await maybe_await(producer.partition_count(topic)) == 2
 
     run_on(name, scenario)
 
@@ -299,37 +301,39 @@ def test_partitions_added_later_are_read_from_their_beginning(
 def test_topic_lifecycle(name: str, address: str, new_topic: NewTopic) -> None:
     topic = new_topic()
 
-    async def scenario(shell: Shell) -> None:
+    async def scenario(shell: ClientFactory) -> None:
         async with shell.admin(address) as admin:
             with pytest.raises(TopicExistsError, match=topic):
-                await ready(admin.create_topic(topic))
-            await ready(admin.create_topic(topic + "x", validate_only=True))
-            assert topic + "x" not in {one.name for one in await ready(admin.list_topics())}
-            await ready(
+                await maybe_await(admin.create_topic(topic))
+            await maybe_await(admin.create_topic(topic + "x", validate_only=True))
+            assert topic + "x" not in {one.name for one in await maybe_await(admin.list_topics())}
+            await maybe_await(
                 admin.create_topic(
                     topic + "x", partitions=3, replication_factor=1, config={"retention_ms": 5000}
                 )
             )
-            described = await ready(admin.describe_topic(topic + "x"))
+            described = await maybe_await(admin.describe_topic(topic + "x"))
             assert [one.partition for one in described.partitions] == [0, 1, 2]
             assert {one.leader for one in described.partitions} == {described.partitions[0].leader}
             assert described.config["retention_ms"] == "5000"
             assert described.config_sources["retention_ms"] == "topic"
             assert described.partitions[0].earliest == described.partitions[0].latest == 0
-            await ready(admin.alter_topic(topic + "x", config={"retention_ms": None}))
-            described = await ready(admin.describe_topic(topic + "x"))
+            await maybe_await(admin.alter_topic(topic + "x", config={"retention_ms": None}))
+            described = await maybe_await(admin.describe_topic(topic + "x"))
             assert described.config_sources["retention_ms"] == "default"
-            offsets = await ready(admin.offsets(topic + "x", time=Timestamp(0)))
+            offsets = await maybe_await(admin.offsets(topic + "x", time=Timestamp(0)))
             assert [(one.earliest, one.latest, one.at_time) for one in offsets] == [(0, 0, 0)] * 3
-            listed = {one.name: one.partition_count for one in await ready(admin.list_topics())}
+            listed = {
+                one.name: one.partition_count for one in await maybe_await(admin.list_topics())
+            }
             assert listed[topic + "x"] == 3
-            await ready(admin.delete_topic(topic + "x"))
+            await maybe_await(admin.delete_topic(topic + "x"))
             with pytest.raises(TopicNotFoundError, match=topic + "x"):
-                await ready(admin.describe_topic(topic + "x"))
-            cluster = await ready(admin.cluster())
+                await maybe_await(admin.describe_topic(topic + "x"))
+            cluster = await maybe_await(admin.cluster())
             assert cluster.healthy
             assert cluster.controller in {one.node_id for one in cluster.brokers}
-            [health] = await ready(admin.health())
+            [health] = await maybe_await(admin.health())
             assert health.live
             assert health.ready
             assert health.components
@@ -340,51 +344,51 @@ def test_topic_lifecycle(name: str, address: str, new_topic: NewTopic) -> None:
 def test_invalid_requests_are_reported(name: str, address: str, new_topic: NewTopic) -> None:
     topic = new_topic(max_message_bytes=2000)
 
-    async def scenario(shell: Shell) -> None:
+    async def scenario(shell: ClientFactory) -> None:
         async with shell.admin(address) as admin:
             with pytest.raises(InvalidTopicError):
-                await ready(admin.create_topic("no/slash"))
+                await maybe_await(admin.create_topic("no/slash"))
             with pytest.raises(InvalidTopicError):
-                await ready(admin.create_topic("few", partitions=0))
+                await maybe_await(admin.create_topic("few", partitions=0))
             with pytest.raises(InvalidTopicError):
-                await ready(admin.create_topic("many", replication_factor=3))
+                await maybe_await(admin.create_topic("many", replication_factor=3))
             with pytest.raises(InvalidSettingError, match="bogus"):
-                await ready(admin.create_topic("set", config={"bogus": 1}))
+                await maybe_await(admin.create_topic("set", config={"bogus": 1}))
             with pytest.raises(TopicNotFoundError):
-                await ready(admin.delete_topic("nowhere"))
+                await maybe_await(admin.delete_topic("nowhere"))
         async with shell.producer(address, acks=1) as producer:
             with pytest.raises(TopicNotFoundError, match="nowhere"):
-                await ready(producer.send("nowhere", b""))
+                await maybe_await(producer.send("nowhere", b""))
             with pytest.raises(TopicNotFoundError):
-                await ready(producer.submit("nowhere", b""))
+                await maybe_await(producer.submit("nowhere", b""))
             with pytest.raises(PartitionNotFoundError, match="0 to 0"):
-                await ready(producer.send(topic, b"", partition=1))
+                await maybe_await(producer.send(topic, b"", partition=1))
             with pytest.raises(InvalidArgumentError, match="value is str"):
-                await ready(producer.send(topic, "text"))
+                await maybe_await(producer.send(topic, "text"))
             with pytest.raises(InvalidArgumentError, match=r"values\[1\]"):
-                await ready(producer.submit_many(topic, [b"", 1]))
+                await maybe_await(producer.submit_many(topic, [b"", 1]))
             with pytest.raises(InvalidArgumentError, match="1 entries for 2"):
-                await ready(producer.submit_many(topic, [b"", b""], [b""]))
+                await maybe_await(producer.submit_many(topic, [b"", b""], [b""]))
             for keys in (None, [b"k", b"k"]):
                 with pytest.raises(RecordTooLargeError, match="split it"):
-                    await ready(producer.submit_many(topic, [b"", b"x" * (17 << 20)], keys))
+                    await maybe_await(producer.submit_many(topic, [b"", b"x" * (17 << 20)], keys))
             with pytest.raises(InvalidArgumentError, match="headers"):
-                await ready(producer.send(topic, b"", headers=[("h", 1)]))
+                await maybe_await(producer.send(topic, b"", headers=[("h", 1)]))
             with pytest.raises(RecordTooLargeError):
-                await ready(producer.send(topic, b"x" * 3000))
+                await maybe_await(producer.send(topic, b"x" * 3000))
             with pytest.raises(RecordTooLargeError, match="split it"):
-                await ready(producer.send(topic, b"x" * (17 << 20)))
-            future = await ready(producer.submit(topic, b"x" * 3000))
+                await maybe_await(producer.send(topic, b"x" * (17 << 20)))
+            future = await maybe_await(producer.submit(topic, b"x" * 3000))
             with pytest.raises(RecordTooLargeError):
-                await ready(future.result())
-            assert (await ready(producer.send(topic, b"fine"))).offset == 0
+                await maybe_await(future.result())
+            assert (await maybe_await(producer.send(topic, b"fine"))).offset == 0
         async with shell.consumer(address, "nowhere") as consumer:
             with pytest.raises(TopicNotFoundError, match="nowhere"):
-                await ready(consumer.poll(timeout=30.0))
+                await maybe_await(consumer.poll(timeout=30.0))
         async with shell.consumer(address) as consumer:
             consumer.assign([(topic, 7)])
             with pytest.raises(PartitionNotFoundError, match="0 to 0"):
-                await ready(consumer.poll(timeout=30.0))
+                await maybe_await(consumer.poll(timeout=30.0))
 
     run_on(name, scenario)
 
@@ -392,13 +396,13 @@ def test_invalid_requests_are_reported(name: str, address: str, new_topic: NewTo
 def test_offset_outside_of_the_log(name: str, address: str, new_topic: NewTopic) -> None:
     topic = new_topic()
 
-    async def scenario(shell: Shell) -> None:
+    async def scenario(shell: ClientFactory) -> None:
         async with shell.producer(address, acks=1) as producer:
-            await ready(producer.send(topic, b"only"))
+            await maybe_await(producer.send(topic, b"only"))
         async with shell.consumer(address, topic, start=50) as consumer:
             with pytest.raises(OffsetOutOfRangeError, match="offset 50"):
-                await ready(consumer.poll(timeout=30.0))
-            await ready(consumer.seek(topic, 0, 0))
+                await maybe_await(consumer.poll(timeout=30.0))
+            await maybe_await(consumer.seek(topic, 0, 0))
             assert (await drain(consumer, 1))[0].value == b"only"
         async with shell.consumer(address, topic, start=50, out_of_range="earliest") as consumer:
             assert (await drain(consumer, 1))[0].value == b"only"
@@ -409,15 +413,15 @@ def test_offset_outside_of_the_log(name: str, address: str, new_topic: NewTopic)
 def test_flush_raises_unobserved_failure(name: str, address: str, new_topic: NewTopic) -> None:
     topic = new_topic(max_message_bytes=2000)
 
-    async def scenario(shell: Shell) -> None:
+    async def scenario(shell: ClientFactory) -> None:
         async with shell.producer(address, acks=1) as producer:
-            await ready(producer.submit(topic, b"x" * 3000))
+            await maybe_await(producer.submit(topic, b"x" * 3000))
             with pytest.raises(RecordTooLargeError):
-                await ready(producer.flush())
-            await ready(producer.flush())
+                await maybe_await(producer.flush())
+            await maybe_await(producer.flush())
         with pytest.raises(RecordTooLargeError):
             async with shell.producer(address, acks=1) as producer:
-                await ready(producer.submit(topic, b"x" * 3000))
+                await maybe_await(producer.submit(topic, b"x" * 3000))
 
     run_on(name, scenario)
 
@@ -427,13 +431,13 @@ def test_small_buffer_makes_submit_wait_and_never_fail(
 ) -> None:
     topic = new_topic()
 
-    async def scenario(shell: Shell) -> None:
+    async def scenario(shell: ClientFactory) -> None:
         async with shell.producer(
             address, acks=1, batch_bytes_max=500, buffer_bytes_max=1000, linger_ms=0
         ) as producer:
             for number in range(300):
-                await ready(producer.submit(topic, b"%d" % number))
-            await ready(producer.submit_many(topic, [b"%d" % n for n in range(300, 600)]))
+                await maybe_await(producer.submit(topic, b"%d" % number))
+            await maybe_await(producer.submit_many(topic, [b"%d" % n for n in range(300, 600)]))
         async with shell.consumer(address, topic, start="earliest") as consumer:
             records = await drain(consumer, 600)
         assert [int(record.value) for record in records] == list(range(600))
@@ -444,22 +448,22 @@ def test_small_buffer_makes_submit_wait_and_never_fail(
 def test_closed_client_raises(name: str, address: str, new_topic: NewTopic) -> None:
     topic = new_topic()
 
-    async def scenario(shell: Shell) -> None:
+    async def scenario(shell: ClientFactory) -> None:
         async with shell.producer(address) as producer:
-            await ready(producer.send(topic, b"1"))
-            await ready(producer.close())
-            await ready(producer.close())
+            await maybe_await(producer.send(topic, b"1"))
+            await maybe_await(producer.close())
+            await maybe_await(producer.close())
             for call in (producer.send, producer.submit):
                 with pytest.raises(ClientClosedError):
-                    await ready(call(topic, b"2"))
+                    await maybe_await(call(topic, b"2"))
         async with shell.consumer(address, topic) as consumer:
-            await ready(consumer.close())
+            await maybe_await(consumer.close())
             with pytest.raises(ClientClosedError):
-                await ready(consumer.poll())
+                await maybe_await(consumer.poll())
         async with shell.admin(address) as admin:
-            await ready(admin.close())
+            await maybe_await(admin.close())
             with pytest.raises(ClientClosedError):
-                await ready(admin.list_topics())
+                await maybe_await(admin.list_topics())
 
     run_on(name, scenario)
 
@@ -469,18 +473,18 @@ def test_block_left_by_an_error_still_delivers(
 ) -> None:
     topic = new_topic()
 
-    async def scenario(shell: Shell) -> None:
+    async def scenario(shell: ClientFactory) -> None:
         futures = []
 
         async def leave_by_an_error() -> None:
             async with shell.producer(address, acks=1, linger_ms=10_000) as producer:
-                futures.append(await ready(producer.submit(topic, b"1")))
+                futures.append(await maybe_await(producer.submit(topic, b"1")))
                 raise ZeroDivisionError
 
         with pytest.raises(ZeroDivisionError):
             await leave_by_an_error()
         [future] = futures
-        assert (await ready(future.result())).offset == 0
+        assert (await maybe_await(future.result())).offset == 0
 
     run_on(name, scenario)
 
@@ -493,14 +497,16 @@ def test_done_callback_is_called_with_the_future(
     def bad(_: object) -> None:
         raise ZeroDivisionError
 
-    async def scenario(shell: Shell) -> None:
+    async def scenario(shell: ClientFactory) -> None:
         called: list[Any] = []
         async with shell.producer(address, acks=1) as producer:
-            future = await ready(producer.submit(topic, b"1"))
+            future = await maybe_await(producer.submit(topic, b"1"))
             future.add_done_callback(bad)
             future.add_done_callback(called.append)
-            await ready(producer.flush())
-            assert (await ready((await ready(producer.submit(topic, b"2"))).result())).offset == 1
+            await maybe_await(producer.flush())
+            assert (
+                await maybe_await((await maybe_await(producer.submit(topic, b"2"))).result())
+            ).offset == 1
         assert called == [future]
         future.add_done_callback(called.append)
         assert called == [future, future]

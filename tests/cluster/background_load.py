@@ -62,7 +62,7 @@ class Loads:
     def __enter__(self) -> Self:
         for load in self._loads:
             load.start()
-        self.move_on()
+        self.wait_for_progress()
         return self
 
     def __exit__(
@@ -76,7 +76,7 @@ class Loads:
         for load in self._loads:
             load.join(WAIT_S_MAX)
 
-    def move_on(self) -> None:
+    def wait_for_progress(self) -> None:
         """Wait until every partition has taken another record, or a send has failed."""
         before = [load.sent for load in self._loads]
         wait_until(

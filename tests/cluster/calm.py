@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 CLIENTS = "10.0.0.100"
 
 
-def calm(voters: int = 3, joined: int = 0) -> Shape:
+def fault_free_shape(voters: int = 3, joined: int = 0) -> Shape:
     """Nothing happens by itself."""
     return Shape(
         voters=voters, joined=joined, replication_factor=3, partitions=1, writers=(),
@@ -28,7 +28,7 @@ def calm(voters: int = 3, joined: int = 0) -> Shape:
     )  # fmt: skip
 
 
-class CalmCluster:
+class ScriptedCluster:
     """Brokers that started together, and one client process.
 
     Args:
@@ -38,7 +38,7 @@ class CalmCluster:
     """
 
     def __init__(self, seed: int, shape: Shape | None = None, *, keep_trace: bool = False) -> None:
-        self.shape = shape or calm()
+        self.shape = shape or fault_free_shape()
         self.simulation = Simulation(seed, keep_trace=keep_trace)
         self.hosts = Hosts(self.simulation, self.shape)
         self.history = History(self.shape.partitions, 1)
@@ -80,7 +80,7 @@ class CalmCluster:
     def has_session(self, node_id: int) -> bool:
         """Whether a broker has a session, by its own knowledge."""
         node = self.hosts.hosts[node_id].node
-        return node is not None and node.me is not None
+        return node is not None and node.registration is not None
 
     def controller(self) -> Host:
         """The broker that leads the metadata group."""

@@ -21,7 +21,7 @@ from streambus_broker.backup.topics import restore_cluster
 from streambus_client import AsyncAdmin, AsyncImporter, AsyncProducer
 from streambus_protocol import COORDINATION_PARTITIONS
 from tests.cluster.backup.test_backup import URL, planned
-from tests.cluster.calm import calm
+from tests.cluster.calm import fault_free_shape
 from tests.cluster.combined_nemesis import CombinedNemesis
 from tests.cluster.hosts import Hosts
 from tests.cluster.invariants_health import check_healed, check_outage
@@ -29,11 +29,13 @@ from tests.cluster.scenario import CLIENTS, SETTLE_S, Scenario, report
 from tests.cluster.shape import combined
 from tests.cluster.workloads import ORDER_PARTITIONS, ORDERS, TABLE, Table, Transactions, check_copy
 from tests.links.sites import COMPACTED, LINK, committed_records
-from tests.support.clients import TOPIC, until_done
+from tests.support.clients import TOPIC, retry_until_done
 from tests.support.history import CheckFailedError, name_of
 
 _TOPICS = (TOPIC, ORDERS, TABLE)
-_SINGLE = replace(calm(voters=1), session_ms=10_000, lag_ms_max=10_000, scrub_interval_ms=600_000)
+_SINGLE = replace(
+    fault_free_shape(voters=1), session_ms=10_000, lag_ms_max=10_000, scrub_interval_ms=600_000
+)
 
 
 @contextlib.contextmanager
@@ -68,7 +70,7 @@ class CombinedScenario(Scenario):
         self._place = Repository(URL, self.hosts.bucket, None)
         self._work = Counter()
         self.hosts.bucket.answers_s = 0.01
-        self.hosts.heard = partial(self._heard, self.hosts.heard)
+        self.hosts.heard = partial(self._on_log_event, self.hosts.heard)
         for host in self.hosts.all:
             host.flags["default_replication_factor"] = self.shape.replication_factor
         for host in (*self.hosts.all, *self.target.all):
@@ -83,7 +85,7 @@ class CombinedScenario(Scenario):
         outcome.acknowledged += ORDER_PARTITIONS * work["transactions committed"]
         return outcome
 
-    def _heard(self, watch, host, operation, event):
+    def _on_log_event(self, watch, host, operation, event):
         self._work["compactions"] += event == "log compacted"
         watch(host, operation, event)
 
@@ -98,7 +100,7 @@ class CombinedScenario(Scenario):
                 cluster.start(host)
         watching = asyncio.create_task(self.watch.run())
         watching.add_done_callback(report)
-        await self._settle(0)
+        await self._wait_converged(0)
         await process.start(self._set_up)
         tasks = [
             process.start(clients.produce, 0, *shape.writers),
@@ -146,7 +148,7 @@ class CombinedScenario(Scenario):
                 partial(admin.start_backup, URL),
                 partial(target.create_link, LINK, self.hosts.bootstrap),
             ):
-                await until_done(step)
+                await retry_until_done(step)
 
     def _producer(self, timeout_ms=1500):
         options = {"delivery_timeout_ms": 3 * timeout_ms, "now_ms": self.simulation.wall_clock_ms}
@@ -170,8 +172,8 @@ class CombinedScenario(Scenario):
 
     # --- the end -------------------------------------------------------------------------------
 
-    def _unsettled(self, topics):
-        if problem := super()._unsettled(topics):
+    def _convergence_problem(self, topics):
+        if problem := super()._convergence_problem(topics):
             return problem
         ends = {}
         for host in self.hosts.all:
@@ -184,7 +186,7 @@ class CombinedScenario(Scenario):
 
     async def _verify(self):
         """Check the cluster and the link's copy, wait for the backup, and return all records."""
-        await self._settle(self.topics)
+        await self._wait_converged(self.topics)
         await self._compare()
         ends = {
             replica.partition_id: replica.stored.log.next_offset
@@ -238,7 +240,7 @@ class CombinedScenario(Scenario):
             self._client(AsyncImporter, hosts) as importer,
         ):
             read = partial(committed_records, admin, importer)
-            return {topic: await until_done(partial(read, topic)) for topic in _TOPICS}
+            return {topic: await retry_until_done(partial(read, topic)) for topic in _TOPICS}
 
     def _names(self, records):
         logs = [[] for _ in range(self.shape.partitions)]

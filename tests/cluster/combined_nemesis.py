@@ -62,7 +62,7 @@ class CombinedNemesis(Nemesis):
             self.hosts.start(host)
         await self._next_acknowledged(1.5 + self.shape.session_ms / 1000)
         for host in sound:
-            await self._again(host, 0.0)
+            await self._restart_killed(host, 0.0)
 
     async def begin_lasting_faults(self):
         """Inject a few faults that leave most brokers running, and so are hard to see."""
@@ -81,7 +81,7 @@ class CombinedNemesis(Nemesis):
     async def heal(self):
         self.hosts.bucket.failing = 0.0
         for host in self.hosts.all:
-            self._make_room(host)
+            self._free_disk_space(host)
             host.sync_delay_s = host.skew_ms = host.process.clock_skew_ms = 0
         await super().heal()
         for host in self.hosts.all:
@@ -89,7 +89,7 @@ class CombinedNemesis(Nemesis):
                 self._kill_now(host, power_loss=False)
                 self.hosts.start(host)
 
-    def _some(self):
+    def _pick_hosts(self):
         """One broker, two, or all."""
         hosts = self.hosts.all
         return self._random.sample(hosts, self._random.choice((1, 1, 2, len(hosts))))
@@ -115,38 +115,38 @@ class CombinedNemesis(Nemesis):
             self._kill_now(each, power_loss=random.random() < 0.2)
         self._lose(host, losses.KINDS)
         for each in down:
-            self._later(self._again(each, random.choice((0.1, 0.1, 3.0))))
+            self._spawn(self._restart_killed(each, random.choice((0.1, 0.1, 3.0))))
 
     def _lose(self, host, kinds):
-        self._make_room(host)
+        self._free_disk_space(host)
         host.lost_data = host.loss_unnoticed = True
         tree, earlier = self._losing[host], self._random.choice(self._images[host])
-        kind = losses.lose(self._random, host.disk, earlier, tree, kinds)
+        kind = losses.damage_tree(self._random, host.disk, earlier, tree, kinds)
         self.simulation.happened(f"{kind} in {tree}", host.node_id)
 
     async def _disk_full(self):
         """Disks fill up to the last byte, or to below the floor of free space."""
         room_bytes = self._random.choice((0, 100, 5_000, 300_000, 600_000))
-        for host in self._some():
+        for host in self._pick_hosts():
             self.simulation.trace("full", host.node_id, room_bytes)
             host.full = host.stays_full = True
             host.disk.capacity_bytes = host.disk.used_bytes + room_bytes
-            self._within(3.0, self._make_room, host)
+            self._within(3.0, self._free_disk_space, host)
 
-    def _make_room(self, host):
+    def _free_disk_space(self, host):
         self.simulation.trace("room", host.node_id)
         host.stays_full, host.disk.capacity_bytes = False, None
 
     async def _slow_disk(self):
         delay_s = self._random.choice((0.2, 0.7, 2.0))
-        for host in self._some():
+        for host in self._pick_hosts():
             self.simulation.trace("slow syncs", host.node_id, delay_s)
             host.sync_delay_s = delay_s
             self._within(3.0, setattr, host, "sync_delay_s", 0.0)
 
     async def _unequal_flags(self):
         """A broker restarts with other flags. One broker always keeps the first topic defaults."""
-        random, host = self._random, self._any()
+        random, host = self._random, self._pick_host()
         flags = _LOCAL_FLAGS | ({} if host is self._keeps_defaults else _DESTRUCTIVE_DEFAULTS)
         host.flags |= {key: random.choice(flags[key]) for key in flags if random.random() < 0.5}
         self.simulation.trace("flags", host.node_id, str(host.flags))
@@ -173,4 +173,4 @@ class CombinedNemesis(Nemesis):
             await asyncio.sleep(delay_s_max * self._random.random())
             action(*arguments)
 
-        self._later(act())
+        self._spawn(act())

@@ -55,21 +55,21 @@ class FollowerReads:
         """Look at whom a broker sends its consumers to from now on."""
         assert host.broker is not None
         node, api = host.broker.node, host.broker.handlers.fetch
-        closer = api.closer
+        closer = api.preferred_read_replica
 
         def watched(log: PartitionLog, offset: int, rack: str) -> int:
             chosen = closer(log, offset, rack)
             if chosen != NO_REPLICA:
                 leading = node.replicas[log.partition_id].leading
                 known = None if leading is None else leading.followers.get(chosen)
-                if known is None or known.fetched < offset:
+                if known is None or known.fetch_offset < offset:
                     self.problem = (
                         f"broker {host.node_id} sends a consumer of {log} at {offset} to broker"
                         f" {chosen}, which holds less"
                     )
             return chosen
 
-        api.closer = watched  # type: ignore[method-assign]  # of this one broker
+        api.preferred_read_replica = watched  # type: ignore[method-assign]  # of this one broker
 
     def committed(self, partition: int) -> int:
         """Up to where a partition is committed, as some living broker knows now."""
@@ -104,7 +104,11 @@ class FollowerReads:
         while len(marks) > 1 and marks[1][0] <= since_s:
             marks.popleft()
         told_s, watermark = marks[0]
-        if known < watermark and told_s <= since_s and host.broker.node.follows_in_step(replica):
+        if (
+            known < watermark
+            and told_s <= since_s
+            and host.broker.node.can_serve_follower_reads(replica)
+        ):
             raise CheckFailedError(
                 f"broker {host.node_id} serves partition {replica.partition} up to {known};"
                 f" {watermark} were committed {STALE_S:g} s ago"

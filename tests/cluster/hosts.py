@@ -194,7 +194,7 @@ class Hosts:
         simulation.trace("start", name)
         random = Random(simulation.random.random())
         serving = host.process.start(self._serve, host, random)
-        serving.add_done_callback(lambda done: self._ended(host, done))
+        serving.add_done_callback(lambda done: self._on_exit(host, done))
 
     def kill(self, host: Host, *, power_loss: bool, mode: str = "random") -> None:
         """End a broker between two instructions; its unsynced data may be lost, too."""
@@ -258,7 +258,7 @@ class Hosts:
 
         def watched(log: PartitionLog, *arguments: Any, **options: Any) -> bytes:
             if options.get("stop_offset") is None:  # else a follower asks
-                if log.leads and node.lapsed():
+                if log.leads and node.is_lease_expired():
                     host.read_without_lease = True
                 self.given(node, log)
             return read(log, *arguments, **options)
@@ -268,7 +268,9 @@ class Hosts:
     def _config(self, host: Host, random: Random) -> BrokerConfig:
         shape = self.shape
         others = [each for each in self.all if each is not host]
-        living = [each for each in others if each.node is not None and each.node.me is not None]
+        living = [
+            each for each in others if each.node is not None and each.node.registration is not None
+        ]
         first = (living or others or [host])[0]
         settings = dict(  # noqa: C408 - keyword arguments of BrokerConfig
             data_dir="/broker",
@@ -291,7 +293,7 @@ class Hosts:
         )
         return BrokerConfig(**settings | host.flags)
 
-    def _ended(self, host: Host, serving: asyncio.Task[None]) -> None:
+    def _on_exit(self, host: Host, serving: asyncio.Task[None]) -> None:
         """A broker's life is over: it was shut down, or it gave up and is started again."""
         host.serving = False
         error = serving.exception()
@@ -314,9 +316,9 @@ class Hosts:
             host.removed += 1
             host.joins = True
             self._empty(host)
-        self.simulation.loop.call_later(_RETRY_S, self._start_again, host, host.process)
+        self.simulation.loop.call_later(_RETRY_S, self._restart, host, host.process)
 
-    def _start_again(self, host: Host, ended: SimulatedProcess) -> None:
+    def _restart(self, host: Host, ended: SimulatedProcess) -> None:
         """Restart a broker, as an operator or a supervisor would."""
         if host.process is not ended:
             return  # another task has already done it

@@ -44,7 +44,7 @@ if TYPE_CHECKING:
     from streambus_broker.partitions.node import Node
     from streambus_broker.partitions.replica import Replica
     from tests.cluster.hosts import Host, Hosts
-    from tests.support.history import History, Sent
+    from tests.support.history import History, SentRecord
 
 _PAUSE_S = 0.05
 _LOOKS_AFTER_TRUNCATION = 3  # the replacement records are being synced
@@ -74,7 +74,7 @@ class InvariantChecker:
         self.reads = FollowerReads(hosts, history)
         self._minimum = hosts.shape.replication_factor // 2 + 1
         self._metadata = MetadataChecker(hosts)
-        hosts.opened, hosts.heard, hosts.given = self._opened, self._heard, self._given
+        hosts.opened, hosts.heard, hosts.given = self._opened, self._on_log_event, self._on_served
 
     async def run(self) -> None:
         """Look again and again.
@@ -102,7 +102,7 @@ class InvariantChecker:
         for replica in checked_replicas(node):
             log, leads = replica.stored.log, replica.leading is not None
             watermark, end = log.high_watermark, log.next_offset
-            self._note(replica)
+            self._record_replica(replica)
             if watermark > end:
                 raise CheckFailedError(f"broker {host.node_id} has {watermark} committed in {log}")
             if watermark < lowest.get(log, 0):
@@ -126,7 +126,7 @@ class InvariantChecker:
         self._check_lease(host, node)
         check_sessions(host, node)
 
-    def _note(self, replica: Replica) -> None:
+    def _record_replica(self, replica: Replica) -> None:
         """Record a broker's view of one of its replicas."""
         number, watermark = replica.partition, replica.stored.log.high_watermark
         known = self._newest.get(number)
@@ -135,7 +135,7 @@ class InvariantChecker:
         if watermark > self._history.watermarks[number]:
             self._history.watermarks[number] = watermark
 
-    def _given(self, node: Node, log: PartitionLog) -> None:
+    def _on_served(self, node: Node, log: PartitionLog) -> None:
         """Record a broker's committed offset at the moment when it serves clients.
 
         No other broker may know that offset yet. Before the next check, this broker may die or lose
@@ -143,13 +143,13 @@ class InvariantChecker:
         """
         replica = node.replicas.get(log.partition_id)
         if replica is not None and log.topic == TOPIC:
-            self._note(replica)
+            self._record_replica(replica)
 
     def _opened(self, host: Host) -> None:
         self._metadata.attach(host)
         self.reads.attach(host)
 
-    def _heard(self, host: Host, operation: str, event: str) -> None:
+    def _on_log_event(self, host: Host, operation: str, event: str) -> None:
         """On a broker's log event, check its latest truncation and any replication error.
 
         Unless a disk was damaged, records from the leader must match the follower's log.
@@ -161,7 +161,7 @@ class InvariantChecker:
             if operation == "truncate":
                 for replica in checked_replicas(node):
                     self._check_derived_state(host, replica)
-            elif event == SENT_WHAT_DOES_NOT_FIT and all(map(_is_sound, self._hosts.all)):
+            elif event == SENT_WHAT_DOES_NOT_FIT and all(map(_is_disk_intact, self._hosts.all)):
                 raise CheckFailedError(f"broker {host.node_id}: {event}")
         except CheckFailedError as error:  # keep it for the next check: a broker would catch it
             self._metadata.problem = str(error)
@@ -171,7 +171,7 @@ class InvariantChecker:
             watermark = self._history.watermarks[number]
             for member in record.in_sync:
                 host = self._hosts.hosts[member]
-                if host.node is None or host.damaged or host.wiped or not host.node.knows_latest:
+                if host.node is None or host.damaged or host.wiped or not host.node.is_caught_up:
                     continue  # until it is registered, sets speak of the life before this one
                 if host.lost_data and member in record.unproven:
                     continue
@@ -196,11 +196,11 @@ class InvariantChecker:
     def _check_lease(self, host: Host, node: Node) -> None:
         if host.read_without_lease:
             raise CheckFailedError(f"broker {host.node_id} let clients read without a lease")
-        if node.lapsed():
+        if node.is_lease_expired():
             host.lapsed_s = node.leads_until_s
             return
         host.lapsed_s = None
-        mine = node.me
+        mine = node.registration
         if mine is None or node.closing:
             return
         for other in self._hosts.all:
@@ -227,7 +227,7 @@ class InvariantChecker:
         empty = end == stored.log.log_start_offset  # an empty log's epoch is for future records
         epoch = -1 if empty or not starts else starts[-1]
         batch = stored.producers.last_offset
-        in_memory = stored.store.tail.end_of(replica.partition_id) - 1
+        in_memory = stored.store.tail.end_offset(replica.partition_id) - 1
         if epoch < end and batch < end and in_memory < end:
             return
         raise CheckFailedError(
@@ -235,7 +235,7 @@ class InvariantChecker:
             f" batch in memory at {in_memory}: {stored.log}"
         )
 
-    def acknowledged(self, record: Sent) -> None:
+    def acknowledged(self, record: SentRecord) -> None:
         """A record was acknowledged by all: see that enough brokers believe to have it on disk.
 
         Raises:
@@ -243,7 +243,7 @@ class InvariantChecker:
         """
         holders, unknown, offset = [], 0, record.offset
         for host in self._hosts.all:
-            found = None if not _is_sound(host) or host.failing else host.node
+            found = None if not _is_disk_intact(host) or host.failing else host.node
             replica = None if found is None else _replica_of(found, record.partition)
             if replica is None:
                 unknown += 1
@@ -265,7 +265,7 @@ class InvariantChecker:
         """
         ends: dict[int, dict[int, int]] = {}
         for host in self._hosts.all:
-            if _is_sound(host):
+            if _is_disk_intact(host):
                 try:
                     ends[host.node_id] = _durable_ends(host)
                 except StorageError:
@@ -277,11 +277,11 @@ class InvariantChecker:
                 continue
             for replica in checked_replicas(node):
                 own = replica.stored.durable
-                _check_belief(host.node_id, host.node_id, replica, own, ends)
-                if replica.leading is not None and self._is_last(replica):
+                _check_synced_offset(host.node_id, host.node_id, replica, own, ends)
+                if replica.leading is not None and self._is_latest_leader(replica):
                     self._check_leader(host, replica, ends)
 
-    def _is_last(self, replica: Replica) -> bool:
+    def _is_latest_leader(self, replica: Replica) -> bool:
         """Whether no leader of a later epoch has been observed."""
         return replica.stored.log.leader_epoch >= self.epochs.get(replica.partition, 0)
 
@@ -294,12 +294,12 @@ class InvariantChecker:
             same = None if other is None else other.replicas.get(partition_id)
             if (
                 same is not None
-                and same.follows == host.node_id
+                and same.fetches_from == host.node_id
                 and (same.record.leader_epoch == replica.record.leader_epoch)
             ):
                 believed[follower] = progress.durable
         for node_id, end in believed.items():
-            _check_belief(host.node_id, node_id, replica, end, ends)
+            _check_synced_offset(host.node_id, node_id, replica, end, ends)
         watermark = leading.high_watermark
         holders = [n for n, found in ends.items() if found.get(partition_id, 0) >= watermark]
         unknown = len(self._hosts.all) - len(ends)
@@ -326,12 +326,12 @@ def _replica_of(node: Node, partition: int) -> Replica | None:
     return None
 
 
-def _is_sound(host: Host) -> bool:
+def _is_disk_intact(host: Host) -> bool:
     """Whether the disk must still hold its synced data."""
     return not (host.damaged or host.wiped or host.lost_data)
 
 
-def _check_belief(
+def _check_synced_offset(
     who: int, whose: int, replica: Replica, believed: int, ends: dict[int, dict[int, int]]
 ) -> None:
     """Compare a broker's belief about its own or another's disk with the disk itself."""

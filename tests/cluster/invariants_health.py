@@ -6,7 +6,7 @@ from functools import partial
 from streambus_client import TopicPartition
 from streambus_client.errors import BrokerUnreachableError
 from tests.cluster.workloads import ORDER_PARTITIONS, ORDERS
-from tests.support.clients import until_done
+from tests.support.clients import retry_until_done
 from tests.support.history import CheckFailedError
 
 LONG_S = 30.0
@@ -23,11 +23,11 @@ async def check_outage(admin, producer, importer):
 
     async def write():
         for number in range(ORDER_PARTITIONS):
-            await until_done(partial(producer.send, ORDERS, b"probe", partition=number))
+            await retry_until_done(partial(producer.send, ORDERS, b"probe", partition=number))
 
     async def read():
         for number in range(ORDER_PARTITIONS):
-            await until_done(partial(importer.read, TopicPartition(ORDERS, number), 0))
+            await retry_until_done(partial(importer.read, TopicPartition(ORDERS, number), 0))
 
     loop = asyncio.get_running_loop()
     ends_s = loop.time() + LONG_S

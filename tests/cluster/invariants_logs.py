@@ -32,21 +32,21 @@ def check_followers(hosts: Hosts, host: Host, replica: Replica) -> None:
         if (
             held is None
             or other.damaged
-            or held.follows != host.node_id
+            or held.fetches_from != host.node_id
             or held.record.leader_epoch != replica.record.leader_epoch
         ):
             continue
         theirs = held.stored
-        end = min(progress.fetched, theirs.log.next_offset, mine.log.next_offset)
+        end = min(progress.fetch_offset, theirs.log.next_offset, mine.log.next_offset)
         begin = max(mine.log.log_start_offset, theirs.log.log_start_offset)
-        if begin < end and not _agree(mine.epochs, theirs.epochs, begin, end):
+        if begin < end and not _epochs_match(mine.epochs, theirs.epochs, begin, end):
             raise CheckFailedError(
                 f"broker {host.node_id} takes the log of broker {follower} for a beginning of its"
                 f" own up to {end}: {mine.log}"
             )
 
 
-def _agree(one: LeaderEpochs, other: LeaderEpochs, begin: int, end: int) -> bool:
+def _epochs_match(one: LeaderEpochs, other: LeaderEpochs, begin: int, end: int) -> bool:
     """Whether both logs record the same epochs for a range."""
     if one.starts == other.starts and one.epochs == other.epochs:  # nearly always
         return True

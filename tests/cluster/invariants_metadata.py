@@ -46,7 +46,7 @@ class MetadataChecker:
         """Look at all that a broker carries out from now on."""
         assert host.broker is not None
         machine = host.broker.quorum.machine
-        carry_out, restored, announce = machine.changed, machine.restored, machine.applying
+        carry_out, restored, announce = machine.on_change, machine.on_restore, machine.before_apply
         state = machine.state
         brokers = dict(state.brokers)
         partitions = _partitions(state)
@@ -81,7 +81,7 @@ class MetadataChecker:
             remember()
             restored()
 
-        machine.changed, machine.restored, machine.applying = changed, begun_again, applying
+        machine.on_change, machine.on_restore, machine.before_apply = changed, begun_again, applying
 
 
 def _partitions(state: ClusterState) -> dict[int, PartitionRecord]:

@@ -5,7 +5,7 @@ UNDETECTABLE = ("truncated log", "stale tree")
 KINDS = (*UNDETECTABLE, *UNDETECTABLE, "deleted file", "stale file")
 
 
-def lose(random, disk, earlier, tree, kinds=KINDS):
+def damage_tree(random, disk, earlier, tree, kinds=KINDS):
     """Damage a tree; return the kind of loss.
 
     ``earlier`` is an earlier state of the disk, from which stale files come.

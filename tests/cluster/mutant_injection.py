@@ -26,7 +26,7 @@ PYTEST_OPTIONS = ("-q", "-W", "ignore::pytest.PytestAssertRewriteWarning")
 """Injecting a mutant imports modules that pytest would rewrite."""
 
 
-def _named(module: str) -> ModuleType:
+def _resolve_module(module: str) -> ModuleType:
     """Resolve a module name that is either relative to the broker package or fully qualified."""
     whole = module if module.startswith("streambus_") else f"streambus_broker.{module}"
     return importlib.import_module(whole)
@@ -35,7 +35,7 @@ def _named(module: str) -> ModuleType:
 @functools.cache
 def source_of(module: str) -> str:
     """The source of a module; read once, so that all tries are of the same."""
-    return Path(str(_named(module).__file__)).read_text(encoding="utf-8")
+    return Path(str(_resolve_module(module).__file__)).read_text(encoding="utf-8")
 
 
 def changed_functions(mutant: Mutant) -> list[tuple[FunctionType, CodeType]]:
@@ -44,7 +44,7 @@ def changed_functions(mutant: Mutant) -> list[tuple[FunctionType, CodeType]]:
     Raises:
         LookupError: The place is not found exactly once.
     """
-    module = _named(mutant.module)
+    module = _resolve_module(mutant.module)
     changed = compile(patched(source_of(mutant.module), mutant), str(module.__file__), "exec")
     after = dict(_codes(changed))
     return [
@@ -63,7 +63,7 @@ def apply(mutant: Mutant) -> None:
 
 
 @contextlib.contextmanager
-def planted(mutant: Mutant) -> Iterator[None]:
+def injected(mutant: Mutant) -> Iterator[None]:
     """Change the running program for a while.
 
     Raises:

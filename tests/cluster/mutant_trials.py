@@ -35,7 +35,7 @@ APART = 1_000_000
 
 
 @dataclass(frozen=True, slots=True)
-class Try:
+class Trial:
     """How one try went.
 
     Attributes:
@@ -54,11 +54,11 @@ class Try:
 
 
 @dataclass(slots=True)
-class Tried:
+class MutantTrials:
     """All tries of one mutant."""
 
     change: str
-    tries: list[Try] = field(default_factory=list)
+    tries: list[Trial] = field(default_factory=list)
 
     @property
     def found(self) -> int:
@@ -81,7 +81,7 @@ class Tried:
         return statistics.median(each.cpu_s for each in self.tries)
 
 
-class Record:
+class TrialLog:
     """The tries of all mutants, in a file.
 
     Tries of an older change with the same name are dropped.
@@ -93,25 +93,25 @@ class Record:
 
     def __init__(self, path: Path, mutants: list[Mutant]) -> None:
         self._path = path
-        self.tried = {mutant.name: Tried(change_of(mutant)) for mutant in mutants}
+        self.tried = {mutant.name: MutantTrials(change_of(mutant)) for mutant in mutants}
         self._read()
 
-    def add(self, mutant: Mutant, outcome: Try) -> None:
+    def add(self, mutant: Mutant, outcome: Trial) -> None:
         """Record a try; the file stays valid even with concurrent writers."""
-        with self._alone():
+        with self._locked():
             self._read()
             self.tried[mutant.name].tries.append(outcome)
             self._write()
 
     def forget(self, mutant: Mutant) -> None:
         """Drop the tries of a mutant, as after a change of the simulator."""
-        with self._alone():
+        with self._locked():
             self._read()
             self.tried[mutant.name].tries = []
             self._write()
 
     @contextlib.contextmanager
-    def _alone(self) -> Iterator[None]:
+    def _locked(self) -> Iterator[None]:
         lock = os.open(self._path.parent, os.O_RDONLY)
         try:
             fcntl.flock(lock, fcntl.LOCK_EX)
@@ -123,7 +123,7 @@ class Record:
         stored = json.loads(self._path.read_text("utf-8")) if self._path.exists() else {}
         for name, each in stored.items():
             if name in self.tried and each["change"] == self.tried[name].change:
-                self.tried[name].tries = [Try(**one) for one in each["tries"]]
+                self.tried[name].tries = [Trial(**one) for one in each["tries"]]
 
     def _write(self) -> None:
         stored = [
@@ -142,7 +142,7 @@ def change_of(mutant: Mutant) -> str:
     return hashlib.sha256(told.encode()).hexdigest()[:12]
 
 
-def attempt(mutant: Mutant, number: int, cpu_s: float) -> Try:
+def run_trial(mutant: Mutant, number: int, cpu_s: float) -> Trial:
     """Run one trial in a separate process.
 
     Args:
@@ -155,7 +155,7 @@ def attempt(mutant: Mutant, number: int, cpu_s: float) -> Try:
     if not child:
         os.close(reading)
         try:
-            _hunt(mutant, number, cpu_s, writing)
+            _search_seeds(mutant, number, cpu_s, writing)
         except BaseException:  # noqa: BLE001 - only the injection can raise here
             traceback.print_exc()
         finally:
@@ -165,11 +165,11 @@ def attempt(mutant: Mutant, number: int, cpu_s: float) -> Try:
         told = pipe.read()
     os.waitpid(child, 0)
     if not told:  # it was killed, or could not plant the bug and has said why
-        return Try(number, found=False, cpu_s=cpu_s, seeds=0, how="ended without a word")
-    return Try(**json.loads(told))
+        return Trial(number, found=False, cpu_s=cpu_s, seeds=0, how="ended without a word")
+    return Trial(**json.loads(told))
 
 
-def _hunt(mutant: Mutant, number: int, cpu_s: float, answer: int) -> NoReturn:
+def _search_seeds(mutant: Mutant, number: int, cpu_s: float, answer: int) -> NoReturn:
     """In the child process, run successive seeds and report the result."""
     logging.disable(logging.CRITICAL)
     apply(mutant)
@@ -179,7 +179,7 @@ def _hunt(mutant: Mutant, number: int, cpu_s: float, answer: int) -> NoReturn:
 
     def end(how: str) -> NoReturn:
         used_s = round(time.process_time() - began_s, 2)
-        outcome = Try(number, bool(how), used_s, seed - first, how)
+        outcome = Trial(number, bool(how), used_s, seed - first, how)
         os.write(answer, json.dumps(asdict(outcome)).encode())
         os._exit(0)
 

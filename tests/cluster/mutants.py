@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING
 from tests.cluster import mutants_combined
 from tests.cluster.mutant_injection import failure_with, source_of
 from tests.cluster.mutant_list import MUTANTS
-from tests.cluster.mutant_trials import Record, Tried, attempt
+from tests.cluster.mutant_trials import MutantTrials, TrialLog, run_trial
 
 if TYPE_CHECKING:
     from tests.support.seeded_bugs import Mutant
@@ -38,10 +38,10 @@ def misses_max(tries: int) -> int:
     return int(tries * (1 - SHARE_MIN) + 1e-9)
 
 
-def table(record: Record) -> str:
+def table(record: TrialLog) -> str:
     """The tries, as a table with its heading."""
     rows = [(mutant, tried) for mutant in MUTANTS if (tried := record.tried[mutant.name]).tries]
-    good = sum(1 for _, tried in rows if is_good(tried))
+    good = sum(1 for _, tried in rows if is_detected(tried))
     made = sum(len(tried.tries) for _, tried in rows)
     lines = [
         f"{len(MUTANTS)} changes, {len(rows)} of them tried, {made} tries in all.",
@@ -61,7 +61,7 @@ def table(record: Record) -> str:
     return "\n".join(lines) + "\n"
 
 
-def is_good(tried: Tried) -> bool:
+def is_detected(tried: MutantTrials) -> bool:
     """Whether enough trials detected the mutant to establish its detection rate."""
     return len(tried.tries) >= 20 and tried.share >= SHARE_MIN
 
@@ -81,7 +81,7 @@ def main(arguments: list[str]) -> int:
     options = parser.parse_args(arguments)
     if options.combined:
         return mutants_combined.main()
-    record = Record(options.record, MUTANTS)
+    record = TrialLog(options.record, MUTANTS)
     if options.table:
         print(table(record), end="")
         return 0
@@ -97,11 +97,11 @@ def main(arguments: list[str]) -> int:
             missed += [] if reason else [mutant.name]
             continue
         if options.tries is None:
-            tried = Tried("", [attempt(mutant, options.first, options.cpu)])
+            tried = MutantTrials("", [run_trial(mutant, options.first, options.cpu)])
         else:
             if options.again:
                 record.forget(mutant)
-            tried = _try(mutant, record, options)
+            tried = _run_trials(mutant, record, options)
         how = next((each.how for each in tried.tries if each.found), "")
         share = f"{tried.found:3} of {len(tried.tries):3} tries, {tried.median_s:5.1f} s"
         print(f"{share}  {mutant.name}: {how}", flush=True)
@@ -111,12 +111,12 @@ def main(arguments: list[str]) -> int:
     return 8 if missed else 0
 
 
-def _try(mutant: Mutant, record: Record, options: argparse.Namespace) -> Tried:
+def _run_trials(mutant: Mutant, record: TrialLog, options: argparse.Namespace) -> MutantTrials:
     """Run trials of a mutant until there are enough, or too many have missed it."""
     tried = record.tried[mutant.name]
     while len(tried.tries) < options.tries and tried.misses <= misses_max(options.tries):
         number = options.first + len(tried.tries)
-        record.add(mutant, attempt(mutant, number, options.cpu))
+        record.add(mutant, run_trial(mutant, number, options.cpu))
     return tried
 
 

@@ -4,26 +4,26 @@ import re
 
 from streambus_broker.testing import SimulationError
 from tests.cluster.combined import CombinedScenario
-from tests.cluster.mutant_injection import planted
+from tests.cluster.mutant_injection import injected
 from tests.support.history import CheckFailedError
 from tests.support.seeded_bugs import Mutant
 
 FREQUENT = {
     "aborted transaction": Mutant(
-        "aborts-commit", "coordinators.txn.markers", "Markers.send",
+        "aborts-commit", "coordinators.txn.markers", "MarkerSender.send",
         "value.state is State.COMMITTED", "True", "aborted records are read",
     ),
     r"committed transaction .* \[(0, 1|1, 0)\]": Mutant(
-        "half-committed", "coordinators.txn.markers", "Markers.send",
+        "half-committed", "coordinators.txn.markers", "MarkerSender.send",
         "value.epoch, commit,", "value.epoch, commit and each[2] == 0,",
         "a transaction commits in one partition only",
     ),
     "key .* ends as": Mutant(
-        "compacts-the-newest", "log.compaction_filter", "superseded",
+        "compacts-the-newest", "log.compaction_filter", "mask_superseded",
         "newest <= offset", "newest < offset", "compaction removes the last value of a key",
     ),
     "the link's copy differs": Mutant(
-        "copy-loses-its-head", "links.fetcher", "LinkFetcher._take",
+        "copy-loses-its-head", "links.fetcher", "LinkFetcher._append",
         "min(data.log_start_offset, copy.high_watermark)", "copy.high_watermark",
         "a link deletes records that the source still has",
     ),
@@ -43,15 +43,15 @@ FREQUENT = {
 """Bugs that most seeds find, by the message of the check that has to fail."""
 RARE = {
     "is in sync for partition": Mutant(
-        "killed-broker-is-trusted", "controller.election", "without_proof",
+        "killed-broker-is-trusted", "controller.election", "mark_unproven",
         "len(record.in_sync) == 1", "True", "a replica that has lost records leads",
     ),
     "has other metadata": Mutant(
-        "short-metadata-log-votes", "quorum.vote_floor", "VoteFloor.admits",
+        "short-metadata-log-votes", "quorum.vote_floor", "VoteFloor.should_deliver",
         "self._floor is None or", "True or", "committed metadata is lost",
     ),
     "differ|are missing|ends at|follows|on disk": Mutant(
-        "own-flags-decide", "controller.topic_defaults", "in_force",
+        "own-flags-decide", "controller.topic_defaults", "effective_defaults",
         "**defaults.decided, ", "", "one broker's retention flag deletes records",
     ),
 }  # fmt: skip
@@ -60,7 +60,7 @@ RARE = {
 
 def first_failure(mutant, message, seeds):
     """The first seed that fails with this message while the bug is injected, or None."""
-    with planted(mutant):
+    with injected(mutant):
         for seed in seeds:
             try:
                 CombinedScenario(seed).run()

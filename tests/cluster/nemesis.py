@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from tests.cluster.invariants import InvariantChecker
     from tests.cluster.shape import Shape
     from tests.support.clients import Clients
-    from tests.support.history import Sent
+    from tests.support.history import SentRecord
 
     Effect = Literal["none", "partial", "done", "lost"]
 
@@ -69,7 +69,7 @@ class Nemesis(Operators, TargetedFaults):
         self._clients = clients
         self._watch = watch
         self._blocked: dict[tuple[str, str], int] = {}
-        self._acknowledged: asyncio.Future[Sent] | None = None
+        self._acknowledged: asyncio.Future[SentRecord] | None = None
         clients.acknowledged = self._note
 
     async def run(self) -> None:
@@ -112,7 +112,7 @@ class Nemesis(Operators, TargetedFaults):
         self._watch.check(host)
         self.hosts.kill(host, power_loss=power_loss, mode=mode)
 
-    async def _again(self, host: Host, within_s: float | None = None) -> None:
+    async def _restart_killed(self, host: Host, within_s: float | None = None) -> None:
         """Restart a killed broker, unless it is already running."""
         dead = host.process
         if within_s is None:
@@ -122,39 +122,39 @@ class Nemesis(Operators, TargetedFaults):
             self.hosts.start(host)
 
     async def _kill(self) -> None:
-        host = self._any()
+        host = self._pick_host()
         self._kill_now(host, power_loss=False)
-        self._later(self._again(host))
+        self._spawn(self._restart_killed(host))
 
     async def _power(self) -> None:
-        host = self._any()
+        host = self._pick_host()
         self._kill_now(host, power_loss=True)
-        self._later(self._again(host))
+        self._spawn(self._restart_killed(host))
 
     async def _stop(self) -> None:
         async def stop(host: Host) -> None:
             dead = host.process
             await self.hosts.stop(host)
             if host.process is dead:
-                await self._again(host)
+                await self._restart_killed(host)
 
-        host = self._any()
+        host = self._pick_host()
         if host.alive and host.process.runs:
-            self._later(stop(host))
+            self._spawn(stop(host))
 
     async def _all_killed(self) -> None:
-        await self._everybody(power_loss=False, mode="keep")
+        await self._kill_all_hosts(power_loss=False, mode="keep")
 
     async def _all_power(self) -> None:
-        await self._everybody(power_loss=True, mode=self._random.choice(("random", "drop")))
+        await self._kill_all_hosts(power_loss=True, mode=self._random.choice(("random", "drop")))
 
-    async def _everybody(self, *, power_loss: bool, mode: str) -> None:
+    async def _kill_all_hosts(self, *, power_loss: bool, mode: str) -> None:
         hosts = list(self.hosts.all)
         self._random.shuffle(hosts)
         for host in hosts:
             self._kill_now(host, power_loss=power_loss, mode=mode)
         for host in hosts:
-            self._later(self._again(host, 1.0))
+            self._spawn(self._restart_killed(host, 1.0))
 
     async def _after_ack(self) -> None:
         """Right after an acknowledgement, the record's replicas lose their unsynced data."""
@@ -169,11 +169,11 @@ class Nemesis(Operators, TargetedFaults):
             if who < 0.4 or (host is leader) == (who < 0.7):  # all, the leader, or the others
                 self._kill_now(host, power_loss=True, mode="drop")
                 # The first broker to return may lead, with only its synced data.
-                self._later(self._again(host, self._random.choice((0.0, 0.1, 2.5))))
+                self._spawn(self._restart_killed(host, self._random.choice((0.0, 0.1, 2.5))))
 
-    async def _next_acknowledged(self, within_s: float) -> Sent | None:
+    async def _next_acknowledged(self, within_s: float) -> SentRecord | None:
         """Wait for the next acknowledgement by all."""
-        future: asyncio.Future[Sent] = asyncio.get_running_loop().create_future()
+        future: asyncio.Future[SentRecord] = asyncio.get_running_loop().create_future()
         self._acknowledged = future
         try:
             async with asyncio.timeout(within_s):
@@ -183,7 +183,7 @@ class Nemesis(Operators, TargetedFaults):
         finally:
             self._acknowledged = None
 
-    def _note(self, record: Sent) -> None:
+    def _note(self, record: SentRecord) -> None:
         if record.acks != "all":
             return
         self._watch.acknowledged(record)
@@ -209,14 +209,14 @@ class Nemesis(Operators, TargetedFaults):
                 return [self.hosts.hosts[each] for each in replica.record.in_sync]
         return []
 
-    def _some_leader(self) -> tuple[Host, int] | None:
+    def _pick_leader(self) -> tuple[Host, int] | None:
         partition = self._random.randrange(self.shape.partitions)
         leader = self._leader(partition)
         return None if leader is None else (leader, partition)
 
-    def _some_pair(self) -> tuple[Host, Host, int] | None:
+    def _pick_leader_and_follower(self) -> tuple[Host, Host, int] | None:
         """A leader, a follower in sync with it, and the partition."""
-        found = self._some_leader()
+        found = self._pick_leader()
         if found is None:
             return None
         leader, partition = found
@@ -228,11 +228,11 @@ class Nemesis(Operators, TargetedFaults):
     def _names(self) -> list[str]:
         return [host.name for host in self.hosts.all]
 
-    def _somewhere(self) -> list[str]:
+    def _all_endpoints(self) -> list[str]:
         return [*self._names(), self._process.host]
 
     async def _cut(self) -> None:
-        self.simulation.network.cut(*self._random.sample(self._somewhere(), 2))
+        self.simulation.network.cut(*self._random.sample(self._all_endpoints(), 2))
 
     async def _block(self, ways: list[tuple[str, str]], seconds: float) -> None:
         network = self.simulation.network
@@ -241,23 +241,25 @@ class Nemesis(Operators, TargetedFaults):
         await asyncio.sleep(seconds)
         network.unblock(ways)
 
-    def _while(self) -> float:
+    def _random_duration_s(self) -> float:
         return self._random.choice((0.05, 0.5, 3.0)) * self._random.random()
 
     async def _isolate(self) -> None:
         one = self._random.choice(self._names())
-        others = [each for each in self._somewhere() if each != one]
+        others = [each for each in self._all_endpoints() if each != one]
         ways = [(one, each) for each in others] + [(each, one) for each in others]
-        self._later(self._block(ways, self._while()))
+        self._spawn(self._block(ways, self._random_duration_s()))
 
     async def _pair(self) -> None:
-        one, other = self._random.sample(self._somewhere(), 2)
-        self._later(self._block([(one, other), (other, one)], self._while()))
+        one, other = self._random.sample(self._all_endpoints(), 2)
+        self._spawn(self._block([(one, other), (other, one)], self._random_duration_s()))
 
     async def _one_way(self) -> None:
-        one, *others = self._random.sample(self._somewhere(), 3)
+        one, *others = self._random.sample(self._all_endpoints(), 3)
         count = self._random.randint(1, 2)
-        self._later(self._block([(one, each) for each in others[:count]], self._while()))
+        self._spawn(
+            self._block([(one, each) for each in others[:count]], self._random_duration_s())
+        )
 
     async def _bridge(self) -> None:
         """Two halves that both reach one broker, and not each other."""
@@ -266,20 +268,20 @@ class Nemesis(Operators, TargetedFaults):
         middle = len(names) // 2
         left, right = names[:middle], names[middle + 1 :]
         ways = [way for a in left for b in right for way in ((a, b), (b, a))]
-        self._later(self._block(ways, self._while()))
+        self._spawn(self._block(ways, self._random_duration_s()))
 
     async def _blip(self) -> None:
-        names = self._somewhere()
+        names = self._all_endpoints()
         ways = [(a, b) for a in names for b in names if a != b]
-        self._later(self._block(ways, 0.043))
+        self._spawn(self._block(ways, 0.043))
 
     async def _slow(self) -> None:
-        one, other = self._random.sample(self._somewhere(), 2)
+        one, other = self._random.sample(self._all_endpoints(), 2)
         self.simulation.network.slow(one, other, self._random.choice((0.02, 0.2, 0.6)))
 
     async def _tail(self) -> None:
         """Isolate a leader from its peers: it appends unreplicated records and is deposed."""
-        found = self._some_leader()
+        found = self._pick_leader()
         if found is None:
             return
         leader, _ = found
@@ -287,8 +289,8 @@ class Nemesis(Operators, TargetedFaults):
         ways = [(leader.name, each) for each in others] + [(each, leader.name) for each in others]
         session_s = self.shape.session_ms / 1000
         if self._random.random() < 0.5:
-            self._later(self._cut_off_clients(leader, session_s * self._random.uniform(0.1, 0.6)))
-        self._later(self._block(ways, session_s * self._random.uniform(0.5, 3.0)))
+            self._spawn(self._cut_off_clients(leader, session_s * self._random.uniform(0.1, 0.6)))
+        self._spawn(self._block(ways, session_s * self._random.uniform(0.5, 3.0)))
 
     async def _cut_off_clients(self, leader: Host, after_s: float) -> None:
         """Make clients resend the records that a leader cannot commit."""
@@ -297,9 +299,9 @@ class Nemesis(Operators, TargetedFaults):
 
     async def _lag(self) -> None:
         """A follower that hears nothing of one leader; when it is behind, something happens."""
-        found = self._some_pair()
+        found = self._pick_leader_and_follower()
         if found is not None:
-            self._later(self._let_lag(*found))
+            self._spawn(self._let_lag(*found))
 
     async def _let_lag(self, leader: Host, follower: Host, partition: int) -> None:
         ways = [(leader.name, follower.name)]
@@ -313,12 +315,12 @@ class Nemesis(Operators, TargetedFaults):
         others = [each for each in self._in_sync(leader, partition) if each is not follower]
         if what < 0.4:
             self._kill_now(leader, power_loss=what < 0.2, mode="drop")
-            await self._again(leader)
+            await self._restart_killed(leader)
         elif what < 0.7:
             for host in others:
                 self._kill_now(host, power_loss=self._random.random() < 0.5, mode="drop")
             for host in others:
-                await self._again(host, 1.5)
+                await self._restart_killed(host, 1.5)
 
     # --- processes, clocks, disks --------------------------------------------------------------
 
@@ -326,13 +328,13 @@ class Nemesis(Operators, TargetedFaults):
         async def pause(host: Host) -> None:
             process = host.process
             process.pause()
-            await asyncio.sleep(self._while())
+            await asyncio.sleep(self._random_duration_s())
             process.resume()
 
-        self._later(pause(self._any()))
+        self._spawn(pause(self._pick_host()))
 
     async def _clock(self) -> None:
-        host = self._any()
+        host = self._pick_host()
         hour_ms = 3_600_000
         host.skew_ms = self._random.choice((0, -hour_ms, hour_ms, -365 * 24 * hour_ms, 50))
         host.process.clock_skew_ms = host.skew_ms
@@ -340,7 +342,7 @@ class Nemesis(Operators, TargetedFaults):
     async def _disk_fails(self) -> None:
         """The n-th call of a kind fails, once or from then on; later the disk is replaced."""
         random = self._random
-        host = self._any()
+        host = self._pick_host()
         kind = random.choice(_FAULTY)
         effect = random.choice(_EFFECTS)
         if (effect == "lost" and kind != "sync") or (effect == "partial" and kind != "append"):
@@ -365,12 +367,12 @@ class Nemesis(Operators, TargetedFaults):
             await asyncio.sleep(2.5 * random.random())
             if host.disk is disk and host.failing:
                 self._kill_now(host, power_loss=random.random() < 0.6, mode="drop")
-                await self._again(host)
+                await self._restart_killed(host)
 
-        self._later(repair())
+        self._spawn(repair())
 
     async def _disk_full(self) -> None:
-        host = self._any()
+        host = self._pick_host()
         disk = host.disk
         host.full = True
         disk.capacity_bytes = disk.used_bytes + self._random.choice((0, 100, 5_000))
@@ -379,7 +381,7 @@ class Nemesis(Operators, TargetedFaults):
             await asyncio.sleep(2 * self._random.random())
             disk.capacity_bytes = None
 
-        self._later(free())
+        self._spawn(free())
 
     async def _damage(self) -> None:
         """A flipped bit, or a file that is cut, on one broker; the others must make up for it.
@@ -390,7 +392,7 @@ class Nemesis(Operators, TargetedFaults):
         random = self._random
         if self.hosts.rebuilding is not None or not self._storages_are_known():
             return
-        host = self._any()
+        host = self._pick_host()
         power_loss = random.random() < 0.3
         live = random.random() < 0.3 and host.alive
         if not live:
@@ -407,14 +409,14 @@ class Nemesis(Operators, TargetedFaults):
                 self.simulation.happened("file cut", host.node_id, path, files[path])
                 host.disk.shorten(path, random.randrange(files[path]))
         if not live:
-            self._later(self._again(host))
+            self._spawn(self._restart_killed(host))
 
     async def _data_loss(self) -> None:
         """One broker loses synced data of one tree; the others may die too, and start in any order.
 
         One broker is fewer than min_insync_replicas, so no acknowledged record may be lost.
         """
-        random, host = self._random, self._any()
+        random, host = self._random, self._pick_host()
         earlier = host.disk.process_kill()
         await self._next_acknowledged(1.0)
         if random.random() < 0.5:
@@ -430,11 +432,11 @@ class Nemesis(Operators, TargetedFaults):
         self.hosts.rebuilding = host
         host.lost_data = host.loss_unnoticed = True
         tree = random.choice(("data", "data", "meta"))
-        kind = losses.lose(random, host.disk, earlier, tree)
+        kind = losses.damage_tree(random, host.disk, earlier, tree)
         self.simulation.happened(f"{kind} in {tree}", host.node_id)
-        self._later(self._again(host, 0.1))
+        self._spawn(self._restart_killed(host, 0.1))
         for each in down:
-            self._later(self._again(each, random.choice((0.1, 4.0))))
+            self._spawn(self._restart_killed(each, random.choice((0.1, 4.0))))
 
     def _storages_are_known(self) -> bool:
         """Whether the metadata group would notice that a voter lost its disk, and can do without.

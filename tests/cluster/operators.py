@@ -48,38 +48,38 @@ class Operators:
         self._tasks: list[asyncio.Task[Any]] = []
         self.asking = 0
 
-    def _later(self, fault: Coroutine[Any, Any, None]) -> None:
+    def _spawn(self, fault: Coroutine[Any, Any, None]) -> None:
         """Run a fault in the background, so that the next one can overlap it."""
         task = asyncio.ensure_future(fault)
         task.add_done_callback(lambda done: done.cancelled() or done.result())
         self._tasks.append(task)
 
-    def _any(self) -> Host:
+    def _pick_host(self) -> Host:
         return self._random.choice(self.hosts.all)
 
     async def _transfer(self) -> None:
-        node_id = self._any().node_id
-        self._ask(lambda admin: admin.alter_member(node_id, "transfer"))
+        node_id = self._pick_host().node_id
+        self._call_admin(lambda admin: admin.alter_member(node_id, "transfer"))
 
     async def _elect(self) -> None:
-        self._ask(lambda admin: admin.elect_leaders())
+        self._call_admin(lambda admin: admin.elect_leaders())
 
     async def _reassign(self) -> None:
         brokers = [host.node_id for host in self.hosts.all]
         target = self._random.sample(brokers, self.shape.replication_factor)
         partition = self._random.randrange(self.shape.partitions)
         where = TopicPartition(TOPIC, partition)
-        self._ask(lambda admin: admin.reassign({where: target}))
+        self._call_admin(lambda admin: admin.reassign({where: target}))
         if self._random.random() < 0.3:
-            self._later(self._call_off(lambda admin: admin.reassign({where: None})))
+            self._spawn(self._call_off(lambda admin: admin.reassign({where: None})))
 
     async def _vote(self) -> None:
         """A broker gets a vote, or loses it."""
         action: MemberAction = self._random.choice(("promote", "demote"))
-        node_id = self._any().node_id
+        node_id = self._pick_host().node_id
         if action == "demote" and self.hosts.rebuilding is not None:
             return  # the remaining majority might depend on a lost disk
-        self._ask(lambda admin: admin.alter_member(node_id, action))
+        self._call_admin(lambda admin: admin.alter_member(node_id, action))
 
     async def _replace(self) -> None:
         """A broker takes everything over from another, which is removed, and rejoins."""
@@ -87,9 +87,9 @@ class Operators:
             return  # as in `_vote`
         brokers = [host.node_id for host in self.hosts.all]
         old, new = self._random.sample(brokers, 2)
-        self._ask(lambda admin: admin.replace_broker(old, new))
+        self._call_admin(lambda admin: admin.replace_broker(old, new))
         if self._random.random() < 0.3:
-            self._later(self._call_off(lambda admin: admin.cancel_replacement(old)))
+            self._spawn(self._call_off(lambda admin: admin.cancel_replacement(old)))
 
     async def _remove(self) -> None:
         """A broker that holds nothing is removed; it rejoins."""
@@ -102,13 +102,13 @@ class Operators:
         free = [host.node_id for host in self.hosts.all if host.node_id not in held]
         if free and self.hosts.rebuilding is None:
             node_id = self._random.choice(free)
-            self._ask(lambda admin: admin.alter_member(node_id, "remove"))
+            self._call_admin(lambda admin: admin.alter_member(node_id, "remove"))
 
     async def _call_off(self, request: Any) -> None:
         await asyncio.sleep(self._random.random())
-        self._ask(request)
+        self._call_admin(request)
 
-    def _ask(self, request: Any) -> None:
+    def _call_admin(self, request: Any) -> None:
         random = Random(self._random.random())
 
         async def ask() -> None:

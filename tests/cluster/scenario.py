@@ -19,7 +19,7 @@ from streambus_storage import StorageError
 from tests.cluster.hosts import Host, Hosts
 from tests.cluster.invariants import InvariantChecker
 from tests.cluster.nemesis import Nemesis
-from tests.cluster.shape import Shape, draw
+from tests.cluster.shape import Shape, random_shape
 from tests.support.clients import Clients
 from tests.support.history import CheckFailedError, History
 
@@ -71,7 +71,7 @@ class Scenario:
         keep_trace: bool = False,
     ) -> None:
         self.simulation = Simulation(seed, keep_trace=keep_trace)
-        self.shape = shape or draw(self.simulation.random, duration_s)
+        self.shape = shape or random_shape(self.simulation.random, duration_s)
         self.simulation.network.use(self.shape.faults)
         self.hosts = Hosts(self.simulation, self.shape)
         self.history = History(self.shape.partitions, len(self.shape.writers))
@@ -91,7 +91,7 @@ class Scenario:
         history.check(logs)
         return Outcome(
             self.simulation.seed, self.shape.brokers, history.acknowledged_count,
-            history.unanswered_count, history.consumed_count, self.watch.reads.served,
+            history.unacknowledged_count, history.consumed_count, self.watch.reads.served,
             sum(self.watch.epochs.values()), self.simulation.loop.time(), self.simulation.digest,
             self.simulation.counts, self.simulation.lines,
         )  # fmt: skip
@@ -104,7 +104,7 @@ class Scenario:
             self.hosts.start(host)
         watching = asyncio.create_task(self.watch.run())
         watching.add_done_callback(report)
-        await self._settle(0)
+        await self._wait_converged(0)
         if shape.voters == 1:
             await self._grow()
         await process.start(self._create_topic)
@@ -119,7 +119,7 @@ class Scenario:
         clients.stopping = True
         for task in tasks:
             await task
-        await self._settle(self.topics)
+        await self._wait_converged(self.topics)
         await self._compare()
         logs: list[list[bytes]] = await process.start(clients.read_everything)
         watching.cancel()
@@ -147,24 +147,24 @@ class Scenario:
 
     # --- the end -------------------------------------------------------------------------------
 
-    async def _settle(self, topics: int) -> None:
+    async def _wait_converged(self, topics: int) -> None:
         """Wait until every broker is ready and every replica in sync, as it must come to be."""
         loop = self.simulation.loop
         ends_s = loop.time() + SETTLE_S
         while True:
             await asyncio.sleep(0.1)
-            problem = self._unsettled(topics)
+            problem = self._convergence_problem(topics)
             if problem is None:
                 return
             if loop.time() > ends_s:
                 raise CheckFailedError(f"not settled after {SETTLE_S:g} s of health: {problem}")
 
-    def _unsettled(self, topics: int) -> str | None:
+    def _convergence_problem(self, topics: int) -> str | None:
         for host in self.hosts.all:
             node = host.node
-            if node is None or node.me is None:
+            if node is None or node.registration is None:
                 return f"broker {host.node_id} has no session"
-            if node.lapsed():
+            if node.is_lease_expired():
                 return f"broker {host.node_id} has no lease"
             if len(node.state.topics) != topics:
                 return f"broker {host.node_id} knows {len(node.state.topics)} topics"
@@ -188,12 +188,12 @@ class Scenario:
         compared again.
         """
         for host in self.hosts.all:
-            if host.damaged and not self._sound(host):
+            if host.damaged and not self._is_intact(host):
                 self.hosts.wipe(host, "its damage was found by reading everything")
                 self.hosts.kill(host, power_loss=False)
                 self.hosts.start(host)
                 await asyncio.sleep(1.0)
-                await self._settle(self.topics)
+                await self._wait_converged(self.topics)
         images: dict[int, bytes] = {}
         for host in self.hosts.all:
             for replica in self._replicas(host):
@@ -203,7 +203,7 @@ class Scenario:
                         f"replicas of {replica.topic}/{replica.partition} differ"
                     )
 
-    def _sound(self, host: Host) -> bool:
+    def _is_intact(self, host: Host) -> bool:
         """Whether everything on a damaged disk that is read is as it was written."""
         try:
             for replica in self._replicas(host):

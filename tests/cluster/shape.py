@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.config.broker import BrokerConfig
 from streambus_broker.testing import Faults
-from tests.support.clients import Writing
+from tests.support.clients import ProducerProfile
 
 if TYPE_CHECKING:
     from random import Random
@@ -102,7 +102,7 @@ class Shape:
     joined: int
     replication_factor: int
     partitions: int
-    writers: tuple[Writing, ...]
+    writers: tuple[ProducerProfile, ...]
     client_racks: tuple[str | None, ...]
     duration_s: float
     spacing_s: float
@@ -124,7 +124,7 @@ class Shape:
         return self.voters + self.joined
 
 
-def draw(random: Random, duration_s: float | None = None) -> Shape:
+def random_shape(random: Random, duration_s: float | None = None) -> Shape:
     """Draw a shape.
 
     Args:
@@ -181,14 +181,14 @@ def draw(random: Random, duration_s: float | None = None) -> Shape:
 
 def steady(random: Random, duration_s: float | None = None) -> Shape:
     """Draw a long run with about 200 records written or read per second, and few faults."""
-    drawn = draw(random, duration_s or STEADY_S)
+    drawn = random_shape(random, duration_s or STEADY_S)
     return replace(
         drawn,
         voters=3,
         joined=0,
         replication_factor=3,
         partitions=1,
-        writers=tuple(Writing("all", 2.2, 70, retries=True) for _ in range(2)),
+        writers=tuple(ProducerProfile("all", 2.2, 70, retries=True) for _ in range(2)),
         client_racks=(drawn.client_racks[0],),
         spacing_s=5.0,
         patience=1.0,
@@ -199,7 +199,7 @@ def steady(random: Random, duration_s: float | None = None) -> Shape:
 
 def combined(random: Random, duration_s: float | None = None) -> Shape:
     """Draw a run of `combined.CombinedScenario`: few records, and many faults of disks."""
-    drawn = draw(random, duration_s or random.uniform(1.0, 3.0))
+    drawn = random_shape(random, duration_s or random.uniform(1.0, 3.0))
     voters, joined, factor = random.choices(
         ((3, 0, 3), (3, 0, 2), (3, 1, 3), (5, 0, 5)), (0.82, 0.08, 0.05, 0.05)
     )[0]  # fmt: skip
@@ -210,7 +210,7 @@ def combined(random: Random, duration_s: float | None = None) -> Shape:
         joined=joined,
         replication_factor=factor,
         partitions=random.choice((1, 1, 2)),
-        writers=(Writing("all", 6.0, random.choice((1, 4)), retries=True),),
+        writers=(ProducerProfile("all", 6.0, random.choice((1, 4)), retries=True),),
         client_racks=drawn.client_racks[:1],
         spacing_s=random.choice((0.1, 0.3)),
         patience=random.choice((0.0, 0.3)),
@@ -234,11 +234,11 @@ def with_default_timing(shape: Shape) -> Shape:
     )
 
 
-def _writers(random: Random, rate: float) -> tuple[Writing, ...]:
+def _writers(random: Random, rate: float) -> tuple[ProducerProfile, ...]:
     """Three kinds of producer: with acks=1, record by record, and in batches."""
     writers = [
-        Writing(1, rate, records_max=random.choice((1, 6))),
-        Writing("all", rate, retries=random.random() < 0.5),
-        Writing("all", rate / 2, random.choice((3, 20)), retries=random.random() < 0.7),
+        ProducerProfile(1, rate, records_max=random.choice((1, 6))),
+        ProducerProfile("all", rate, retries=random.random() < 0.5),
+        ProducerProfile("all", rate / 2, random.choice((3, 20)), retries=random.random() < 0.7),
     ]
     return tuple(writers[: random.choice((2, 3, 3))])

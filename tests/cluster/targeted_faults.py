@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from random import Random
     from typing import Any
 
-    from streambus_broker.liveness.control import Control
+    from streambus_broker.liveness.control import ControllerService
     from streambus_broker.testing import SimulatedProcess, Simulation
     from tests.cluster.hosts import Host, Hosts
     from tests.cluster.shape import Shape
@@ -48,7 +48,7 @@ class TargetedFaults:
     def _session_s(self) -> float:
         return self.shape.session_ms / 1000
 
-    def _controller(self) -> tuple[Host, Control] | None:
+    def _controller(self) -> tuple[Host, ControllerService] | None:
         """The leader of the metadata group in the latest term, and its controller state."""
         found = [
             (host.broker.quorum.term, host.node_id)
@@ -63,7 +63,7 @@ class TargetedFaults:
         assert host.broker is not None
         return host, host.broker.control
 
-    def _subject(self) -> tuple[Host, Control, Host] | None:
+    def _pick_target(self) -> tuple[Host, ControllerService, Host] | None:
         """The controller, its state, and another running broker."""
         found = self._controller()
         if found is None:
@@ -89,11 +89,13 @@ class TargetedFaults:
 
         The command takes its time: the controller's word reaches the others late.
         """
-        found = self._subject()
+        found = self._pick_target()
         if found is not None:
-            self._later(self._sleep_in(*found))
+            self._spawn(self._pause_until_fencing(*found))
 
-    async def _sleep_in(self, controller: Host, control: Control, sleeper: Host) -> None:
+    async def _pause_until_fencing(
+        self, controller: Host, control: ControllerService, sleeper: Host
+    ) -> None:
         network, process = self.simulation.network, sleeper.process
         others = [each for each in self.hosts.all if each is not controller]
         for each in others:
@@ -102,7 +104,9 @@ class TargetedFaults:
 
         def is_over() -> bool:
             node = controller.node
-            return node is None or sleeper.node_id in control.failure_detector.over(node.steady_s())
+            return node is None or sleeper.node_id in control.failure_detector.expired_brokers(
+                node.steady_s()
+            )
 
         await self._until(is_over, 2 * self._session_s)
         await asyncio.sleep(self._random.uniform(0.03, 0.1))
@@ -113,7 +117,7 @@ class TargetedFaults:
 
     async def _late_grant(self) -> None:
         """Delay the controller's responses to one broker, then partition the two."""
-        found = self._subject()
+        found = self._pick_target()
         if found is None:
             return
         controller, _, other = found
@@ -127,21 +131,21 @@ class TargetedFaults:
             await self._block([way], 1.5 * self._session_s)
             network.slow(controller.name, other.name, 0.0)
 
-        self._later(delay())
+        self._spawn(delay())
 
     async def _handover(self) -> None:
         """Transfer controller leadership once or twice, and pause one of the brokers."""
-        self._later(self._hand_over())
+        self._spawn(self._transfer_and_pause())
 
-    async def _hand_over(self) -> None:
+    async def _transfer_and_pause(self) -> None:
         former: list[Host] = []
         for _ in range(self._random.choice((1, 2))):
-            found = self._subject()
+            found = self._pick_target()
             if found is None:
                 return
             former.append(found[0])
             to = found[2].node_id
-            self._ask(lambda admin, to=to: admin.alter_member(to, "transfer"))
+            self._call_admin(lambda admin, to=to: admin.alter_member(to, "transfer"))
 
             def is_there(to: int = to) -> bool:
                 there = self._controller()
@@ -159,10 +163,10 @@ class TargetedFaults:
 
     async def _no_route(self) -> None:
         """Two brokers lose each other, and are told so at once by a router that has no way."""
-        found = self._subject()
+        found = self._pick_target()
         if found is not None:
             controller, _, other = found
-            self._later(self._lose_route(controller.name, other.name))
+            self._spawn(self._lose_route(controller.name, other.name))
 
     async def _lose_route(self, one: str, other: str) -> None:
         network = self.simulation.network
@@ -179,19 +183,19 @@ class TargetedFaults:
 
     async def _seesaw(self) -> None:
         """Two replicas take records of their own in turn, each while the other is away."""
-        found = self._some_pair()
+        found = self._pick_leader_and_follower()
         if found is not None:
             leader, follower, _ = found
-            self._later(self._rock(leader, follower))
+            self._spawn(self._alternate_leaders(leader, follower))
 
-    async def _rock(self, first: Host, second: Host) -> None:
+    async def _alternate_leaders(self, first: Host, second: Host) -> None:
         network, session_s = self.simulation.network, self.shape.session_ms / 1000
         others = [each for each in self._names() if each not in (first.name, second.name)]
         crowded = self.shape.replication_factor > 2
         if crowded:  # no other followers: these two remain as the last in-sync replicas
-            aside = _ways([first.name, second.name], others)
+            aside = _routes_between([first.name, second.name], others)
             await self._block(aside, self.shape.lag_ms_max / 1000 + session_s)
-        alone = _ways([first.name], [second.name, *others])
+        alone = _routes_between([first.name], [second.name, *others])
         for way in alone:
             network.block(*way)
         for other in others if crowded else ():  # it votes, and follows late
@@ -203,7 +207,7 @@ class TargetedFaults:
         network.unblock(alone)
         for other in others if crowded else ():
             network.slow(second.name, other, 0.0)
-        await self._again(second, session_s * self._random.choice((2.0, 4.0)))
+        await self._restart_killed(second, session_s * self._random.choice((2.0, 4.0)))
 
     @staticmethod
     def _has_written_alone(host: Host) -> bool:
@@ -220,7 +224,7 @@ class TargetedFaults:
 
         One route is briefly slow, so later messages overtake the delayed ones.
         """
-        found = self._some_leader()
+        found = self._pick_leader()
         if found is None:
             return
         leader, clients = found[0].name, self._process.host
@@ -232,9 +236,9 @@ class TargetedFaults:
             network.slow(clients, leader, 0.0)
             await asyncio.sleep(late_s)  # a run does not end before
 
-        self._later(hurry())
+        self._spawn(hurry())
 
 
-def _ways(ones: list[str], others: list[str]) -> list[tuple[str, str]]:
+def _routes_between(ones: list[str], others: list[str]) -> list[tuple[str, str]]:
     """Both ways between each of the ones and each of the others."""
     return [way for a in ones for b in others for way in ((a, b), (b, a))]

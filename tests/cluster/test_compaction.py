@@ -12,7 +12,7 @@ import pytest
 from streambus_broker.log.keys import TOTALS_BYTES, partition_prefix
 from streambus_client import AsyncAdmin, AsyncConsumer, AsyncProducer, TopicPartition
 from streambus_client.errors import ClientError
-from tests.cluster.calm import CalmCluster
+from tests.cluster.calm import ScriptedCluster
 
 if TYPE_CHECKING:
     from streambus_broker.partitions.replica_log import ReplicaLog
@@ -28,7 +28,7 @@ class Compacted:
 
     def __init__(self, seed: int) -> None:
         self.random = Random(seed)
-        self.cluster = CalmCluster(seed)
+        self.cluster = ScriptedCluster(seed)
         self.hosts = self.cluster.hosts
         plain = self.hosts._config
         self.hosts._config = lambda *given: replace(  # type: ignore[method-assign]  # a setting

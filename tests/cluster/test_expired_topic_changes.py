@@ -13,7 +13,7 @@ from streambus_protocol import (
     ErrorCode,
     TopicAlteration,
 )
-from tests.cluster.calm import CalmCluster
+from tests.cluster.calm import ScriptedCluster
 from tests.cluster.hosts import PORT
 
 _TIMEOUT_MS = 1_500
@@ -23,7 +23,7 @@ _AWAY_S = 5.0  # two changes have been tried in vain meanwhile, one after the ot
 
 def test_expired_change_is_not_applied() -> None:
     """Found by reading: the change was applied when the quorum returned, and undid later ones."""
-    cluster = CalmCluster(6)
+    cluster = ScriptedCluster(6)
     hosts = cluster.hosts
 
     async def script() -> None:
@@ -66,7 +66,7 @@ def test_isolated_controller_does_not_wait_forever() -> None:
     That wait blocked all queued work. A controller that was removed meanwhile would never have
     learned of its removal.
     """
-    cluster = CalmCluster(6)
+    cluster = ScriptedCluster(6)
     hosts = cluster.hosts
 
     async def script() -> None:

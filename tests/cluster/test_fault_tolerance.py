@@ -9,13 +9,13 @@ from streambus_broker.controller.commands import RegisterBroker
 from streambus_broker.controller.records import TopicRecord
 from streambus_broker.testing import machine
 from streambus_client import AsyncAdmin, AsyncProducer, TopicPartition
-from tests.cluster.calm import CalmCluster, calm
+from tests.cluster.calm import ScriptedCluster, fault_free_shape
 from tests.cluster.hosts import PORT
 
 
 @pytest.mark.parametrize("seed", range(3))
 def test_a_controller_is_elected_with_syncs_of_two_seconds(seed, monkeypatch):
-    cluster = CalmCluster(seed)
+    cluster = ScriptedCluster(seed)
     hosts, events = cluster.hosts, []
     hosts.heard = lambda _host, _operation, event: events.append(event)
 
@@ -43,7 +43,7 @@ def test_a_controller_is_elected_with_syncs_of_two_seconds(seed, monkeypatch):
 
 
 def test_a_grown_cluster_and_its_running_client_survive_the_first_broker():
-    cluster = CalmCluster(1, calm(voters=1, joined=2))
+    cluster = ScriptedCluster(1, fault_free_shape(voters=1, joined=2))
     hosts = cluster.hosts
     first, *joining = hosts.all
     address = f"{first.name}:{PORT}"
@@ -84,7 +84,7 @@ def test_a_grown_cluster_and_its_running_client_survive_the_first_broker():
 
 @pytest.mark.parametrize("sleeper_ms", [400, 4000])
 def test_no_broker_is_fenced_within_its_lease_although_timeouts_differ(sleeper_ms):
-    cluster = CalmCluster(1)
+    cluster = ScriptedCluster(1)
     hosts = cluster.hosts
     generous, strict, sleeper = hosts.all
     for host, timeout_ms in zip(hosts.all, (4000, 400, sleeper_ms), strict=True):
@@ -95,19 +95,19 @@ def test_no_broker_is_fenced_within_its_lease_although_timeouts_differ(sleeper_m
         async with AsyncAdmin(hosts.bootstrap, random=Random(1)) as admin:
             await admin.alter_member(generous.node_id, "transfer")
             await asyncio.sleep(1)
-        assert not sleeper.node.lapsed()
+        assert not sleeper.node.is_lease_expired()
         sleeper.process.pause()
         await generous.process.start(generous.broker.quorum.server.transfer_leadership, 2)
         await cluster.until(
             lambda: sleeper.node_id not in strict.node.state.live_brokers, "fenced", 5
         )
-        assert sleeper.node.lapsed()
+        assert sleeper.node.is_lease_expired()
 
     cluster.run(script)
 
 
 def test_a_broker_that_registers_while_another_is_being_fenced_gets_a_full_timeout():
-    cluster = CalmCluster(1, calm(joined=2))
+    cluster = ScriptedCluster(1, fault_free_shape(joined=2))
     hosts = cluster.hosts
     *voters, dead, returning = hosts.all
 
@@ -121,7 +121,7 @@ def test_a_broker_that_registers_while_another_is_being_fenced_gets_a_full_timeo
         await asyncio.sleep(0.05)
         controller, fencings = cluster.controller(), []
         for host in (dead, returning):  # both time out while the registration is being synced
-            controller.broker.control.process_gone(host.node_id)
+            controller.broker.control.on_broker_down(host.node_id)
         hosts.heard = lambda _host, operation, _event: fencings.append(operation == "fence")
         old = controller.node.state.brokers[returning.node_id]
         command = RegisterBroker(

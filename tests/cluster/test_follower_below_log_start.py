@@ -5,14 +5,14 @@ from __future__ import annotations
 from random import Random
 
 from streambus_client import AsyncAdmin, AsyncProducer
-from tests.cluster.calm import CalmCluster
+from tests.cluster.calm import ScriptedCluster
 
 _RATE = 2_000  # bytes per second
 
 
 def test_follower_continues_after_its_next_records_are_deleted() -> None:
     """It got nothing any more of any partition of this leader, until the one was written to."""
-    cluster = CalmCluster(5)
+    cluster = ScriptedCluster(5)
     hosts = cluster.hosts
 
     async def script() -> None:
@@ -39,10 +39,11 @@ def test_follower_continues_after_its_next_records_are_deleted() -> None:
             leading = replica.leading
             assert leading is not None
             await cluster.until(
-                lambda: 0 < leading.followers[follower.node_id].fetched < 20, "it is being copied"
+                lambda: 0 < leading.followers[follower.node_id].fetch_offset < 20,
+                "it is being copied",
             )
             log = replica.stored.log
-            node.store.cut_head(log, log.high_watermark)
+            node.store.advance_log_start(log, log.high_watermark)
             await cluster.until(lambda: len(replica.record.in_sync) == 3, "it is in sync", 10.0)
             assert follower.node is not None
             assert follower.node.logs["t", 0].log_start_offset == 20

@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING
 
-from streambus_broker.coordinators.end_offsets import ASK_S
+from streambus_broker.coordinators.end_offsets import LAG_REFRESH_INTERVAL_S
 from streambus_broker.http.metrics.groups import group_metrics
-from streambus_broker.network.steps import at_once
+from streambus_broker.network.steps import run_to_completion
 from streambus_client import TopicPartition
 from tests.links.sites import TOPIC, Site
 
@@ -25,7 +25,7 @@ def lags(site: Site) -> dict[str, float]:
     return {
         sample.name.removeprefix("kafka_consumergroup_"): sample.value
         for broker in running(site).values()
-        for family in at_once(group_metrics(broker))
+        for family in run_to_completion(group_metrics(broker))
         for sample in family.samples
         if "lag" in sample.name
     }
@@ -40,7 +40,7 @@ async def fall_behind(site: Site) -> tuple[int, int]:
     await site.admin.reassign({TopicPartition(TOPIC, 0): [leader]})
     await asyncio.sleep(2)
     await site.write(*(site.random.randbytes(200_000) for _ in range(RECORDS)))
-    await asyncio.sleep(ASK_S + 1)
+    await asyncio.sleep(LAG_REFRESH_INTERVAL_S + 1)
     assert lags(site) == {"lag": RECORDS, "lag_sum": RECORDS}
     return coordinator, leader
 
@@ -52,7 +52,7 @@ def test_an_unknown_lag_is_not_summed_as_zero() -> None:
         async with site.connected():
             _, leader = await fall_behind(site)
             site.kill(leader)
-            await asyncio.sleep(2 * ASK_S)
+            await asyncio.sleep(2 * LAG_REFRESH_INTERVAL_S)
             assert lags(site) == {}
 
     site.run(program)
@@ -66,7 +66,7 @@ def test_the_lag_is_not_measured_by_an_unfinished_copy() -> None:
             coordinator, leader = await fall_behind(site)
             await site.admin.alter_cluster({"replication_throttle_bytes_per_s": "16KiB"})
             await site.admin.reassign({TopicPartition(TOPIC, 0): [leader, coordinator]})
-            await asyncio.sleep(2 * ASK_S)
+            await asyncio.sleep(2 * LAG_REFRESH_INTERVAL_S)
             assert (await site.admin.describe_cluster()).troubles, "the copy has ended too soon"
             assert lags(site) == {"lag": RECORDS, "lag_sum": RECORDS}
 

@@ -9,7 +9,7 @@ import pytest
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_client import Admin, AsyncAdmin, AsyncProducer, Producer
 from tests.broker.conftest import config_for
-from tests.cluster.calm import CalmCluster, calm
+from tests.cluster.calm import ScriptedCluster, fault_free_shape
 from tests.cluster.hosts import PORT
 from tests.support.waiting import wait_until
 
@@ -17,7 +17,7 @@ WAIT_S_MAX = 60
 
 
 def test_idle_async_clients_survive_the_first_broker():
-    cluster = CalmCluster(1, calm(voters=1, joined=2))
+    cluster = ScriptedCluster(1, fault_free_shape(voters=1, joined=2))
     first, *joining = cluster.hosts.all
     address = f"{first.name}:{PORT}"
 

@@ -12,7 +12,7 @@ from streambus_broker.log.keys import TOTALS_BYTES, partition_prefix
 from streambus_client import AsyncAdmin, AsyncConsumer, AsyncImporter, AsyncProducer, TopicPartition
 from streambus_client.errors import ClientError, ImportConflictError
 from streambus_protocol import detach_batch, encode_batch, read_batch_header
-from tests.cluster.calm import CalmCluster
+from tests.cluster.calm import ScriptedCluster
 
 if TYPE_CHECKING:
     from streambus_broker.partitions.replica_log import ReplicaLog
@@ -77,7 +77,7 @@ def batches_of(replica: ReplicaLog) -> list[bytes]:
 
 @pytest.mark.parametrize("seed", [1, 2, 3])
 def test_every_record_arrives_once_at_its_offset(seed: int) -> None:
-    cluster, random = CalmCluster(seed), Random(seed)
+    cluster, random = ScriptedCluster(seed), Random(seed)
     hosts = cluster.hosts
     steps, records = source(random)
 
@@ -136,13 +136,13 @@ def test_every_record_arrives_once_at_its_offset(seed: int) -> None:
     cluster.run(script)
 
 
-def replica_of(cluster: CalmCluster, node_id: int) -> ReplicaLog | None:
+def replica_of(cluster: ScriptedCluster, node_id: int) -> ReplicaLog | None:
     node = cluster.hosts.hosts[node_id].node
     found = [] if node is None else [one for one in node.replicas.values() if one.topic == "copy"]
     return found[0].stored if found else None
 
 
-def in_step(cluster: CalmCluster) -> bool:
+def in_step(cluster: ScriptedCluster) -> bool:
     """Whether every broker has caught up with its leader and knows that it is in sync."""
     found = [replica_of(cluster, host.node_id) for host in cluster.hosts.all]
     nodes = [host.node for host in cluster.hosts.all]

@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 from streambus_client import AsyncAdmin, AsyncConsumer, AsyncProducer
-from tests.cluster.calm import CalmCluster
+from tests.cluster.calm import ScriptedCluster
 from tests.cluster.invariants import InvariantChecker
 from tests.support.history import CheckFailedError, Reader
 
@@ -16,7 +16,7 @@ TOPIC = "t"
 
 def test_delivered_record_counts_as_committed_after_its_broker_is_gone() -> None:
     """A reassignment or leader crash loses the high watermark while a response is in flight."""
-    cluster = CalmCluster(4)
+    cluster = ScriptedCluster(4)
     bootstrap, hosts = cluster.hosts.bootstrap, cluster.hosts
     watch = InvariantChecker(hosts, cluster.history)  # not running: it sees only served records
 
@@ -45,7 +45,7 @@ def test_delivered_record_counts_as_committed_after_its_broker_is_gone() -> None
 
 
 def test_a_record_that_only_its_leader_holds_was_not_committed() -> None:
-    cluster = CalmCluster(4)
+    cluster = ScriptedCluster(4)
     bootstrap, hosts = cluster.hosts.bootstrap, cluster.hosts
     InvariantChecker(hosts, cluster.history)
 

@@ -15,7 +15,7 @@ import pytest
 
 from streambus_broker.config.broker import BrokerConfig
 from streambus_client import AsyncConsumer, AsyncProducer
-from tests.cluster.calm import CalmCluster, calm
+from tests.cluster.calm import ScriptedCluster, fault_free_shape
 from tests.support.clients import TOPIC
 
 if TYPE_CHECKING:
@@ -35,7 +35,7 @@ class Paused:
 
     def __init__(self, seed: int, *, controls: bool) -> None:
         session_ms = BrokerConfig(data_dir="any").broker_timeout_ms
-        self.cluster = CalmCluster(seed, replace(calm(), session_ms=session_ms))
+        self.cluster = ScriptedCluster(seed, replace(fault_free_shape(), session_ms=session_ms))
         self.random = Random(seed)
         self.controls = controls
         self.waited_s: dict[str, float] = {}

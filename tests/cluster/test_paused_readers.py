@@ -15,7 +15,7 @@ from streambus_broker.demo.cluster import local_addresses
 from streambus_broker.demo.server import ServerProcess
 from streambus_client import Admin, Producer
 from streambus_client.errors import ClientError
-from tests.client.both import Shell, ready, run_on
+from tests.client.both import ClientFactory, maybe_await, run_on
 from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
@@ -113,7 +113,7 @@ async def read(consumer: Any, count: int) -> list[bytes]:
     found: list[bytes] = []
     ends_s = time.monotonic() + WAIT_S_MAX
     while len(found) < count:
-        found += [each.value for each in await ready(consumer.poll(timeout=5.0))]
+        found += [each.value for each in await maybe_await(consumer.poll(timeout=5.0))]
         assert time.monotonic() < ends_s, f"read {found}"
     return found
 
@@ -128,14 +128,14 @@ def test_consumer_continues_when_its_read_replica_is_paused(
     node = leader if who == "leader" else next(each for each in (3, 2, 1) if each != leader)
     send(brokers.address, topic, b"1", b"2")
 
-    async def scenario(shell: Shell) -> None:
+    async def scenario(shell: ClientFactory) -> None:
         async with shell.consumer(
             brokers.address, topic, start="earliest",
             client_rack="" if who == "leader" else RACKS[node],
             request_timeout_ms=NEVER_MS, connect_timeout_ms=NEVER_MS,
         ) as consumer:  # fmt: skip
             assert await read(consumer, 2) == [b"1", b"2"]
-            await ready(consumer.poll(timeout=1.0))  # a fetch waits there
+            await maybe_await(consumer.poll(timeout=1.0))  # a fetch waits there
             with brokers.paused(node) as others:
                 send(others, topic, b"3")
                 assert await read(consumer, 1) == [b"3"]
@@ -149,19 +149,19 @@ def test_metadata_and_offset_requests_avoid_a_paused_broker(shell: str, brokers:
     leader = brokers.make_topic(topic)
     send(brokers.address, topic, b"1")
 
-    async def scenario(shell: Shell) -> None:
+    async def scenario(shell: ClientFactory) -> None:
         options = {"request_timeout_ms": NEVER_MS, "connect_timeout_ms": NEVER_MS}
         first = ",".join(sorted(brokers.address.split(","), key=brokers.addresses[leader].__ne__))
         async with (
             shell.admin(brokers.addresses[leader], **options) as asked,
             shell.admin(first, **options) as fresh,
         ):
-            await ready(asked.list_topics())  # it asks this one first from now on
+            await maybe_await(asked.list_topics())  # it asks this one first from now on
             with brokers.paused(leader):
                 began_s = time.monotonic()
                 for admin in (asked, fresh):
-                    assert topic in [each.name for each in await ready(admin.list_topics())]
-                    found = await ready(admin.offsets(topic))
+                    assert topic in [each.name for each in await maybe_await(admin.list_topics())]
+                    found = await maybe_await(admin.offsets(topic))
                     assert [each.latest for each in found] == [1]
                 assert time.monotonic() - began_s < WAIT_S_MAX
 
@@ -174,7 +174,7 @@ def test_producer_retries_on_the_successor_of_a_paused_leader(shell: str, broker
     topic = f"write-{shell}"
     leader = brokers.make_topic(topic)
 
-    async def scenario(shell: Shell) -> None:
+    async def scenario(shell: ClientFactory) -> None:
         options = {
             "request_timeout_ms": NEVER_MS, "connect_timeout_ms": NEVER_MS,
             "delivery_timeout_ms": NEVER_MS,
@@ -183,17 +183,17 @@ def test_producer_retries_on_the_successor_of_a_paused_leader(shell: str, broker
             shell.producer(brokers.address, **options) as alone,
             shell.producer(brokers.address, **options) as batches,
         ):
-            await ready(alone.send(topic, b"1"))
-            await ready((await ready(batches.submit(topic, b"2"))).result())
+            await maybe_await(alone.send(topic, b"1"))
+            await maybe_await((await maybe_await(batches.submit(topic, b"2"))).result())
             began_s = time.monotonic()
             with brokers.paused(leader):
-                await ready(alone.send(topic, b"3"))
-                future = await ready(batches.submit(topic, b"4"))
-                await ready(batches.flush())
+                await maybe_await(alone.send(topic, b"3"))
+                future = await maybe_await(batches.submit(topic, b"4"))
+                await maybe_await(batches.flush())
                 assert time.monotonic() - began_s < WAIT_S_MAX
-                await ready(future.result())
+                await maybe_await(future.result())
         async with shell.consumer(brokers.address, topic, start="earliest") as consumer:
             assert await read(consumer, 4) == [b"1", b"2", b"3", b"4"]
-            assert await ready(consumer.poll(timeout=1.0)) == []
+            assert await maybe_await(consumer.poll(timeout=1.0)) == []
 
     run_on(shell, scenario)

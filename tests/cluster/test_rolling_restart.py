@@ -37,7 +37,7 @@ def test_the_commands_of_an_upgrade_fail_no_send(tmp_path: Path) -> None:
                 for line in COMMANDS:
                     done = streambus(*shlex.split(line)[1:], address=cluster.address)
                     assert done.returncode == 0, done.stderr
-                    loads.move_on()
+                    loads.wait_for_progress()
                 again = f"{sys.executable} -m streambus_client -b {cluster.address} cluster restart"
                 done = streambus(
                     "cluster", "restart", "2", "--run", again + " {node}", address=cluster.address

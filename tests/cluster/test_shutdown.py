@@ -6,14 +6,14 @@ from random import Random
 
 from streambus_client import AsyncAdmin, AsyncProducer
 from streambus_storage import CorruptionError
-from tests.cluster.calm import CalmCluster
+from tests.cluster.calm import ScriptedCluster
 
 _SOON_S = 0.5  # half of the shutdown_timeout_ms of simulated brokers
 
 
 def test_followers_do_not_delay_shutdown() -> None:
     """Found by trying: their long polls, one after the other, took its whole shutdown timeout."""
-    cluster = CalmCluster(3)
+    cluster = ScriptedCluster(3)
     hosts = cluster.hosts
 
     async def script() -> None:
@@ -30,7 +30,7 @@ def test_followers_do_not_delay_shutdown() -> None:
             assert host.node.fetch_sessions.waiting_count == 2
             process, host.damaged = host.process, True  # so that it is rebuilt
             began_s = cluster.simulation.loop.time()
-            host.node.storage.damaged(CorruptionError("/broker/data/1", 0, "as one finds it"))
+            host.node.storage.on_corruption(CorruptionError("/broker/data/1", 0, "as one finds it"))
             await cluster.until(lambda: not process.alive, "it ends")
             assert cluster.simulation.loop.time() - began_s < _SOON_S
 

@@ -9,14 +9,14 @@ from random import Random
 from streambus_broker.network.peers import connect
 from streambus_client import AsyncAdmin
 from streambus_protocol import ErrorCode, MetadataRequest, MetadataResponse
-from tests.cluster.calm import CalmCluster
+from tests.cluster.calm import ScriptedCluster
 from tests.cluster.hosts import PORT
 
 _LATE_S = 0.15
 
 
 def test_admin_reads_on_any_broker_see_acknowledged_changes() -> None:
-    cluster = CalmCluster(4)
+    cluster = ScriptedCluster(4)
     hosts, network = cluster.hosts, cluster.simulation.network
 
     async def script() -> None:
@@ -38,9 +38,9 @@ def test_admin_reads_on_any_broker_see_acknowledged_changes() -> None:
     cluster.run(script)
 
 
-def _creating(seed: int) -> CalmCluster:
+def _creating(seed: int) -> ScriptedCluster:
     """A cluster whose brokers create topics on first use."""
-    cluster = CalmCluster(seed)
+    cluster = ScriptedCluster(seed)
     plain = cluster.hosts._config
     cluster.hosts._config = lambda *given: replace(  # type: ignore[method-assign]  # a setting
         plain(*given), auto_create_topics=True

@@ -6,7 +6,7 @@ from random import Random
 from typing import TYPE_CHECKING
 
 from streambus_client import AsyncAdmin, AsyncProducer
-from tests.cluster.calm import CalmCluster
+from tests.cluster.calm import ScriptedCluster
 
 if TYPE_CHECKING:
     from streambus_broker.partitions.node import Node
@@ -16,7 +16,7 @@ TOPIC = "t"
 
 
 def test_leader_steps_down_until_it_has_its_producer_state() -> None:
-    cluster = CalmCluster(12)
+    cluster = ScriptedCluster(12)
     bootstrap, hosts = cluster.hosts.bootstrap, cluster.hosts.hosts
 
     def at(node_id: int) -> tuple[Node, Replica]:
@@ -40,9 +40,9 @@ def test_leader_steps_down_until_it_has_its_producer_state() -> None:
             node, replica = at(heir)
             stored = replica.stored
             fault = hosts[heir].disk.fail("read", times=None, path="/broker/data")
-            stored._forget(stored.log.next_offset)  # the last step of a truncation
+            stored._after_truncation(stored.log.next_offset)  # the last step of a truncation
             assert fault.hits
-            assert not stored.knows_producers
+            assert not stored.has_producer_state
             began_s = cluster.simulation.loop.time()
             await admin.alter_member(first, "maintenance_on")
             await cluster.until(lambda: at(last)[1].leading is not None, "others lead")
@@ -52,8 +52,8 @@ def test_leader_steps_down_until_it_has_its_producer_state() -> None:
             hosts[heir].disk.heal()
             await cluster.until(lambda: not node.state.brokers[heir].read_only, "it knows again")
             await cluster.until(lambda: heir in replica.record.in_sync, "it is in sync again")
-            assert stored.knows_producers
-            assert not node.unlearnt
+            assert stored.has_producer_state
+            assert not node.missing_producer_state
             known = at(last)[1].stored.producers
             assert stored.producers.encode(0) == known.encode(0)
             await admin.alter_member(last, "maintenance_on")

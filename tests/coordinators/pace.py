@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 
 @dataclass(frozen=True, slots=True)
-class Pace:
+class RunProfile:
     """The sizes and times of a kind of run.
 
     Attributes:
@@ -72,7 +72,7 @@ _COUNTING = (
 )
 """The modules that know how many partitions the coordination log has."""
 
-LONG = Pace(
+LONG = RunProfile(
     durations_s=(4.0, 10.0, 25.0),
     spacing_s=1.5,
     lasts_s=(0.3, 3.0, 12.0),
@@ -85,7 +85,7 @@ LONG = Pace(
     partitions=5,
     coordinators=COORDINATION_PARTITIONS,
 )
-SHORT = Pace(
+SHORT = RunProfile(
     durations_s=(0.3, 0.5, 0.8),
     spacing_s=0.15,
     lasts_s=(0.1, 0.3, 1.5),

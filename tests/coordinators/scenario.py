@@ -26,7 +26,7 @@ from streambus_protocol import (
     iterate_batches,
 )
 from tests.cluster.hosts import Host, Hosts
-from tests.cluster.shape import draw, with_default_timing
+from tests.cluster.shape import random_shape, with_default_timing
 from tests.coordinators.pace import LONG, SHORT
 from tests.coordinators.world import state_of
 from tests.support.history import CheckFailedError
@@ -100,7 +100,9 @@ class Worker:
         membership = consumer._member.group.membership
         if not membership.may_read(self._scenario.simulation.loop.time()):
             return []
-        return [where for where in membership.claims if membership.reads(where) is not None]
+        return [
+            where for where in membership.claims if membership.readable_claim(where) is not None
+        ]
 
     async def _work(self, random: Random) -> None:
         scenario = self._scenario
@@ -124,15 +126,17 @@ class Worker:
         self._scenario.work["assignments"] += len(partitions)
         for where in sorted(set(partitions) & set(self.reads())):
             claim, promised = self._claims().get(where), self._scenario.promised
-            if claim is not None and claim.begins < promised.get(where, claim.begins):
-                raise CheckFailedError(f"{where} begins at {claim.begins} after {promised[where]}")
+            if claim is not None and claim.start_offset < promised.get(where, claim.start_offset):
+                raise CheckFailedError(
+                    f"{where} begins at {claim.start_offset} after {promised[where]}"
+                )
 
     def _claims(self) -> dict[TopicPartition, Claim]:
         assert self.consumer is not None
         assert self.consumer._member is not None
         return self.consumer._member.group.membership.claims
 
-    def _note_promises(self) -> None:
+    def _record_acked_commits(self) -> None:
         """Note the commits that were acknowledged to this worker."""
         promised = self._scenario.promised
         for where, claim in self._claims().items():
@@ -145,7 +149,7 @@ class Worker:
             records = await consumer.poll(random.choice((1, 10, 100)), timeout=0.2)
             for record in records:
                 scenario.handled[record.partition, record.offset] += 1
-            self._note_promises()
+            self._record_acked_commits()
             if random.random() < 0.2:
                 await asyncio.sleep(random.random() * 0.2 * scenario.pace.scale)
             if not scenario.healed and scenario.simulation.loop.time() > lives_s:
@@ -184,14 +188,14 @@ class GroupScenario:
         self.simulation = Simulation(seed // self.pace.family, keep_trace=keep_trace)
         random = self.simulation.random
         self.duration_s = duration_s or random.choice(self.pace.durations_s)
-        shape = replace(draw(random, self.duration_s), **self.pace.shape)
+        shape = replace(random_shape(random, self.duration_s), **self.pace.shape)
         if default_timing:
             shape = with_default_timing(shape)
         self.shape = replace(shape, voters=3, joined=0, replication_factor=3, sync_s_max=0.01)
         faults = self.shape.faults if troubles else type(self.shape.faults)()
         self.simulation.network.use(faults)
         self.hosts = Hosts(self.simulation, self.shape)
-        self.hosts.heard = self._heard
+        self.hosts.heard = self._on_log_event
         count = random.randint(2, self.pace.workers_max)
         self.workers = [self.worker(self, number) for number in range(1, count + 1)]
         self.troubles = troubles
@@ -222,7 +226,7 @@ class GroupScenario:
             self.work, self.simulation.lines,
         )  # fmt: skip
 
-    def _heard(self, _host: Host, _operation: str, event: str) -> None:
+    def _on_log_event(self, _host: Host, _operation: str, event: str) -> None:
         if event in _COUNTED:
             self.work[_COUNTED[event]] += 1
 
@@ -237,9 +241,9 @@ class GroupScenario:
         for worker in self.workers:
             worker.start()
             await asyncio.sleep(self.simulation.random.random() * self.pace.scale)
-        self._leave_family()
+        self._reseed()
         if self.troubles:
-            await self._trouble()
+            await self._inject_faults()
             self._heal()
         else:
             await asyncio.sleep(self.duration_s)
@@ -256,7 +260,7 @@ class GroupScenario:
         ):
             process.kill()
 
-    def _leave_family(self) -> None:
+    def _reseed(self) -> None:
         """From here on the run's own seed decides."""
         size = self.pace.family
         if size > 1:
@@ -294,7 +298,7 @@ class GroupScenario:
                     )
                     if not log or not other.node:
                         continue
-                    stored = state_of(_played(other.node, log))
+                    stored = state_of(_replay_log(other.node, log))
                     if stored != known:
                         raise CheckFailedError(
                             f"broker {other.node_id} has {stored}, coordinator"
@@ -308,12 +312,12 @@ class GroupScenario:
     def _compare_follower(self, host: Host, number: int, known: dict[str, object]) -> None:
         """A follower has played along: it could take over at once."""
         assert host.broker is not None
-        playback = host.broker.coordinators._played.get(number)
-        log = playback and playback.is_of
+        playback = host.broker.coordinators._replays.get(number)
+        log = playback and playback.source_log
         if playback and log and not self.pace.rests:  # it has not heard of the last commits yet
             playback = copy.copy(playback)
             playback.shard = copy.deepcopy(playback.shard)
-            while playback.play(log.next_offset):
+            while playback.replay_to(log.next_offset):
                 pass
         if playback is not None and state_of(playback.shard) != known:
             raise CheckFailedError(
@@ -354,7 +358,7 @@ class GroupScenario:
 
     # --- faults --------------------------------------------------------------------------------
 
-    async def _trouble(self) -> None:
+    async def _inject_faults(self) -> None:
         random, loop = self.simulation.random, self.simulation.loop
         end_s = loop.time() + self.duration_s
         kinds = random.sample(
@@ -370,7 +374,7 @@ class GroupScenario:
             task.add_done_callback(_report)
         await asyncio.wait(tasks)
 
-    def _while(self) -> float:
+    def _random_duration_s(self) -> float:
         """How long something lasts: shorter or longer than a session."""
         random = self.simulation.random
         return random.choice(self.pace.lasts_s) * random.random()
@@ -380,7 +384,7 @@ class GroupScenario:
         dead = worker.process
         self.simulation.happened("kill worker")
         dead.kill()
-        await asyncio.sleep(self._while())
+        await asyncio.sleep(self._random_duration_s())
         if worker.process is dead:
             worker.start()
 
@@ -388,7 +392,7 @@ class GroupScenario:
         process = self.simulation.random.choice(self.workers).process
         self.simulation.happened("pause worker")
         process.pause()
-        await asyncio.sleep(self._while())
+        await asyncio.sleep(self._random_duration_s())
         process.resume()
 
     async def _cut_worker(self) -> None:
@@ -401,14 +405,14 @@ class GroupScenario:
         ways = [way for each in others for way in ((name, each), (each, name))]
         for way in ways:
             self.simulation.network.block(*way)
-        await asyncio.sleep(self._while())
+        await asyncio.sleep(self._random_duration_s())
         self.simulation.network.unblock(ways)
 
-    def _some_broker(self) -> Host:
+    def _pick_broker(self) -> Host:
         return self.simulation.random.choice(self.hosts.all)
 
     async def _kill_broker(self) -> None:
-        host = self._some_broker()
+        host = self._pick_broker()
         dead = host.process
         power_loss = self.simulation.random.random() < 0.3
         self.simulation.happened("power cut" if power_loss else "kill broker")
@@ -431,15 +435,15 @@ class GroupScenario:
                 self.hosts.start(host)
 
     async def _pause_broker(self) -> None:
-        process = self._some_broker().process
+        process = self._pick_broker().process
         self.simulation.happened("pause broker")
         process.pause()
-        await asyncio.sleep(self._while())
+        await asyncio.sleep(self._random_duration_s())
         process.resume()
 
     async def _cut_broker(self) -> None:
         self.simulation.happened("cut broker")
-        await self._isolate(self._some_broker().name)
+        await self._isolate(self._pick_broker().name)
 
     async def _tail(self) -> None:
         """Isolate a coordinator from its peers: it gains unreplicated state and is deposed."""
@@ -456,7 +460,7 @@ class GroupScenario:
                 if self.simulation.random.random() < 0.5:
                     self.simulation.happened("power cut")
                     self.hosts.kill(host, power_loss=True)
-                await asyncio.sleep(self._while())
+                await asyncio.sleep(self._random_duration_s())
                 self.simulation.network.unblock(ways)
                 if not host.alive:
                     self.hosts.start(host)
@@ -489,10 +493,10 @@ class GroupScenario:
                         raise CheckFailedError(
                             f"{where} is read by {other.process.name} and {worker.process.name}"
                         )
-            self._check_promises()
+            self._check_acked_commits()
             await asyncio.sleep(_LOOK_S)
 
-    def _check_promises(self) -> None:
+    def _check_acked_commits(self) -> None:
         """The current coordinator knows every acknowledged commit."""
         for host in self.hosts.all:
             if host.node is None or host.broker is None:
@@ -530,7 +534,7 @@ class GroupScenario:
                 await asyncio.sleep(0.2)
 
 
-def _played(node: Node, log: PartitionLog) -> Shard:
+def _replay_log(node: Node, log: PartitionLog) -> Shard:
     """The state that a replica's log makes."""
     shard, offset = Shard(), log.log_start_offset
     if offset < log.next_offset:
@@ -541,7 +545,7 @@ def _played(node: Node, log: PartitionLog) -> Shard:
             for place, key, value in zip(
                 columns.offsets, columns.keys, columns.values, strict=True
             ):
-                shard.play(place, key, value)
+                shard.replay(place, key, value)
     return shard
 
 

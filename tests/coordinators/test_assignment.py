@@ -8,31 +8,38 @@ from collections import Counter
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from streambus_broker.coordinators.group.assignor import Placed, Reader, assign, assign_ranges
+from streambus_broker.coordinators.group.assignor import (
+    AssignablePartition,
+    MemberSpec,
+    assign,
+    assign_ranges,
+)
 
 TOPICS = "abcd"
 
 
-def partitions(**counts: int) -> list[Placed]:
+def partitions(**counts: int) -> list[AssignablePartition]:
     """Partitions of these topics, numbered through."""
-    found: list[Placed] = []
+    found: list[AssignablePartition] = []
     for topic, count in counts.items():
-        found += [Placed(len(found) + number, topic, number) for number in range(count)]
+        found += [
+            AssignablePartition(len(found) + number, topic, number) for number in range(count)
+        ]
     return found
 
 
-def readers(count: int, topics: str = "a") -> dict[str, Reader]:
-    return {f"m{number:04}": Reader(frozenset(topics)) for number in range(count)}
+def readers(count: int, topics: str = "a") -> dict[str, MemberSpec]:
+    return {f"m{number:04}": MemberSpec(frozenset(topics)) for number in range(count)}
 
 
-def loads(result: dict[int, str], members: dict[str, Reader]) -> dict[str, int]:
+def loads(result: dict[int, str], members: dict[str, MemberSpec]) -> dict[str, int]:
     counts = Counter(result.values())
     return {member: counts[member] for member in members}
 
 
 cases = st.tuples(
     st.lists(
-        st.builds(Reader, st.frozensets(st.sampled_from(TOPICS)), st.none(), st.booleans()),
+        st.builds(MemberSpec, st.frozensets(st.sampled_from(TOPICS)), st.none(), st.booleans()),
         max_size=6,
     ),
     st.lists(st.integers(0, 6), min_size=4, max_size=4),
@@ -43,7 +50,7 @@ cases = st.tuples(
 @given(cases)
 @settings(max_examples=300, deadline=None)
 def test_assignment_is_complete_and_balanced(
-    case: tuple[list[Reader], list[int], list[int]],
+    case: tuple[list[MemberSpec], list[int], list[int]],
 ) -> None:
     several, counts, before = case
     members = {f"m{number}": reader for number, reader in enumerate(several)}
@@ -71,7 +78,7 @@ def test_assignment_is_complete_and_balanced(
 
 def test_balancing_moves_partitions_through_other_members() -> None:
     wanted = {"one": "a", "two": "ab", "three": "b"}
-    members = {name: Reader(frozenset(topics)) for name, topics in wanted.items()}
+    members = {name: MemberSpec(frozenset(topics)) for name, topics in wanted.items()}
     placed = partitions(a=5, b=4)
     owners = dict(enumerate(["one"] * 4 + ["two"] * 3 + ["three"] * 2))
     assert set(loads(assign(members, placed, owners), members).values()) == {3}
@@ -80,15 +87,17 @@ def test_balancing_moves_partitions_through_other_members() -> None:
 def test_a_join_moves_only_the_share_of_the_new_member() -> None:
     members, placed = readers(9), partitions(a=100)
     before = assign(members, placed, {})
-    after = assign({**members, "new": Reader(frozenset("a"))}, placed, before)
+    after = assign({**members, "new": MemberSpec(frozenset("a"))}, placed, before)
     moved = [each for each in before if before[each] != after[each]]
     assert len(moved) == 10
     assert {after[each] for each in moved} == {"new"}
 
 
 def test_a_member_is_preferred_in_the_rack_of_a_replica() -> None:
-    members = {name: Reader(frozenset("a"), rack=f"r{name}") for name in "123"}
-    placed = [Placed(number, "a", number, (f"r{number % 3 + 1}",)) for number in range(9)]
+    members = {name: MemberSpec(frozenset("a"), rack=f"r{name}") for name in "123"}
+    placed = [
+        AssignablePartition(number, "a", number, (f"r{number % 3 + 1}",)) for number in range(9)
+    ]
     result = assign(members, placed, {})
     assert all(result[each.partition_id] == each.racks[0][1:] for each in placed)
 
@@ -107,7 +116,7 @@ def test_a_large_group_is_assigned_in_bounded_time() -> None:
 def test_large_group_with_many_subscriptions_is_assigned_in_bounded_time() -> None:
     placed = partitions(a=2500, b=2500, c=2500, d=2500)
     members = {
-        f"m{number:03}": Reader(frozenset(TOPICS[: 1 + number % 4])) for number in range(200)
+        f"m{number:03}": MemberSpec(frozenset(TOPICS[: 1 + number % 4])) for number in range(200)
     }
     began = time.process_time()
     result = assign(members, placed, {})
@@ -119,9 +128,9 @@ def test_large_group_with_many_subscriptions_is_assigned_in_bounded_time() -> No
 
 def test_ranges_are_the_same_in_every_topic() -> None:
     """So that a reader can join the records of two topics by their keys."""
-    partitions = [Placed(100 * t + n, f"t{t}", n) for t in range(3) for n in range(7)]
-    readers = {name: Reader(frozenset({"t0", "t1"})) for name in "cab"}
-    readers["d"] = Reader(frozenset({"t2"}))
+    partitions = [AssignablePartition(100 * t + n, f"t{t}", n) for t in range(3) for n in range(7)]
+    readers = {name: MemberSpec(frozenset({"t0", "t1"})) for name in "cab"}
+    readers["d"] = MemberSpec(frozenset({"t2"}))
     target = assign_ranges(readers, partitions)
     for topic in (0, 100):
         assert [target[topic + number] for number in range(7)] == list("aaabbcc")

@@ -8,8 +8,8 @@ import pytest
 
 from streambus_broker.coordinators.group import membership
 from streambus_broker.coordinators.group import offsets as claims
-from streambus_broker.coordinators.group.assignor import Placed
-from streambus_broker.coordinators.group.offsets import NewOffset
+from streambus_broker.coordinators.group.assignor import AssignablePartition
+from streambus_broker.coordinators.group.offsets import OffsetReset
 from streambus_broker.errors import RefusedError
 from streambus_protocol import (
     NEW_PARTITION,
@@ -125,7 +125,7 @@ def test_operators_change_groups_without_members_only() -> None:
     coordinator = group_of(2)
     (epoch, _) = joined(coordinator, "me")
     commit(coordinator, "me", at(epoch, 10))
-    order = [NewOffset(1, "t", 0, 3)]
+    order = [OffsetReset(1, "t", 0, 3)]
     with pytest.raises(RefusedError, match="billing at host") as refused:
         claims.reset(coordinator.group, GROUP, order, 9)
     assert refused.value.code is ErrorCode.GROUP_NOT_EMPTY
@@ -141,7 +141,7 @@ def test_operators_change_groups_without_members_only() -> None:
 
 def test_a_group_may_be_given_offsets_before_it_exists() -> None:
     coordinator = group_of(2)
-    coordinator.write(claims.reset(None, GROUP, [NewOffset(2, "t", 1, 40)], 9))
+    coordinator.write(claims.reset(None, GROUP, [OffsetReset(2, "t", 1, 40)], 9))
     joined(coordinator, "me")
     assert offsets(coordinator) == [NO_OFFSET, 40]
 
@@ -150,9 +150,9 @@ def test_group_reads_newer_partitions_from_the_start() -> None:
     coordinator = group_of(2)
     joined(coordinator, "me")
     placed = coordinator.catalogue.topics["t"]
-    younger = [Placed(3, "t", 2), Placed(4, "u", 0)]
+    younger = [AssignablePartition(3, "t", 2), AssignablePartition(4, "u", 0)]
     topics = {"t": (*placed, younger[0]), "u": (younger[1],)}
-    coordinator.catalogue = membership.Catalogue(topics, 5)
+    coordinator.catalogue = membership.TopicCatalog(topics, 5)
     coordinator.settle(1.0)
     assert offsets(coordinator) == [NO_OFFSET, NO_OFFSET, NEW_PARTITION]
 
@@ -163,7 +163,7 @@ def test_offsets_expire_by_the_time_without_members() -> None:
     commit(coordinator, "me", at(epoch, 10))
     assert claims.expire(coordinator.group, DAY_MS, 100 * DAY_MS) == []
     coordinator.write(membership.leave(coordinator.group, ["me"]))
-    coordinator.write(membership.emptied(coordinator.group, 100 * DAY_MS))
+    coordinator.write(membership.mark_empty(coordinator.group, 100 * DAY_MS))
     assert claims.expire(coordinator.group, DAY_MS, 101 * DAY_MS - 1) == []
     coordinator.write(claims.expire(coordinator.group, DAY_MS, 101 * DAY_MS))
     assert offsets(coordinator) == [OFFSET_EXPIRED]
@@ -176,7 +176,7 @@ def test_static_member_regains_its_assignment() -> None:
     coordinator = group_of(4)
     mine = joined(coordinator, "one", "left")
     joined(coordinator, "other", "right")
-    coordinator.sessions.present["one"].broken_s = 1.0
+    coordinator.sessions.by_member["one"].disconnected_s = 1.0
     again = joined(coordinator, "two", "left")
     assert len(mine) == 4
     assert len(again) == 2  # the other half goes to the waiting member
@@ -191,7 +191,7 @@ def test_duplicate_live_static_member_is_refused() -> None:
     joined(coordinator, "one", "left")
     assert coordinator.heartbeat(beat("two", name="left"), 1.0) is ErrorCode.DUPLICATE_MEMBER
     assert list(coordinator.group.members) == ["one"]
-    coordinator.replaced(2.0)  # the new coordinator does not yet know if the member is alive
+    coordinator.fail_over(2.0)  # the new coordinator does not yet know if the member is alive
     assert coordinator.heartbeat(beat("two", name="left"), 3.0) is ErrorCode.OFFSET_NOT_AVAILABLE
     coordinator.heartbeat(beat("one", joining=False, name="left"), 4.0)
     assert coordinator.heartbeat(beat("two", name="left"), 5.0) is ErrorCode.DUPLICATE_MEMBER
@@ -206,14 +206,14 @@ def test_duplicate_live_static_member_is_refused() -> None:
     ],
 )  # fmt: skip
 def test_patterns(pattern: str, name: str, matches: bool) -> None:
-    assert membership.fits(pattern, name) is matches
+    assert membership.matches_pattern(pattern, name) is matches
 
 
 def test_internal_topics_match_by_name_only() -> None:
-    catalogue = membership.Catalogue({"__coordination": (), "t": ()}, 1)
+    catalogue = membership.TopicCatalog({"__coordination": (), "t": ()}, 1)
     assert catalogue.matching("*") == ["t"]
     assert catalogue.matching("__coordination") == ["__coordination"]
-    assert membership.unmatched(catalogue, ("t", "x*", "y")) == ("x*", "y")
+    assert membership.unmatched_subscriptions(catalogue, ("t", "x*", "y")) == ("x*", "y")
 
 
 @pytest.mark.parametrize("name", ["", "x" * 250, "a\nb"])

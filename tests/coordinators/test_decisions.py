@@ -19,7 +19,7 @@ from streambus_protocol import (
 )
 from tests.broker.conftest import config_for
 from tests.broker.raw import RawClient
-from tests.cluster.mutant_injection import planted
+from tests.cluster.mutant_injection import injected
 from tests.coordinators.test_claims import beat
 from tests.coordinators.world import GROUP
 from tests.support.seeded_bugs import Mutant
@@ -67,5 +67,5 @@ def test_all_partitions_are_assigned_in_one_batch(tmp_path: Path) -> None:
 
 
 def test_partial_decision_is_detected(tmp_path: Path) -> None:
-    with planted(MUTANT), pytest.raises(AssertionError):
+    with injected(MUTANT), pytest.raises(AssertionError):
         assert claims_by_batch(tmp_path) == [PARTITIONS]

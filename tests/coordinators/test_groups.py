@@ -23,7 +23,7 @@ def joined(members: int, partitions: int) -> World:
 def settled(world: World) -> None:
     """After the last fault all partitions are read, and assignment sizes differ by at most one."""
     world.quiesce()
-    shares = world.shares()
+    shares = world.assignments()
     if not shares:
         return
     read = sorted(partition for share in shares.values() for partition in share)
@@ -39,7 +39,7 @@ def orders(world: World, depth: int) -> Iterator[World]:
         for before in front:
             for event in before.events():
                 after = before.copy()
-                after.happen(event)
+                after.apply_event(event)
                 state = after.fingerprint()
                 if state not in seen:
                     seen.add(state)
@@ -70,7 +70,7 @@ def random_run(seed: int) -> World:
         ]  # fmt: skip
         if rng.random() < 0.02:
             events = [("recreate", 0)]
-        world.happen(rng.choice([*events, *world.work()]))
+        world.apply_event(rng.choice([*events, *world.work()]))
     settled(world)
     return world
 

@@ -13,7 +13,7 @@ from streambus_client import Admin
 from streambus_protocol import ErrorCode, GroupHeartbeatRequest
 from tests.broker.raw import RawClient
 from tests.broker.requests.test_pipeline import Stage
-from tests.cluster.mutant_injection import planted
+from tests.cluster.mutant_injection import injected
 from tests.coordinators.scenario import GroupScenario
 from tests.support.seeded_bugs import Mutant
 from tests.support.waiting import wait_until
@@ -25,7 +25,7 @@ NO_FAST_PATH = Mutant(
     "no-lane",
     "coordinators.group.pending_heartbeats",
     "PendingHeartbeat.is_validated",
-    "self.steady_at == moves",
+    "self.validated_revision == moves",
     "False",
     "",
 )
@@ -84,7 +84,7 @@ def member(monkeypatch: pytest.MonkeyPatch, repeats: list[bool]) -> Iterator[Mem
 def test_run_with_faults_is_the_same_without_the_fast_path(repeats: list[bool]) -> None:
     outcomes = [GroupScenario(seed, 3.0, short=True).run() for seed in (0, 10)]
     assert sum(repeats) > 3
-    with planted(NO_FAST_PATH):
+    with injected(NO_FAST_PATH):
         assert [GroupScenario(seed, 3.0, short=True).run() for seed in (0, 10)] == outcomes
 
 
@@ -104,5 +104,5 @@ def test_unusual_heartbeats_go_through_the_pipeline(member: Member) -> None:
 
 
 def test_rule_change_applies_immediately(member: Member) -> None:
-    member.broker.pipeline.use_rules(Stage("authorise"))
+    member.broker.pipeline.set_authorizer(Stage("authorise"))
     assert member.beat().detail == "refused to authorise"

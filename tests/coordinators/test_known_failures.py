@@ -10,7 +10,7 @@ import anyio
 import pytest
 
 from streambus_broker.coordinators.entries import Entry, GroupValue, encode_entry, group_key
-from streambus_broker.coordinators.group.sessions import RETURN_S
+from streambus_broker.coordinators.group.sessions import REVOCATION_TIMEOUT_S
 from streambus_broker.coordinators.replay import Replay
 from streambus_broker.coordinators.shard import Shard
 from streambus_broker.errors import RefusedError
@@ -50,7 +50,7 @@ def test_unreleased_partition_is_revoked_after_a_timeout() -> None:
     now = 0.0
     while not coordinator.group.owned.get("two"):
         now += 3.0
-        assert now <= RETURN_S + 3.0
+        assert now <= REVOCATION_TIMEOUT_S + 3.0
         for name, held in (("one", mine), ("two", ())):
             coordinator.heartbeat(
                 beat(name, joining=False)._replace(sequence=int(now), held=held), now
@@ -64,19 +64,19 @@ def test_late_response_to_an_earlier_membership_changes_nothing() -> None:
     request = member.request(world.now)
     answer = world.coordinator.heartbeat(request, world.now)
     assert isinstance(answer, GroupHeartbeatResponse)
-    member.excluded(request)
+    member.on_evicted(request)
     anew = member.request(world.now)
     member.answered(request, answer, world.now)
-    member.excluded(request)
+    member.on_evicted(request)
     assert (member.joined, member.claims, member.member_id) == (False, {}, anew.member_id)
 
 
 def test_rejoined_static_member_is_known_to_the_next_coordinator() -> None:
     coordinator = group_of(2)
     before = joined(coordinator, "one", "left")
-    coordinator.sessions.present["one"].broken_s = 1.0
+    coordinator.sessions.by_member["one"].disconnected_s = 1.0
     now = joined(coordinator, "two", "left")
-    coordinator.replaced(2.0)
+    coordinator.fail_over(2.0)
     assert commit(coordinator, "two", at(now[0], 5)) == [ErrorCode.NONE]
     with pytest.raises(RefusedError):
         commit(coordinator, "one", at(before[0], 9))
@@ -87,9 +87,11 @@ def test_reading_the_log_ends_at_a_large_batch_and_in_a_gap(replica: ReplicaLog)
     entries = [encode_entry(Entry(group_key(name), GroupValue("c", 1, 0))) for name in names]
     keys, values = zip(*entries, strict=True)
     batch = encode_batch(list(values), list(keys), base_timestamp_ms=1)
-    replica.follow(stamp_batch(batch, 0, 1))
+    replica.append_as_follower(stamp_batch(batch, 0, 1))
     test_replay.follow(replica, "last")
-    replica.follow(stamp_batch(encode_batch([None], [keys[0]], base_timestamp_ms=1), 2_000, 1))
+    replica.append_as_follower(
+        stamp_batch(encode_batch([None], [keys[0]], base_timestamp_ms=1), 2_000, 1)
+    )
     replica.log.advance_high_watermark(1_500)
     playback = Replay(replica.store, replica.log)
     assert test_replay.played(playback) == [*names, "last"]
@@ -105,8 +107,8 @@ def test_entries_do_not_depend_on_deleted_earlier_entries(seed: int) -> None:
     rng, shard = Random(seed), Shard()
     for place, (key, value) in enumerate(coordinator.log):
         if last[key] == place or rng.random() < 0.5:
-            shard.play(place, key, value)
-    assert state_of(shard) == state_of(coordinator.played())
+            shard.replay(place, key, value)
+    assert state_of(shard) == state_of(coordinator.replay_log())
 
 
 def test_coordinator_state_matches_log_after_write_failure() -> None:

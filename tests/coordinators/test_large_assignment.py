@@ -29,6 +29,6 @@ def test_comparisons_grow_linearly_with_partitions() -> None:
         assert consumer._member is not None
         group = consumer._member.group
         group.membership.answered(group.membership.request(0.0), answer, 0.0)
-        group.follow()
+        group.apply_assignment()
         assert len(group.assigned) == PARTITIONS
     assert comparisons < 20 * PARTITIONS

@@ -4,10 +4,10 @@ import asyncio
 
 import pytest
 
-from streambus_broker.coordinators.group.offsets import NewOffset
+from streambus_broker.coordinators.group.offsets import OffsetReset
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_broker.errors import RefusedError
-from streambus_broker.network.steps import at_once
+from streambus_broker.network.steps import run_to_completion
 from streambus_broker.testing import SimulatedCluster
 from streambus_client import AsyncAdmin
 from streambus_protocol import kafka
@@ -23,7 +23,7 @@ def with_coordinator(check, partitions=3):
             await admin.create_topic("t", partitions=partitions)
             await admin.reset_group("g", {})
             coordinators = cluster.machines[1].broker.coordinators
-            offsets = [NewOffset(*each[:3], 5) for each in coordinators.catalogue().topics["t"]]
+            offsets = [OffsetReset(*each[:3], 5) for each in coordinators.catalogue().topics["t"]]
             await check(admin, coordinators.of("g"), offsets)
 
     cluster.run(program)
@@ -33,7 +33,7 @@ def test_a_reset_is_invisible_until_stored_and_respects_writes_in_its_pauses():
     async def check(_, coordinator, offsets):
         group = coordinator.shard.groups["g"]
         for _ in coordinator.reset("g", offsets[1:], dry_run=False):
-            at_once(coordinator.reset("g", offsets[:1], dry_run=False))
+            run_to_completion(coordinator.reset("g", offsets[:1], dry_run=False))
             assert len(group.claims) == 1
         first, second, third = (group.claims[each.partition_id].epoch for each in offsets)
         assert first < second < third == group.value.epoch
@@ -47,7 +47,7 @@ def test_a_reset_is_refused_if_a_member_joins_in_a_pause():
         next(steps)
         coordinator.foreign.add("g")
         with pytest.raises(RefusedError, match="has members"):
-            at_once(steps)
+            run_to_completion(steps)
         assert not coordinator.shard.groups["g"].claims
 
     with_coordinator(check)
@@ -56,9 +56,9 @@ def test_a_reset_is_refused_if_a_member_joins_in_a_pause():
 def test_a_write_is_not_confirmed_by_a_later_leadership():
     async def check(_, coordinator, offsets):
         node, replica = coordinator._node, coordinator.replica
-        at_once(coordinator.reset("g", offsets, dry_run=False))
+        run_to_completion(coordinator.reset("g", offsets, dry_run=False))
         replica.stop_leading("another leader may truncate the write")
-        node.loop.call_soon(node.adopt_all)  # leads again
+        node.loop.call_soon(node.apply_all_metadata)  # leads again
         with pytest.raises(RefusedError, match="coordinator has changed"):
             await coordinator.committed()
 
@@ -67,7 +67,7 @@ def test_a_write_is_not_confirmed_by_a_later_leadership():
 
 def test_the_offsets_of_a_large_deleted_topic_are_dropped():
     async def check(admin, coordinator, offsets):
-        at_once(coordinator.reset("g", offsets, dry_run=False))
+        run_to_completion(coordinator.reset("g", offsets, dry_run=False))
         await admin.describe_group("g")
         await admin.delete_topic("t")
         await asyncio.sleep(2)

@@ -16,7 +16,7 @@ from streambus_broker.coordinators.group import sessions
 from streambus_broker.coordinators.txn import state
 from streambus_client import Admin, AsyncAdmin, AsyncProducer
 from tests.broker.raw import RawClient
-from tests.cluster.calm import CalmCluster
+from tests.cluster.calm import ScriptedCluster
 from tests.coordinators.test_claims import beat
 from tests.support.waiting import wait_until
 
@@ -33,7 +33,7 @@ def test_expelled_member_leaves_no_pending_heartbeat(monkeypatch: pytest.MonkeyP
             admin.reset_group("first", {})  # has the coordination log made
         wait_until(lambda: not client.call(joining).error, "a coordinator")
         assert embedded.broker is not None
-        coordinator = embedded.broker.coordinators.last_of(joining.group)
+        coordinator = embedded.broker.coordinators.latest_for_group(joining.group)
         assert coordinator is not None
         wait_until(lambda: not coordinator._heartbeats.find(joining.group, "m"), "its line's end")
 
@@ -43,7 +43,7 @@ def test_producer_requested_abort_expires_early(
 ) -> None:
     monkeypatch.setattr(broker, "EXPIRE_S", 0.5)
     monkeypatch.setattr(state, "KEEP_MS", 1000)
-    cluster = CalmCluster(3)
+    cluster = ScriptedCluster(3)
     address = cluster.hosts.bootstrap
 
     def remembered() -> int:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from streambus_broker.errors import RefusedError
-from tests.cluster.mutant_injection import planted
+from tests.cluster.mutant_injection import injected
 from tests.coordinators.test_claims import (
     test_losing_one_partition_does_not_affect_other_commits,
     test_offsets_expire_by_the_time_without_members,
@@ -21,14 +21,14 @@ MUTANTS = [
         "assigned-before-given-back",
         "coordinators.group.membership",
         "_keep_or_revoke",
-        "if until is None or until > now_s:",
-        "if until is None:",
+        "if deadline_s is None or deadline_s > now_s:",
+        "if deadline_s is None:",
         "a partition goes to its new owner while the old one reads it",
     ),
     Mutant(
         "epoch-of-owner-not-raised",
         "coordinators.group.membership",
-        "place",
+        "rebalance",
         "claim._replace(owner=recipient, epoch=epoch)",
         "claim._replace(owner=recipient)",
         "a member that lost a partition and got it back commits what it read before",
@@ -36,7 +36,7 @@ MUTANTS = [
     Mutant(
         "silent-member-stays",
         "coordinators.group.membership",
-        "dead",
+        "expired_members",
         "dies_at(named=member.name is not None) <= now_s",
         "dies_at(named=member.name is not None) <= 0",
         "a dead member keeps its partitions",
@@ -68,16 +68,16 @@ MUTANTS = [
     Mutant(
         "refresh-drops-an-entry",
         "coordinators.shard",
-        "Shard.first_needed",
-        "return self.next_offset if oldest is None else oldest // _SIZES",
-        "return self.next_offset if oldest is None else oldest // _SIZES + 1",
+        "Shard.first_live_offset",
+        "return self.next_offset if oldest is None else oldest // _SIZE_LIMIT",
+        "return self.next_offset if oldest is None else oldest // _SIZE_LIMIT + 1",
         "what did not change for long is gone after a refresh",
     ),
     Mutant(
         "reads-on-without-claim",
         "streambus_client._consumer.membership",
         "Membership.may_read",
-        "return now < self._reads_until",
+        "return now < self._session_deadline",
         "return True",
         "a member that is cut off goes on handing out records",
     ),
@@ -86,7 +86,7 @@ OF_RECORDS = [
     Mutant(
         "record-in-hand-is-done",
         "streambus_client._group.core",
-        "GroupCore._hold",
+        "GroupCore._mark_in_progress",
         "claim.progress.deliver(offsets)",
         "claim.progress.deliver(offsets); claim.progress.done(start, stop)",
         "the commit includes the record that the program works on",
@@ -102,9 +102,9 @@ OF_RECORDS = [
     Mutant(
         "failure-is-no-offset",
         "streambus_client._group.core",
-        "GroupCore.follow",
-        "if claim.begins >= 0:",
-        "if claim.begins > 1000:",
+        "GroupCore.apply_assignment",
+        "if claim.start_offset >= 0:",
+        "if claim.start_offset > 1000:",
         "an offset that is not understood begins by policy",
     ),
 ]
@@ -114,7 +114,7 @@ OF_CLAIMS = [
         "coordinators.group.offsets",
         "commit",
         "results.append(ClaimResult(ErrorCode.CLAIM_LOST, lost))",
-        "raise unknown_member(group.name, member_id)",
+        "raise unknown_member_error(group.name, member_id)",
         "a commit of five partitions fails because one of them is gone",
     ),
     Mutant(
@@ -130,20 +130,20 @@ OF_CLAIMS = [
 
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
 def test_a_seeded_bug_is_found(mutant: Mutant) -> None:
-    with planted(mutant), pytest.raises((AssertionError, KeyError)):
+    with injected(mutant), pytest.raises((AssertionError, KeyError)):
         for seed in range(RUNS_MAX):
             random_run(seed)
 
 
 @pytest.mark.parametrize("mutant", OF_RECORDS, ids=lambda mutant: mutant.name)
 def test_a_seeded_bug_that_repeats_or_loses_records_is_found(mutant: Mutant) -> None:
-    with planted(mutant), pytest.raises(AssertionError, match="came, and"):
+    with injected(mutant), pytest.raises(AssertionError, match="came, and"):
         for seed in range(LIVES_MAX):
             WorkerRestarts(seed).run()
 
 
 @pytest.mark.parametrize("mutant", OF_CLAIMS, ids=lambda mutant: mutant.name)
 def test_a_seeded_bug_of_offsets_is_found(mutant: Mutant) -> None:
-    with planted(mutant), pytest.raises((AssertionError, RefusedError)):
+    with injected(mutant), pytest.raises((AssertionError, RefusedError)):
         test_losing_one_partition_does_not_affect_other_commits()
         test_offsets_expire_by_the_time_without_members()

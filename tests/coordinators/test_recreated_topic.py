@@ -21,7 +21,7 @@ def test_the_member_gets_the_new_id() -> None:
         client.create("t", 2)
         member = Member(client, "one")
         assert broker.broker is not None
-        coordinator = broker.broker.coordinators.last_of("g")
+        coordinator = broker.broker.coordinators.latest_for_group("g")
         assert coordinator is not None
         group = coordinator.shard.groups["g"]
         before = list(group.owned["one"])

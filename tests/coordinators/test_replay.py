@@ -14,7 +14,7 @@ from streambus_broker.log.store import LogStore
 from streambus_broker.partitions.replica_log import ReplicaLog
 from streambus_protocol import encode_batch, stamp_batch
 from streambus_storage import LSMTree
-from tests.cluster.mutant_injection import planted
+from tests.cluster.mutant_injection import injected
 from tests.support.seeded_bugs import Mutant
 
 if TYPE_CHECKING:
@@ -34,11 +34,11 @@ def follow(replica: ReplicaLog, name: str, *, exists: bool = True) -> None:
     value = GroupValue("consumer", 1, 0) if exists else None
     key, stored = encode_entry(Entry(group_key(name), value))
     batch = encode_batch([stored], [key], base_timestamp_ms=1)
-    replica.follow(stamp_batch(batch, replica.log.next_offset, 1))
+    replica.append_as_follower(stamp_batch(batch, replica.log.next_offset, 1))
 
 
 def played(playback: Replay) -> list[str]:
-    while playback.follow():
+    while playback.replay_committed():
         continue
     return sorted(playback.shard.groups)
 
@@ -53,7 +53,7 @@ def test_only_committed_entries_are_replayed(replica: ReplicaLog) -> None:
     replica.truncate(2)  # a new leader never had it
     follow(replica, "d")
     log.advance_high_watermark(3)
-    assert playback.is_of is log
+    assert playback.source_log is log
     assert played(playback) == ["a", "b", "d"]
 
 
@@ -67,7 +67,7 @@ def test_truncation_invalidates_the_replay(replica: ReplicaLog) -> None:
     replica.truncate(1)  # an operator chose a leader that had less
     follow(replica, "c")
     log.advance_high_watermark(2)
-    assert playback.is_of is None
+    assert playback.source_log is None
     assert played(Replay(replica.store, log)) == ["a", "c"]
 
 
@@ -80,8 +80,8 @@ def test_missed_deletion_invalidates_the_replay(replica: ReplicaLog) -> None:
     follow(replica, "a", exists=False)
     follow(replica, "b")
     log.advance_high_watermark(3)
-    replica.store.cut_head(log, 2)
-    assert playback.is_of is None
+    replica.store.advance_log_start(log, 2)
+    assert playback.source_log is None
     assert played(Replay(replica.store, log)) == ["b"]
 
 
@@ -89,10 +89,10 @@ def test_replay_of_uncommitted_entries_is_detected(replica: ReplicaLog) -> None:
     mutant = Mutant(
         "plays-uncommitted",
         "coordinators.replay",
-        "Replay.follow",
+        "Replay.replay_committed",
         "self._log.high_watermark",
         "self._log.next_offset",
         "a follower keeps what was truncated",
     )
-    with planted(mutant), pytest.raises(AssertionError):
+    with injected(mutant), pytest.raises(AssertionError):
         test_only_committed_entries_are_replayed(replica)

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from streambus_broker.coordinators import shard
-from tests.cluster.mutant_injection import planted
+from tests.cluster.mutant_injection import injected
 from tests.coordinators.scenario import GroupScenario
 from tests.support.seeded_bugs import Mutant
 
@@ -17,7 +17,7 @@ MUTANTS = [
     Mutant(
         "answers-before-commit",
         "coordinators.deferred_responses",
-        "DeferredResponses.give",
+        "DeferredResponses.respond_when_committed",
         "if self.is_committed(end):",
         "if True:",
         "a commit is answered when it is written, not when it is committed",
@@ -25,7 +25,7 @@ MUTANTS = [
     Mutant(
         "serves-after-leadership",
         "coordinators.service",
-        "Coordinators._begun",
+        "CoordinatorService._get_or_start",
         "if known is not None and known.is_leader:",
         "if known is not None:",
         "a deposed coordinator answers from memory",
@@ -33,8 +33,8 @@ MUTANTS = [
     Mutant(
         "head-goes-too-early",
         "coordinators.coordinator",
-        "Coordinator.refresh",
-        "self.when_committed(partial(self._cut, self.shard.first_needed))",
+        "Coordinator.compact_log",
+        "self.when_committed(partial(self._delete_log_prefix, self.shard.first_live_offset))",
         "self._node.store.delete_before(log, log.next_offset, log.end_position)",
         "the old part of the log is deleted before its copy is committed",
     ),
@@ -66,7 +66,7 @@ def test_a_seed_repeats_exactly() -> None:
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
 def test_a_seeded_bug_is_found(mutant: Mutant) -> None:
     found = r"is read by|was answered|knows|nobody|lag"
-    with planted(mutant), pytest.raises(Exception, match=found):
+    with injected(mutant), pytest.raises(Exception, match=found):
         for seed in range(SEEDS_MAX):
             GroupScenario(seed).run()
 

@@ -49,12 +49,12 @@ class WorkerRestarts:
                     await producer.send("t", b"%d" % number)
             while self._next < RECORDS:
                 lives += 1
-                await self._live(cluster.process(f"worker-{lives}", f"10.0.1.{lives}"))
+                await self._run_worker(cluster.process(f"worker-{lives}", f"10.0.1.{lives}"))
 
         self._cluster.run(program)
         return lives
 
-    async def _live(self, process: SimulatedProcess) -> None:
+    async def _run_worker(self, process: SimulatedProcess) -> None:
         """Let one worker read some records, and end."""
         ends = self._random.choice((self._leaves, self._fails, self._is_killed))
         count = min(self._random.randint(1, 15), RECORDS - self._next)
@@ -71,7 +71,7 @@ class WorkerRestarts:
     def _consumer(self, random: Random) -> AsyncConsumer:
         return AsyncConsumer(self._cluster.address, "t", group="g", start="earliest", random=random)
 
-    def _comes(self, offset: int) -> None:
+    def _on_record(self, offset: int) -> None:
         """A record is handed out."""
         if self._may_repeat:
             assert offset <= self._next, f"{offset} came, and {self._next} was never finished"
@@ -84,7 +84,7 @@ class WorkerRestarts:
         async with self._consumer(random) as consumer:
             while count > 0:
                 for record in await consumer.poll(min(count, 3)):
-                    self._comes(record.offset)
+                    self._on_record(record.offset)
                     self._next += 1
                     count -= 1
             await consumer.commit()
@@ -93,7 +93,7 @@ class WorkerRestarts:
         """Raise in the middle of a record."""
         async with self._consumer(random) as consumer:
             async for record in consumer:
-                self._comes(record.offset)
+                self._on_record(record.offset)
                 count -= 1
                 if not count:
                     raise HandlerError
@@ -103,7 +103,7 @@ class WorkerRestarts:
         """End without a word, in the middle of a record and between two commits."""
         async with self._consumer(random) as consumer:
             async for record in consumer:
-                self._comes(record.offset)
+                self._on_record(record.offset)
                 await anyio.sleep(0.2)
                 count -= 1
                 if not count:

@@ -12,12 +12,12 @@ from typing import TYPE_CHECKING, NamedTuple
 from streambus_broker.coordinators.entries import Entry, encode_entry
 from streambus_broker.coordinators.group import membership as groups
 from streambus_broker.coordinators.group import offsets
-from streambus_broker.coordinators.group.assignor import Placed
-from streambus_broker.coordinators.group.membership import Catalogue
-from streambus_broker.coordinators.group.sessions import SESSION_S, GroupSessions
+from streambus_broker.coordinators.group.assignor import AssignablePartition
+from streambus_broker.coordinators.group.membership import TopicCatalog
+from streambus_broker.coordinators.group.sessions import SESSION_TIMEOUT_S, GroupSessions
 from streambus_broker.coordinators.shard import Group, Shard
 from streambus_broker.errors import RefusedError
-from streambus_client._consumer.membership import Claim, Membership, Stage, claim_offset
+from streambus_client._consumer.membership import Claim, ClaimState, Membership, claim_offset
 from streambus_protocol import (
     ErrorCode,
     GroupHeartbeatRequest,
@@ -36,7 +36,7 @@ RETENTION_MS = 1000 * 1000
 class Coordinator:
     """The state that a leader would have, and the log that its followers would."""
 
-    def __init__(self, catalogue: Catalogue) -> None:
+    def __init__(self, catalogue: TopicCatalog) -> None:
         self.catalogue = catalogue
         self.log: list[tuple[bytes, bytes | None]] = []
         self.first_offset = 0
@@ -59,13 +59,13 @@ class Coordinator:
     def settle(self, now: float) -> None:
         """Do a leader's work after each request, and when time has passed."""
         self.sessions.sync_members(self.group, now)
-        silent = groups.dead(self.group, self.sessions, now)
+        silent = groups.expired_members(self.group, self.sessions, now)
         if silent:
             self.write(groups.leave(self.group, silent))
-        self.write(groups.emptied(self.group, int(now * 1000)))
-        placed = groups.place(self.group, self.sessions, self.catalogue, now)
+        self.write(groups.mark_empty(self.group, int(now * 1000)))
+        placed = groups.rebalance(self.group, self.sessions, self.catalogue, now)
         self.write(placed.entries)
-        self.sessions.follow(placed.asked_back, self.group, now)
+        self.sessions.complete_rebalance(placed.asked_back, self.group, now)
 
     def heartbeat(
         self, request: GroupHeartbeatRequest, now: float
@@ -79,32 +79,32 @@ class Coordinator:
         if not request.leaving:
             self.sessions.observe(request, now)
         self.settle(now)
-        told = groups.news(
+        told = groups.assignment_delta(
             self.group, self.sessions, request.member_id, request.held, request.returning
         )
-        return GroupHeartbeatResponse(0, None, 3000, int(SESSION_S * 1000), *told, ())
+        return GroupHeartbeatResponse(0, None, 3000, int(SESSION_TIMEOUT_S * 1000), *told, ())
 
-    def replaced(self, now: float) -> None:
+    def fail_over(self, now: float) -> None:
         """Another broker takes over: it has the log, and no more."""
-        self.shard = self.played()
+        self.shard = self.replay_log()
         self.sessions = GroupSessions()
         self.settle(now)
 
     def refresh(self, count: int) -> None:
         """Rewrite the oldest entries, and delete the log before the live entries."""
-        self.write(self.shard.oldest(count))
-        del self.log[: self.shard.first_needed - self.first_offset]
-        self.first_offset = self.shard.first_needed
+        self.write(self.shard.oldest_entries(count))
+        del self.log[: self.shard.first_live_offset - self.first_offset]
+        self.first_offset = self.shard.first_live_offset
 
-    def played(self) -> Shard:
+    def replay_log(self) -> Shard:
         """The state that the log makes."""
         shard = Shard()
         for place, (key, value) in enumerate(self.log):
-            shard.play(self.first_offset + place, key, value)
+            shard.replay(self.first_offset + place, key, value)
         return shard
 
 
-class Sent(NamedTuple):
+class PendingHeartbeat(NamedTuple):
     """An in-flight heartbeat with its send time and, once served, its response."""
 
     request: GroupHeartbeatRequest
@@ -125,12 +125,12 @@ class World:
     """A coordinator, its members, and the messages between them."""
 
     def __init__(self, members: int, partitions: int) -> None:
-        placed = tuple(Placed(number + 1, "t", number) for number in range(partitions))
+        placed = tuple(AssignablePartition(number + 1, "t", number) for number in range(partitions))
         self.now = 0.0
-        self.coordinator = Coordinator(Catalogue({"t": placed}, partitions + 1))
+        self.coordinator = Coordinator(TopicCatalog({"t": placed}, partitions + 1))
         self.ids = 0
         self.members = [self.new_member() for _ in range(members)]
-        self.sent: list[Sent | None] = [None] * members
+        self.sent: list[PendingHeartbeat | None] = [None] * members
         self.alive = [True] * members
         self.left = [False] * members
         self.commits: list[Commit] = []
@@ -180,7 +180,7 @@ class World:
             found += [("leave", number), ("die", number)]
         return found
 
-    def happen(self, event: tuple[str, int]) -> None:
+    def apply_event(self, event: tuple[str, int]) -> None:
         """Let an event happen, and look whether everything still holds."""
         name, number = event
         act: Callable[[int], None] = getattr(self, f"_{name}")
@@ -192,10 +192,10 @@ class World:
         self.coordinator.settle(self.now)
 
     def _replaced(self, _: int) -> None:
-        self.coordinator.replaced(self.now)
+        self.coordinator.fail_over(self.now)
 
     def _send(self, number: int) -> None:
-        self.sent[number] = Sent(self.members[number].request(self.now), self.now, None)
+        self.sent[number] = PendingHeartbeat(self.members[number].request(self.now), self.now, None)
 
     def _serve(self, number: int) -> None:
         sent = self.sent[number]
@@ -207,17 +207,17 @@ class World:
         sent, self.sent[number] = self.sent[number], None
         assert sent is not None
         if sent.answer is ErrorCode.UNKNOWN_MEMBER:
-            self.members[number].excluded(sent.request)
+            self.members[number].on_evicted(sent.request)
         elif isinstance(sent.answer, GroupHeartbeatResponse):
             self.members[number].answered(sent.request, sent.answer, sent.at)
 
     def _break(self, number: int) -> None:
         """The connection ends: messages in flight are lost."""
         self.sent[number] = None
-        self.members[number].lost_touch("broken", self.now)
-        presence = self.coordinator.sessions.present.get(self.members[number].member_id)
+        self.members[number].on_disconnect("broken", self.now)
+        presence = self.coordinator.sessions.by_member.get(self.members[number].member_id)
         if presence is not None:
-            presence.broken_s = self.now
+            presence.disconnected_s = self.now
 
     def _die(self, number: int) -> None:
         self._break(number)
@@ -227,7 +227,7 @@ class World:
         """The program ends in good order; a heartbeat of it may still be on its way."""
         member = self.members[number]
         if member.joined:
-            member.leaves()
+            member.mark_leaving()
             self.coordinator.heartbeat(member.request(self.now, leaving=True), self.now)
         self.left[number] = True
 
@@ -236,13 +236,13 @@ class World:
         member = self.members[number]
         member.changes = 0
         for claim in member.gained():
-            claim.stage = Stage.READ
+            claim.state = ClaimState.READ
         member.lost.clear()
-        for claim in member.asked_back():
+        for claim in member.ready_to_revoke():
             self._commit(number)
             while self.commits:
                 self._arrive(0)
-            member.gave_back(claim)
+            member.release(claim)
 
     def work(self) -> list[tuple[str, int]]:
         """The programs' possible next steps, apart from membership."""
@@ -263,7 +263,7 @@ class World:
         placed = tuple(
             each._replace(partition_id=first + each.partition) for each in catalogue.topics["t"]
         )
-        self.coordinator.catalogue = Catalogue({"t": placed}, first + len(placed))
+        self.coordinator.catalogue = TopicCatalog({"t": placed}, first + len(placed))
         self.finished = {number: set() for number in self.finished}
         self.coordinator.settle(self.now)
 
@@ -271,15 +271,15 @@ class World:
         """A program gets the next record of each partition, and finishes it."""
         member = self.members[number]
         for where in list(member.claims):
-            claim = member.reads(where)
+            claim = member.readable_claim(where)
             if claim is None or not member.may_read(self.now):
                 continue
             progress = claim.progress
             if progress.done_to < 0:
                 progress.begin(0)
-            offset = progress.handed_to
+            offset = progress.delivered_to
             assert not progress.is_finished(offset)
-            progress.hand(offset, offset + 1)
+            progress.deliver_range(offset, offset + 1)
             progress.done(offset, offset + 1)
             if claim.epoch in self.coordinator.group.by_epoch:  # a claim on the current topic
                 self.finished[where.partition].add(offset)
@@ -287,7 +287,8 @@ class World:
     def _commit(self, number: int) -> None:
         member = self.members[number]
         self.commits += [
-            Commit(number, member.member_id, claim, ready) for claim, ready in member.commits()
+            Commit(number, member.member_id, claim, ready)
+            for claim, ready in member.pending_commits()
         ]
 
     def _arrive(self, place: int) -> None:
@@ -320,7 +321,7 @@ class World:
             if not self.alive[number] or not member.may_read(self.now):
                 continue
             for claim in member.claims.values():
-                if claim.stage is Stage.ASKED_BACK:
+                if claim.state is ClaimState.ASKED_BACK:
                     continue  # it hands out no more of it
                 other = readers.setdefault(claim.where.partition, member.member_id)
                 assert other == member.member_id, f"{claim.where} is read by two members"
@@ -336,7 +337,7 @@ class World:
         epochs = [stored.epoch for stored in group.claims.values()]
         assert len(set(epochs)) == len(epochs), "two claims have one epoch"
         assert max(epochs, default=0) <= (group.value.epoch if group.value else 0)
-        assert state_of(self.coordinator.played()) == state_of(self.coordinator.shard), (
+        assert state_of(self.coordinator.replay_log()) == state_of(self.coordinator.shard), (
             "log and state differ"
         )
 
@@ -344,13 +345,15 @@ class World:
         """A value that is equal for worlds with the same future."""
         coordinator, now = self.coordinator, self.now
         presences = [
-            (name, now - each.heard_s, each.broken_s and now - each.broken_s)
-            for name, each in coordinator.sessions.present.items()
+            (name, now - each.last_heartbeat_s, each.disconnected_s and now - each.disconnected_s)
+            for name, each in coordinator.sessions.by_member.items()
         ]
-        asked = [(epoch, at - now) for epoch, at in coordinator.sessions.asked_back.items()]
+        asked = [
+            (epoch, at - now) for epoch, at in coordinator.sessions.revocation_deadlines.items()
+        ]
         members = [
-            (each.member_id, each.joined, each.changes > 0, now - each._reads_until, each._returned,
-             [(claim.epoch, claim.stage) for claim in each.claims.values()])
+            (each.member_id, each.joined, each.changes > 0, now - each._session_deadline, each._released,
+             [(claim.epoch, claim.state) for claim in each.claims.values()])
             for each in self.members
         ]  # fmt: skip
         sent = [each and (each.request, now - each.at, each.answer) for each in self.sent]
@@ -375,11 +378,13 @@ class World:
                 self.check()
             self.coordinator.settle(self.now)
 
-    def shares(self) -> dict[int, list[int]]:
+    def assignments(self) -> dict[int, list[int]]:
         """Which partitions each living member reads."""
         return {
             number: sorted(
-                where.partition for where in member.claims if member.reads(where) is not None
+                where.partition
+                for where in member.claims
+                if member.readable_claim(where) is not None
             )
             for number, member in enumerate(self.members)
             if self.alive[number] and not self.left[number]
@@ -392,4 +397,4 @@ def state_of(shard: Shard) -> dict[str, object]:
         name: (group.value, group.members, group.claims, group.by_epoch, group.owned)
         for name, group in shard.groups.items()
     }
-    return groups | {"": (shard.transactions.by_id, sorted(shard.transactions.unsettled))}
+    return groups | {"": (shard.transactions.by_id, sorted(shard.transactions.incomplete))}

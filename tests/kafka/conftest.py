@@ -15,7 +15,7 @@ from streambus_client import Admin, Consumer, Producer
 from streambus_client.errors import BrokerUnreachableError
 from streambus_protocol import COORDINATION_TOPIC, coordination_partition
 from tests.repository.conftest import ROOT
-from tests.support.kafka import FRUGAL_JVM, KafkaMissingError, are_wanted, jars, jars_of
+from tests.support.kafka import FRUGAL_JVM, KafkaMissingError, jars, jars_of, kafka_tests_enabled
 from tests.support.ports import free_ports
 
 if TYPE_CHECKING:
@@ -25,7 +25,9 @@ if TYPE_CHECKING:
 EXAMPLES = ROOT / "examples" / "kafka"
 WAIT_S_MAX = 600.0
 ON_REQUEST = [
-    pytest.mark.skipif(not are_wanted(), reason="hatch run kafka:test fetches these programs"),
+    pytest.mark.skipif(
+        not kafka_tests_enabled(), reason="hatch run kafka:test fetches these programs"
+    ),
     pytest.mark.timeout(1800),
 ]
 
@@ -147,7 +149,7 @@ class Site:
             self._output += [(record.value or b"null").decode() for record in records]
         return self._output
 
-    def flow(self, feed: Callable[[], None]) -> None:
+    def feed_until_caught_up(self, feed: Callable[[], None]) -> None:
         """Feed without a pause, until the output has passed everything that was fed before."""
         before = len(self.fed)
 

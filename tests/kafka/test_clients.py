@@ -177,7 +177,7 @@ def test_batches_in_flight_are_stored_once_while_leaders_die(cluster: Site) -> N
             writer.produce("output", value, value)
 
     def progress() -> None:
-        cluster.flow(feed)
+        cluster.feed_until_caught_up(feed)
         feed()  # in flight at the kill
 
     cluster.kill_each_broker(progress)

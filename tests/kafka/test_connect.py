@@ -77,7 +77,7 @@ def wait_for_sink(site: Site) -> list[str]:
 
 def test_source_is_exactly_once_while_brokers_and_the_worker_die(cluster: Site) -> None:
     def flow() -> None:
-        cluster.flow(lambda: write_lines(cluster))
+        cluster.feed_until_caught_up(lambda: write_lines(cluster))
 
     write_lines(cluster)
     worker = Worker(cluster, cluster.kafka)

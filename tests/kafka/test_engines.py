@@ -29,29 +29,29 @@ def example(name: str) -> tuple[str, ...]:
 
 def test_streams_counts_exactly_once_while_brokers_die(cluster: Site) -> None:
     cluster.start(*example("streams"), cluster.kafka)
-    cluster.kill_each_broker(lambda: cluster.flow(cluster.feed))
+    cluster.kill_each_broker(lambda: cluster.feed_until_caught_up(cluster.feed))
     cluster.expect([f"{value[-1]}={int(value) // 10 + 1}" for value in cluster.fed])
 
 
 def test_flink_copies_exactly_once_while_it_and_brokers_die(cluster: Site) -> None:
     job = cluster.start(*example("flink"), cluster.kafka)
-    cluster.kill_each_broker(lambda: cluster.flow(cluster.feed))
-    cluster.flow(cluster.feed)
+    cluster.kill_each_broker(lambda: cluster.feed_until_caught_up(cluster.feed))
+    cluster.feed_until_caught_up(cluster.feed)
     job.kill()
     checkpoints = cluster.folder.glob("checkpoints/*/chk-*/_metadata")
     last = max(checkpoints, key=lambda path: int(path.parent.name.removeprefix("chk-")))
     cluster.start(*example("flink"), cluster.kafka, last.parent.as_uri())
-    cluster.flow(cluster.feed)
+    cluster.feed_until_caught_up(cluster.feed)
     cluster.expect(cluster.fed)
 
 
 def test_spark_copies_everything_through_a_restart_of_the_broker(single: Site) -> None:
     *command, source = example("spark")
     single.start(*command, "--add-opens=java.base/sun.nio.ch=ALL-UNNAMED", source, single.kafka)
-    single.flow(single.feed)
+    single.feed_until_caught_up(single.feed)
     single.servers[1].kill()
     single.servers[1].start()
-    single.flow(single.feed)
+    single.feed_until_caught_up(single.feed)
     single.wait(lambda: set(single.output()) == set(single.fed), "every record")
 
 

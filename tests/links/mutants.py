@@ -7,23 +7,23 @@ import argparse
 import pytest
 
 from streambus_client import ClientError
-from tests.cluster.mutant_injection import planted
+from tests.cluster.mutant_injection import injected
 from tests.links import test_following, test_switching
 from tests.support.seeded_bugs import Mutant
 
 MUTANTS = (
-    Mutant("gap", "links.continuity", "why_broken", "offset < data.log_start_offset", "False",
+    Mutant("gap", "links.continuity", "find_discontinuity", "offset < data.log_start_offset", "False",
            "a copy has a silent hole", "test_retention_follows_and_a_gap_stops_the_copy"),
-    Mutant("tombstone", "links.continuity", "why_broken", "data.forgetting_to >", "0 >",
+    Mutant("tombstone", "links.continuity", "find_discontinuity", "data.forgetting_to >", "0 >",
            "a deleted key lives on", "test_a_missed_tombstone_stops_the_copy"),
-    Mutant("young-copy", "links.continuity", "why_broken", "cleaned_to or 0", "0",
+    Mutant("young-copy", "links.continuity", "find_discontinuity", "cleaned_to or 0", "0",
            "an old table is never copied", "test_a_copy_is_compacted_like_its_source"),
-    Mutant("marks", "links.continuity", "detached", "found is None", "True",
+    Mutant("marks", "links.continuity", "detach_batches", "found is None", "True",
            "a copy is never compacted", "test_a_copy_is_compacted_like_its_source"),
     Mutant("diverged", "links.source_handlers", "SourceHandlers._read", "_diverges(stored, end)",
            "False",
            "two histories mix", "test_an_unclean_election_in_the_source_stops_the_copy"),
-    Mutant("aborted", "links.source_handlers", "SourceHandlers._read", "log.transactions.matters",
+    Mutant("aborted", "links.source_handlers", "SourceHandlers._read", "log.transactions.needs_filtering",
            "False",
            "aborted records count", "test_only_committed_transactions_are_copied"),
     Mutant("unsynced", "links.source_handlers", "SourceHandlers._read",
@@ -33,12 +33,12 @@ MUTANTS = (
     Mutant("never-synced", "links.source_handlers", "SourceHandlers._sync",
            "stored.log.stable_offset >", "0 >",
            "the copy waits for another's sync", "test_the_source_syncs_what_it_hands_out"),
-    Mutant("group-ahead", "links.offsets", "within", "min(offset.offset, end)", "offset.offset",
+    Mutant("group-ahead", "links.offsets", "clamp_offset", "min(offset.offset, end)", "offset.offset",
            "a group skips records", "test_a_group_is_never_ahead_of_the_copy"),
     Mutant("members", "links.service", "_has_members", "bool(group.members)", "False",
            "members lose their place", "test_a_reversal_waits_for_groups_that_read_the_tail"),
     Mutant("open-source", "links.reconciler", "Reconciliation._is_drained",
-           "await self._close(client, writable)", "return True",
+           "await self._fence_source_topics(client, writable)", "return True",
            "both sites take records", "test_repeated_failover_and_failback_loses_nothing"),
     Mutant("not-drained", "links.reconciler", "Reconciliation._is_drained", "end.closed and",
            "True or",
@@ -46,22 +46,22 @@ MUTANTS = (
     Mutant("wrong-side", "links.planner", "_conflict", "former.generation > source.generation",
            "former.generation == 1", "the newer side is cut",
            "test_repeated_failover_and_failback_loses_nothing"),
-    Mutant("tail-unsynced", "partitions.truncated_records", "CutRecords.save",
-           "await node.aside(file.sync)", "pass", "a power cut takes the cut records",
+    Mutant("tail-unsynced", "partitions.truncated_records", "TruncatedRecords.save",
+           "await node.run_in_thread(file.sync)", "pass", "a power cut takes the cut records",
            "test_a_reversal_brings_compacted_records_back"),
     Mutant("cut-again", "partitions.replica_log", "ReplicaLog.rewind", "first_epoch - 1",
            "2**30", "a restart truncates new records",
            "test_repeated_failover_and_failback_loses_nothing"),
-    Mutant("split", "links.truncation", "Truncator._cut_offset", "offset = quiet.offset", "pass",
+    Mutant("split", "links.truncation", "Truncator._truncation_offset", "offset = boundary.offset", "pass",
            "a transaction never ends", "test_a_reversal_splits_no_transaction"),
-    Mutant("superseded", "links.truncation", "Truncator._cut_offset", "compacted or ", "",
+    Mutant("superseded", "links.truncation", "Truncator._truncation_offset", "compacted or ", "",
            "a key is missing", "test_a_reversal_brings_compacted_records_back"),
 )  # fmt: skip
 
 
 def is_caught(mutant: Mutant) -> bool:
     story = {**vars(test_following), **vars(test_switching)}[str(mutant.test)]
-    with planted(mutant):
+    with injected(mutant):
         try:
             story()
         except (AssertionError, ClientError, pytest.fail.Exception):

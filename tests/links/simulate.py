@@ -83,7 +83,7 @@ class Scenario:
         records = await new.records()
         values = {value for _, _, value in records.values()}
         assert len(values) == len(records), "a record is there twice"
-        cut = old.cut_values(orders)
+        cut = old.truncated_values(orders)
         assert not self._aborted & {*values, *cut}
         if now:
             self._acknowledged -= set(cut)

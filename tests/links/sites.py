@@ -129,7 +129,7 @@ class Site(SimulatedCluster):
         assert not status.problems, f"seed {self.seed}"
         return status
 
-    def cut_values(self, topic: LinkTopic) -> list[bytes]:
+    def truncated_values(self, topic: LinkTopic) -> list[bytes]:
         """The records in the files of a reversal."""
         values = self.saved_values(topic.cut_files)
         assert len(values) == topic.cut_records
@@ -158,7 +158,7 @@ class Site(SimulatedCluster):
         await self.ready()
 
 
-async def linked(east: Site, west: Site, *values: bytes, **config: Any) -> None:
+async def create_linked_topic(east: Site, west: Site, *values: bytes, **config: Any) -> None:
     """Have the west copy a topic of one partition with these records."""
     await east.admin.create_topic(TOPIC, partitions=1, config=config)
     await east.write(*values)

@@ -15,7 +15,7 @@ from streambus_broker.network.peers import connect
 from streambus_client import AsyncAdmin, AsyncConsumer, AsyncProducer, TopicPartition
 from streambus_client.errors import BrokerError, LinkNotFoundError
 from streambus_protocol import LinkFetchRequest, LinkFetchResponse, LinkPosition, encode_batch
-from tests.links.sites import COMPACTED, LINK, TOPIC, Site, linked, two_sites
+from tests.links.sites import COMPACTED, LINK, TOPIC, Site, create_linked_topic, two_sites
 
 
 async def stopped(site: Site, why: str) -> None:
@@ -44,7 +44,7 @@ async def test_new_topics_partitions_and_settings_follow(east: Site, west: Site)
 
 @two_sites()
 async def test_only_the_link_changes_a_copy(east: Site, west: Site) -> None:
-    await linked(east, west, b"a")
+    await create_linked_topic(east, west, b"a")
     for attempt in (
         lambda: west.write(b"b"),
         lambda: west.admin.alter_topic(TOPIC, partitions=2),
@@ -83,7 +83,7 @@ async def test_links_that_cannot_work_are_refused(east: Site, west: Site) -> Non
 
 @two_sites()
 async def test_links_in_both_directions_make_no_loop(east: Site, west: Site) -> None:
-    await linked(east, west, b"a")
+    await create_linked_topic(east, west, b"a")
     await west.admin.create_topic("local")
     await east.admin.create_link(LINK, west.address)
     assert [each.topic for each in (await east.caught_up()).topics] == ["local"]
@@ -92,7 +92,7 @@ async def test_links_in_both_directions_make_no_loop(east: Site, west: Site) -> 
 
 @two_sites()
 async def test_a_deleted_link_leaves_copies_for_the_next(east: Site, west: Site) -> None:
-    await linked(east, west, b"a")
+    await create_linked_topic(east, west, b"a")
     await west.admin.delete_link(LINK)
     await east.write(b"b")
     await asyncio.sleep(2)
@@ -109,7 +109,7 @@ async def test_a_deleted_link_leaves_copies_for_the_next(east: Site, west: Site)
 
 @two_sites()
 async def test_only_committed_transactions_are_copied(east: Site, west: Site) -> None:
-    await linked(east, west, b"a")
+    await create_linked_topic(east, west, b"a")
     async with east.aborted(b"aborted"):
         await asyncio.sleep(3)
         [topic] = (await west.admin.link_status(LINK)).topics
@@ -125,7 +125,7 @@ async def test_only_committed_transactions_are_copied(east: Site, west: Site) ->
 
 @two_sites()
 async def test_the_lag_grows_while_the_source_is_silent(east: Site, west: Site) -> None:
-    await linked(east, west, b"a")
+    await create_linked_topic(east, west, b"a")
     await east.disconnect(west)
     await asyncio.sleep(20)
     status = await west.admin.link_status(LINK)
@@ -156,7 +156,7 @@ async def test_a_copy_is_compacted_like_its_source(east: Site, west: Site) -> No
 
 @two_sites()
 async def test_a_missed_tombstone_stops_the_copy(east: Site, west: Site) -> None:
-    await linked(east, west, b"a", **COMPACTED, delete_retention_ms=1000)
+    await create_linked_topic(east, west, b"a", **COMPACTED, delete_retention_ms=1000)
     await east.disconnect(west)
     await east.write(None)
     await asyncio.sleep(6)
@@ -166,7 +166,7 @@ async def test_a_missed_tombstone_stops_the_copy(east: Site, west: Site) -> None
 
 @two_sites()
 async def test_retention_follows_and_a_gap_stops_the_copy(east: Site, west: Site) -> None:
-    await linked(east, west, b"a", retention_ms=4000)
+    await create_linked_topic(east, west, b"a", retention_ms=4000)
     await asyncio.sleep(6)
     assert await west.values() == []
     await east.disconnect(west)
@@ -184,7 +184,7 @@ async def test_retention_follows_and_a_gap_stops_the_copy(east: Site, west: Site
 @two_sites()
 async def test_an_import_that_begins_behind_offset_0_is_no_gap(east: Site, west: Site) -> None:
     """A migration creates its topics first, and fills them from Kafka's log start on."""
-    await linked(east, west, importing=True)
+    await create_linked_topic(east, west, importing=True)
     await east.disconnect(west)
     batch = encode_batch([b"first"], base_timestamp_ms=1, base_offset=100)
     await east.importer.append(TopicPartition(TOPIC, 0), batch, start=0, end=101, log_start=100)
@@ -195,7 +195,7 @@ async def test_an_import_that_begins_behind_offset_0_is_no_gap(east: Site, west:
 
 @two_sites()
 async def test_a_topic_that_is_created_again_stops_the_copy(east: Site, west: Site) -> None:
-    await linked(east, west, b"old")
+    await create_linked_topic(east, west, b"old")
     await east.admin.delete_topic(TOPIC)
     await west.until(lambda link: "does not list" in "".join(link.problems))
     await east.admin.create_topic(TOPIC, partitions=1)
@@ -227,7 +227,7 @@ async def test_an_unclean_election_in_the_source_stops_the_copy(east: Site, west
 
 @two_sites()
 async def test_the_source_syncs_what_it_hands_out(east: Site, west: Site) -> None:
-    await linked(east, west, b"a")
+    await create_linked_topic(east, west, b"a")
     async with AsyncProducer(east.address, acks=1, random=east.random) as producer:
         await producer.send(TOPIC, b"b")
     await asyncio.sleep(0.05)
@@ -238,7 +238,7 @@ async def test_the_source_syncs_what_it_hands_out(east: Site, west: Site) -> Non
 
 @two_sites()
 async def test_records_that_come_during_a_sync_wait_for_the_next(east: Site, west: Site) -> None:
-    await linked(east, west, b"a")
+    await create_linked_topic(east, west, b"a")
     assert east.machines[1].broker is not None
     node = east.machines[1].broker.node
     stored = node.replicas[node.logs[TOPIC, 0].partition_id].stored
@@ -262,7 +262,7 @@ async def test_records_that_come_during_a_sync_wait_for_the_next(east: Site, wes
 
 @two_sites()
 async def test_groups_follow_unless_they_read_the_copy(east: Site, west: Site) -> None:
-    await linked(east, west, b"a", b"b", b"c")
+    await create_linked_topic(east, west, b"a", b"b", b"c")
     for offset in (2, 1):
         await east.commit("billing", offset)
         await asyncio.sleep(3)
@@ -282,7 +282,7 @@ async def test_groups_follow_unless_they_read_the_copy(east: Site, west: Site) -
 
 @two_sites()
 async def test_a_group_is_never_ahead_of_the_copy(east: Site, west: Site) -> None:
-    await linked(east, west, b"a")
+    await create_linked_topic(east, west, b"a")
     async with east.aborted(b"not copied"):
         await east.commit("billing", 2)
         await asyncio.sleep(3)
@@ -291,7 +291,7 @@ async def test_a_group_is_never_ahead_of_the_copy(east: Site, west: Site) -> Non
 
 @two_sites()
 async def test_a_gap_stops_a_copy_that_is_still_empty(east: Site, west: Site) -> None:
-    await linked(east, west, retention_ms=1000)
+    await create_linked_topic(east, west, retention_ms=1000)
     await east.disconnect(west)
     await east.write(b"missed")
     await asyncio.sleep(4)
@@ -301,7 +301,7 @@ async def test_a_gap_stops_a_copy_that_is_still_empty(east: Site, west: Site) ->
 
 @two_sites()
 async def test_a_new_link_refuses_copies_of_other_topics(east: Site, west: Site) -> None:
-    await linked(east, west, b"a")
+    await create_linked_topic(east, west, b"a")
     await west.admin.delete_link(LINK)
     await east.admin.delete_topic(TOPIC)
     await east.admin.create_topic(TOPIC)
@@ -333,7 +333,7 @@ async def test_health_names_a_blocked_link_and_backup(east: Site, west: Site) ->
         assert health.ready
         return {each.name for each in health.components if each.status == "failed"}
 
-    await linked(east, west, b"a")
+    await create_linked_topic(east, west, b"a")
     await west.admin.start_backup("s3://bucket/west")
     assert not await failed()
     await west.disconnect(east)

@@ -38,6 +38,6 @@ def test_offsets_beyond_the_size_of_a_request_are_copied() -> None:
             assert copied == {"first": 1} | dict.fromkeys(names, PARTITIONS)
             for machine in west.machines.values():  # the quorum uses the same connection
                 assert machine.broker is not None
-                assert not machine.broker.node.server.closed_for
+                assert not machine.broker.node.server.close_counts
 
     east.run(program, limit_s=600)

@@ -6,13 +6,13 @@ import asyncio
 
 from streambus_client import TopicPartition
 from tests.cluster.backup.test_backup_faults import roles
-from tests.links.sites import COMPACTED, LINK, TOPIC, Site, linked, two_sites
+from tests.links.sites import COMPACTED, LINK, TOPIC, Site, create_linked_topic, two_sites
 from tests.links.test_following import stopped
 
 
 @two_sites(1, 3)
 async def test_the_promoted_copy_has_lost_a_common_record(east: Site, west: Site) -> None:
-    await linked(east, west, b"a")
+    await create_linked_topic(east, west, b"a")
     _controller, leader, follower = await roles(west)
     await west.admin.alter_topic(TOPIC, config={"min_insync_replicas": 1})
     await west.admin.reassign({TopicPartition(TOPIC, 0): (leader, follower)})
@@ -34,7 +34,7 @@ async def test_the_promoted_copy_has_lost_a_common_record(east: Site, west: Site
 
 @two_sites()
 async def test_compacted_batch_is_not_a_loss(east: Site, west: Site) -> None:
-    await linked(east, west)
+    await create_linked_topic(east, west)
     keys = (b"superseded", b"kept")
     await asyncio.gather(*(east.write(b"old", key=key) for key in keys))  # one batch
     await west.admin.promote_link(LINK)

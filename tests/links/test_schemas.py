@@ -6,7 +6,7 @@ import pytest
 
 from streambus_broker import EmbeddedBroker
 from streambus_broker.controller.schemas import SchemaRecord, Schemas
-from streambus_broker.links.schema_plan import RANGE_IDS, next_own_id
+from streambus_broker.links.schema_plan import RANGE_IDS, next_local_id
 from streambus_client import Admin
 from streambus_client.errors import BrokerError
 from tests.support.waiting import wait_until
@@ -96,7 +96,7 @@ def test_clusters_that_copy_each_other_settle_in_different_ranges():
     for step in range(6):
         for is_greater, (own, other) in enumerate((clusters, clusters[::-1])):
             before, ids = own.next_id, set(other.records)
-            own.next_id = next_own_id(own, ids, is_greater=bool(is_greater))
+            own.next_id = next_local_id(own, ids, is_greater=bool(is_greater))
             assert step == 0 or own.next_id == before
             assert own.next_id not in ids
             for each in {*ids, own.next_id}:

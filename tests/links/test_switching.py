@@ -9,12 +9,12 @@ import pytest
 
 from streambus_broker.config.topics import MOVED_TO
 from streambus_broker.controller.state import ClusterState
-from streambus_broker.coordinators.entries import Kept
-from streambus_broker.coordinators.txn.state import hold
+from streambus_broker.coordinators.entries import OffsetUpdate
+from streambus_broker.coordinators.txn.state import store_pending_offsets
 from streambus_client import AsyncAdmin, AsyncConsumer, AsyncProducer
 from streambus_client.errors import BrokerError, RequestTimedOutError
 from streambus_protocol import TransactionMarker
-from tests.links.sites import COMPACTED, LINK, TOPIC, Site, linked, send_now, two_sites
+from tests.links.sites import COMPACTED, LINK, TOPIC, Site, create_linked_topic, send_now, two_sites
 
 
 async def reverse(old: Site, new: Site) -> list[bytes]:
@@ -25,12 +25,12 @@ async def reverse(old: Site, new: Site) -> list[bytes]:
     await old.power_cut()
     [topic] = (await old.caught_up()).topics
     assert await old.records() == await new.records()
-    return old.cut_values(topic)
+    return old.truncated_values(topic)
 
 
 @two_sites()
 async def test_repeated_failover_and_failback_loses_nothing(east: Site, west: Site) -> None:
-    await linked(east, west)
+    await create_linked_topic(east, west)
     for count, (old, new) in enumerate([(east, west), (west, east)] * 2, 1):
         await old.write(b"%d" % count)
         await old.commit("billing", count)
@@ -47,7 +47,7 @@ async def test_repeated_failover_and_failback_loses_nothing(east: Site, west: Si
 
 @two_sites()
 async def test_a_promotion_waits_for_open_transactions(east: Site, west: Site) -> None:
-    await linked(east, west)
+    await create_linked_topic(east, west)
     async with east.producer.transaction() as transaction:
         await send_now(transaction, b"a")
         with pytest.raises(RequestTimedOutError):
@@ -59,7 +59,7 @@ async def test_a_promotion_waits_for_open_transactions(east: Site, west: Site) -
 
 @two_sites()
 async def test_a_promotion_takes_the_newest_topic_along(east: Site, west: Site) -> None:
-    await linked(east, west)
+    await create_linked_topic(east, west)
     await east.admin.create_topic("new")
     await east.write(b"a", topic="new")
     await west.admin.promote_link(LINK)
@@ -68,7 +68,7 @@ async def test_a_promotion_takes_the_newest_topic_along(east: Site, west: Site) 
 
 @two_sites()
 async def test_a_lagging_promotion_leaves_the_source_open(east: Site, west: Site) -> None:
-    await linked(east, west)
+    await create_linked_topic(east, west)
     async with east.producer.transaction() as transaction:
         await send_now(transaction, b"a")
         await asyncio.sleep(11)
@@ -81,7 +81,7 @@ async def test_a_lagging_promotion_leaves_the_source_open(east: Site, west: Site
 
 @two_sites(3)
 async def test_reversal_truncates_replicas_and_saves_tail(east: Site, west: Site) -> None:
-    await linked(east, west, b"a")
+    await create_linked_topic(east, west, b"a")
     await east.disconnect(west)
     await east.write(b"x", b"y", b"z")
     await east.commit("only-east", 4)
@@ -102,7 +102,7 @@ async def test_reversal_truncates_replicas_and_saves_tail(east: Site, west: Site
 
 @two_sites()
 async def test_a_reversal_waits_for_groups_that_read_the_tail(east: Site, west: Site) -> None:
-    await linked(east, west, b"a")
+    await create_linked_topic(east, west, b"a")
     await west.admin.promote_link(LINK, now=True)
     await east.write(b"x")
     await west.write(b"b")
@@ -119,7 +119,7 @@ async def test_a_reversal_waits_for_groups_that_read_the_tail(east: Site, west: 
 
 @two_sites()
 async def test_a_reversal_splits_no_transaction(east: Site, west: Site) -> None:
-    await linked(east, west, b"a")
+    await create_linked_topic(east, west, b"a")
     async with east.aborted(b"aborted"):
         await asyncio.sleep(1)
     async with (
@@ -139,7 +139,7 @@ async def test_a_reversal_splits_no_transaction(east: Site, west: Site) -> None:
 
 @two_sites()
 async def test_a_reversal_brings_compacted_records_back(east: Site, west: Site) -> None:
-    await linked(east, west, b"common", **COMPACTED)
+    await create_linked_topic(east, west, b"common", **COMPACTED)
     await east.write(b"last", key=b"other")
     await west.caught_up()
     await west.admin.promote_link(LINK, now=True)
@@ -151,7 +151,7 @@ async def test_a_reversal_brings_compacted_records_back(east: Site, west: Site) 
 
 @two_sites()
 async def test_a_late_reversal_begins_where_the_new_source_does(east: Site, west: Site) -> None:
-    await linked(east, west, b"a")
+    await create_linked_topic(east, west, b"a")
     await west.admin.promote_link(LINK)
     await west.write(b"b")
     await west.admin.alter_topic(TOPIC, config={"retention_ms": 0})
@@ -164,14 +164,14 @@ async def test_a_late_reversal_begins_where_the_new_source_does(east: Site, west
 
 @two_sites()
 async def test_a_promotion_refuses_a_source_that_is_being_filled(east: Site, west: Site) -> None:
-    await linked(east, west, importing=True, imported_from="kafka")
+    await create_linked_topic(east, west, importing=True, imported_from="kafka")
     with pytest.raises(BrokerError, match="a migration or a restore"):
         await west.admin.promote_link(LINK)
 
 
 @two_sites()
 async def test_a_promotion_during_a_reversal_hides_nothing(east: Site, west: Site) -> None:
-    await linked(east, west, b"common", **COMPACTED)
+    await create_linked_topic(east, west, b"common", **COMPACTED)
     await west.admin.promote_link(LINK, now=True)
     await east.write(b"x", key=b"other")
     await asyncio.sleep(2)
@@ -185,13 +185,13 @@ async def test_a_promotion_during_a_reversal_hides_nothing(east: Site, west: Sit
         await east.disconnect(west)
     [topic] = (await east.admin.promote_link(LINK, now=True)).topics
     named = (topic.problem or "").partition("see ")[2]
-    assert east.cut_values(replace(topic, cut_files=(named,))) == [b"common"]
+    assert east.truncated_values(replace(topic, cut_files=(named,))) == [b"common"]
     assert await east.offset("g") == 0
 
 
 @two_sites()
 async def test_a_source_is_promoted_to_one_cluster_only(east: Site, west: Site) -> None:
-    await linked(east, west, b"a")
+    await create_linked_topic(east, west, b"a")
     closed = {"importing": True, "imported_from": f"{MOVED_TO}north:9092 (id 7)"}
     await east.admin.alter_topic(TOPIC, config=closed)
     await west.until(lambda link: "moved to north" in (link.problem or ""))
@@ -201,13 +201,13 @@ async def test_a_source_is_promoted_to_one_cluster_only(east: Site, west: Site) 
 
 @two_sites()
 async def test_a_promotion_waits_for_offsets_in_transactions(east: Site, west: Site) -> None:
-    await linked(east, west, b"a")
+    await create_linked_topic(east, west, b"a")
     await east.commit("g", 0)
     broker = east.machines[1].broker
     assert broker is not None
     coordinator = broker.coordinators.of("g")
-    held = Kept(broker.node.logs[TOPIC, 0].partition_id, TOPIC, 0, 1, -1, "")
-    coordinator.store(hold(coordinator.shard.transactions, "g", 5, 0, [held]))
+    held = OffsetUpdate(broker.node.logs[TOPIC, 0].partition_id, TOPIC, 0, 1, -1, "")
+    coordinator.store(store_pending_offsets(coordinator.shard.transactions, "g", 5, 0, [held]))
     with pytest.raises(RequestTimedOutError, match="still hold offsets"):
         await west.admin.promote_link(LINK, timeout=4)
     coordinator.transactor.release(TransactionMarker(0, 5, 0, True, True))
@@ -217,7 +217,7 @@ async def test_a_promotion_waits_for_offsets_in_transactions(east: Site, west: S
 
 @two_sites()
 async def test_a_reversal_names_the_topics_that_it_leaves(east: Site, west: Site) -> None:
-    await linked(east, west, b"a")
+    await create_linked_topic(east, west, b"a")
     await west.admin.promote_link(LINK, now=True)
     for site, name in ((east, "both"), (west, "both"), (east, "east")):
         await site.admin.create_topic(name)
@@ -236,7 +236,7 @@ def test_of_two_simultaneous_promotions_one_succeeds() -> None:
 
     async def program() -> list[str]:
         async with east.connected(), west.connected(), north.connected():
-            await linked(east, west, b"a")
+            await create_linked_topic(east, west, b"a")
             await north.admin.create_link(LINK, east.address)
             await north.caught_up()
             [copy] = (await north.admin.describe_topic(TOPIC)).partitions
@@ -258,7 +258,7 @@ def test_of_two_simultaneous_promotions_one_succeeds() -> None:
 
 @two_sites()
 async def test_a_link_stays_until_its_reversal_has_set_groups_back(east: Site, west: Site) -> None:
-    await linked(east, west, b"a")
+    await create_linked_topic(east, west, b"a")
     await west.admin.promote_link(LINK, now=True)
     await east.write(b"x")
     async with AsyncConsumer(

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 COMMAND = [sys.executable, "-c", "from streambus_migrate.cli import main; main()"]
 
 
-class Move:
+class MigrationRunner:
     """A migration from one address to another, by a plan in a folder.
 
     Args:

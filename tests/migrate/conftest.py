@@ -8,7 +8,7 @@ import pytest
 
 from streambus_broker import BrokerConfig
 from streambus_broker.embedded import EmbeddedBroker
-from tests.migrate.cluster import Move
+from tests.migrate.cluster import MigrationRunner
 from tests.support.kafka_client import KafkaClient
 
 if TYPE_CHECKING:
@@ -36,5 +36,5 @@ def client(source: EmbeddedBroker) -> Iterator[KafkaClient]:
 
 
 @pytest.fixture
-def move(tmp_path: Path, source: EmbeddedBroker, target: EmbeddedBroker) -> Move:
-    return Move(tmp_path, source.kafka_address or "", target.address)
+def move(tmp_path: Path, source: EmbeddedBroker, target: EmbeddedBroker) -> MigrationRunner:
+    return MigrationRunner(tmp_path, source.kafka_address or "", target.address)

@@ -34,9 +34,9 @@ class FakeRegistry:
         every = "deleted" in query
         match method, path:
             case "GET", ["subjects"]:
-                return [each for each in self.versions if every or self._living(each)]
+                return [each for each in self.versions if every or self._active_versions(each)]
             case "GET", ["subjects", subject, "versions"]:
-                found = self.versions.get(subject, {}) if every else self._living(subject)
+                found = self.versions.get(subject, {}) if every else self._active_versions(subject)
                 return list(found) or None
             case "GET", ["subjects", subject, "versions", version]:
                 return self.versions.get(subject, {}).get(int(version))
@@ -71,14 +71,14 @@ class FakeRegistry:
                 return body
         return 405
 
-    def _living(self, subject: str) -> list[int]:
+    def _active_versions(self, subject: str) -> list[int]:
         return [
             each for each in self.versions.get(subject, ()) if (subject, each) not in self.deleted
         ]
 
 
 @contextmanager
-def playing(registry: FakeRegistry) -> Iterator[str]:
+def running_registry(registry: FakeRegistry) -> Iterator[str]:
     """Serve a registry; give its address."""
 
     class Handler(BaseHTTPRequestHandler):

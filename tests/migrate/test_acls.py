@@ -20,7 +20,7 @@ from streambus_migrate.acls import (
     TRANSACTION,
     WRITE,
     Rule,
-    grants_of,
+    convert_acls,
     user_of,
 )
 
@@ -35,7 +35,7 @@ def rule(
 
 
 def test_rules_with_a_counterpart_are_granted() -> None:
-    converted = grants_of(
+    converted = convert_acls(
         [
             rule(READ), rule(DESCRIBE), rule(WRITE, "log.", pattern=PREFIXED),
             rule(READ, "*", GROUP), rule(WRITE, "x", TRANSACTION), rule(DESCRIBE, "x", TRANSACTION),
@@ -74,7 +74,7 @@ def test_rules_with_a_counterpart_are_granted() -> None:
     ids=["host", "everybody", "part", "describe", "cluster", "offsets", "star", "colon", "space"],
 )
 def test_rules_without_equivalent_need_manual_review(given: Rule, said: str) -> None:
-    converted = grants_of([given])
+    converted = convert_acls([given])
     assert converted.grants == {}
     [(listed, reason)] = converted.undecided
     assert listed == given
@@ -84,21 +84,21 @@ def test_rules_without_equivalent_need_manual_review(given: Rule, said: str) -> 
 def test_denied_permission_is_not_granted() -> None:
     denied = rule(READ, "orders.secret", permission=DENY, user="*")
     whole = rule(READ, "orders.", pattern=PREFIXED)
-    converted = grants_of([denied, whole, rule(WRITE, "orders.secret"), rule(READ, "others")])
+    converted = convert_acls([denied, whole, rule(WRITE, "orders.secret"), rule(READ, "others")])
     assert converted.grants == {"alice": ("write orders.secret", "read others")}
     assert [each for each, _ in converted.undecided] == [denied, whole]
     assert "denies User:* to read topic orders.secret" in str(denied)
 
 
 def test_grant_implies_no_denied_permission() -> None:
-    assert not grants_of([rule(READ), rule(DESCRIBE, permission=DENY)]).grants
+    assert not convert_acls([rule(READ), rule(DESCRIBE, permission=DENY)]).grants
     managing = [rule(each) for each in (CREATE, DELETE, ALTER)]
-    assert not grants_of([*managing, rule(ALTER_CONFIGS, permission=DENY)]).grants
+    assert not convert_acls([*managing, rule(ALTER_CONFIGS, permission=DENY)]).grants
 
 
 def test_two_principals_do_not_become_one_user() -> None:
     rules = [rule(READ, "test", user="CN=app,OU=test"), rule(READ, user="CN=app,OU=production")]
-    converted = grants_of(rules)
+    converted = convert_acls(rules)
     assert not converted.grants
     assert [each for each, _ in converted.undecided] == rules
 

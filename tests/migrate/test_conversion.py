@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from streambus_migrate.config.conversion import Conversion, convert
-from streambus_migrate.config.kinds import TABLES, recognise
+from streambus_migrate.config.kinds import TABLES, detect_table
 from streambus_migrate.config.properties import parse
-from streambus_migrate.config.rules import Disposition, becomes, not_needed, table
+from streambus_migrate.config.rules import Disposition, maps_to, not_needed, table
 from streambus_migrate.config.values import integer
 from streambus_migrate.errors import UnknownKindError
 
@@ -235,7 +235,7 @@ def test_byte_order_mark_is_explained() -> None:
     finding = convert(section, TABLES["topic"]).findings[0]
     assert finding.fate is Disposition.UNKNOWN
     assert "byte order mark" in finding.reason
-    assert recognise("f", section).kind == "topic"
+    assert detect_table("f", section).kind == "topic"
 
 
 def test_byte_order_mark_before_a_comment_changes_nothing() -> None:
@@ -254,7 +254,7 @@ def test_byte_order_mark_before_a_comment_changes_nothing() -> None:
 )
 def test_kind_is_recognised(text: str, kind: str) -> None:
     (section,) = parse("f", text.encode())
-    assert recognise("f", section).kind == kind
+    assert detect_table("f", section).kind == kind
 
 
 @pytest.mark.parametrize(
@@ -268,7 +268,7 @@ def test_kind_is_recognised(text: str, kind: str) -> None:
 def test_kind_is_required_if_content_is_ambiguous(text: str, candidates: list[str]) -> None:
     (section,) = parse("f", text.encode())
     with pytest.raises(UnknownKindError, match="--kind") as caught:
-        recognise("f", section)
+        detect_table("f", section)
     assert caught.value.candidates == candidates
 
 
@@ -276,4 +276,4 @@ def test_table_rejects_duplicate_key() -> None:
     with pytest.raises(ValueError, match="twice"):
         table(not_needed("because of this", "a b"), not_needed("because of that", "b"))
     with pytest.raises(ValueError, match="twice"):
-        table(becomes("a", "x", integer), becomes("a", "x", integer))
+        table(maps_to("a", "x", integer), maps_to("a", "x", integer))

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from streambus_client import Admin, Consumer, Importer, Record, TopicPartition
-from streambus_migrate.checking.report import seal_of
+from streambus_migrate.checking.report import report_checksum
 from streambus_protocol import Codec, iterate_batches, kafka
 from streambus_protocol.kafka.messages.api_versions import ApiVersionsRequest
 from streambus_protocol.kafka.messages.delete_records import (
@@ -19,7 +19,7 @@ from streambus_protocol.kafka.messages.delete_records import (
     DeleteRecordsRequest,
     DeleteRecordsTopic,
 )
-from tests.migrate.cluster import COMMAND, Move, fill
+from tests.migrate.cluster import COMMAND, MigrationRunner, fill
 
 if TYPE_CHECKING:
     from streambus_broker.embedded import EmbeddedBroker
@@ -29,7 +29,7 @@ pytest.importorskip("crc32c", reason="the extra 'kafka' is not installed")
 
 
 def test_all_record_fields_are_copied(
-    source: EmbeddedBroker, target: EmbeddedBroker, client: KafkaClient, move: Move
+    source: EmbeddedBroker, target: EmbeddedBroker, client: KafkaClient, move: MigrationRunner
 ) -> None:
     with Admin(source.address) as admin:
         admin.create_topic(
@@ -45,7 +45,7 @@ def test_all_record_fields_are_copied(
     assert report["holds"]
     assert report["whole"]
     assert report["records"] == 16
-    assert report["seal"] == seal_of(report)
+    assert report["seal"] == report_checksum(report)
     with Admin(target.address) as admin:
         found = admin.describe_topic("orders")
         assert found.config["retention_ms"] == "-1"
@@ -62,7 +62,7 @@ def test_all_record_fields_are_copied(
 
 
 def test_one_changed_byte_in_a_million_records_is_found(
-    target: EmbeddedBroker, client: KafkaClient, move: Move, source: EmbeddedBroker
+    target: EmbeddedBroker, client: KafkaClient, move: MigrationRunner, source: EmbeddedBroker
 ) -> None:
     with Admin(source.address) as admin:
         admin.create_topic("t", partitions=1)
@@ -97,7 +97,7 @@ def test_one_changed_byte_in_a_million_records_is_found(
 
 
 def test_copier_that_is_killed_repeatedly_copies_each_record_once(
-    source: EmbeddedBroker, client: KafkaClient, move: Move
+    source: EmbeddedBroker, client: KafkaClient, move: MigrationRunner
 ) -> None:
     with Admin(source.address) as admin:
         admin.create_topic("t", partitions=3)
@@ -138,7 +138,7 @@ def test_copier_that_is_killed_repeatedly_copies_each_record_once(
 
 
 def test_recreated_topic_is_stopped(
-    source: EmbeddedBroker, client: KafkaClient, move: Move
+    source: EmbeddedBroker, client: KafkaClient, move: MigrationRunner
 ) -> None:
     with Admin(source.address) as admin:
         for name in ("again", "gone", "grown", "fine"):
@@ -168,7 +168,7 @@ def test_recreated_topic_is_stopped(
 
 
 def test_early_deletion_at_source_is_reported(
-    source: EmbeddedBroker, client: KafkaClient, move: Move
+    source: EmbeddedBroker, client: KafkaClient, move: MigrationRunner
 ) -> None:
     with Admin(source.address) as admin, Importer(move.target) as importer:
         admin.create_topic("t", partitions=1)
@@ -191,7 +191,7 @@ def delete_before(client: KafkaClient, offset: int) -> None:
 
 
 def test_plan_reports_topic_write_rates(
-    source: EmbeddedBroker, client: KafkaClient, move: Move
+    source: EmbeddedBroker, client: KafkaClient, move: MigrationRunner
 ) -> None:
     with Admin(source.address) as admin:
         for name in ("busy", "calm"):

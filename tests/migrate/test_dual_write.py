@@ -22,7 +22,7 @@ from streambus_protocol.kafka.messages.produce import (
     ProduceRequest,
     TopicProduceData,
 )
-from tests.migrate.cluster import Move, fill
+from tests.migrate.cluster import MigrationRunner, fill
 from tests.support.kafka_client import KafkaClient
 from tests.support.ports import free_ports
 
@@ -40,7 +40,9 @@ def target(tmp_path: Path) -> Iterator[EmbeddedBroker]:
 
 
 @pytest.fixture
-def planned(source: EmbeddedBroker, target: EmbeddedBroker, move: Move) -> Move:
+def planned(
+    source: EmbeddedBroker, target: EmbeddedBroker, move: MigrationRunner
+) -> MigrationRunner:
     with Admin(source.address) as admin:
         admin.create_topic("t", partitions=2)
     move.make_plan()
@@ -59,7 +61,7 @@ def read(address: str, count: int) -> list[tuple[int, int, bytes | None, bytes |
 
 
 def test_both_clusters_get_each_record_with_either_primary(
-    source: EmbeddedBroker, target: EmbeddedBroker, planned: Move
+    source: EmbeddedBroker, target: EmbeddedBroker, planned: MigrationRunner
 ) -> None:
     with dual_write(str(planned.plan), target.kafka_address or "") as address:
         with KafkaClient(address) as client:
@@ -80,7 +82,7 @@ def test_both_clusters_get_each_record_with_either_primary(
 
 
 def test_an_idempotent_producer_keeps_its_id_over_a_cutover(
-    source: EmbeddedBroker, target: EmbeddedBroker, planned: Move
+    source: EmbeddedBroker, target: EmbeddedBroker, planned: MigrationRunner
 ) -> None:
     """Another producer may have the same id in StreamBus; its records must not hide these."""
     with KafkaClient(target.kafka_address or "") as client:
@@ -104,7 +106,7 @@ def test_an_idempotent_producer_keeps_its_id_over_a_cutover(
 
 
 def test_unsupported_requests_get_explanatory_errors(
-    source: EmbeddedBroker, target: EmbeddedBroker, planned: Move
+    source: EmbeddedBroker, target: EmbeddedBroker, planned: MigrationRunner
 ) -> None:
     with (
         dual_write(str(planned.plan), target.kafka_address or "") as address,
@@ -125,7 +127,7 @@ def test_unsupported_requests_get_explanatory_errors(
 
 
 def test_rejected_acks_0_produce_closes_connection(
-    source: EmbeddedBroker, target: EmbeddedBroker, planned: Move
+    source: EmbeddedBroker, target: EmbeddedBroker, planned: MigrationRunner
 ) -> None:
     def send(client: KafkaClient, partition: int) -> None:
         batch = kafka.encode_record_batch([b"1"], base_timestamp_ms=1)
@@ -144,7 +146,7 @@ def test_rejected_acks_0_produce_closes_connection(
 
 
 def test_concurrent_cutover_closes_listener(
-    source: EmbeddedBroker, target: EmbeddedBroker, planned: Move
+    source: EmbeddedBroker, target: EmbeddedBroker, planned: MigrationRunner
 ) -> None:
     with (
         pytest.raises(StoppedError, match="start dual-write again"),
@@ -158,7 +160,7 @@ def test_concurrent_cutover_closes_listener(
 
 
 def test_killed_process_loses_no_record(
-    source: EmbeddedBroker, target: EmbeddedBroker, planned: Move
+    source: EmbeddedBroker, target: EmbeddedBroker, planned: MigrationRunner
 ) -> None:
     planned.run("cutover", "--quiet", "0.1")
     listen = ("--listen", "127.0.0.1:0", "--target-kafka", target.kafka_address or "")
@@ -196,7 +198,7 @@ def test_producers_continue_while_secondary_is_down(tmp_path: Path, away: str) -
     with broker("source") as source, broker("target") as target:
         with Admin(source.address) as admin:
             admin.create_topic("t", partitions=2)
-        move = Move(tmp_path, source.kafka_address or "", target.address)
+        move = MigrationRunner(tmp_path, source.kafka_address or "", target.address)
         move.make_plan()
         move.run("topics")
         if away == "Kafka":

@@ -10,9 +10,9 @@ import pytest
 
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_client import Admin, Importer, Producer, TopicPartition
-from streambus_migrate.comparison import Comparison, Piece, piece_of_kafka
+from streambus_migrate.comparison import ComparableBatch, Comparison, wrap_source_batch
 from streambus_protocol import kafka
-from tests.migrate.cluster import Move, fill
+from tests.migrate.cluster import MigrationRunner, fill
 from tests.migrate.real.programs import producer_of, read_all
 from tests.migrate.test_copy import delete_before
 from tests.migrate.test_switching import read
@@ -32,7 +32,7 @@ def target() -> Iterator[EmbeddedBroker]:
 
 
 @pytest.fixture
-def copied(source: EmbeddedBroker, client: KafkaClient, move: Move) -> Move:
+def copied(source: EmbeddedBroker, client: KafkaClient, move: MigrationRunner) -> MigrationRunner:
     """A topic with two records, and its copy."""
     with Admin(source.address) as admin:
         admin.create_topic("t", partitions=1, config={"retention_ms": -1})
@@ -65,7 +65,7 @@ def values_of(broker: EmbeddedBroker) -> list[bytes | None]:
 
 
 def test_stray_kafka_record_is_not_mistaken_for_rolled_back_record(
-    source: EmbeddedBroker, target: EmbeddedBroker, copied: Move
+    source: EmbeddedBroker, target: EmbeddedBroker, copied: MigrationRunner
 ) -> None:
     copied.run(*CUTOVER)
     write(target, b"2", b"3")
@@ -76,14 +76,14 @@ def test_stray_kafka_record_is_not_mistaken_for_rolled_back_record(
     write(target, b"it still takes records")
 
 
-def test_open_transaction_blocks_cutover(source: EmbeddedBroker, copied: Move) -> None:
+def test_open_transaction_blocks_cutover(source: EmbeddedBroker, copied: MigrationRunner) -> None:
     with transaction(source, b"open"):
         write(source, b"acknowledged, and not readable yet")
         assert "open transaction at offset 2" in copied.run(*CUTOVER, code=7)
 
 
 def test_a_rollback_waits_for_transactions_and_translates_offsets(
-    source: EmbeddedBroker, target: EmbeddedBroker, copied: Move
+    source: EmbeddedBroker, target: EmbeddedBroker, copied: MigrationRunner
 ) -> None:
     copied.run(*CUTOVER)
     with transaction(target, b"2"):
@@ -106,7 +106,7 @@ def test_a_rollback_waits_for_transactions_and_translates_offsets(
 
 
 def test_rollback_reports_records_deleted_on_target(
-    source: EmbeddedBroker, target: EmbeddedBroker, copied: Move
+    source: EmbeddedBroker, target: EmbeddedBroker, copied: MigrationRunner
 ) -> None:
     copied.run(*CUTOVER)
     write(target, b"2", b"3", b"4")
@@ -120,7 +120,7 @@ def test_rollback_reports_records_deleted_on_target(
 
 
 def test_a_rollback_names_a_deletion_within_a_batch(
-    source: EmbeddedBroker, target: EmbeddedBroker, copied: Move
+    source: EmbeddedBroker, target: EmbeddedBroker, copied: MigrationRunner
 ) -> None:
     copied.run(*CUTOVER)
     with KafkaClient(target.kafka_address or "") as client:
@@ -133,7 +133,7 @@ def test_a_rollback_names_a_deletion_within_a_batch(
 
 @pytest.mark.parametrize("left", [[b"2", b"3"], [b"3"], []], ids=["batch", "record", "nothing"])
 def test_cutover_does_not_resurrect_deleted_records(
-    target: EmbeddedBroker, client: KafkaClient, copied: Move, left: list[bytes]
+    target: EmbeddedBroker, client: KafkaClient, copied: MigrationRunner, left: list[bytes]
 ) -> None:
     fill(client, "t", 0, b"2", b"3")
     copied.run("copy", "--until-caught-up")
@@ -143,7 +143,7 @@ def test_cutover_does_not_resurrect_deleted_records(
 
 
 def test_a_rollback_knows_partitions_without_a_checkpoint(
-    source: EmbeddedBroker, target: EmbeddedBroker, copied: Move
+    source: EmbeddedBroker, target: EmbeddedBroker, copied: MigrationRunner
 ) -> None:
     with Admin(target.address) as admin, Producer(target.address) as producer:
         admin.alter_topic("t", partitions=2, config={"importing": None})
@@ -157,10 +157,10 @@ def test_a_rollback_knows_partitions_without_a_checkpoint(
 
 
 def test_a_copy_never_flows_back_into_its_source(
-    source: EmbeddedBroker, target: EmbeddedBroker, copied: Move, tmp_path: Path
+    source: EmbeddedBroker, target: EmbeddedBroker, copied: MigrationRunner, tmp_path: Path
 ) -> None:
     assert "Kafka has every record" in copied.run("rollback")
-    backwards = Move(tmp_path, target.kafka_address or "", source.address)
+    backwards = MigrationRunner(tmp_path, target.kafka_address or "", source.address)
     backwards.make_plan()
     assert "was not made by a migration" in backwards.run("topics", code=7)
     for command in (("copy", "--until-caught-up"), CUTOVER, ("rollback",)):
@@ -170,7 +170,7 @@ def test_a_copy_never_flows_back_into_its_source(
 
 
 def test_a_new_plan_does_not_continue_the_copy_of_an_older_topic(
-    source: EmbeddedBroker, target: EmbeddedBroker, copied: Move
+    source: EmbeddedBroker, target: EmbeddedBroker, copied: MigrationRunner
 ) -> None:
     with Admin(source.address) as admin:
         admin.delete_topic("t")
@@ -184,7 +184,7 @@ def test_a_new_plan_does_not_continue_the_copy_of_an_older_topic(
 
 
 def test_a_copy_does_not_continue_another_history_with_the_same_epoch(
-    source: EmbeddedBroker, target: EmbeddedBroker, copied: Move
+    source: EmbeddedBroker, target: EmbeddedBroker, copied: MigrationRunner
 ) -> None:
     lost = kafka.encode_record_batch([b"lost"], base_timestamp_ms=1, base_offset=2, leader_epoch=0)
     with Importer(target.address) as importer:
@@ -195,7 +195,7 @@ def test_a_copy_does_not_continue_another_history_with_the_same_epoch(
 
 
 def test_a_copy_without_its_first_records_does_not_verify(
-    target: EmbeddedBroker, copied: Move
+    target: EmbeddedBroker, copied: MigrationRunner
 ) -> None:
     with KafkaClient(target.kafka_address or "") as client:
         delete_before(client, 1)
@@ -203,7 +203,7 @@ def test_a_copy_without_its_first_records_does_not_verify(
 
 
 def test_group_can_cut_over_alone_once_planned(
-    source: EmbeddedBroker, target: EmbeddedBroker, copied: Move
+    source: EmbeddedBroker, target: EmbeddedBroker, copied: MigrationRunner
 ) -> None:
     write(source, b"2", b"3")
     read(source.address, 3, group="late")
@@ -215,8 +215,8 @@ def test_group_can_cut_over_alone_once_planned(
     assert read(target.address, 1, group="late") == [(3, b"3")]
 
 
-def piece(offset: int, value: bytes | None, key: bytes = b"k") -> Piece:
-    return piece_of_kafka(
+def piece(offset: int, value: bytes | None, key: bytes = b"k") -> ComparableBatch:
+    return wrap_source_batch(
         kafka.encode_record_batch([value], [key], base_timestamp_ms=1, base_offset=offset)
     )
 
@@ -242,7 +242,7 @@ def test_compaction_excuses_only_superseded_records(
 
 
 def test_copy_with_stopped_topic_is_not_reported_complete(
-    source: EmbeddedBroker, copied: Move
+    source: EmbeddedBroker, copied: MigrationRunner
 ) -> None:
     with Admin(source.address) as admin:
         admin.alter_topic("t", partitions=2)

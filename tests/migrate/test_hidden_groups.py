@@ -10,7 +10,7 @@ from streambus_broker.embedded import EmbeddedBroker
 from streambus_client import Admin, Producer, TopicPartition
 from tests.broker.conftest import config_for
 from tests.broker.secured import Certificates
-from tests.migrate.cluster import Move
+from tests.migrate.cluster import MigrationRunner
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -45,7 +45,7 @@ def test_a_rollback_leaves_no_hidden_group_behind(
     ):
         begin(theirs, producer)
         monkeypatch.setenv("STREAMBUS_PROFILE", str(certificates.path / "user-admin"))
-        move = Move(tmp_path, source.kafka_address or "", target.address)
+        move = MigrationRunner(tmp_path, source.kafka_address or "", target.address)
         move.move()
         move.run("cutover", "--quiet", "0", "--group", "billing")
         ours.reset_group("billing", {WHERE: 2})
@@ -81,7 +81,7 @@ def test_a_cutover_leaves_no_hidden_group_behind(tmp_path: Path, target: Embedde
         begin(theirs, producer)
         theirs.alter_grants("mover", add=["read *", "monitor"])
         login = ("--source-config", str(properties))
-        move = Move(tmp_path, source.kafka_address or "", target.address, *login)
+        move = MigrationRunner(tmp_path, source.kafka_address or "", target.address, *login)
         move.move()
         theirs.alter_grants("mover", remove=["monitor"])
 

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
-    from tests.migrate.cluster import Move
+    from tests.migrate.cluster import MigrationRunner
 
 pytest.importorskip("crc32c", reason="the extra 'kafka' is not installed")
 
@@ -29,7 +29,7 @@ def target(tmp_path: Path) -> Iterator[EmbeddedBroker]:
         yield broker
 
 
-def cut_over(source: EmbeddedBroker, move: Move, *topics: str, **settings: str) -> None:
+def cut_over(source: EmbeddedBroker, move: MigrationRunner, *topics: str, **settings: str) -> None:
     """Move topics that have the keys ``a`` and ``b``."""
     with Admin(source.address) as admin, Producer(source.address) as producer:
         for topic in topics:
@@ -46,7 +46,7 @@ def records_of(broker: EmbeddedBroker, topic: str = "t") -> list[tuple[bytes | N
 
 @pytest.mark.parametrize("value", [None, b"new"], ids=["deleted", "replaced"])
 def test_key_with_expired_tombstone_is_not_silently_resurrected(
-    source: EmbeddedBroker, target: EmbeddedBroker, move: Move, value: bytes | None
+    source: EmbeddedBroker, target: EmbeddedBroker, move: MigrationRunner, value: bytes | None
 ) -> None:
     cut_over(source, move, "t", cleanup_policy="compact")
     with Admin(target.address) as admin, Producer(target.address) as producer:
@@ -64,7 +64,7 @@ def test_key_with_expired_tombstone_is_not_silently_resurrected(
 
 
 def test_topic_with_rewritten_timestamps_does_not_become_copy_again(
-    source: EmbeddedBroker, target: EmbeddedBroker, move: Move
+    source: EmbeddedBroker, target: EmbeddedBroker, move: MigrationRunner
 ) -> None:
     cut_over(source, move, "t", "idle", message_timestamp_type="append_time")
     with Producer(target.address) as producer:
@@ -79,7 +79,7 @@ def test_topic_with_rewritten_timestamps_does_not_become_copy_again(
 
 
 def test_record_that_kafka_refuses_is_reported_and_stops_only_its_topic(
-    source: EmbeddedBroker, target: EmbeddedBroker, move: Move
+    source: EmbeddedBroker, target: EmbeddedBroker, move: MigrationRunner
 ) -> None:
     cut_over(source, move, "t", "u")
     with Admin(source.address) as admin, Producer(target.address) as producer:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.migrate.cluster import run
-from tests.migrate.registry import FakeRegistry, playing
+from tests.migrate.registry import FakeRegistry, running_registry
 
 
 def filled() -> FakeRegistry:
@@ -22,7 +22,7 @@ def filled() -> FakeRegistry:
 
 def test_schemas_keep_ids_versions_references_and_deletions() -> None:
     source, target = filled(), FakeRegistry()
-    with playing(source) as one, playing(target) as other:
+    with running_registry(source) as one, running_registry(target) as other:
         assert "4 versions of schemas copied" in run("schemas", "--from", one, "--to", other)
         assert "0 versions of schemas copied" in run("schemas", "--from", one, "--to", other)
     assert target.versions == source.versions
@@ -34,7 +34,7 @@ def test_schemas_keep_ids_versions_references_and_deletions() -> None:
 def test_conflicting_schema_id_aborts_migration() -> None:
     source, target = filled(), FakeRegistry()
     target.add("other", 1, 3, '"another schema"')
-    with playing(source) as one, playing(target) as other:
+    with running_registry(source) as one, running_registry(target) as other:
         said = run("schemas", "--from", one, "--to", other, code=1)
     assert "has a different schema with id 3: nothing was written" in said
     assert list(target.versions) == ["other"]
@@ -45,7 +45,7 @@ def test_a_schema_that_differs_only_in_its_rules_stops_everything(subject: str) 
     source, target = filled(), FakeRegistry()
     source.add("a", 1, 1, '"int"', ruleSet={"domainRules": [{"name": "mask"}]})
     target.add(subject, 1, 1, '"int"')
-    with playing(source) as one, playing(target) as other:
+    with running_registry(source) as one, running_registry(target) as other:
         said = run("schemas", "--from", one, "--to", other, code=1)
     assert "nothing was written (differences: ruleSet)" in said
     assert list(target.versions) == [subject]
@@ -56,7 +56,11 @@ def test_unknown_fields_are_copied_or_reported() -> None:
     source.add("a", 1, 1, '"int"', future={"x": 1}, ts=5, guid="g", metadata=None)
     source.configs[""] = {"compatibilityGroup": "major", "normalize": False}
     keeping.also_kept = ("future", "compatibilityGroup")
-    with playing(source) as one, playing(keeping) as good, playing(dropping) as bad:
+    with (
+        running_registry(source) as one,
+        running_registry(keeping) as good,
+        running_registry(dropping) as bad,
+    ):
         run("schemas", "--from", one, "--to", good)
         assert "differences: future" in run("schemas", "--from", one, "--to", bad, code=1)
         del source.versions["a"][1]["future"]
@@ -76,14 +80,14 @@ def test_rate_limited_requests_are_retried_and_modes_restored() -> None:
     source, target = Limited(), Limited()
     source.add("a", 1, 1, '"int"')
     target.modes["a"] = "READONLY"
-    with playing(source) as one, playing(target) as other:
+    with running_registry(source) as one, running_registry(target) as other:
         run("schemas", "--from", one, "--to", other)
     assert target.versions == source.versions
     assert target.modes == {"a": "READONLY"}
 
 
 def test_unreachable_registry_is_reported() -> None:
-    with playing(FakeRegistry()) as one:
+    with running_registry(FakeRegistry()) as one:
         gone = one
     said = run("schemas", "--from", f"{gone.replace('//', '//me:secret@')}", "--to", gone, code=3)
     assert "does not respond" in said

@@ -8,9 +8,9 @@ import pytest
 
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_client import Admin
-from streambus_migrate.planning import planned_settings
+from streambus_migrate.planning import convert_topic_settings
 from tests.broker.conftest import config_for
-from tests.migrate.cluster import Move
+from tests.migrate.cluster import MigrationRunner
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -33,7 +33,7 @@ def test_the_defaults_of_the_target_do_not_replace_those_of_kafka(
         Admin(target.address) as here,
     ):
         there.create_topic("t", partitions=1)
-        Move(tmp_path, source.kafka_address or "", target.address).move()
+        MigrationRunner(tmp_path, source.kafka_address or "", target.address).move()
         kept, given = here.describe_topic("t").config, there.describe_topic("t").config
     assert {name: kept[name] for name in others} == {name: given[name] for name in others}
 
@@ -54,5 +54,5 @@ def test_the_defaults_of_the_target_do_not_replace_those_of_kafka(
 def test_a_value_without_a_counterpart_does_not_become_a_stricter_default(
     given: dict[str, str], planned: dict[str, object], remark_count: int
 ) -> None:
-    settings, remarks = planned_settings("t", given)
+    settings, remarks = convert_topic_settings("t", given)
     assert (settings, len(remarks)) == (planned, remark_count)

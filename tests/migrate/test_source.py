@@ -9,7 +9,7 @@ import pytest
 
 from streambus_migrate.errors import AccessError, SourceLoginError
 from streambus_migrate.source.access import access_of
-from streambus_migrate.source.committed import committed
+from streambus_migrate.source.committed import filter_committed
 from streambus_migrate.source.connection import KafkaConnection
 from streambus_protocol import BatchFlags, ProducerStamp, kafka
 from tests.protocol.kafka.test_records import old_message
@@ -42,13 +42,13 @@ def test_aborted_records_and_markers_are_left_out() -> None:
             batch(8, 1, 9, T),  # is open
         )
     )  # fmt: skip
-    found = committed(records, [(7, 0)], 0, 8)
+    found = filter_committed(records, [(7, 0)], 0, 8)
     assert values(found.batches) == [b"2", b"3", b"5"]
     assert (found.next_offset, found.leader_epoch) == (8, 0)
 
 
 def test_a_fetch_within_a_batch_gives_the_rest_of_it() -> None:
-    found = committed(batch(10, 5) + batch(15, 2)[:-1], [], 13, 100)
+    found = filter_committed(batch(10, 5) + batch(15, 2)[:-1], [], 13, 100)
     assert values(found.batches) == [b"13", b"14"]
     assert kafka.read_record_batch_header(found.batches[0]).base_offset == 13
     assert found.next_offset == 15
@@ -56,7 +56,7 @@ def test_a_fetch_within_a_batch_gives_the_rest_of_it() -> None:
 
 def test_old_messages_become_batches() -> None:
     old = old_message(0, 5, b"a") + old_message(1, 6, None, time_ms=9) + old_message(1, 9, b"c")
-    found = committed(old + batch(10, 1), [], 6, 100)
+    found = filter_committed(old + batch(10, 1), [], 6, 100)
     assert values(found.batches) == [None, b"c", b"10"]
     opened = [kafka.decode_record_batch(each) for each in found.batches]
     assert [list(each.offsets) for each in opened] == [[6], [9], [10]]

@@ -15,7 +15,7 @@ from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
     from streambus_broker.embedded import EmbeddedBroker
-    from tests.migrate.cluster import Move
+    from tests.migrate.cluster import MigrationRunner
     from tests.support.kafka_client import KafkaClient
 
 pytest.importorskip("crc32c", reason="the extra 'kafka' is not installed")
@@ -34,7 +34,7 @@ def read(address: str, count: int, **options: str) -> list[tuple[int, bytes | No
 
 
 def test_cutover_and_rollback(
-    source: EmbeddedBroker, target: EmbeddedBroker, client: KafkaClient, move: Move
+    source: EmbeddedBroker, target: EmbeddedBroker, client: KafkaClient, move: MigrationRunner
 ) -> None:
     with Admin(source.address) as admin:
         admin.create_topic("t", partitions=1)
@@ -77,7 +77,7 @@ def test_cutover_and_rollback(
 
 
 def test_blocked_cutover_leaves_topic_as_copy(
-    source: EmbeddedBroker, target: EmbeddedBroker, client: KafkaClient, move: Move
+    source: EmbeddedBroker, target: EmbeddedBroker, client: KafkaClient, move: MigrationRunner
 ) -> None:
     with Admin(source.address) as admin:
         admin.create_topic("t", partitions=1)
@@ -102,7 +102,7 @@ def test_blocked_cutover_leaves_topic_as_copy(
 
 
 def test_plan_includes_streams_groups_but_not_connect_groups(
-    source: EmbeddedBroker, client: KafkaClient, move: Move
+    source: EmbeddedBroker, client: KafkaClient, move: MigrationRunner
 ) -> None:
     """Kafka lists a program with ``group.protocol=streams`` (KIP-1071) under a type of its own."""
     with Admin(source.address) as admin:
@@ -117,7 +117,7 @@ def test_plan_includes_streams_groups_but_not_connect_groups(
 
 
 def test_active_group_is_reported_behind_source_while_copy_lags(
-    source: EmbeddedBroker, target: EmbeddedBroker, client: KafkaClient, move: Move
+    source: EmbeddedBroker, target: EmbeddedBroker, client: KafkaClient, move: MigrationRunner
 ) -> None:
     with Admin(source.address) as admin:
         admin.create_topic("t", partitions=1)

@@ -7,7 +7,7 @@ import tomllib
 import pytest
 
 from streambus_migrate.config.conversion import convert
-from streambus_migrate.config.kinds import recognise
+from streambus_migrate.config.kinds import detect_table
 from streambus_migrate.config.report import as_json
 from streambus_migrate.config.variables import parse_variables
 from streambus_migrate.errors import NotPropertiesError
@@ -35,7 +35,7 @@ services:
 
 
 def converted(text):
-    return [convert(each, recognise("f", each)) for each in parse_variables("f", text.encode())]
+    return [convert(each, detect_table("f", each)) for each in parse_variables("f", text.encode())]
 
 
 @pytest.mark.parametrize(

@@ -18,7 +18,7 @@ from random import Random
 from streambus_client import AsyncAdmin, AsyncConsumer, AsyncProducer, TopicPartition
 from streambus_client.errors import ClientError
 from streambus_protocol import COORDINATION_TOPIC
-from tests.cluster.calm import CalmCluster, calm
+from tests.cluster.calm import ScriptedCluster, fault_free_shape
 from tests.cluster.hosts import PORT, Host
 
 _TOPIC = "t"
@@ -55,8 +55,8 @@ class MovesScenario:
     def __init__(
         self, seed: int, duration_s: float | None = None, *, keep_trace: bool = False
     ) -> None:
-        shape = replace(calm(), session_ms=1800)
-        self._cluster = CalmCluster(seed, shape, keep_trace=keep_trace)
+        shape = replace(fault_free_shape(), session_ms=1800)
+        self._cluster = ScriptedCluster(seed, shape, keep_trace=keep_trace)
         self.simulation = self._cluster.simulation
         self._rng = Random(seed)
         self._rounds = _ROUNDS if duration_s is None else round(duration_s)
@@ -96,7 +96,7 @@ class MovesScenario:
             producing = asyncio.gather(*map(self._produce, range(_PRODUCERS)))
             await asyncio.sleep(0.5)
             for _ in range(self._rounds):
-                move = self._rng.choice((self._move_unheard, self._move_there_and_back))
+                move = self._rng.choice((self._move_with_stale_broker, self._move_there_and_back))
                 await move(admin, controller)
             self._is_over = True
             await producing
@@ -125,7 +125,7 @@ class MovesScenario:
                             raise _AbortError
                 self._told[name] = transaction.committed, len(partitions)
 
-    async def _move_unheard(self, admin: AsyncAdmin, controller: str) -> None:
+    async def _move_with_stale_broker(self, admin: AsyncAdmin, controller: str) -> None:
         """Move partitions up to three times, mostly while one broker cannot hear of it."""
         rng, network, hosts = self._rng, self.simulation.network, self._cluster.hosts.all
         if rng.random() < 0.8:

@@ -28,7 +28,7 @@ with atheris.instrument_imports(include=["streambus_protocol"]):
         sasl,
     )
     from streambus_protocol._records.compression import decompress
-    from streambus_protocol._records.header import CHECKED_FROM, PREFIX
+    from streambus_protocol._records.header import CHECKSUMMED_FROM, PREFIX
     from streambus_protocol.kafka._compression import decompress_records
 
 from tests.protocol.kafka.random_messages import kinds
@@ -64,8 +64,8 @@ def fuzz_batch(data: bytes) -> None:
     template[28:36] = data[:8].ljust(8, b"\0")
     template[20:24] = len(template).to_bytes(4, "big")
     template[36:40] = max(len(data) - 8, 0).to_bytes(4, "big")
-    checksum = xxhash.xxh3_64_intdigest(template[CHECKED_FROM:])
-    batch = PREFIX.pack(0, 0, checksum) + template[CHECKED_FROM:]
+    checksum = xxhash.xxh3_64_intdigest(template[CHECKSUMMED_FROM:])
+    batch = PREFIX.pack(0, 0, checksum) + template[CHECKSUMMED_FROM:]
     with contextlib.suppress(ProtocolError):
         decode_columns(batch)
     with contextlib.suppress(ProtocolError):

@@ -17,7 +17,15 @@ from streambus_protocol import (
     encode_message,
 )
 from tools.message_tables import DOCUMENT, render
-from tools.protocol_vectors import COMPRESSED, FOLDER, MESSAGES, batch_of, flat_of, messages, unhex
+from tools.protocol_vectors import (
+    COMPRESSED,
+    FOLDER,
+    MESSAGES,
+    batch_of,
+    flatten_headers,
+    messages,
+    unhex,
+)
 
 
 def load(name: str) -> list[Any]:
@@ -41,7 +49,7 @@ def test_batch_vector(vector: dict[str, Any]) -> None:
     assert columns.timestamp_deltas == vector.get("timestamp_deltas")
     assert columns.offset_deltas == vector.get("offset_deltas")
     assert columns.flat_headers == (
-        [flat_of(pairs) for pairs in vector["headers"]] if "headers" in vector else None
+        [flatten_headers(pairs) for pairs in vector["headers"]] if "headers" in vector else None
     )
     assert columns.header.base_offset == vector.get("base_offset", 0)
     assert columns.header.leader_epoch == vector.get("leader_epoch", -1)

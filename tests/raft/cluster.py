@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from streambus_raft import Message, ReadState, SnapshotMeta
 
 
-class Box:
+class NodeHarness:
     """One node with its disk, and everything that has come out of it."""
 
     def __init__(self, node_id: int, disk: SimulatedDisk, **settings: Any) -> None:
@@ -60,7 +60,7 @@ class Box:
         self.sent = []
         self.start()
 
-    def live_through(self, terms: Sequence[int], hard_term: int) -> None:
+    def restart_with_log(self, terms: Sequence[int], hard_term: int) -> None:
         """Restart with a log of these terms, as if the node had taken part until then."""
         entries = [Entry(at, Term(term), EntryKind.NOOP, b"") for at, term in enumerate(terms, 1)]
         state = HardState(Term(hard_term), NodeId(0), 0)
@@ -143,21 +143,23 @@ class Cluster:
                 {each: 100 + each for each in membership.members()}
             )
         self.settings = settings
-        self.boxes: dict[int, Box] = {}
+        self.boxes: dict[int, NodeHarness] = {}
         self.now = 0.0
         self.cut: set[tuple[int, int]] = set()
         self.drop: Callable[[Message], bool] = lambda _: False
         for node in membership.members():
             self.add(node, membership)
 
-    def __getitem__(self, node: int) -> Box:
+    def __getitem__(self, node: int) -> NodeHarness:
         return self.boxes[node]
 
-    def add(self, node: int, membership: Membership | None = None, storage_id: int = 0) -> Box:
+    def add(
+        self, node: int, membership: Membership | None = None, storage_id: int = 0
+    ) -> NodeHarness:
         """A further machine; without a membership it waits to be taken in."""
         first = EMPTY_SNAPSHOT if membership is None else bootstrap_snapshot(membership)
         disk = SimulatedDisk(storage_id or 100 + node, first)
-        box = self.boxes[node] = Box(node, disk, **self.settings)
+        box = self.boxes[node] = NodeHarness(node, disk, **self.settings)
         return box
 
     def isolate(self, *nodes: int) -> None:
@@ -194,7 +196,7 @@ class Cluster:
                 self.boxes[node].core.tick(self.now)
             self.settle()
 
-    def elect(self, node: int) -> Box:
+    def elect(self, node: int) -> NodeHarness:
         """Make ``node`` the leader, which nothing may prevent."""
         self[node].core.campaign()
         self.settle()
@@ -205,7 +207,9 @@ class Cluster:
         """The nodes that consider themselves leader, in any term."""
         return [node for node, box in self.boxes.items() if box.role == Role.LEADER]
 
-    def tick_until_leader(self, ticks_max: int = 100, among: Iterable[int] | None = None) -> Box:
+    def tick_until_leader(
+        self, ticks_max: int = 100, among: Iterable[int] | None = None
+    ) -> NodeHarness:
         """Let time pass until one of ``among`` leads and has committed in its term."""
         for _ in range(ticks_max):
             self.tick()

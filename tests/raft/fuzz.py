@@ -18,8 +18,8 @@ with atheris.instrument_imports(include=["streambus_raft"]):
     from streambus_raft._model.forwarding import decode_forward
     from streambus_raft._storage.checksummed_file import (
         CheckedFileError,
-        decode_checked,
-        encode_checked,
+        decode_checksummed,
+        encode_checksummed,
     )
     from streambus_raft._storage.log_records import RecordError, decode_log_record
     from streambus_raft._storage.segment import (
@@ -97,10 +97,10 @@ def fuzz_records(data: bytes) -> None:
 def fuzz_meta(data: bytes) -> None:
     """The facts of a snapshot, raw and behind a right checksum."""
     with contextlib.suppress(CheckedFileError, RaftError):
-        stored_from_fields(decode_checked(MAGIC, VERSION, data))
-    head = encode_checked(MAGIC, VERSION, ())[:12]
+        stored_from_fields(decode_checksummed(MAGIC, VERSION, data))
+    head = encode_checksummed(MAGIC, VERSION, ())[:12]
     with contextlib.suppress(CheckedFileError, RaftError):
-        decode_checked(MAGIC, VERSION, head + data)
+        decode_checksummed(MAGIC, VERSION, head + data)
 
 
 TARGETS: dict[str, Callable[[bytes], None]] = {

@@ -68,7 +68,7 @@ class Outcome:
     how: str
 
 
-def hunt(mutant: Mutant) -> int:
+def detect_mutant(mutant: Mutant) -> int:
     """In a process of its own: 1 if the mutant is noticed, 0 if not."""
     sys.meta_path.insert(0, _PatchingFinder(mutant))
     if mutant.test is not None:
@@ -117,7 +117,7 @@ def main(arguments: list[str]) -> int:
     options = parser.parse_args(arguments)
     by_name = {mutant.name: mutant for mutant in MUTANTS}
     if options.hunt:
-        return hunt(by_name[options.hunt])
+        return detect_mutant(by_name[options.hunt])
     outcomes = []
     for name in options.names or by_name:
         outcome = run(by_name[name])

@@ -23,7 +23,7 @@ MUTANTS = [
         "_request_votes(node, node.term, pre_vote=False, transfer=transfer)",
         (
             "_request_votes(node, node.term, pre_vote=False, transfer=transfer)\n"
-            "        _count(node, node.id, granted=True)"
+            "        _record_vote(node, node.id, granted=True)"
         ),
         "a candidate counts its own vote before it is on the disk",
         "tests/raft/core/test_election.py::test_01_sole_candidate_waits_for_sync",
@@ -105,17 +105,17 @@ MUTANTS = [
     Mutant(
         "candidate-ignores-refusals-of-log",
         "_core.election",
-        "_count",
-        "result = vote_result(node.track.current, node.votes)",
-        "result = vote_result(node.track.current, {each: True for each in node.votes})",
+        "_record_vote",
+        "result = vote_result(node.conf_history.current, node.votes)",
+        "result = vote_result(node.conf_history.current, {each: True for each in node.votes})",
         "a refusal counts as a vote",
     ),
     Mutant(
         "silent-leader-protected-for-ever",
         "_core.election",
-        "time_out",
-        "become_follower(node, node.term, NO_NODE)\n        node.draw_timeout",
-        "node.draw_timeout",
+        "on_election_timeout",
+        "become_follower(node, node.term, NO_NODE)\n        node.reset_election_timeout",
+        "node.reset_election_timeout",
         "a learner withholds the vote that is needed, for a leader that is gone",
         "tests/raft/core/test_election.py"
         "::test_11_non_campaigning_node_stops_protecting_dead_leader",
@@ -182,7 +182,7 @@ MUTANTS = [
     Mutant(
         "own-entries-count-before-durable",
         "_core.state",
-        "Node.matches",
+        "Node.match_indexes",
         "found[self.id] = self.log.stable",
         "found[self.id] = self.log.last",
         "a leader counts entries that are not on its disk",
@@ -239,7 +239,7 @@ MUTANTS = [
     Mutant(
         "durable-version-not-told-apart",
         "_core.log",
-        "Log._forget_durable",
+        "Log._clamp_stable",
         "write[1] = min(write[1], last)",
         "write[1] = min(write[1], write[1])",
         "the write of a replaced entry counts for the entry in its place (ABA)",
@@ -275,7 +275,7 @@ MUTANTS = [
     Mutant(
         "session-not-compared",
         "_core.dispatch",
-        "_to_leader",
+        "_step_leader",
         "LEADER or progress is None or message.session != progress.session",
         "LEADER or progress is None",
         "replies from before a removal move the match of the member taken in again",
@@ -308,7 +308,7 @@ MUTANTS = [
     Mutant(
         "applied-before-durable",
         "_core.core",
-        "RaftCore._applicable",
+        "RaftCore._max_appliable_index",
         "return min(self._node.commit, self._node.log.stable)",
         "return self._node.commit",
         "entries are applied before they are durable here",
@@ -318,8 +318,8 @@ MUTANTS = [
     Mutant(
         "applied-again-after-restart",
         "_core.restart",
-        "_take_up_position",
-        "node.applied = node.handed_out = applied",
+        "_restore_applied_index",
+        "node.applied = node.delivered = applied",
         "node.applied = applied",
         "a state machine that is durable by itself gets entries twice",
     ),

@@ -19,7 +19,7 @@ from streambus_broker.testing import Simulation
 from streambus_raft import FileLogStorage, SessionRequest
 from streambus_raft.errors import RaftError, StorageError
 from streambus_raft.testing import PowerCut, SimulatedFileSystem
-from tests.raft.servers import Cluster, Register, innermost, until
+from tests.raft.servers import Cluster, Register, first_leaf_error, until
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
@@ -57,7 +57,7 @@ class Journal(Register):
         self.journal = msgpack.unpackb(b"".join(chunks))
 
 
-class SlowlySynced(FileLogStorage):
+class SlowSyncStorage(FileLogStorage):
     """Syncs on the event loop, after a while, and tells so another while later."""
 
     def __init__(self, random: Random, **options: Any) -> None:
@@ -88,9 +88,9 @@ class SlowlySynced(FileLogStorage):
         except PowerCut as exc:
             failure = StorageError(f"sync failed: {exc!r}")
         delay = self._random.uniform(0, HEARD_SECONDS_MAX)
-        self._loop.call_later(delay, self._tell, asked, failure)
+        self._loop.call_later(delay, self._notify, asked, failure)
 
-    def _tell(
+    def _notify(
         self, asked: list[Callable[[StorageError | None], None]], failure: StorageError | None
     ) -> None:
         for done in asked:
@@ -105,7 +105,7 @@ class CrashingCluster(Cluster):
         try:
             await super()._run(node, server, task_status=task_status)
         except BaseException as exc:
-            if not isinstance(innermost(exc), PowerCut):
+            if not isinstance(first_leaf_error(exc), PowerCut):
                 raise
 
 
@@ -128,7 +128,7 @@ class Trial:
     def _open_slowly(self, node: int) -> FileLogStorage:
         random = Random(self.random.getrandbits(60))
         disk = self.disks[node]
-        return SlowlySynced(random, node_id=node, segment_bytes=4096, files=disk)
+        return SlowSyncStorage(random, node_id=node, segment_bytes=4096, files=disk)
 
     async def ask(self, command: bytes, request: SessionRequest) -> Any:
         """Try each server in turn until one responds."""
@@ -196,10 +196,10 @@ class Trial:
             goal = len(self.acknowledged) + MORE_ACKNOWLEDGED
             await until(lambda: len(self.acknowledged) >= goal)
             group.cancel_scope.cancel()
-        await agree(self.cluster, self)
+        await check_agreement(self.cluster, self)
 
 
-async def agree(cluster: Cluster, trial: Trial) -> None:
+async def check_agreement(cluster: Cluster, trial: Trial) -> None:
     """All nodes applied the same, everything acknowledged is there, and nothing is there twice."""
     leader = await cluster.leader()
     while True:
@@ -217,7 +217,7 @@ async def agree(cluster: Cluster, trial: Trial) -> None:
     assert not gone, f"acknowledged and gone: {sorted(gone)}"
 
 
-async def play(seed: int, seconds: float, *, virtual: bool) -> Trial:
+async def run_trial(seed: int, seconds: float, *, virtual: bool) -> Trial:
     """One trial on the event loop that runs."""
     async with anyio.create_task_group() as outer:
         cluster = CrashingCluster(
@@ -248,7 +248,7 @@ def simulate(seed: int, seconds: float = 4.0) -> PowerReport:
     simulation = Simulation(seed)
 
     async def main() -> Trial:
-        return await play(seed, seconds, virtual=True)
+        return await run_trial(seed, seconds, virtual=True)
 
     trial = simulation.run(main, limit_s=seconds + REST_SECONDS_MAX)
     return PowerReport(simulation.loop.time(), trial.cuts, len(trial.acknowledged))

@@ -141,7 +141,7 @@ class Cluster:
                 return max(leading, key=lambda server: server.leadership.term)
             await anyio.sleep(TICK_SECONDS)
 
-    async def by_leader(self, act: Callable[[RaftServer], Awaitable[T]]) -> T:
+    async def run_on_leader(self, act: Callable[[RaftServer], Awaitable[T]]) -> T:
         """Run an action on the leader; if it is deposed meanwhile, retry on the next leader.
 
         With real disks and a busy machine that may happen at any time. It may be done twice.
@@ -185,10 +185,10 @@ def run(test: Callable[[], Awaitable[None]], backend: str = "asyncio", seconds: 
     try:
         anyio.run(limited, backend=name, backend_options=options)
     except BaseExceptionGroup as group:
-        raise innermost(group) from None
+        raise first_leaf_error(group) from None
 
 
-def innermost(error: BaseException) -> BaseException:
+def first_leaf_error(error: BaseException) -> BaseException:
     """The first real error within groups of groups."""
     while isinstance(error, BaseExceptionGroup):
         error = error.exceptions[0]

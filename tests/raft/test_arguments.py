@@ -23,7 +23,7 @@ from streambus_raft import (
     Term,
 )
 from streambus_raft._model.envelope import Envelope, encode_envelope
-from streambus_raft._server.proposals import Group
+from streambus_raft._server.proposals import ProposalGroup
 from streambus_raft.errors import (
     ConfigError,
     EnvelopeError,
@@ -119,8 +119,8 @@ def test_all_nodes_skip_unreadable_committed_entry(data: bytes | None) -> None:
             content = encode_envelope(Envelope(leader.node_id, 7, text, None))
             proposal = engine.driver.core.propose(content if data is None else data)
             waiter = engine.loop.create_waiter()
-            group = Group(7, content, [waiter])
-            engine.proposals.appended(group, proposal.index, proposal.term)
+            group = ProposalGroup(7, content, [waiter])
+            engine.proposals.mark_appended(group, proposal.index, proposal.term)
             engine.signal.set()
             with pytest.raises(EnvelopeError):
                 await waiter

@@ -19,7 +19,7 @@ from streambus_raft import (
 from streambus_raft._model.envelope import Envelope, SessionRequest, encode_envelope
 from streambus_raft._model.forwarding import decode_forward, encode_forward
 from streambus_raft._storage.identity_file import Identity, decode_identity, encode_identity
-from streambus_raft._storage.log_creation import encode_opening
+from streambus_raft._storage.log_creation import encode_segment_start
 from streambus_raft._storage.log_records import (
     CheckpointRecord,
     CompactRecord,
@@ -54,7 +54,7 @@ CHECKPOINT = CheckpointRecord(HardState(), 0, Term(0), 0, Term(0))
 
 def log_vectors() -> dict[str, str]:
     """Segment 1 with its opening and three records, the last two written after a sync."""
-    opening = encode_opening(1, 0, CHECKPOINT)
+    opening = encode_segment_start(1, 0, CHECKPOINT)
     segment = opening
     for body in (encode_hard_state(STATE), encode_entries(ENTRIES), encode_compact(17, Term(2))):
         segment += encode_record(body, 1, len(segment), len(opening))

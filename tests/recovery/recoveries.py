@@ -46,7 +46,7 @@ class Recovery:
         await asyncio.sleep(2)
         await self.site.admin.elect_leaders()
 
-    async def lead_again(self, broker_id):
+    async def restart_as_leader(self, broker_id):
         """Start the recovered broker as the leader, so that the checks read its copy."""
         self.site.start(broker_id)
         await self.site.ready()
@@ -153,7 +153,7 @@ class Replacement(Recovery):
     async def recover(self):
         self.site.kill(1)
         self.damage(self.site.machines[1])
-        return await self.lead_again(1)
+        return await self.restart_as_leader(1)
 
     def damage(self, machine):
         machine.disk = SimulatedFileSystem()
@@ -166,14 +166,14 @@ class Repair(Replacement):
 
     def damage(self, machine):
         disk = machine.disk
-        self.spoil(disk, [each for each in disk.files() if each.startswith(self.tree)])
+        self.corrupt(disk, [each for each in disk.files() if each.startswith(self.tree)])
         partitioner = partition_of if self.tree.endswith("data") else None
         options = Options(
             file_system=disk, scheduler=SimulatedScheduler(0), key_partitioner=partitioner
         )
         assert not repair(self.tree, options)
 
-    def spoil(self, disk, paths):
+    def corrupt(self, disk, paths):
         [path] = [each for each in paths if self.marker in disk.content(each)]
         content = disk.content(path).replace(self.marker, bytes(len(self.marker)))
         disk.unlink(path)
@@ -184,7 +184,7 @@ class Repair(Replacement):
 
 
 class RepairOfManifest(Repair):
-    def spoil(self, disk, paths):
+    def corrupt(self, disk, paths):
         [path] = [each for each in paths if "manifest" in each.lower()]
         disk.unlink(path)
 

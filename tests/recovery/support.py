@@ -34,7 +34,7 @@ def command(*words):
     return CliRunner().invoke(app, list(map(str, words)), catch_exceptions=False)
 
 
-def recovered(*words):
+def run_recover(*words):
     done = command(*words, "--yes", "-o", "json")
     assert done.exit_code == 0, done.output
     return json.loads(done.stdout)

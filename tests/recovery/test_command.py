@@ -11,7 +11,7 @@ from streambus_broker.quorum.identity import RECOVERING_KEY
 from streambus_client import Producer
 from streambus_storage import LSMTree, repair
 from tests.broker.conftest import config_for
-from tests.recovery.support import command, recovered
+from tests.recovery.support import command, run_recover
 from tests.releases import samples
 from tests.releases.archive import RELEASES, expected_of, unpack
 
@@ -30,7 +30,7 @@ def files(folder):
 def test_a_survivor_of_an_earlier_release_serves_everything(release, tmp_path):
     folder, expected = unpack(release, "cluster-kill", tmp_path), expected_of(release)
     expected = expected["cluster-kill"]
-    report = recovered(folder / "2")
+    report = run_recover(folder / "2")
     has_fixed_factor = release in ("d22ac96", "12d05ce1")  # later topics grow with the cluster
     assert ("`streambus topic alter orders -r 3`" in str(report["next_steps"])) == has_fixed_factor
     for topic in expected["topics"].values():
@@ -48,10 +48,10 @@ def test_a_survivor_of_an_earlier_release_serves_everything(release, tmp_path):
 def test_a_dry_run_changes_no_byte_and_predicts_the_recovery(folder):
     before = files(folder)
     assert "orders[0-2]: newest record" in command("1", "--dry-run").stdout
-    predicted = recovered("1", "--dry-run")
+    predicted = run_recover("1", "--dry-run")
     assert command("1").exit_code == 2  # no terminal to confirm on
     assert files(folder) == before
-    assert recovered("1") == recovered("1") == predicted | {"dry_run": False, "recovered": [1]}
+    assert run_recover("1") == run_recover("1") == predicted | {"dry_run": False, "recovered": [1]}
 
 
 def test_refusals_change_no_byte(folder):
@@ -84,18 +84,18 @@ def test_refusals_change_no_byte(folder):
 
 
 def test_machines_with_the_same_survey_files_make_the_same_cluster(folder):
-    together = recovered("1", "2", "--force", "--dry-run")
-    assert recovered("1")["cluster_id"] != together["cluster_id"]  # broker 2 was forgotten
+    together = run_recover("1", "2", "--force", "--dry-run")
+    assert run_recover("1")["cluster_id"] != together["cluster_id"]  # broker 2 was forgotten
     surveys = [folder / "first", folder / "second"]
     for directory, survey in zip("12", surveys, strict=True):
-        recovered(directory, "--export", survey)
+        run_recover(directory, "--export", survey)
         assert survey.stat().st_mode & 0o077 == 0
-    first, second = recovered("1", *surveys, "--force"), recovered(surveys[0], "2", "--force")
+    first, second = run_recover("1", *surveys, "--force"), run_recover(surveys[0], "2", "--force")
     assert first["cluster_id"] == second["cluster_id"] == together["cluster_id"]
     assert first["next_steps"][0].startswith("recover broker 2")
     with LSMTree.open("2/meta") as meta:  # as after a crash before the last step
         meta.put(RECOVERING_KEY, b"")
-    assert recovered("2") == second
+    assert run_recover("2") == second
 
 
 def test_records_of_lost_topics_stay_at_level_2(folder):
@@ -103,11 +103,11 @@ def test_records_of_lost_topics_stay_at_level_2(folder):
         key, batch = data.last()
         unknown = partition_prefix(5000) + key[8:]
         data.put(unknown, batch)
-    assert "lost topics stay on disk" in recovered("1")["warnings"][1]
+    assert "lost topics stay on disk" in run_recover("1")["warnings"][1]
     with EmbeddedBroker(config_for(folder / "cluster-kill" / "1")) as embedded:
         node = embedded.broker.node
         assert node.state.cluster.level == 2
-        node.loop.call_soon_threadsafe(node.remove_unknown)
+        node.loop.call_soon_threadsafe(node.remove_stray_partitions)
     with LSMTree.open("1/data") as data:
         assert data.get(unknown) == batch
 
@@ -118,6 +118,6 @@ def test_a_damaged_survivor_is_refused_until_it_is_repaired(folder):
     table.write_bytes(table.read_bytes()[:-100])
     assert "`streambus storage repair`" in command(path, "--yes").stderr
     repair(path / "data")
-    assert {each["status"] for each in recovered(path)["partitions"]} == {"possibly_behind"}
+    assert {each["status"] for each in run_recover(path)["partitions"]} == {"possibly_behind"}
     with EmbeddedBroker(config_for(path)) as broker, Producer(broker.address) as producer:
         assert producer.send("orders", b"new", partition=0).offset > 0

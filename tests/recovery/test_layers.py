@@ -10,7 +10,7 @@ from tests.broker.backup.test_restore_running_clients import kafka, kafka_produc
 from tests.broker.conftest import config_for
 from tests.broker.secured import Certificates
 from tests.cluster.conftest import Cluster
-from tests.recovery.support import recovered
+from tests.recovery.support import run_recover
 from tests.support.ports import free_ports
 from tests.support.waiting import wait_until
 from tests.transactions.test_kafka import WAIT_S_MAX, values
@@ -27,7 +27,7 @@ def test_running_producers_are_fenced(tmp_path):
             writer.begin_transaction()
             writer.produce("t", b"open")
             assert writer.flush(WAIT_S_MAX) == 0
-        assert recovered(tmp_path, "--force")["fenced_transactional_ids"] == ["shop"]
+        assert run_recover(tmp_path, "--force")["fenced_transactional_ids"] == ["shop"]
         with EmbeddedBroker(config) as new:
             with pytest.raises(WrongClusterError, match="restart this client"):
                 native.send("t", b"refused")
@@ -54,7 +54,7 @@ def test_certificates_and_grants_stay_valid(tmp_path):
             admin.create_topic("wages")
             admin.alter_grants("shop", add=["write orders"])
         cluster.stop_all()
-        recovered(tmp_path / "1")
+        run_recover(tmp_path / "1")
         cluster.start(1, cluster.config(1, security=folders[1]))
         with Producer(cluster.bootstrap, security=shop) as producer:
             assert producer.send("orders", b"tea").offset == 0
@@ -77,7 +77,7 @@ def test_the_former_backup_stays_restorable_and_a_new_one_starts(tmp_path):
         ran(old, "topic", "create", "t")
         producer.send("t", b"a")
         saved(old)
-    assert str(former) in recovered(tmp_path / "1", "--force")["warnings"][-1]
+    assert str(former) in run_recover(tmp_path / "1", "--force")["warnings"][-1]
     with EmbeddedBroker(config) as new, Producer(new.address) as producer:
         producer.send("t", b"b")
         ran(new, "restore", str(former), "--topic", "t", "--as", "saved", "--yes")
@@ -104,10 +104,10 @@ def test_a_link_continues_after_a_recovery_of_either_end(tmp_path):
         with EmbeddedBroker(east) as target:
             ran(target, *link)
             copied(target, b"a")
-        recovered(tmp_path / "east", "--force")
+        run_recover(tmp_path / "east", "--force")
         with EmbeddedBroker(east) as target:
             copied(target, b"b")
-    recovered(tmp_path / "west", "--force")
+    run_recover(tmp_path / "west", "--force")
     with EmbeddedBroker(west), EmbeddedBroker(east) as target:
         ran(target, "link", "delete", "prod", "--yes")
         ran(target, *link)

@@ -15,7 +15,7 @@ from streambus_raft import new_membership
 from streambus_storage import LSMTree, repair
 from tests.broker.conftest import config_for
 from tests.recovery.recoveries import LoneRepair
-from tests.recovery.support import recovered
+from tests.recovery.support import run_recover
 
 
 class LostRevocation(LoneRepair):
@@ -65,7 +65,7 @@ def test_recover_keeps_the_topics_before_a_gap_with_all_their_records(tmp_path):
         EmbeddedBroker(config_for(image)),
     ):
         pass
-    warnings = str(recovered(image)["warnings"])
+    warnings = str(run_recover(image)["warnings"])
     assert "lost: topics" in warnings
     assert "partitions of lost topics stay on disk" in warnings
     with EmbeddedBroker(config_for(image)) as new, Producer(new.address) as producer:

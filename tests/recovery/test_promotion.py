@@ -5,7 +5,7 @@ import asyncio
 from streambus_broker import EmbeddedBroker
 from streambus_client import Admin, AsyncConsumer, TopicPartition
 from tests.client.cli.test_command_line import streambus
-from tests.links.sites import LINK, TOPIC, linked, two_sites
+from tests.links.sites import LINK, TOPIC, create_linked_topic, two_sites
 from tests.links.test_schemas import listed, register
 from tests.support.waiting import wait_until
 
@@ -26,7 +26,7 @@ async def promote_without_the_credit(east, west, *, atomic):
     east.heal()
     await east.admin.reverse_link(LINK, west.address)
     [topic] = (await east.caught_up()).topics
-    return await west.values(), east.cut_values(topic)
+    return await west.values(), east.truncated_values(topic)
 
 
 @two_sites(east_brokers=3)
@@ -42,7 +42,7 @@ async def test_an_atomic_link_keeps_no_debit_without_its_credit(east, west):
 @two_sites(west_brokers=3)
 async def test_offsets_of_a_transaction_wait_for_its_output(east, west):
     await east.admin.create_topic("out", partitions=1)
-    await linked(east, west, b"first", b"second")
+    await create_linked_topic(east, west, b"first", b"second")
     await west.admin.alter_topic("out", config={"min_insync_replicas": 3})
 
     async def process(consumer):

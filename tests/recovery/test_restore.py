@@ -1,8 +1,12 @@
 """The state that a restore takes from after its restore point."""
 
 from streambus_broker import EmbeddedBroker
-from streambus_broker.backup.restored_metadata import narrow_access, returning_access, skip_ids
-from streambus_broker.commands.backup import when
+from streambus_broker.backup.restored_metadata import (
+    describe_reinstated_access,
+    intersect_access,
+    skip_ids,
+)
+from streambus_broker.commands.backup import format_time
 from streambus_broker.controller.acls import ALLOW, DENY, LITERAL, READ, TOPIC, Acl, Acls
 from streambus_broker.controller.grants import parse_grant
 from streambus_broker.controller.schemas import ID_MAX
@@ -45,17 +49,17 @@ def test_only_access_valid_at_both_times_is_restored_and_differences_are_listed(
         acls=Acls([acl("both", ALLOW), acl("later", DENY)]),
         revoked={"user:left": 5},
     )
-    returning = returning_access(saved, newest)
+    returning = describe_reinstated_access(saved, newest)
     for part in ("user left", "user:left", "ann write t", "Topic earlier", "deny", "password"):
         assert sum(part in each for each in returning) == 1
-    assert returning_access(newest, newest) == []
-    notes = narrow_access(saved, newest)
+    assert describe_reinstated_access(newest, newest) == []
+    notes = intersect_access(saved, newest)
     assert saved.users.passwords == {"ann": {"m": "changed"}}
     assert saved.grants == {"ann": (read,)}
     assert (saved.acls, saved.revoked) == (newest.acls, newest.revoked)
     for part in ("user left", "user came", "ann write t", "Topic earlier", "deny", "password"):
         assert sum(part in each for each in notes) == 1
-    assert narrow_access(newest, newest) == []
+    assert intersect_access(newest, newest) == []
 
 
 def test_revoked_access_returns_with_a_warning_unless_revocations_are_kept(tmp_path):
@@ -63,7 +67,13 @@ def test_revoked_access_returns_with_a_warning_unless_revocations_are_kept(tmp_p
         admin.alter_grants("ann", add=["read t", "write t"])
         admin.start_backup(str(tmp_path))
         wait_for_backup(old)
-        restore = ("restore", str(tmp_path), "--at", when(admin.backup_status().last_ms), "--yes")
+        restore = (
+            "restore",
+            str(tmp_path),
+            "--at",
+            format_time(admin.backup_status().last_ms),
+            "--yes",
+        )
         admin.alter_grants("ann", remove=["write t"])
         wait_for_backup(old)
     for flags, expected, message in (

@@ -10,19 +10,19 @@ from streambus_broker.config import BrokerConfig
 from streambus_broker.controller.commands import ChangeSchemas
 from streambus_broker.controller.schemas import SchemaRecord
 from streambus_broker.errors import DataDirectoryError, RecoveryError
-from streambus_broker.quorum.identity import load_identity, note_damage
+from streambus_broker.quorum.identity import load_identity, mark_corrupt
 from streambus_broker.recovery.plan import make_plan
 from streambus_broker.recovery.rewrite import rewrite
 from streambus_client import AsyncAdmin, AsyncConsumer, AsyncProducer
 from streambus_storage.testing import SimulatedFileSystem
-from tests.cluster.calm import CalmCluster, calm
+from tests.cluster.calm import ScriptedCluster, fault_free_shape
 from tests.cluster.losses import restore_tree
 from tests.recovery.support import recover_disks, survivor_on
 
 
-class Site(CalmCluster):
+class Site(ScriptedCluster):
     def __init__(self, voters=3, joined=0):
-        super().__init__(1, calm(voters, joined))
+        super().__init__(1, fault_free_shape(voters, joined))
         self.host = self.hosts.hosts
 
     def client(self, kind, *arguments, **options):
@@ -252,7 +252,7 @@ def test_a_damaged_and_repaired_survivor_leads():
     @site.play
     async def _():
         await site.create("t", 1, 2, 3)
-        note_damage(site.host[1].broker.meta_tree, "a checksum is wrong")
+        mark_corrupt(site.host[1].broker.meta_tree, "a checksum is wrong")
         site.host[1].disk.create("/broker/data/000001.sst.damaged").close()
         assert statuses(await site.recover(1)) == {"t": "possibly_behind"}
         await site.write("t", b"b")

@@ -6,7 +6,7 @@ import json
 import pytest
 
 from streambus_broker.controller.state import ClusterState
-from streambus_broker.controller.truncations import lost_from, with_truncations
+from streambus_broker.controller.truncations import first_lost_offset, with_truncations
 from streambus_client.errors import OffsetOutOfRangeError
 from tests.links.sites import TOPIC
 from tests.recovery.recoveries import AT_RISK, UncleanElection, node_of
@@ -91,6 +91,8 @@ def test_truncations_survive_a_snapshot_and_the_lowest_later_one_counts():
                 state.truncations, state.topics.values(), {record.partition_id: end}
             )
             epochs = (0, record.leader_epoch, record.leader_epoch + 1)
-            assert [lost_from(known, record.partition_id, each) for each in epochs] == expected
+            assert [
+                first_lost_offset(known, record.partition_id, each) for each in epochs
+            ] == expected
 
     play(story)

@@ -18,8 +18,8 @@ from streambus_broker.demo.cluster import local_addresses
 from streambus_broker.errors import RefusedError, StoredStateError
 from streambus_broker.log.keys import TOTALS_BYTES, epochs_key, partition_prefix
 from streambus_broker.partitions.epochs import LeaderEpochs
-from streambus_broker.quorum.format_1 import migrate, read_single
-from streambus_broker.quorum.identity import Format, load_identity, mark_of, stored_format
+from streambus_broker.quorum.format_1 import migrate, read_standalone
+from streambus_broker.quorum.identity import Format, load_identity, storage_id_entry, stored_format
 from streambus_broker.quorum.raft_log import TreeLogStorage
 from streambus_client import Admin, ClientError
 from streambus_protocol import read_batch_header
@@ -82,7 +82,7 @@ def single(tmp_path):
 def test_the_migration_finds_the_leader_epochs_of_each_log(single):
     config = BrokerConfig(data_dir=str(single))
     with LSMTree.open(single / "meta") as meta, LSMTree.open(single / "data") as data:
-        partitions = read_single(meta, config).topics["orders"].partitions
+        partitions = read_standalone(meta, config).topics["orders"].partitions
         migrate(meta, data, config, random.Random(1))
         for record in partitions:
             scanned = LeaderEpochs()
@@ -102,7 +102,10 @@ def open_and_migrate(world):
     assert load_identity(meta, data, "/", 1, world.random).founders == (1,)
     log = TreeLogStorage(meta, world.random)
     snapshot = log.read_snapshot(log.snapshot(), 0, 1 << 20)
-    found = snapshot, [(key, bytes(value)) for key, value in data.scan() if key != mark_of(b"")[0]]
+    found = (
+        snapshot,
+        [(key, bytes(value)) for key, value in data.scan() if key != storage_id_entry(b"")[0]],
+    )
     meta.close()
     data.close()
     return found

@@ -10,7 +10,7 @@ from xml.etree import ElementTree as ET
 import pytest
 
 from bench.report import RESULTS
-from bench.tables import CHARTS, PAGES, RESULT_PAGES, chart, details, filled
+from bench.tables import CHARTS, PAGES, RESULT_PAGES, chart, details, fill_page
 from tests.repository.conftest import ROOT
 
 if TYPE_CHECKING:
@@ -20,12 +20,12 @@ if TYPE_CHECKING:
 def test_benchmark_tables_match_results() -> None:
     text = "".join(page.read_text(encoding="utf-8") for page in RESULT_PAGES)
     assert "<!-- table " in text
-    assert filled(text) == text, "run python -m bench.tables after a benchmark"
+    assert fill_page(text) == text, "run python -m bench.tables after a benchmark"
 
 
 def test_short_table_keeps_every_missed_target_and_details_keep_every_row() -> None:
     rows = json.loads((RESULTS / "storage.json").read_text(encoding="utf-8"))["rows"]
-    short, full = filled("<!-- table storage targets -->\n<!-- end -->"), details("storage")
+    short, full = fill_page("<!-- table storage targets -->\n<!-- end -->"), details("storage")
     assert short.count("**misses**") == sum(row["met"] is False for row in rows)
     assert short.count("\n|") < full.count("\n|")
     assert all(row["what"] in full for row in rows)
@@ -34,7 +34,7 @@ def test_short_table_keeps_every_missed_target_and_details_keep_every_row() -> N
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
 def test_inline_figures_match_results(page: Path) -> None:
     text = page.read_text(encoding="utf-8")
-    assert filled(text) == text, "run python -m bench.tables after a benchmark"
+    assert fill_page(text) == text, "run python -m bench.tables after a benchmark"
     assert not re.search(r"^ *<!--=", text, re.MULTILINE), "a line may not begin with a mark"
 
 

@@ -9,7 +9,7 @@ import pytest
 from bench.chart import workloads
 from bench.report import BENCH, Report
 from bench.workloads.clients import Schedule
-from bench.workloads.results import as_rows, delivery, from_rows, judge, sustainable_rate
+from bench.workloads.results import as_rows, check_targets, delivery, from_rows, sustainable_rate
 from bench.workloads.shapes import SHAPES, Shape, parse_shape
 from bench.workloads.tables import markdown
 
@@ -17,7 +17,11 @@ TURN = {"delivered": 2000, "p50": 4, "p99": 10, "overdue": 0, "memory": 90}
 
 
 def missed_floors(figures):
-    return {each.metric for each in judge(figures) if each.level == "floor" and each.met is False}
+    return {
+        each.metric
+        for each in check_targets(figures)
+        if each.level == "floor" and each.met is False
+    }
 
 
 def test_missing_records_count_towards_latency():

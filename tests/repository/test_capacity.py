@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from bench.capacity import Load, Speeds, answer, plan
+from bench.capacity import Load, Speeds, plan, render_plan
 
 SPEEDS = Speeds(1e-4, 100e6, 300e6, 100e6, 100e6)
 
@@ -27,5 +27,5 @@ def test_the_scarcest_resource_decides(load: Load, brokers: str) -> None:
 @pytest.mark.parametrize("rate", ["0", "-1", "nan", "inf", "many"])
 def test_an_impossible_rate_is_refused(rate: str, capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit):
-        answer(["--records-per-s", rate])
+        render_plan(["--records-per-s", rate])
     assert "not a number above 0" in capsys.readouterr().err

@@ -108,7 +108,9 @@ def test_every_metric_exists() -> None:
 def test_prometheus_and_the_chart_name_their_jobs_as_rules_and_dashboards_expect() -> None:
     monitor = manifests({"serviceMonitor": True}, "bus", "shop")[-1]["spec"]["endpoints"]
     from_chart = [(each["relabelings"][0]["replacement"], each["interval"]) for each in monitor]
-    plain = re.findall(r"job_name: (.+)\n.+\n +scrape_interval: (.+)", monitoring_files.scraping())
+    plain = re.findall(
+        r"job_name: (.+)\n.+\n +scrape_interval: (.+)", monitoring_files.scrape_config()
+    )
     selector = re.search(r'up\{job=~"(.+?)", job!~"(.+?)"', " ".join(EXPRESSIONS))
     assert selector is not None
     for (brokers, interval), groups in (from_chart, plain):

@@ -32,7 +32,7 @@ class RestResponse(NamedTuple):
         return int(self.body["error_code"])
 
 
-class Rest:
+class RestClient:
     """Calls the REST API as any program does."""
 
     def __init__(self, address: str) -> None:
@@ -60,7 +60,7 @@ class Rest:
         body = {"schema": text, "schemaType": kind, **more}
         return self.call("POST", f"/subjects/{subject}/versions", body)
 
-    def added(self, subject: str, schema: Any, kind: str = "AVRO", **more: Any) -> int:
+    def register_ok(self, subject: str, schema: Any, kind: str = "AVRO", **more: Any) -> int:
         """The id of a schema that is taken."""
         told = self.register(subject, schema, kind, **more)
         assert told.status == 200, told
@@ -76,6 +76,6 @@ def broker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[EmbeddedBroker]
 
 
 @pytest.fixture
-def rest(broker: EmbeddedBroker) -> Rest:
+def rest(broker: EmbeddedBroker) -> RestClient:
     assert broker.http_address is not None
-    return Rest(broker.http_address)
+    return RestClient(broker.http_address)

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 if TYPE_CHECKING:
-    from tests.schemas.conftest import Rest
+    from tests.schemas.conftest import RestClient
 
 
 def record(*fields: str, **more: Any) -> dict[str, Any]:
@@ -22,11 +22,11 @@ def record(*fields: str, **more: Any) -> dict[str, Any]:
     return {"type": "record", "name": "R", "fields": made} | more
 
 
-def test_a_schema_is_registered_found_and_listed(rest: Rest) -> None:
+def test_a_schema_is_registered_found_and_listed(rest: RestClient) -> None:
     schema = json.dumps(record("a"))
-    number = rest.added("life", schema)
-    assert rest.added("life", schema) == number
-    second = rest.added("life", record("a", "b?"))
+    number = rest.register_ok("life", schema)
+    assert rest.register_ok("life", schema) == number
+    second = rest.register_ok("life", record("a", "b?"))
     assert second != number
     assert rest.get(f"/schemas/ids/{number}") == {"schema": schema}
     assert rest.get(f"/schemas/ids/{number}/schema") == record("a")
@@ -46,8 +46,8 @@ def test_a_schema_is_registered_found_and_listed(rest: Rest) -> None:
     assert sorted(rest.get("/schemas/types")) == ["AVRO", "JSON", "PROTOBUF"]
 
 
-def test_missing_resources_have_distinct_error_codes(rest: Rest) -> None:
-    rest.added("there", record("a"))
+def test_missing_resources_have_distinct_error_codes(rest: RestClient) -> None:
+    rest.register_ok("there", record("a"))
     for method, path, code in (
         ("GET", "/subjects/nobody/versions", 40401),
         ("GET", "/subjects/nobody/versions/1", 40401),
@@ -90,7 +90,7 @@ def test_missing_resources_have_distinct_error_codes(rest: Rest) -> None:
     ],
     ids=range(19),
 )  # fmt: skip
-def test_bad_input_is_refused_with_a_reason(rest: Rest, body: Any, code: int) -> None:
+def test_bad_input_is_refused_with_a_reason(rest: RestClient, body: Any, code: int) -> None:
     told = rest.call("POST", "/subjects/bad/versions", body)
     assert told.code == code
     assert told.status == int(str(code)[:3])
@@ -98,7 +98,7 @@ def test_bad_input_is_refused_with_a_reason(rest: Rest, body: Any, code: int) ->
     assert rest.call("GET", "/subjects/bad/versions").code == 40401
 
 
-def test_endless_request_is_aborted(rest: Rest) -> None:
+def test_endless_request_is_aborted(rest: RestClient) -> None:
     request = urllib.request.Request(f"{rest.url}/subjects/x/versions", b"x" * 9_000_000)
     with pytest.raises((urllib.error.HTTPError, ConnectionError, urllib.error.URLError)) as info:
         urllib.request.urlopen(request, timeout=30)
@@ -107,8 +107,11 @@ def test_endless_request_is_aborted(rest: Rest) -> None:
         info.value.close()
 
 
-def test_soft_delete_then_permanent_delete(rest: Rest) -> None:
-    first, second = rest.added("gone", record("a")), rest.added("gone", record("a", "gone?"))
+def test_soft_delete_then_permanent_delete(rest: RestClient) -> None:
+    first, second = (
+        rest.register_ok("gone", record("a")),
+        rest.register_ok("gone", record("a", "gone?")),
+    )
     assert rest.call("DELETE", "/subjects/gone/versions/1?permanent=true").code == 40407
     assert rest.call("DELETE", "/subjects/gone/versions/1").body == 1
     assert rest.call("DELETE", "/subjects/gone/versions/1").code == 40406
@@ -125,16 +128,16 @@ def test_soft_delete_then_permanent_delete(rest: Rest) -> None:
     assert rest.get(f"/schemas/ids/{second}")["schema"]  # records with it are still read
     assert rest.call("DELETE", "/subjects/gone?permanent=true").body == [1, 2]
     assert rest.call("GET", f"/schemas/ids/{second}").code == 40403
-    assert rest.added("gone", record("a", "gone?")) == second  # and now they are again
+    assert rest.register_ok("gone", record("a", "gone?")) == second  # and now they are again
 
 
-def test_rules_and_modes_are_global_or_per_subject(rest: Rest) -> None:
+def test_rules_and_modes_are_global_or_per_subject(rest: RestClient) -> None:
     assert rest.get("/config") == {"compatibilityLevel": "BACKWARD"}
     none = {"compatibility": "NONE"}
     assert rest.call("PUT", "/config/free", none).body == none
     assert rest.get("/config/free") == {"compatibilityLevel": "NONE"}
-    rest.added("free", '"int"')
-    rest.added("free", '"string"')
+    rest.register_ok("free", '"int"')
+    rest.register_ok("free", '"string"')
     assert rest.call("DELETE", "/config/free").body == {"compatibilityLevel": "NONE"}
     assert rest.get("/config/free?defaultToGlobal=true") == {"compatibilityLevel": "BACKWARD"}
     assert rest.register("free", '"int"').status == 200  # it is there
@@ -150,8 +153,8 @@ def test_rules_and_modes_are_global_or_per_subject(rest: Rest) -> None:
     assert rest.call("PUT", "/mode/free", {"mode": "SOME"}).code == 42204
 
 
-def test_compatibility_is_reported_with_reasons(rest: Rest) -> None:
-    rest.added("fits", record("a"))
+def test_compatibility_is_reported_with_reasons(rest: RestClient) -> None:
+    rest.register_ok("fits", record("a"))
     path, new = "/compatibility/subjects/fits/versions", {"schema": json.dumps(record("a", "b"))}
     assert rest.call("POST", f"{path}/latest", new).body == {"is_compatible": False}
     told = rest.call("POST", f"{path}/1?verbose=true", new).body
@@ -165,19 +168,23 @@ def test_compatibility_is_reported_with_reasons(rest: Rest) -> None:
     assert rest.call("POST", "/compatibility/subjects/new/versions", good).body["is_compatible"]
 
 
-def test_metadata_is_kept_and_unknown_fields_are_ignored(rest: Rest) -> None:
+def test_metadata_is_kept_and_unknown_fields_are_ignored(rest: RestClient) -> None:
     more: dict[str, Any] = {"metadata": {"properties": {"owner": "me"}}, "ruleSet": {}, "x": 1}
-    number = rest.added("kept", record("a"), **more)
+    number = rest.register_ok("kept", record("a"), **more)
     assert rest.get(f"/schemas/ids/{number}")["metadata"] == more["metadata"]
-    assert rest.added("kept", record("a")) == number  # inherits the metadata
-    assert rest.added("kept", record("a"), metadata={}) != number  # another meaning for clients
+    assert rest.register_ok("kept", record("a")) == number  # inherits the metadata
+    assert (
+        rest.register_ok("kept", record("a"), metadata={}) != number
+    )  # another meaning for clients
 
 
-def test_a_version_is_found_by_its_metadata(rest: Rest) -> None:
+def test_a_version_is_found_by_its_metadata(rest: RestClient) -> None:
     """Serializers with ``use.latest.with.metadata`` write with the schema that this call gives."""
     for major, stage in (("1", "test"), ("1", "live"), ("2", "live")):
-        rest.added("tagged", record("a"), metadata={"properties": {"major": major, "stage": stage}})
-    rest.added("tagged", record("a"), metadata={"properties": ["no", "object"]})
+        rest.register_ok(
+            "tagged", record("a"), metadata={"properties": {"major": major, "stage": stage}}
+        )
+    rest.register_ok("tagged", record("a"), metadata={"properties": ["no", "object"]})
     path = "/subjects/tagged/metadata?key=major&value=1"
     assert rest.get(path)["version"] == 2
     assert rest.get(f"{path}&key=stage&value=test")["version"] == 1
@@ -188,8 +195,8 @@ def test_a_version_is_found_by_its_metadata(rest: Rest) -> None:
     assert rest.get(f"{path}&deleted=true")["version"] == 2
 
 
-def test_subjects_allow_slashes_and_symbols(rest: Rest) -> None:
-    rest.added("a%2Fb%20%25%3F", record("a"))
+def test_subjects_allow_slashes_and_symbols(rest: RestClient) -> None:
+    rest.register_ok("a%2Fb%20%25%3F", record("a"))
     assert "a/b %?" in rest.get("/subjects")
     assert rest.get("/subjects/a%2Fb%20%25%3F/versions") == [1]
     assert rest.register("%20", record("a")).code == 42208

@@ -14,7 +14,7 @@ import pytest
 
 from streambus_broker.demo.server import ServerProcess
 from streambus_client import Admin
-from tests.schemas.conftest import Rest, RestResponse
+from tests.schemas.conftest import RestClient, RestResponse
 from tests.schemas.test_api import record
 from tests.support.ports import free_ports
 from tests.support.waiting import wait_until
@@ -32,7 +32,7 @@ WAIT_S_MAX = 100.0
 class Writer:
     """Registers schemas at each broker in turn, and retries requests that get no response."""
 
-    def __init__(self, name: str, brokers: list[Rest]) -> None:
+    def __init__(self, name: str, brokers: list[RestClient]) -> None:
         self.ids: dict[str, int] = {}
         self._name = name
         self._brokers = brokers
@@ -63,7 +63,7 @@ class Writer:
 @contextmanager
 def cluster(
     tmp_path: Path, certificates: Certificates | None = None
-) -> Iterator[tuple[dict[int, ServerProcess], list[Rest], Admin]]:
+) -> Iterator[tuple[dict[int, ServerProcess], list[RestClient], Admin]]:
     """Run three brokers; give their processes by number, their registries and a client."""
     native, http = free_ports(3), free_ports(3)
     voters = ",".join(f"{number}@127.0.0.1:{port}" for number, port in enumerate(native, 1))
@@ -77,7 +77,7 @@ def cluster(
         )
         for number in (1, 2, 3)
     }  # fmt: skip
-    brokers = [Rest(f"127.0.0.1:{port}") for port in http]
+    brokers = [RestClient(f"127.0.0.1:{port}") for port in http]
     with ExitStack() as stack:
         for server in servers.values():
             stack.callback(server.stop)
@@ -85,7 +85,7 @@ def cluster(
         root = certificates.user("admin") if certificates else None
         admin = stack.enter_context(Admin([f"127.0.0.1:{port}" for port in native], security=root))
         wait_until(lambda: len(admin.describe_cluster().members) == 3, "three brokers", WAIT_S_MAX)
-        for broker in () if certificates else brokers:  # `Rest` speaks no TLS
+        for broker in () if certificates else brokers:  # `RestClient` speaks no TLS
             wait_until(partial(is_there, broker), "its HTTP port", WAIT_S_MAX)
         yield servers, brokers, admin
 
@@ -132,7 +132,7 @@ def test_broker_without_quorum_does_not_report_schema_missing(tmp_path: Path) ->
         assert brokers[0].register("a0", record("a0")).body == {"id": writer.ids["a0"]}
 
 
-def settled(broker: Rest, path: str) -> RestResponse:
+def settled(broker: RestClient, path: str) -> RestResponse:
     """Ask again while the broker says that it cannot know."""
     answers = []
 
@@ -144,7 +144,7 @@ def settled(broker: Rest, path: str) -> RestResponse:
     return answers[-1]
 
 
-def is_there(broker: Rest) -> bool:
+def is_there(broker: RestClient) -> bool:
     try:
         return broker.call("GET", "/subjects").status == 200
     except OSError:

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from tests.schemas.test_protobuf import decode
 
 if TYPE_CHECKING:
-    from tests.schemas.conftest import Rest
+    from tests.schemas.conftest import RestClient
 
 ENVELOPE = """
 syntax = "proto3";
@@ -26,8 +26,8 @@ def field(number: int, content: bytes) -> bytes:
     return bytes([number << 3 | 2, len(content)]) + content
 
 
-def test_unusual_message_leaves_others_readable(rest: Rest) -> None:
-    start = head(rest.added("envelope", ENVELOPE, "PROTOBUF")) + b"\0"
+def test_unusual_message_leaves_others_readable(rest: RestClient) -> None:
+    start = head(rest.register_ok("envelope", ENVELOPE, "PROTOBUF")) + b"\0"
     plain, own, foreign, late = decode(
         rest,
         start + field(2, b"\x08\x3c"),
@@ -41,21 +41,21 @@ def test_unusual_message_leaves_others_readable(rest: Rest) -> None:
     assert "Timestamp is not valid" in late
 
 
-def test_out_of_range_time_is_shown_as_number(rest: Rest) -> None:
+def test_out_of_range_time_is_shown_as_number(rest: RestClient) -> None:
     """Java's ``Long.MAX_VALUE`` often stands for "never"."""
     times = {"type": "array", "items": {"type": "long", "logicalType": "timestamp-millis"}}
-    record = head(rest.added("never", times)) + b"\x04\xfe" + b"\xff" * 8 + b"\x01\x00\x00"
+    record = head(rest.register_ok("never", times)) + b"\x04\xfe" + b"\xff" * 8 + b"\x01\x00\x00"
     assert decode(rest, record) == [[2**63 - 1, "1970-01-01T00:00:00+00:00"]]
 
 
-def test_a_decoded_record_is_json_even_with_nan(rest: Rest) -> None:
-    start = head(rest.added("readings", {"type": "array"}, "JSON"))
+def test_a_decoded_record_is_json_even_with_nan(rest: RestClient) -> None:
+    start = head(rest.register_ok("readings", {"type": "array"}, "JSON"))
     assert decode(rest, start + b"[NaN, 1e999, 1.5]") == [["nan", "inf", 1.5]]
 
 
-def test_many_records_of_a_large_schema_are_decoded_in_time(rest: Rest) -> None:
+def test_many_records_of_a_large_schema_are_decoded_in_time(rest: RestClient) -> None:
     """Building the descriptors for each record took longer than the worker may."""
     fields = "".join(f"optional string field_{number} = {number};" for number in range(1, 21))
     messages = "".join(f"message M{number} {{ {fields} }}" for number in range(400))
-    record = head(rest.added("large", f'syntax = "proto3"; {messages}', "PROTOBUF"))
+    record = head(rest.register_ok("large", f'syntax = "proto3"; {messages}', "PROTOBUF"))
     assert decode(rest, *[record + b"\0" + field(1, b"a")] * 5_000) == [{"field_1": "a"}] * 5_000

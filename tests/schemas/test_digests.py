@@ -12,7 +12,7 @@ import pytest
 
 if TYPE_CHECKING:
     from streambus_broker import EmbeddedBroker
-    from tests.schemas.conftest import Rest
+    from tests.schemas.conftest import RestClient
 
 AVRO = {
     "type": "record",
@@ -51,7 +51,7 @@ DIGESTS = {
 
 @pytest.mark.parametrize("name", SENT)
 def test_a_schema_has_the_digest_that_earlier_releases_stored(
-    broker: EmbeddedBroker, rest: Rest, name: str
+    broker: EmbeddedBroker, rest: RestClient, name: str
 ) -> None:
     status, answer = rest.call("POST", f"/subjects/{name.replace(' ', '-')}/versions", SENT[name])
     assert status == 200, answer

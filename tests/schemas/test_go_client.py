@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 if TYPE_CHECKING:
-    from tests.schemas.conftest import Rest
+    from tests.schemas.conftest import RestClient
 
 PROGRAM = Path(__file__).parent / "go" / "main.go"
 MODULE = "github.com/twmb/franz-go/pkg/sr@v1.9.0"
@@ -23,7 +23,7 @@ pytestmark = pytest.mark.skipif(
 
 
 @pytest.mark.timeout(600)
-def test_every_call_of_franz_go_is_understood(rest: Rest, tmp_path: Path) -> None:
+def test_every_call_of_franz_go_is_understood(rest: RestClient, tmp_path: Path) -> None:
     shutil.copy(PROGRAM, tmp_path)
     for command in ("go mod init client", f"go get {MODULE}", "go build -o client ."):
         subprocess.run(command.split(), cwd=tmp_path, check=True, capture_output=True, timeout=500)

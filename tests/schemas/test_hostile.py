@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from streambus_broker.errors import SchemaError
-from streambus_broker.schemas.contents import OTHERS_MAX
+from streambus_broker.schemas.contents import REFERENCES_MAX
 from streambus_broker.schemas.worker import pack
 from streambus_broker.schemas.worker_client import WorkerClient
 from streambus_broker.schemas.worker_process import WorkerProcess
@@ -26,7 +26,7 @@ from tests.schemas.test_api import record
 
 if TYPE_CHECKING:
     from streambus_broker import EmbeddedBroker
-    from tests.schemas.conftest import Rest
+    from tests.schemas.conftest import RestClient
 
 DEEP = 20_000
 
@@ -44,13 +44,13 @@ DEEP = 20_000
     ],
     ids=range(7),
 )
-def test_hostile_schemas_are_refused(rest: Rest, kind: str, text: str) -> None:
+def test_hostile_schemas_are_refused(rest: RestClient, kind: str, text: str) -> None:
     assert rest.register("hostile", text, kind).code == 42201
     assert rest.register(f"fine-{kind}", record("a")).status == 200
 
 
 def test_an_error_names_the_imported_file_among_many() -> None:
-    others = [(f"a/{each}.proto", 'syntax = "proto3";') for each in range(OTHERS_MAX - 1)]
+    others = [(f"a/{each}.proto", 'syntax = "proto3";') for each in range(REFERENCES_MAX - 1)]
     others.append(("a/bad.proto", 'syntax = "proto3"; message {'))
     text = 'syntax = "proto3";' + "".join(f'import "{name}";' for name, _ in others)
 
@@ -76,13 +76,13 @@ def test_protobuf_needs_no_disk_where_python_lacks_memfd() -> None:
     subprocess.run([sys.executable, "-c", code], check=True, timeout=120)
 
 
-def test_a_worker_that_dies_is_replaced(broker: EmbeddedBroker, rest: Rest) -> None:
-    rest.added("before", record("before"))
+def test_a_worker_that_dies_is_replaced(broker: EmbeddedBroker, rest: RestClient) -> None:
+    rest.register_ok("before", record("before"))
     assert broker.broker is not None
     worker = broker.broker.schemas._worker_client._worker
     assert worker is not None
     os.kill(worker.process.pid, signal.SIGKILL)
-    rest.added("after", record("after"))
+    rest.register_ok("after", record("after"))
 
 
 def test_worker_that_does_not_respond_is_killed() -> None:
@@ -133,7 +133,7 @@ def test_cancelled_request_leaves_no_stale_response() -> None:
     asyncio.run(cancel_and_ask())
 
 
-def test_lone_surrogate_is_rejected_and_breaks_no_listing(rest: Rest) -> None:
+def test_lone_surrogate_is_rejected_and_breaks_no_listing(rest: RestClient) -> None:
     good = {"schema": json.dumps(record("half"))}
     for more in (
         {"schema": "\ud800"},
@@ -149,7 +149,7 @@ def test_lone_surrogate_is_rejected_and_breaks_no_listing(rest: Rest) -> None:
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-16"])
-def test_unescaped_lone_surrogate_is_rejected(rest: Rest, encoding: str) -> None:
+def test_unescaped_lone_surrogate_is_rejected(rest: RestClient, encoding: str) -> None:
     text = '{"schema": "\\"int\\"", "metadata": {"properties": {"a": "%s"}}}'
     body = (text % "\ud800").encode(encoding, "surrogatepass")
     assert rest.call("POST", "/subjects/raw/versions", body).code == 400
@@ -158,19 +158,19 @@ def test_unescaped_lone_surrogate_is_rejected(rest: Rest, encoding: str) -> None
 
 
 @pytest.mark.parametrize("number", [b"NaN", b"-Infinity", b"1e999"])
-def test_a_number_that_json_cannot_hold_is_refused(rest: Rest, number: bytes) -> None:
+def test_a_number_that_json_cannot_hold_is_refused(rest: RestClient, number: bytes) -> None:
     body = b'{"schema": "\\"int\\"", "metadata": {"a": %s}}' % number
     assert (
         "not a finite number" in rest.call("POST", "/subjects/odd/versions", body).body["message"]
     )
 
 
-def test_an_unknown_method_is_refused(rest: Rest) -> None:
+def test_an_unknown_method_is_refused(rest: RestClient) -> None:
     assert rest.call("PATCH", "/subjects/odd").status == 405
 
 
-def test_lone_surrogate_in_record_leaves_others_readable(rest: Rest) -> None:
-    head = b"\0" + rest.added("halves", "{}", "JSON").to_bytes(4, "big")
+def test_lone_surrogate_in_record_leaves_others_readable(rest: RestClient) -> None:
+    head = b"\0" + rest.register_ok("halves", "{}", "JSON").to_bytes(4, "big")
     values = (b'{"a": 1}', b'{"a": "\\ud800"}')
     records = [b64encode(head + each).decode() for each in values]
     told = rest.call("POST", "/decode", {"records": records})
@@ -182,7 +182,7 @@ def test_lone_surrogate_in_record_leaves_others_readable(rest: Rest) -> None:
 @pytest.mark.parametrize(
     "name", ["x" * 1_001, "%20", "%E2%80%AEx"], ids=["long", "space", "hidden"]
 )
-def test_rules_require_valid_subject_name(rest: Rest, name: str) -> None:
+def test_rules_require_valid_subject_name(rest: RestClient, name: str) -> None:
     assert rest.call("PUT", f"/config/{name}", {"compatibility": "FULL"}).code == 42208
     assert rest.call("PUT", f"/mode/{name}", {"mode": "READONLY"}).code == 42208
 
@@ -203,7 +203,7 @@ def test_orphaned_worker_exits() -> None:
             worker.kill()
 
 
-def test_stalled_readers_use_no_memory(rest: Rest) -> None:
+def test_stalled_readers_use_no_memory(rest: RestClient) -> None:
     def held_bytes() -> float:
         with urllib.request.urlopen(f"{rest.url}/metrics", timeout=60) as answer:
             found = re.search(rb"^process_resident_memory_bytes (\S+)", answer.read(), re.M)
@@ -211,7 +211,7 @@ def test_stalled_readers_use_no_memory(rest: Rest) -> None:
         return float(found[1])
 
     for number in range(16):
-        rest.added(f"long-{number}", {**record(f"long{number}"), "doc": "x" * 1_000_000})
+        rest.register_ok(f"long-{number}", {**record(f"long{number}"), "doc": "x" * 1_000_000})
     assert sum(each["subject"].startswith("long-") for each in rest.get("/schemas")) == 16
     before = held_bytes()
     host, _, port = rest.url.removeprefix("http://").rpartition(":")

@@ -14,7 +14,7 @@ from tests.kafka.conftest import ON_REQUEST
 from tests.support.kafka import FRUGAL_JVM, KafkaMissingError, jars_of
 
 if TYPE_CHECKING:
-    from tests.schemas.conftest import Rest
+    from tests.schemas.conftest import RestClient
 
 FOLDER = Path(__file__).parent / "java"
 
@@ -48,7 +48,7 @@ ANSWERS = {
 }
 
 
-def test_the_calls_of_confluents_java_client_are_understood(rest: Rest) -> None:
+def test_the_calls_of_confluents_java_client_are_understood(rest: RestClient) -> None:
     try:
         jars = jars_of(FOLDER / "pom.xml")
     except KafkaMissingError as missing:

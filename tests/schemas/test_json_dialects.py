@@ -9,7 +9,7 @@ import pytest
 from jsonschema.validators import validator_for
 
 if TYPE_CHECKING:
-    from tests.schemas.conftest import Rest
+    from tests.schemas.conftest import RestClient
 
 DIALECTS = (
     "http://json-schema.org/draft-04/schema#",
@@ -37,7 +37,7 @@ KEYWORDS: tuple[dict[str, Any], ...] = (
 
 
 @pytest.mark.parametrize("dialect", DIALECTS)
-def test_another_validator_agrees(rest: Rest, dialect: str) -> None:
+def test_another_validator_agrees(rest: RestClient, dialect: str) -> None:
     for number, keywords in enumerate(KEYWORDS):
         schema = {"$schema": dialect, **keywords}
         kind = validator_for(schema)
@@ -58,7 +58,7 @@ def test_another_validator_agrees(rest: Rest, dialect: str) -> None:
     ],
     ids=["place", "reference", "own dialect", "no text", "long value"],
 )
-def test_validation_error_is_short_and_specific(rest: Rest, schema: Any, said: str) -> None:
+def test_validation_error_is_short_and_specific(rest: RestClient, schema: Any, said: str) -> None:
     told = rest.register("refused", json.dumps(schema), "JSON")
     assert told.code == 42201
     assert said in told.body["message"]
@@ -73,24 +73,24 @@ def test_validation_error_is_short_and_specific(rest: Rest, schema: Any, said: s
         "http://json-schema.org/schema#",
     ],
 )
-def test_draft_accepts_confluent_uri_aliases(rest: Rest, named: str) -> None:
+def test_draft_accepts_confluent_uri_aliases(rest: RestClient, named: str) -> None:
     assert rest.register(f"named-{len(named)}", {"$schema": named}, "JSON").status == 200
     assert rest.register("refused", {"$schema": named, "type": "text"}, "JSON").code == 42201
 
 
 @pytest.mark.parametrize("pattern", [r"^\p{L}+$", r"^(?<word>[a-z]+)$", r"^[\w-.]+$"])
-def test_a_pattern_of_java_or_javascript_is_understood(rest: Rest, pattern: str) -> None:
+def test_a_pattern_of_java_or_javascript_is_understood(rest: RestClient, pattern: str) -> None:
     subject = f"pattern-{len(pattern)}-{pattern.count('w')}"
-    rest.added(subject, {"enum": ["abc"]}, "JSON")
-    rest.added(subject, {"pattern": pattern}, "JSON")
-    rest.added(f"{subject}-not", {"enum": ["a c"]}, "JSON")
+    rest.register_ok(subject, {"enum": ["abc"]}, "JSON")
+    rest.register_ok(subject, {"pattern": pattern}, "JSON")
+    rest.register_ok(f"{subject}-not", {"enum": ["a c"]}, "JSON")
     assert rest.register(f"{subject}-not", {"pattern": pattern}, "JSON").status == 409
 
 
-def test_dependencies_may_mix_schemas_and_lists_of_names(rest: Rest) -> None:
+def test_dependencies_may_mix_schemas_and_lists_of_names(rest: RestClient) -> None:
     schema = {
         "dependencies": {"a": {"$ref": "#card"}, "b": ["c"]},
         "definitions": {"card": {"$id": "#card", "required": ["number"]}},
     }
-    first = rest.added("mixed", schema, "JSON")
-    assert rest.added("mixed", schema | {"title": "new"}, "JSON") != first
+    first = rest.register_ok("mixed", schema, "JSON")
+    assert rest.register_ok("mixed", schema | {"title": "new"}, "JSON") != first

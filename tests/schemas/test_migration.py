@@ -8,15 +8,15 @@ from typing import TYPE_CHECKING
 from streambus_broker import EmbeddedBroker
 from tests.broker.conftest import config_for
 from tests.migrate.cluster import run
-from tests.migrate.registry import FakeRegistry, playing
-from tests.schemas.conftest import Rest
+from tests.migrate.registry import FakeRegistry, running_registry
+from tests.schemas.conftest import RestClient
 from tests.schemas.test_api import record
 
 if TYPE_CHECKING:
     from pathlib import Path
 
 
-def test_migration_keeps_ids_versions_references_and_deletions(rest: Rest) -> None:
+def test_migration_keeps_ids_versions_references_and_deletions(rest: RestClient) -> None:
     source = FakeRegistry()
     money = '{"type":"object","title":"Money"}'
     uses = [{"name": "Money.json", "subject": "a/money", "version": 1}]
@@ -30,7 +30,7 @@ def test_migration_keeps_ids_versions_references_and_deletions(rest: Rest) -> No
     source.add("twice", 2, 802, json.dumps(record("a"), indent=1))
     source.deleted = {("gone", 1), ("orders-value", 1)}
     source.rules["orders-value"] = "FULL"
-    with playing(source) as address:
+    with running_registry(source) as address:
         assert "6 versions of schemas copied" in run("schemas", "--from", address, "--to", rest.url)
         assert "0 versions of schemas copied" in run("schemas", "--from", address, "--to", rest.url)
     assert rest.get("/subjects/orders-value/versions") == [3]
@@ -38,8 +38,8 @@ def test_migration_keeps_ids_versions_references_and_deletions(rest: Rest) -> No
     assert rest.get("/schemas/ids/700")["schema"] == '"string"'
     assert rest.get("/schemas/ids/802")["schema"] == json.dumps(record("a"), indent=1)
     assert rest.get("/config/orders-value") == {"compatibilityLevel": "FULL"}
-    assert rest.added("new", record("new")) == 901
-    assert rest.added("orders-value", order, "JSON", references=uses) == 300
+    assert rest.register_ok("new", record("new")) == 901
+    assert rest.register_ok("orders-value", order, "JSON", references=uses) == 300
 
 
 def test_legacy_schemas_are_migrated(tmp_path: Path) -> None:
@@ -49,20 +49,20 @@ def test_legacy_schemas_are_migrated(tmp_path: Path) -> None:
     source = FakeRegistry()
     source.add("legacy", 1, 40, json.dumps(old))
     with (
-        playing(source) as address,
+        running_registry(source) as address,
         EmbeddedBroker(config_for(tmp_path, http="127.0.0.1:0")) as broker,
     ):
-        rest = Rest(broker.http_address or "")
+        rest = RestClient(broker.http_address or "")
         assert "db-1.shop.Value" in rest.register("legacy", old).body["message"]
         run("schemas", "--from", address, "--to", rest.url)
-        assert rest.added("legacy", old) == 40, "a serializer registers at each start"
+        assert rest.register_ok("legacy", old) == 40, "a serializer registers at each start"
         assert rest.call("POST", "/subjects/legacy", {"schema": json.dumps(old)}).body["id"] == 40
         assert rest.register("legacy", old | {"doc": "new"}).code == 42201
         asked = {"schema": json.dumps(corrected | {"fields": fields})}
         assert rest.call("POST", "/compatibility/subjects/legacy/versions/1", asked).code == 42201
         uses = [{"name": "db-1.shop.Value", "subject": "legacy", "version": 1}]
-        assert rest.added("user", ["null", "db-1.shop.Value"], references=uses) == 41
-        assert rest.added("legacy", corrected) == 42
+        assert rest.register_ok("user", ["null", "db-1.shop.Value"], references=uses) == 41
+        assert rest.register_ok("legacy", corrected) == 42
 
 
 def test_rules_and_metadata_are_copied_and_lost_configuration_is_reported(tmp_path: Path) -> None:
@@ -71,10 +71,10 @@ def test_rules_and_metadata_are_copied_and_lost_configuration_is_reported(tmp_pa
     source.add("cards", 1, 10, json.dumps(record("a")), **contract)
     source.add("cards", 2, 11, json.dumps(record("a", "b?")))
     with (
-        playing(source) as address,
+        running_registry(source) as address,
         EmbeddedBroker(config_for(tmp_path, http="127.0.0.1:0")) as broker,
     ):
-        rest = Rest(broker.http_address or "")
+        rest = RestClient(broker.http_address or "")
         wrong = run("schemas", "--from", f"{rest.url}/schemas/x", "--to", rest.url, code=1)
         assert "check the path" in wrong
         run("schemas", "--from", address, "--to", rest.url)

@@ -18,19 +18,19 @@ from google.type import money_pb2
 from tests.schemas.test_serializers import value_of
 
 if TYPE_CHECKING:
-    from tests.schemas.conftest import Rest
+    from tests.schemas.conftest import RestClient
 
 pytestmark = pytest.mark.filterwarnings("ignore::DeprecationWarning")
 
 
-def decode(rest: Rest, *records: bytes) -> list[Any]:
+def decode(rest: RestClient, *records: bytes) -> list[Any]:
     """Decode records in one request; give each as JSON, or the problem with it."""
     body = {"records": [base64.b64encode(each).decode() for each in records]}
     found = rest.call("POST", "/decode", body).body
     return [each["problem"] or json.loads(each["text"]) for each in found]
 
 
-def test_a_serializer_does_not_register_googles_common_types(rest: Rest) -> None:
+def test_a_serializer_does_not_register_googles_common_types(rest: RestClient) -> None:
     file = descriptor_pb2.FileDescriptorProto(name="bill.proto", syntax="proto3")
     file.dependency.append("google/type/money.proto")
     fields = file.message_type.add(name="Bill").field
@@ -56,23 +56,23 @@ def test_a_serializer_does_not_register_googles_common_types(rest: Rest) -> None
         ("confluent/meta", 'int32 a = 1 [(confluent.field_meta).rules = {expr: "this > 0"}]'),
     ],
 )
-def test_well_known_imports_resolve(rest: Rest, name: str, field: str) -> None:
+def test_well_known_imports_resolve(rest: RestClient, name: str, field: str) -> None:
     text = f'syntax = "proto3"; import "{name}.proto"; message M {{ {field}; }}'
-    rest.added(name.replace("/", "-"), text, "PROTOBUF")
+    rest.register_ok(name.replace("/", "-"), text, "PROTOBUF")
 
 
-def test_known_files_are_found_from_a_package_of_confluent(rest: Rest) -> None:
+def test_known_files_are_found_from_a_package_of_confluent(rest: RestClient) -> None:
     text = """syntax = "proto3"; package io.confluent.examples;
         import "confluent/meta.proto"; import "confluent/type/decimal.proto";
         message M { confluent.type.Decimal a = 1 [(confluent.field_meta).doc = "a sum"]; }"""
-    rest.added("of-confluent", text, "PROTOBUF")
+    rest.register_ok("of-confluent", text, "PROTOBUF")
 
 
-def test_reference_overrides_well_known_file(rest: Rest) -> None:
-    rest.added("own-date", 'syntax = "proto3"; message OwnDate {}', "PROTOBUF")
+def test_reference_overrides_well_known_file(rest: RestClient) -> None:
+    rest.register_ok("own-date", 'syntax = "proto3"; message OwnDate {}', "PROTOBUF")
     uses = [{"name": "google/type/date.proto", "subject": "own-date", "version": 1}]
     text = 'syntax = "proto3"; import "google/type/date.proto"; message M { OwnDate a = 1; }'
-    rest.added("dated", text, "PROTOBUF", references=uses)
+    rest.register_ok("dated", text, "PROTOBUF", references=uses)
 
 
 SPELLED_OUT = """
@@ -92,27 +92,27 @@ message Stock {
 """A map as Java's serializer writes it, and as Confluent's registry gives it to a migration."""
 
 
-def test_map_with_explicit_entry_type(rest: Rest) -> None:
-    schema_id = rest.added("stock", SPELLED_OUT, "PROTOBUF")
+def test_map_with_explicit_entry_type(rest: RestClient) -> None:
+    schema_id = rest.register_ok("stock", SPELLED_OUT, "PROTOBUF")
     assert rest.get(f"/schemas/ids/{schema_id}")["schema"] == SPELLED_OUT
     short = """syntax = "proto3"; message Stock {
         map<string, int32> counts = 1; string note = 2 [json_name = "option map_" "entry = true;"];
     }"""
-    assert rest.added("stock", short, "PROTOBUF") == schema_id
+    assert rest.register_ok("stock", short, "PROTOBUF") == schema_id
     uses = [{"name": "stock.proto", "subject": "stock", "version": 1}]
     text = 'syntax = "proto3"; import "stock.proto"; message Shop { Stock stock = 1; }'
-    head = b"\0" + rest.added("shop", text, "PROTOBUF", references=uses).to_bytes(4) + b"\0"
+    head = b"\0" + rest.register_ok("shop", text, "PROTOBUF", references=uses).to_bytes(4) + b"\0"
     found = decode(rest, head + b"\n\x07\n\x05\n\x01a\x10\x02")
     assert found == [{"stock": {"counts": {"a": 2}, "note": ""}}]
 
 
-def test_an_entry_without_a_value_is_refused(rest: Rest) -> None:
+def test_an_entry_without_a_value_is_refused(rest: RestClient) -> None:
     text = SPELLED_OUT.replace("int32 value = 2;", "")
     assert rest.register("no-value", text, "PROTOBUF").code == 42201
 
 
-def test_a_descriptor_of_an_edition_may_reserve_names(rest: Rest) -> None:
+def test_a_descriptor_of_an_edition_may_reserve_names(rest: RestClient) -> None:
     text = 'edition = "2023"; message M { reserved a, b; } enum E { Z = 0; reserved Y; }'
-    schema_id = rest.added("edition", text, "PROTOBUF")
+    schema_id = rest.register_ok("edition", text, "PROTOBUF")
     descriptor = rest.get(f"/schemas/ids/{schema_id}?format=serialized")["schema"]
-    assert rest.added("edition", descriptor, "PROTOBUF") == schema_id
+    assert rest.register_ok("edition", descriptor, "PROTOBUF") == schema_id

@@ -20,13 +20,13 @@ from streambus_client import Admin
 
 if TYPE_CHECKING:
     from streambus_broker import EmbeddedBroker
-    from tests.schemas.conftest import Rest
+    from tests.schemas.conftest import RestClient
 
 pytestmark = pytest.mark.filterwarnings("ignore::DeprecationWarning")
 
 
 @pytest.fixture
-def registry(rest: Rest) -> Any:
+def registry(rest: RestClient) -> Any:
     with SchemaRegistryClient({"url": rest.url}) as client:
         yield client
 
@@ -102,7 +102,7 @@ def messages() -> tuple[Any, Any]:
     return made[0], made[1]
 
 
-def test_protobuf_with_references(registry: Any, broker: EmbeddedBroker, rest: Rest) -> None:
+def test_protobuf_with_references(registry: Any, broker: EmbeddedBroker, rest: RestClient) -> None:
     order, _ = messages()
     serialize = ProtobufSerializer(order, registry, {"use.deprecated.format": False})
     record = order(id="a")
@@ -120,7 +120,7 @@ def test_protobuf_with_references(registry: Any, broker: EmbeddedBroker, rest: R
     text = rest.get("/subjects/proto-value/versions/latest")["schema"]
     assert 'import "acme/money.proto";' in text
     assert "message Order {" in text
-    again = rest.added("proto-value", text, "PROTOBUF", references=[
+    again = rest.register_ok("proto-value", text, "PROTOBUF", references=[
         {"name": "acme/money.proto", "subject": "acme/money.proto", "version": 1},
     ])  # fmt: skip
     assert again == int.from_bytes(data[1:5], "big")

@@ -39,7 +39,7 @@ def test_a_snapshot_has_every_schema_and_the_next_id() -> None:
     after.load(before.encode())
     assert after.schemas.row() == before.schemas.row()
     assert after.schemas.ids == {b"digest": 7}
-    assert after.schemas.uses == {7: {"s"}}
+    assert after.schemas.subjects_by_id == {7: {"s"}}
     assert after.schemas.next_id == 8
 
 

@@ -15,7 +15,7 @@ from tests.schemas.test_api import record
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from tests.schemas.conftest import Rest
+    from tests.schemas.conftest import RestClient
 
 
 @pytest.fixture(scope="module")
@@ -29,9 +29,12 @@ def named(schema_id: int, data: bytes = b"") -> bytes:
 
 
 def test_records_without_a_schema_of_the_topic_are_refused(
-    broker: EmbeddedBroker, rest: Rest
+    broker: EmbeddedBroker, rest: RestClient
 ) -> None:
-    number, other = rest.added("orders-value", record("a")), rest.added("b-value", record("b"))
+    number, other = (
+        rest.register_ok("orders-value", record("a")),
+        rest.register_ok("b-value", record("b")),
+    )
     with Admin(broker.address) as admin, Producer(broker.address) as producer:
         admin.create_topic("orders", config={"schema_validation": "subject"})
         for value in (named(number, b"x"), None):
@@ -42,7 +45,7 @@ def test_records_without_a_schema_of_the_topic_are_refused(
             assert info.value.code == ErrorCode.UNKNOWN_SCHEMA
         admin.alter_topic("orders", config={"schema_validation": "known"})
         assert producer.send("orders", named(other)).offset == 2
-        rest.added("orders-key", record("k"))
+        rest.register_ok("orders-key", record("k"))
         admin.alter_topic("orders", config={"schema_validation": "subject"})
         with pytest.raises(BrokerError, match="key"):
             producer.send("orders", named(number), key=b"plain")
@@ -53,9 +56,9 @@ def test_records_without_a_schema_of_the_topic_are_refused(
         assert producer.send("orders", b"plain text").offset == 3
 
 
-def test_kafka_clients_get_invalid_record_error(broker: EmbeddedBroker, rest: Rest) -> None:
+def test_kafka_clients_get_invalid_record_error(broker: EmbeddedBroker, rest: RestClient) -> None:
     kafka: Any = pytest.importorskip("confluent_kafka", reason="confluent-kafka is not installed")
-    number = rest.added("kafka-value", record("a"))
+    number = rest.register_ok("kafka-value", record("a"))
     with Admin(broker.address) as admin:
         admin.create_topic("kafka", config={"schema_validation": "subject"})
     codes: list[int | None] = []

@@ -12,7 +12,7 @@ import pytest
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_client import Security
 from tests.broker.conftest import config_for
-from tests.broker.console.conftest import Site
+from tests.broker.console.conftest import ConsoleClient
 from tests.broker.requests.test_authorization_bypass import Tried
 from tests.broker.secured import Certificates
 
@@ -30,7 +30,7 @@ class Target(Tried):
         self.certificates = certificates
         self.log = log
         self.anonymous = Security(self.root.authority)
-        self.console = Site(str(broker.http_address), self.root.context())
+        self.console = ConsoleClient(str(broker.http_address), self.root.context())
 
     def get(self, path: str, security: Security) -> HTTPSConnection:
         """Send a request over HTTP; the caller reads the response and closes the connection."""

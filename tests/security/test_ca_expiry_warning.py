@@ -30,7 +30,7 @@ def test_broker_and_check_advise_rotation_before_the_ca_expires(tmp_path: Path) 
     own, authority = check_folder(certificates.path, dt.datetime.now(dt.UTC))
     assert not own.problem
     assert "`streambus security rotate`" in authority.problem
-    certificates.authority = certificates.authority.succeeded()
+    certificates.authority = certificates.authority.create_successor()
     assert not Credentials(certificates.broker(1), 1).problem(now_ms)
 
 

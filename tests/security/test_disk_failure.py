@@ -48,7 +48,7 @@ def failed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Failed]:
         node = cluster.broker(2).node
         error = TreeFailedError(OSError("the sync failed"))
         node.loop.call_soon_threadsafe(node.storage.failed, "append", error)
-        wait_until(lambda: node.storage.is_final and node.lapsed(), "its lease has ended")
+        wait_until(lambda: node.storage.is_final and node.is_lease_expired(), "its lease has ended")
         yield Failed(node, address, f"{address},{first}", certificates.user("admin"))
     finally:
         cluster.stop_all()

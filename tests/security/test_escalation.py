@@ -38,13 +38,13 @@ from streambus_protocol.kafka.messages.consumer_group_describe import ConsumerGr
 from streambus_protocol.kafka.messages.elect_leaders import ElectLeadersRequest
 from streambus_protocol.kafka.messages.find_coordinator import FindCoordinatorRequest
 from streambus_protocol.kafka.messages.init_producer_id import InitProducerIdRequest
-from tests.broker.console.conftest import Site
+from tests.broker.console.conftest import ConsoleClient
 from tests.broker.kafka.test_kafka_logins import upsertion
 from tests.broker.raw import RawClient
 from tests.broker.security.test_security import BETWEEN_BROKERS
 from tests.support.kafka_client import KafkaClient
 from tests.support.waiting import wait_until
-from tests.transactions.raw import WAIT_S_MAX, Transaction, Transactor
+from tests.transactions.raw import WAIT_S_MAX, RawProducer, Transaction
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -89,7 +89,7 @@ def test_decision_for_a_huge_name_is_not_cached(target: Target) -> None:
     with target.raw() as client:
         client.call(MetadataRequest(("mine", "mine" + "x" * 1_000_000)))
         connections = list(target.embedded.broker.node.server.connections)
-    assert max(len(on.name) for each in connections for _, on in each.allowed) < 1_000
+    assert max(len(on.name) for each in connections for _, on in each.permission_cache) < 1_000
 
 
 def test_a_user_with_a_brokers_name_is_no_broker(target: Target) -> None:
@@ -118,19 +118,19 @@ def test_search_is_not_executed_as_code() -> None:
 def test_a_forged_batch_neither_joins_nor_aborts_the_transaction_of_another(target: Target) -> None:
     target.grant("write mine")
     with RawClient(target.address, tls=target.root.context()) as owner, target.raw() as bob:
-        theirs = Transactor(owner).begin()
+        theirs = RawProducer(owner).begin()
         assert theirs.send("secret", b"theirs").error == 0
         for forged in (theirs.id, theirs.id + COORDINATION_PARTITIONS):
             assert Transaction(bob, forged).send("mine", b"forged").error == ErrorCode.NOT_ALLOWED
         assert theirs.end(commit=True) == 0
-        own = Transactor(bob).begin()
+        own = RawProducer(bob).begin()
         assert (own.send("mine", b"own").error, own.end(commit=True)) == (0, 0)
 
 
 def test_a_user_without_grants_does_not_stop_an_idle_producer(target: Target) -> None:
     target.grant()
     with RawClient(target.address, tls=target.root.context()) as owner, target.raw() as bob:
-        theirs = Transactor(owner).begin()
+        theirs = RawProducer(owner).begin()
         later = Transaction(bob, theirs.id + 1_000 * COORDINATION_PARTITIONS)
         assert later.end(commit=False, wrote=False) == ErrorCode.NOT_ALLOWED
         assert (theirs.send("secret", b"theirs").error, theirs.end(commit=True)) == (0, 0)
@@ -261,7 +261,7 @@ def test_the_console_decodes_only_by_schemas_that_its_caller_may_read(target: Ta
     salary = {"type": "record", "name": "S", "fields": [{"name": "hidden_field", "type": "int"}]}
     sent = {"schema": json.dumps(salary)}
     number = target.admin.schema_registry("POST", "/subjects/salary/versions", sent)["id"]
-    site = Site(str(target.embedded.http_address), target.bob.context())
+    site = ConsoleClient(str(target.embedded.http_address), target.bob.context())
     target.admin.create_topic("bait", partitions=1)
     target.grant("read bait", "write bait")
     with target.raw() as client:

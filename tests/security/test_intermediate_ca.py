@@ -68,5 +68,5 @@ def test_intermediate_ca_expiry_is_reported_despite_a_valid_root(company: Path) 
     later_ms = int(time.time() + 20.5 * 86_400) * 1000  # openssl gives it 30 days
     advice = "the CA certificate expires in 9 days: `streambus security rotate`"
     assert Credentials(certificates.broker(1), 1).problem(later_ms) == advice
-    certificates.authority = certificates.authority.succeeded()
+    certificates.authority = certificates.authority.create_successor()
     assert not Credentials(certificates.broker(1), 1).problem(later_ms)

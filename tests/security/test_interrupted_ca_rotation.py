@@ -69,7 +69,7 @@ def check_whole(machine: Path, authorities: int) -> None:
     folder = machine / "data" / "security"
     authority = Authority.load(folder)
     assert authority.trusted.count(b"BEGIN CERTIFICATE") == authorities
-    (folder / "ca.crt").write_bytes(authority.alone().trusted)
+    (folder / "ca.crt").write_bytes(authority.without_predecessors().trusted)
     Credentials(str(folder), 1)
 
 

@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING
 import pytest
 
 from streambus_broker.embedded import EmbeddedBroker
-from streambus_broker.http.console.positions import Positions, write_positions
+from streambus_broker.http.console.positions import PageCursor, encode_cursor
 from streambus_client import Producer
 from tests.broker.conftest import config_for
-from tests.broker.console.conftest import Site
+from tests.broker.console.conftest import ConsoleClient
 from tests.broker.secured import Certificates
 from tests.security.conftest import Target
 from tests.support.waiting import wait_until
@@ -54,7 +54,7 @@ def test_a_page_that_follows_a_topic_ends_with_the_grant_to_read(first: Target) 
     page = HTTPSConnection(
         str(first.embedded.http_address), timeout=60, context=first.bob.context()
     )
-    since = write_positions(Positions(offsets={int(partition): 0}))
+    since = encode_cursor(PageCursor(offsets={int(partition): 0}))
     page.request("GET", "/console/live?name=t", headers={"Last-Event-ID": since})
     with closing(page), page.getresponse() as live:
         events = (line for line in live if line.startswith(b"data"))
@@ -69,7 +69,7 @@ def test_records_of_another_broker_count_against_the_quota(first: Target) -> Non
     place = send_to_second(first, bytes(200_000))
     first.admin.alter_quota("bob", {"bytes_out_per_s": 1_000})
     try:
-        site = Site(str(first.embedded.http_address), first.bob.context())
+        site = ConsoleClient(str(first.embedded.http_address), first.bob.context())
         assert len(site.get("value", name="t", at=place).source) == 200_000
         assert "more than your quota" in site.get("value", name="t", at=place).source
     finally:

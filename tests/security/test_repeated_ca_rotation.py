@@ -35,7 +35,7 @@ def test_expired_former_ca_does_not_block_rotation(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     folder = tmp_path / "security"
-    write_files(folder, Authority.create().succeeded().files())
+    write_files(folder, Authority.create().create_successor().files())
     later = dt.datetime.now(dt.UTC) + dt.timedelta(days=AUTHORITY_DAYS + 1)
     monkeypatch.setattr(authority, "_now", lambda: later)
     rotate(tmp_path)

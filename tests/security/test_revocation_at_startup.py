@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from streambus_broker.security.authority import make_request
+from streambus_broker.security.authority import make_csr
 from streambus_client import Admin
 from streambus_protocol import (
     AlterGrantsRequest,
@@ -48,7 +48,7 @@ def test_a_broker_that_missed_a_revocation_changes_nothing_for_its_owner(tmp_pat
         wait_until(lambda: "bob" in cluster.broker(1).node.state.grants)
         with RawClient(cluster.addresses[0], tls=stolen.context()) as thief:
             for request in (
-                RenewCertificateRequest(make_request().certificate),
+                RenewCertificateRequest(make_csr().certificate),
                 AlterGrantsRequest("accomplice", ("admin",), ()),
                 SchemasRequest("PUT", "/config", b'{"compatibility": "NONE"}'),
             ):

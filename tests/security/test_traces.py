@@ -10,8 +10,8 @@ from streambus_broker.controller import state_machine
 from streambus_broker.controller.commands import Command, SetPassword
 from streambus_broker.controller.grants import parse_grant
 from streambus_broker.controller.state import ClusterState
-from streambus_broker.kafka.group.classic_requests import GroupRequest
-from streambus_broker.kafka.table import SERVED
+from streambus_broker.kafka.group.classic_requests import DirectHandler
+from streambus_broker.kafka.table import SUPPORTED_APIS
 from streambus_client import Producer
 from streambus_protocol import (
     AlterGroupRequest,
@@ -42,7 +42,7 @@ from tests.broker.requests.test_authorization_bypass import commit
 from tests.broker.security.test_logins import keys_of
 from tests.support.kafka_client import KafkaClient
 from tests.support.waiting import wait_until
-from tests.transactions.raw import Transaction, Transactor
+from tests.transactions.raw import RawProducer, Transaction
 
 if TYPE_CHECKING:
     from tests.security.conftest import Target
@@ -79,8 +79,9 @@ def test_changes_that_the_kafka_listener_makes_itself_are_audited(target: Target
     changing = {row.api for row in target.embedded.broker.pipeline.rows if row.changes}
     versions = {
         each.name: each.version_max
-        for each in SERVED.values()
-        if issubclass(each.translation or object, GroupRequest) and each.translation.api in changing
+        for each in SUPPORTED_APIS.values()
+        if issubclass(each.translation or object, DirectHandler)
+        and each.translation.api in changing
     }
     assert set(versions) == set(CHANGES), "each of them has to call Pipeline.carry_out"
     with Producer(target.address, security=target.root) as producer:
@@ -139,7 +140,7 @@ def test_refusals_by_coordinators_are_audited(target: Target) -> None:
         assert commit(client, "secret")
         assert client.ask(InitProducerIdRequest("pay", 60_000), 4).error_code
     with RawClient(target.address, tls=target.root.context()) as owner, target.raw() as bob:
-        theirs = Transactor(owner).begin()
+        theirs = RawProducer(owner).begin()
         assert not theirs.send("secret", b"theirs").error
         assert Transaction(bob, theirs.id).send("mine", b"forged").error
         assert Transaction(bob, theirs.id).end(commit=False)

@@ -101,7 +101,7 @@ def test_a_page_that_follows_a_topic_ends_with_its_callers_access(
 def test_dropping_a_ca_closes_its_connections(tmp_path: Path) -> None:
     certificates = Certificates(tmp_path)
     forged = certificates.user("admin")
-    certificates.authority = certificates.authority.succeeded()
+    certificates.authority = certificates.authority.create_successor()
     config = config_for(tmp_path / "data", security=certificates.broker(1))
     with EmbeddedBroker(config) as broker, RawClient(broker.address, tls=forged.context()) as thief:
         running = broker.broker
@@ -109,7 +109,7 @@ def test_dropping_a_ca_closes_its_connections(tmp_path: Path) -> None:
         credentials = running.node.server.credentials
         assert credentials is not None
         assert thief.call(MetadataRequest(())).cluster_id
-        certificates.authority = certificates.authority.alone()
+        certificates.authority = certificates.authority.without_predecessors()
         certificates.broker(1)
         running.node.loop.call_soon_threadsafe(credentials.check, 0, running.logger("broker"))
         assert thief.is_closed()

@@ -84,7 +84,7 @@ def real_options(source: random.Random) -> Options:
     return Options(**chosen)
 
 
-def under(prefix: bytes, operation: Operation) -> Operation:
+def with_prefix(prefix: bytes, operation: Operation) -> Operation:
     """The same operation with every key under a prefix."""
     match operation:
         case Put(key, value):
@@ -94,7 +94,7 @@ def under(prefix: bytes, operation: Operation) -> Operation:
         case DeleteRange(start, stop):
             return DeleteRange(prefix + start, prefix + stop)
         case Batch(parts):
-            return Batch(tuple(under(prefix, part) for part in parts))  # type: ignore[misc] # parts are not batches
+            return Batch(tuple(with_prefix(prefix, part) for part in parts))  # type: ignore[misc] # parts are not batches
 
 
 def operations(seed: int, life: int, thread: int) -> Iterator[tuple[Operation, bool]]:
@@ -102,7 +102,10 @@ def operations(seed: int, life: int, thread: int) -> Iterator[tuple[Operation, b
     draw = random_source(seed, f"life {life} thread {thread}")
     serial = 0
     while True:
-        yield under(b"%d/" % thread, random_operation(draw, SHAPE, serial)), draw.random() < 0.02
+        yield (
+            with_prefix(b"%d/" % thread, random_operation(draw, SHAPE, serial)),
+            draw.random() < 0.02,
+        )
         serial += 1
 
 
@@ -157,7 +160,7 @@ class ExpectedState:
 
 
 @dataclass(slots=True)
-class Life:
+class WriterProcess:
     """The child: it writes until the end comes from outside. Any error ends it early."""
 
     directory: Path
@@ -206,7 +209,7 @@ class Life:
         threads.append(threading.Thread(target=expire, daemon=True))
         for each in threads:
             each.start()
-        self._do_chores(tree, cache, lambda: all(each.is_alive() for each in threads))
+        self._run_maintenance(tree, cache, lambda: all(each.is_alive() for each in threads))
 
     async def _with_tasks(self, options: Options) -> None:
         tree = await AsyncLSMTree.open(self.directory / "tree", options)
@@ -219,9 +222,9 @@ class Life:
 
         def expire(_: LSMTree) -> None:
             for step in self._steps():
-                _patiently(partial(cache.take, step))
+                _retry_stalled(partial(cache.take, step))
 
-        chores = partial(self._do_chores, cache=cache, goes_on=lambda: True)
+        chores = partial(self._run_maintenance, cache=cache, goes_on=lambda: True)
         works = [tree.run(expire), tree.run(chores), *map(write, range(THREADS))]
         try:
             await asyncio.gather(*works)
@@ -229,7 +232,7 @@ class Life:
             traceback.print_exc()
             os._exit(1)
 
-    def _do_chores(self, tree: LSMTree, cache: Cache, goes_on: Callable[[], bool]) -> None:
+    def _run_maintenance(self, tree: LSMTree, cache: Cache, goes_on: Callable[[], bool]) -> None:
         draw = random_source(self.seed, f"others {self.number}")
         while goes_on():
             time.sleep(draw.random() * 0.05)
@@ -246,10 +249,10 @@ class Life:
                     for _ in view.scan():
                         pass
             elif rng < 0.8:
-                _patiently(cache.entries.sweep)
+                _retry_stalled(cache.entries.sweep)
 
 
-def _patiently(write: Callable[[], object]) -> None:
+def _retry_stalled(write: Callable[[], object]) -> None:
     """Repeat a blocking write while it is refused: an async tree lets no such write wait."""
     while True:
         with suppress(WriteStallError):
@@ -272,7 +275,7 @@ async def _apply(tree: AsyncLSMTree, operation: Operation, *, sync: bool) -> Non
 
 
 @dataclass(slots=True)
-class Loop:
+class CrashLoop:
     """Repeatedly starts, kills and verifies a writer process on one directory."""
 
     directory: Path
@@ -283,7 +286,7 @@ class Loop:
     cache: CacheModel = field(default_factory=CacheModel)
     killed_repairs: int = 0
 
-    def turn(self) -> None:
+    def run_once(self) -> None:
         """One life: start, wait, kill, verify.
 
         Raises:
@@ -293,11 +296,11 @@ class Loop:
         with closing(ExpectedState(self.directory / "expected")) as state:
             state.clear()
             if not life:  # there is no tree to read yet
-                self._live_and_kill(state, life)
+                self._run_and_kill(state, life)
                 self._verify(state, life)
                 return
             with LSMTree.open(path, read_only=True) as reader:
-                self._live_and_kill(state, life)
+                self._run_and_kill(state, life)
                 copy_of_killed(path, self.directory / "repaired")
                 reader.catch_up()
                 followed = dict(reader.scan())
@@ -311,13 +314,13 @@ class Loop:
             self.directory / "repaired", damage, real_options(draw), expected, draw
         )
 
-    def _live_and_kill(self, state: ExpectedState, life: int) -> None:
+    def _run_and_kill(self, state: ExpectedState, life: int) -> None:
         draw = random_source(self.seed, f"kill {life}")
         gc.collect()
         child = os.fork()
         if child == 0:
             try:
-                Life(self.directory, state, self.seed, life, self.cache.now).live()
+                WriterProcess(self.directory, state, self.seed, life, self.cache.now).live()
             finally:
                 traceback.print_exc()
                 os._exit(1)
@@ -406,11 +409,11 @@ def main(arguments: list[str]) -> int:
     directory = given.directory or Path(tempfile.mkdtemp(prefix="crash-storage-"))
     directory.mkdir(parents=True, exist_ok=True)
     print(f"seed {given.seed}", file=sys.stderr)
-    loop = Loop(directory, given.seed)
+    loop = CrashLoop(directory, given.seed)
     began = time.monotonic()
     try:
         while loop.kills < given.kills and time.monotonic() - began < given.minutes * 60:
-            loop.turn()
+            loop.run_once()
     except BaseException:
         print(f"after {loop.kills} kills; the tree is kept in {directory}", file=sys.stderr)
         raise

@@ -65,7 +65,7 @@ class CacheModel:
     now: int = 1_000
     last: dict[bytes, Step] = field(default_factory=dict)
 
-    def living(self, now: float) -> dict[bytes, tuple[bytes, float | None]]:
+    def unexpired(self, now: float) -> dict[bytes, tuple[bytes, float | None]]:
         """The entries that can be read at a time, each with the time that it has left."""
         return {
             key: (value, None if ttl_seconds is None else written + ttl_seconds - now)
@@ -85,10 +85,10 @@ class CacheModel:
         self.now += begun
         cache = Cache(tree, self.now).entries
         found = {key: (value, cache.ttl_seconds(key)) for key, value in cache.scan()}
-        if found != self.living(self.now) and begun > returned:
+        if found != self.unexpired(self.now) and begun > returned:
             step = next(taken)
             self.last[step.key] = step
-        expected = self.living(self.now)
+        expected = self.unexpired(self.now)
         wrong = sorted(key for key in {*found, *expected} if found.get(key) != expected.get(key))
         assert not wrong, f"expiring entries differ: {wrong[:10]}"
 
@@ -102,7 +102,7 @@ class CacheModel:
         with LSMTree.open(scratch, create=False) as copy:
             cache = Cache(copy, self.now + 10**6).entries
             cache.sweep()
-            staying = self.living(math.inf)
+            staying = self.unexpired(math.inf)
             assert {key: (value, None) for key, value in cache.scan()} == staying
             stored = sum(1 for _ in copy.keys(prefix=PREFIX))
             assert stored == len(staying), "expired entries outlast a sweep"

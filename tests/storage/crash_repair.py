@@ -16,7 +16,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from streambus_storage import LSMTree, repair
-from streambus_storage._env.filenames import manifest_path, segment_path, sort_names, table_path
+from streambus_storage._env.filenames import classify_files, manifest_path, segment_path, table_path
 
 if TYPE_CHECKING:
     import random
@@ -66,7 +66,7 @@ def repair_under_kills(
 
 def _damage(path: Path, damage: str, draw: random.Random) -> None:
     """Flip a byte in one file of a kind, if there is such a file."""
-    listing = sort_names(os.listdir(path))
+    listing = classify_files(os.listdir(path))
     names = {
         "nothing": [],
         "table": [table_path(str(path), number) for number in listing.tables],

@@ -24,7 +24,7 @@ with atheris.instrument_imports(include=["streambus_storage"]):
         encode_manifest_header,
     )
     from streambus_storage._manifest.version import TableMeta
-    from streambus_storage._sstable.block import seal
+    from streambus_storage._sstable.block import encode_block
     from streambus_storage._sstable.cache import BlockCache
     from streambus_storage._sstable.format import FOOTER_BYTES, Footer, encode_footer
     from streambus_storage._sstable.reader import Table
@@ -33,7 +33,7 @@ with atheris.instrument_imports(include=["streambus_storage"]):
         WalRecord,
         check_wal_header,
         encode_wal_header,
-        newest_durable_mark,
+        max_durable_sequence,
         wal_seed,
     )
     from streambus_storage._wal.reader import scan_segment
@@ -64,15 +64,15 @@ def fuzz_wal(data: bytes) -> None:
     for content in (segment, encode_wal_header(1, 0) + data):
         for item in scan_segment(content, seed, 1):
             assert isinstance(item, (WalRecord, tuple))
-        newest_durable_mark(content, WAL_HEADER_BYTES, seed, 0)
+        max_durable_sequence(content, WAL_HEADER_BYTES, seed, 0)
 
 
 def fuzz_table(data: bytes) -> None:
     """A table of two blocks: the first is the data block, the second the index, or both."""
     split = data[0] * 4 if data else 0
     first, second = data[1 : 1 + split], data[1 + split :]
-    block = seal(first, 0)
-    index = seal(second, len(block))
+    block = encode_block(first, 0)
+    index = encode_block(second, len(block))
     content = block + index
     content += encode_footer(Footer(len(block), len(index), 0, len(block), 1, 0))
     _read_table(content)

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 from unittest.mock import patch
 
-from tests.storage.peers import some_key
+from tests.storage.peers import random_key
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -32,10 +32,10 @@ def family_steps() -> Iterator[tuple[list[tuple[str, str, list[bytes]]], bool, s
     for step in range(_STEPS):
         batch = []
         for method in source.choices(("put", "delete", "delete_range"), (12, 3, 1), k=4):
-            key, other = some_key(source).encode(), some_key(source).encode()
+            key, other = random_key(source).encode(), random_key(source).encode()
             arguments = {"put": [key, b"%d" % step], "delete": [key]}.get(method)
             batch.append((source.choice(FAMILIES), method, arguments or sorted((key, other))))
-        yield batch, source.random() < 0.3, source.choice(FAMILIES), some_key(source).encode()
+        yield batch, source.random() < 0.3, source.choice(FAMILIES), random_key(source).encode()
 
 
 def cache_steps() -> Iterator[tuple[int, bytes, int | None, bytes]]:
@@ -46,12 +46,12 @@ def cache_steps() -> Iterator[tuple[int, bytes, int | None, bytes]]:
         yield now, written, source.choice((None, 1, 2, 5)), read
 
 
-def shown(count: int, entries: Iterable[Any]) -> str:
+def format_result(count: int, entries: Iterable[Any]) -> str:
     """Format a result as the number of keys and some entries."""
     return " ".join([str(count), *(b"=".join(entry).decode() for entry in entries)])
 
 
-def _ask_rocksdb(folder: str) -> Iterator[str]:
+def _run_rocksdb(folder: str) -> Iterator[str]:
     from rocksdict import AccessType, Options, Rdict, WriteBatch
 
     writer = Rdict(f"{folder}/writer", Options(raw_mode=True))
@@ -66,12 +66,12 @@ def _ask_rocksdb(folder: str) -> Iterator[str]:
         if catches_up:
             reader.try_catch_up_with_primary()
         yield " | ".join(
-            shown(len(list(part.keys())), islice(part.items(from_key=start), LIMIT))
+            format_result(len(list(part.keys())), islice(part.items(from_key=start), LIMIT))
             for part in (writer.get_column_family(family), reader.get_column_family(family))
         )
 
 
-def _ask_diskcache(folder: str) -> Iterator[str]:
+def _run_diskcache(folder: str) -> Iterator[str]:
     from diskcache import Cache
 
     with Cache(f"{folder}/cache") as cache:
@@ -84,5 +84,5 @@ def _ask_diskcache(folder: str) -> Iterator[str]:
 
 if __name__ == "__main__":
     with tempfile.TemporaryDirectory() as scratch:
-        answers = {"rocksdb": [*_ask_rocksdb(scratch)], "diskcache": [*_ask_diskcache(scratch)]}
+        answers = {"rocksdb": [*_run_rocksdb(scratch)], "diskcache": [*_run_diskcache(scratch)]}
     WALKS.write_text(json.dumps(answers, indent=0) + "\n", "ascii")

@@ -18,7 +18,7 @@ Call = list[Any]
 """A call's name and arguments, followed by its result."""
 
 
-def some_key(source: random.Random) -> str:
+def random_key(source: random.Random) -> str:
     return "".join(source.choice("abc") for _ in range(source.randrange(1, 4)))
 
 
@@ -27,12 +27,12 @@ def calls(count: int) -> list[Call]:
     source = random.Random(1)
     found: list[Call] = []
     while len(found) < count:
-        first, second = sorted((some_key(source), some_key(source)))
+        first, second = sorted((random_key(source), random_key(source)))
         kind = source.random()
         if kind < 0.3:
-            found.append(["put", some_key(source), str(len(found))])
+            found.append(["put", random_key(source), str(len(found))])
         elif kind < 0.4:
-            found.append(["delete", some_key(source)])
+            found.append(["delete", random_key(source)])
         elif kind < 0.5:
             name = source.choice(("scan", "scan under a"))
             found.append([name, first, source.choice((second, None)), source.random() < 0.5])
@@ -42,19 +42,19 @@ def calls(count: int) -> list[Call]:
             found.append(["transaction", source.random() < 0.5])
             for _ in range(source.randrange(1, 8)):
                 name = source.choice(("put", "delete", "get", "keys"))
-                arguments = [some_key(source)] if name != "keys" else []
+                arguments = [random_key(source)] if name != "keys" else []
                 found.append([name, *arguments, *(["own"] if name == "put" else [])])
             found.append(["end"])
         else:
             found.append(["cursor"])
             for _ in range(source.randrange(1, 12)):
                 name = source.choice(("next", "prev", "seek", "seek", "first", "last"))
-                found.append([name, some_key(source)] if name == "seek" else [name])
+                found.append([name, random_key(source)] if name == "seek" else [name])
             found.append(["close"])
     return found
 
 
-class Peers:
+class ReferenceStores:
     """LevelDB and LMDB side by side; they must agree on calls that both support."""
 
     def __init__(self, folder: str) -> None:
@@ -131,7 +131,7 @@ class Peers:
 def main() -> None:
     """Run the calls on both libraries and save the results."""
     with tempfile.TemporaryDirectory() as folder:
-        peers = Peers(folder)
+        peers = ReferenceStores(folder)
         answered = [[*call, peers.answer(*call)] for call in calls(700)]
     rows = ",\n".join(json.dumps(call, separators=(",", ":")) for call in answered)
     RECORD.write_text(f"[\n{rows}\n]\n", "ascii")

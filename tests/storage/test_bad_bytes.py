@@ -19,7 +19,7 @@ from streambus_storage._manifest.format import (
     encode_manifest_header,
 )
 from streambus_storage._manifest.version import VersionEdit
-from streambus_storage._sstable.block import CODEC_LZ4, CODEC_ZSTD, seal, unseal
+from streambus_storage._sstable.block import CODEC_LZ4, CODEC_ZSTD, decode_block_view, encode_block
 from streambus_storage._sstable.format import Footer, decode_footer, encode_footer
 from streambus_storage._wal.format import (
     WAL_HEADER_BYTES,
@@ -75,16 +75,16 @@ def test_block_that_fails_to_decompress(codec: int) -> None:
         tagged = stored + bytes((codec,))
         data = tagged + struct.pack("<Q", xxh3_64_intdigest(tagged, 4))
         with pytest.raises(CorruptionError):
-            unseal(data, "1.sst", 4)
+            decode_block_view(data, "1.sst", 4)
 
 
 def test_block_read_from_wrong_place_or_truncated() -> None:
-    sealed = seal(b"payload", 100)
-    assert bytes(unseal(sealed, "1.sst", 100)) == b"payload"
+    sealed = encode_block(b"payload", 100)
+    assert bytes(decode_block_view(sealed, "1.sst", 100)) == b"payload"
     with pytest.raises(CorruptionError, match="checksum"):
-        unseal(sealed, "1.sst", 101)
+        decode_block_view(sealed, "1.sst", 101)
     with pytest.raises(CorruptionError, match="truncated"):
-        unseal(b"1234", "1.sst", 0)
+        decode_block_view(b"1234", "1.sst", 0)
 
 
 def footer_with(version: int = 1, magic: bytes = b"SBUSSST\n", index_offset: int = 0) -> bytes:

@@ -10,12 +10,12 @@ import pytest
 
 from streambus_storage import CorruptionError, FormatVersionError, LSMTree, RealFileSystem
 from streambus_storage._env import filesystem as filesystem_module
-from streambus_storage._env.os_errors import translated
+from streambus_storage._env.os_errors import to_storage_error
 from streambus_storage._maintenance import checkpoint as checkpoint_module
 from streambus_storage._manifest import manifest as manifest_module
 from streambus_storage._manifest.format import decode_current, decode_manifest, encode_current
 from streambus_storage._manifest.version import TableMeta, Version, VersionEdit, VersionError
-from streambus_storage._sstable.block import seal, unseal
+from streambus_storage._sstable.block import decode_block_view, encode_block
 from streambus_storage._sstable.bloom import from_bytes
 from streambus_storage._sstable.format import Footer, decode_footer, encode_footer
 from streambus_storage.errors import DiskFullError, StorageIOError
@@ -25,17 +25,17 @@ if TYPE_CHECKING:
 
 
 def test_block_that_is_cut_moved_or_of_an_unknown_codec_is_corruption() -> None:
-    stored = seal(b"payload", 100)
-    assert bytes(unseal(stored, "x", 100)) == b"payload"
+    stored = encode_block(b"payload", 100)
+    assert bytes(decode_block_view(stored, "x", 100)) == b"payload"
     for data, offset in ((stored, 101), (stored[:5], 100), (stored[:-1], 100)):
         with pytest.raises(CorruptionError) as caught:
-            unseal(data, "x", offset)
+            decode_block_view(data, "x", offset)
         assert caught.value.offset == offset
     from xxhash import xxh3_64_intdigest
 
     tagged = b"payload" + bytes((9,))
     with pytest.raises(CorruptionError, match="codec 9"):
-        unseal(tagged + xxh3_64_intdigest(tagged, 0).to_bytes(8, "little"), "x", 0)
+        decode_block_view(tagged + xxh3_64_intdigest(tagged, 0).to_bytes(8, "little"), "x", 0)
 
 
 def test_footer_of_a_wrong_shape_is_refused() -> None:
@@ -164,9 +164,9 @@ def test_checkpoint_copies_if_link_fails(tmp_path: Path, monkeypatch: pytest.Mon
 
 
 def test_os_errors_are_reported() -> None:
-    full = translated("/x", "append", OSError(errno.ENOSPC, "No space left on device"))
+    full = to_storage_error("/x", "append", OSError(errno.ENOSPC, "No space left on device"))
     assert isinstance(full, DiskFullError)
     assert (full.path, full.operation, full.errno) == ("/x", "append", errno.ENOSPC)
-    other = translated("/x", "read", OSError(errno.EIO, "Input/output error"))
+    other = to_storage_error("/x", "read", OSError(errno.EIO, "Input/output error"))
     assert type(other) is StorageIOError
     assert str(other) == "/x: read failed: Input/output error"

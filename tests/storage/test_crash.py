@@ -9,7 +9,7 @@ import pytest
 
 from streambus_storage import LSMTree
 from streambus_storage._api.ttl import DEADLINES, ENTRIES
-from tests.storage.crash import ExpectedState, Loop
+from tests.storage.crash import CrashLoop, ExpectedState
 from tests.storage.crash_expiry import PREFIX, Cache, CacheModel, steps
 from tests.storage.crash_repair import DAMAGES
 
@@ -18,17 +18,17 @@ if TYPE_CHECKING:
 
 
 def test_killed_writers_lose_no_acknowledged_write(tmp_path: Path) -> None:
-    loop = Loop(tmp_path, seed=1)
+    loop = CrashLoop(tmp_path, seed=1)
     while loop.kills < 2 * len(DAMAGES) or len(+loop.writes) < 3:  # threads, tasks, expiring
         assert loop.kills < 100, f"some writers never wrote: {loop.writes}"
-        loop.turn()
+        loop.run_once()
     assert loop.killed_repairs > 0
 
 
 def test_loop_detects_lost_entry(tmp_path: Path) -> None:
-    loop = Loop(tmp_path, seed=2)
+    loop = CrashLoop(tmp_path, seed=2)
     for _ in range(20):
-        loop.turn()
+        loop.run_once()
         if loop.models[0].entries:
             break
     with LSMTree.open(str(tmp_path / "tree")) as tree:

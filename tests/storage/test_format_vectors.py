@@ -11,7 +11,7 @@ import pytest
 from xxhash import xxh3_64_intdigest
 
 from streambus_storage import FormatVersionError, Options, RealFileSystem
-from streambus_storage._compaction.jobs import single_table
+from streambus_storage._compaction.jobs import open_standalone_table
 from streambus_storage._env.open_files import OpenFiles
 from streambus_storage._manifest.format import (
     decode_current,
@@ -24,7 +24,7 @@ from streambus_storage._manifest.version import TableMeta
 from streambus_storage._sstable.cache import BlockCache
 from streambus_storage._sstable.data_block import MISSING, RawValue
 from streambus_storage._sstable.reader import Table
-from streambus_storage._sstable.writer import Piece, TableWriter
+from streambus_storage._sstable.writer import EntryChunk, TableWriter
 from streambus_storage._wal.format import (
     WAL_HEADER_BYTES,
     WalRecord,
@@ -91,7 +91,7 @@ def test_manifest_vector_decodes_and_encodes_again() -> None:
             for lv, t in version.tables()
         ],
     } == vector["state"]
-    whole = encode_manifest_header(number) + encode_edit(state.whole(), number)
+    whole = encode_manifest_header(number) + encode_edit(state.to_snapshot_edit(), number)
     again, _ = decode_manifest(whole, number, "again")
     assert again.version.levels == version.levels
     assert list(again.version.holes) == list(version.holes)
@@ -125,12 +125,12 @@ def test_sstable_vector_reads_and_is_written_again(tmp_path: Path) -> None:
     assert table.get(bytes.fromhex(vector["absent"])) is MISSING
     bloom = table.filter()
     assert bloom is not None
-    assert all(bloom.may_hold(key) for key, _ in entries)
+    assert all(bloom.may_contain(key) for key, _ in entries)
 
     again = tmp_path / "again.sst"
     options = Options(raw_value_bytes=64, block_bytes=64)
     writer = TableWriter(RealFileSystem(), str(again), options, lambda _: None)
-    writer.extend(Piece([key for key, _ in entries], [value for _, value in entries]))
+    writer.extend(EntryChunk([key for key, _ in entries], [value for _, value in entries]))
     assert writer.finish(1, 0) == meta
     assert again.read_bytes() == data
 
@@ -139,13 +139,15 @@ def test_vector_of_a_value_in_the_log_reads_and_is_written_again(tmp_path: Path)
     vector = load("kept-value.json")
     manifest = bytes.fromhex(vector["manifest"])
     state, _ = decode_manifest(manifest, 1, "vector")
-    assert encode_manifest_header(1) + encode_edit(state.whole(), 1) == manifest
+    assert encode_manifest_header(1) + encode_edit(state.to_snapshot_edit(), 1) == manifest
     ((_, meta),) = state.version.tables()
     assert meta.log is not None
     assert list(meta.log) == vector["part"]
     (tmp_path / "000001.sst").write_bytes(bytes.fromhex(vector["table"]))
     (tmp_path / "000001.wal").write_bytes(bytes.fromhex(vector["segment"]))
-    table = single_table(RealFileSystem(), str(tmp_path), meta, BlockCache(0), OpenFiles(9))
+    table = open_standalone_table(
+        RealFileSystem(), str(tmp_path), meta, BlockCache(0), OpenFiles(9)
+    )
     places = []
     for key, value in vector["entries"]:
         found = table.get(bytes.fromhex(key))

@@ -6,7 +6,7 @@ import json
 from typing import TYPE_CHECKING, Any
 
 from streambus_storage import Expiring, LSMTree, Options
-from tests.storage.peer_walks import LIMIT, WALKS, cache_steps, family_steps, shown
+from tests.storage.peer_walks import LIMIT, WALKS, cache_steps, family_steps, format_result
 from tests.storage.peers import RECORD
 
 if TYPE_CHECKING:
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 class Ours:
-    """Runs the calls of `Peers` on our tree."""
+    """Runs the calls of `ReferenceStores` on our tree."""
 
     def __init__(self, tree: LSMTree) -> None:
         self.tree = tree
@@ -86,7 +86,9 @@ def test_named_trees_and_secondary_match_rocksdb(tmp_path: Path) -> None:
             if catches_up:
                 reader.catch_up()
             parts = writer.named(family), reader.named(family)
-            answers.append(" | ".join(shown(p.count(), p.scan(start, limit=LIMIT)) for p in parts))
+            answers.append(
+                " | ".join(format_result(p.count(), p.scan(start, limit=LIMIT)) for p in parts)
+            )
     assert answers == json.loads(WALKS.read_text("ascii"))["rocksdb"]
 
 

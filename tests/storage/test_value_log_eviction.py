@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from streambus_storage import RealFileSystem
 from streambus_storage._env.open_files import OpenFiles
-from streambus_storage._value_log import LogPart, ValueLogSegment
+from streambus_storage._value_log import ValueLogMeta, ValueLogSegment
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -21,7 +21,7 @@ def test_segment_that_is_evicted_at_once_can_be_read(tmp_path: Path) -> None:
     path.write_bytes(b"value")
     files = OpenFiles(1)
     wanted, other = (
-        ValueLogSegment(RealFileSystem(), str(path), LogPart(1, 5, 5), deque(), files)
+        ValueLogSegment(RealFileSystem(), str(path), ValueLogMeta(1, 5, 5), deque(), files)
         for _ in range(2)
     )
 

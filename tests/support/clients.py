@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from streambus_client import AsyncAdmin, AsyncConsumer, AsyncProducer
 from streambus_client.errors import ClientError, TopicExistsError
-from tests.support.history import PADDING, CheckFailedError, History, Reader, Sent, name_of
+from tests.support.history import PADDING, CheckFailedError, History, Reader, SentRecord, name_of
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -25,7 +25,7 @@ _QUIET_S = 0.1  # after a failure, at most
 
 
 @dataclass(frozen=True, slots=True)
-class Writing:
+class ProducerProfile:
     """How one producer writes.
 
     Attributes:
@@ -59,7 +59,7 @@ class Clients:
         self.bootstrap = bootstrap
         self.history = history
         self.stopping = False
-        self.acknowledged: Callable[[Sent], None] = lambda _: None
+        self.acknowledged: Callable[[SentRecord], None] = lambda _: None
 
     async def create_topic(self, **settings: Any) -> None:
         """Create the topic, however often that takes."""
@@ -69,9 +69,9 @@ class Clients:
                 await admin.create_topic(TOPIC, partitions=self.history.partitions, **settings)
 
         async with AsyncAdmin(self.bootstrap, random=Random(1), **_TIMEOUTS) as admin:
-            await until_done(create)
+            await retry_until_done(create)
 
-    async def produce(self, number: int, writing: Writing) -> None:
+    async def produce(self, number: int, writing: ProducerProfile) -> None:
         """Write until stopped."""
         random = Random(self.simulation.random.random())
         async with AsyncProducer(
@@ -93,13 +93,15 @@ class Clients:
                     await asyncio.sleep(_QUIET_S * random.random())
                 await asyncio.sleep(random.expovariate(writing.rate))
 
-    def _next(self, number: int, writing: Writing, random: Random) -> tuple[Sent, bytes]:
+    def _next(
+        self, number: int, writing: ProducerProfile, random: Random
+    ) -> tuple[SentRecord, bytes]:
         partition = random.randrange(self.history.partitions)
-        record = self.history.sending(number, partition, writing.acks)
+        record = self.history.record_send(number, partition, writing.acks)
         return record, record.name + PADDING * random.choice(_SIZES)
 
     async def _send(
-        self, producer: AsyncProducer, number: int, writing: Writing, random: Random
+        self, producer: AsyncProducer, number: int, writing: ProducerProfile, random: Random
     ) -> bool:
         record, value = self._next(number, writing, random)
         try:
@@ -111,7 +113,7 @@ class Clients:
         return True
 
     async def _submit(
-        self, producer: AsyncProducer, number: int, writing: Writing, random: Random
+        self, producer: AsyncProducer, number: int, writing: ProducerProfile, random: Random
     ) -> bool:
         count = random.randint(1, writing.records_max)
         futures = []
@@ -133,7 +135,7 @@ class Clients:
                 done = False
         return done
 
-    def _acknowledge(self, record: Sent, offset: int) -> None:
+    def _acknowledge(self, record: SentRecord, offset: int) -> None:
         record.offset = offset
         self.simulation.trace("acked", record.name, record.partition, offset)
         self.acknowledged(record)
@@ -171,7 +173,7 @@ class Clients:
                 await asyncio.sleep(pause_s)
                 with contextlib.suppress(ClientError):
                     for where, end in (await consumer.latest()).items():
-                        self.history.told(where.partition, end)
+                        self.history.record_end_offset(where.partition, end)
 
     async def read_everything(self) -> list[list[bytes]]:
         """Read the whole log; give the names of its records by partition.
@@ -183,7 +185,7 @@ class Clients:
         async with AsyncConsumer(
             self.bootstrap, TOPIC, start="earliest", fetch_wait_ms=10, random=Random(3), **_TIMEOUTS
         ) as consumer:
-            latest = await until_done(consumer.latest)
+            latest = await retry_until_done(consumer.latest)
             total = sum(latest.values())
             while sum(map(len, logs)) < total:
                 for record in await consumer.poll(timeout=5):
@@ -195,7 +197,7 @@ class Clients:
         return logs
 
 
-async def until_done(attempt: Callable[[], Awaitable[Any]]) -> Any:
+async def retry_until_done(attempt: Callable[[], Awaitable[Any]]) -> Any:
     """Try again until it works: a broker may be dead at any moment."""
     while True:
         with contextlib.suppress(ClientError):

@@ -1,7 +1,8 @@
 """The history of a simulation's clients, and the checks of the final log against it.
 
-Clients record their operations during a run (`Sent`, `History.read`, `History.latest`). At the end,
-`History.check` compares them with the final log. This module does no I/O. The invariants are:
+Clients record their operations during a run (`SentRecord`, `History.read`, `History.latest`). At
+the end, `History.check` compares them with the final log. This module does no I/O. The invariants
+are:
 
 1. A record acknowledged with ``acks=all`` is at its acknowledged offset. So is one with ``acks=1``,
    unless a fault occurred that is allowed to lose it.
@@ -38,7 +39,7 @@ def name_of(value: bytes) -> bytes:
 
 
 @dataclass(slots=True)
-class Sent:
+class SentRecord:
     """One record that a producer tried to send.
 
     Attributes:
@@ -90,7 +91,7 @@ class History:
     def __init__(self, partitions: int, producers: int, *, forgetful: bool = False) -> None:
         self.partitions = partitions
         self.forgetful = forgetful
-        self.sent: list[list[Sent]] = [[] for _ in range(producers)]
+        self.sent: list[list[SentRecord]] = [[] for _ in range(producers)]
         self.consumed: dict[tuple[int, int], tuple[bytes, int]] = {}
         self.consumed_count = 0
         self.watermarks = [0] * partitions
@@ -100,10 +101,10 @@ class History:
 
     # --- notes ---------------------------------------------------------------------------------
 
-    def sending(self, producer: int, partition: int, acks: object) -> Sent:
+    def record_send(self, producer: int, partition: int, acks: object) -> SentRecord:
         """Record that a producer is about to send one more record."""
         sent = self.sent[producer]
-        record = Sent(b"%d-%d" % (producer, len(sent)), partition, acks, -1, self.power_cuts)
+        record = SentRecord(b"%d-%d" % (producer, len(sent)), partition, acks, -1, self.power_cuts)
         sent.append(record)
         return record
 
@@ -145,7 +146,7 @@ class History:
         """The power cuts so far that may have cost records."""
         return self.power_cuts if self.forgetful else 0
 
-    def told(self, partition: int, end: int) -> None:
+    def record_end_offset(self, partition: int, end: int) -> None:
         """Remember an end offset that a client was told."""
         self.watermarks[partition] = max(self.watermarks[partition], end)
 
@@ -155,7 +156,7 @@ class History:
         return sum(one.offset >= 0 for each in self.sent for one in each)
 
     @property
-    def unanswered_count(self) -> int:
+    def unacknowledged_count(self) -> int:
         """Records that were not."""
         return sum(map(len, self.sent)) - self.acknowledged_count
 
@@ -192,7 +193,7 @@ class History:
                     f"a consumer read {name!r} at {partition}/{offset}; it is not there"
                 )
 
-    def _check_producer(self, sent: list[Sent], places: dict[bytes, tuple[int, int]]) -> None:
+    def _check_producer(self, sent: list[SentRecord], places: dict[bytes, tuple[int, int]]) -> None:
         last = [-1] * self.partitions
         for one in sent:
             place = places.get(one.name)

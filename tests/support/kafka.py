@@ -73,7 +73,7 @@ class KafkaMissingError(Exception):
     """Kafka is not available here; the message names the missing part."""
 
 
-def are_wanted() -> bool:
+def kafka_tests_enabled() -> bool:
     """Whether the tests run that wait long for foreign programs: ``hatch run kafka:test``."""
     return "STREAMBUS_TEST_KAFKA" in os.environ
 
@@ -85,16 +85,16 @@ def jars(version: str = VERSION) -> Path:
     Raises:
         KafkaMissingError: no Java, no Maven, or Maven could not fetch them.
     """
-    return _fetched(f"kafka-{version}", _POM.format(version=version))
+    return _fetch_jars(f"kafka-{version}", _POM.format(version=version))
 
 
 def jars_of(pom: Path) -> Path:
     """Give a folder with the dependencies of a Maven project; raises as `jars`."""
     text = pom.read_text(encoding="utf-8")
-    return _fetched(f"{pom.parent.name}-{zlib.crc32(text.encode()):08x}", text)
+    return _fetch_jars(f"{pom.parent.name}-{zlib.crc32(text.encode()):08x}", text)
 
 
-def _fetched(name: str, pom: str) -> Path:
+def _fetch_jars(name: str, pom: str) -> Path:
     for command in ("java", "mvn"):
         if shutil.which(command) is None:
             raise KafkaMissingError(f"there is no {command} on this machine")
@@ -102,7 +102,7 @@ def _fetched(name: str, pom: str) -> Path:
     folder = store / name
     if folder.exists():
         return folder
-    if not are_wanted():
+    if not kafka_tests_enabled():
         raise KafkaMissingError("Kafka has not been fetched yet: hatch run kafka:test does it")
     store.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(dir=store) as work:

@@ -44,7 +44,7 @@ def simulate(
     parser.add_argument("--trace", action="store_true", help="print the events of --seed")
     options = parser.parse_args(arguments)
     if options.seed is not None:
-        return _one(scenario, options.seed, options.duration, trace=options.trace)
+        return _check_determinism(scenario, options.seed, options.duration, trace=options.trace)
     tally = Tally()
     run = run or (lambda seed, duration_s: scenario(seed, duration_s).run())
     # Clients warn of every fault that they meet, which would bury the names of failed seeds.
@@ -117,7 +117,9 @@ class Tally:
         )
 
 
-def _one(scenario: Callable[..., Any], seed: int, duration_s: float | None, *, trace: bool) -> int:
+def _check_determinism(
+    scenario: Callable[..., Any], seed: int, duration_s: float | None, *, trace: bool
+) -> int:
     """Run one seed twice, and see that both runs are the same, be it that both fail."""
     digests: list[str] = []
     status = 0

@@ -17,7 +17,7 @@ def a_good_run() -> tuple[History, list[list[bytes]], Reader]:
     log: list[bytes] = []
     for _ in range(3):
         for producer in (0, 1):
-            record = history.sending(producer, 0, "all")
+            record = history.record_send(producer, 0, "all")
             if record.name != b"1-1":  # that one was lost on its way
                 log.append(record.name)
             if not record.name.endswith(b"-1"):
@@ -80,26 +80,26 @@ def committed_and_gone(history: History, logs: list[list[bytes]], reader: Reader
 
 
 def told_and_gone(history: History, logs: list[list[bytes]], reader: Reader) -> None:
-    history.told(0, 6)
+    history.record_end_offset(0, 6)
 
 
 def test_a_good_run_passes() -> None:
     history, logs, _ = a_good_run()
     history.check(logs)
     assert history.acknowledged_count == 4
-    assert history.unanswered_count == 2
+    assert history.unacknowledged_count == 2
     assert history.consumed_count == 5
 
 
 def test_leader_only_acks_may_be_lost_in_cluster() -> None:
     history = History(partitions=1, producers=1)
-    history.sending(0, 0, 1).offset = 0
+    history.record_send(0, 0, 1).offset = 0
     history.check([[]])
 
 
 def test_single_broker_loses_unsynced_data_only_on_power_cut() -> None:
     history = History(partitions=1, producers=1, forgetful=True)
-    history.sending(0, 0, 1).offset = 0
+    history.record_send(0, 0, 1).offset = 0
     with pytest.raises(CheckFailedError):
         history.check([[]])
     history.power_cuts += 1

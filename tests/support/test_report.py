@@ -14,9 +14,9 @@ from bench.report import (
     at_least,
     at_most,
     compare,
+    format_number,
     interleave,
     machine,
-    number,
     percentile,
     ratio_at_least,
     ratio_at_most,
@@ -79,7 +79,7 @@ def test_percentile_is_a_value_that_occurred() -> None:
     ],
 )
 def test_number(value: float | None, text: str) -> None:
-    assert number(value) == text
+    assert format_number(value) == text
 
 
 def test_report_saves_what_it_prints(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

@@ -11,7 +11,7 @@ import logging
 import signal
 
 from streambus_broker.coordinators import shard
-from tests.cluster.mutant_injection import planted
+from tests.cluster.mutant_injection import injected
 from tests.coordinators import test_mutants as of_groups
 from tests.coordinators import test_simulated as of_coordinators
 from tests.coordinators.pace import SHORT
@@ -73,7 +73,7 @@ def main(arguments: list[str]) -> int:
     seeds = range(options.first, options.first + options.seeds * SHORT.family, SHORT.family)
     missed = []
     for mutant in [by_name[name] for name in options.names] or MUTANTS:
-        with planted(mutant):
+        with injected(mutant):
             failure = _first_failure(seeds)
         print(f"{mutant.name}: {failure or 'not found'}", flush=True)
         if failure is None:

@@ -55,7 +55,7 @@ class Transaction:
         return ErrorCode(self.client.call(request).error)
 
 
-class Transactor:
+class RawProducer:
     """Begins transactions under one producer id."""
 
     def __init__(self, client: RawClient, coordinator: int = 3) -> None:

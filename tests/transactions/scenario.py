@@ -75,7 +75,7 @@ class Copier(Worker):
             if random.random() < 0.1:
                 raise DeliberateAbortError
         if transaction.committed:
-            self._note_promises()
+            self._record_acked_commits()
             scenario.work["committed copies"] += copied > 0
 
 
@@ -102,11 +102,11 @@ class CopyScenario(GroupScenario):
         """Read the copies as they come, from the beginning of the run to its end."""
         reader = self.simulation.process("reader", "10.0.0.101")
         try:
-            await reader.start(self._read_on)
+            await reader.start(self._consume_output)
         finally:
             reader.kill()
 
-    async def _read_on(self) -> None:
+    async def _consume_output(self) -> None:
         async with AsyncConsumer(
             self.hosts.bootstrap, [OUTPUT, *ACCOUNTS], start="earliest", random=Random(3),
             fetch_wait_ms=self.pace.fetch_wait_ms, client_rack=f"r{1 + self.simulation.seed % 3}",
@@ -124,7 +124,7 @@ class CopyScenario(GroupScenario):
         """Everything is copied, read and committed within a bounded time."""
         await super()._await_progress()
         ends_s = self.simulation.loop.time() + _PROGRESS_S
-        records = await self._read_whole(TOPIC, *ACCOUNTS)
+        records = await self._read_committed(TOPIC, *ACCOUNTS)
         inputs = self._inputs(records)
         while self.seen != inputs or self._open():
             if self.simulation.loop.time() > ends_s:
@@ -137,12 +137,12 @@ class CopyScenario(GroupScenario):
             await asyncio.sleep(0.2)
             if sum(map(len, self.seen)) > sum(map(len, inputs)):
                 # A batch that was never acknowledged may have been committed since.
-                inputs = self._inputs(await self._read_whole(TOPIC))
+                inputs = self._inputs(await self._read_committed(TOPIC))
         while problem := self.ledger.problem(each for each in records if each.topic != TOPIC):
             if self.simulation.loop.time() > ends_s:
                 raise CheckFailedError(problem)
             await asyncio.sleep(self.pace.scale)
-            records = await self._read_whole(*ACCOUNTS)
+            records = await self._read_committed(*ACCOUNTS)
 
     def _inputs(self, records: list[Record]) -> list[list[int]]:
         """The offsets of the input records, by partition."""
@@ -151,7 +151,7 @@ class CopyScenario(GroupScenario):
             for number in range(self.pace.partitions)
         ]
 
-    async def _read_whole(self, *topics: str) -> list[Record]:
+    async def _read_committed(self, *topics: str) -> list[Record]:
         """The committed records of topics, as their leaders have them."""
         records: list[Record] = []
         async with AsyncConsumer(

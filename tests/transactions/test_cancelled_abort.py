@@ -10,7 +10,7 @@ import asyncio
 import pytest
 
 from streambus_client import AsyncProducer, Consumer
-from tests.client.stage import Stage, until
+from tests.client.stage import GroupHarness, until
 
 
 def test_readers_are_not_blocked() -> None:
@@ -35,7 +35,7 @@ def test_readers_are_not_blocked() -> None:
             with pytest.raises(asyncio.CancelledError):
                 await asyncio.create_task(transact(producer))
 
-    with Stage(records=0) as stage:
+    with GroupHarness(records=0) as stage:
         asyncio.run(scenario())
         assert "open" not in [each.state for each in stage.admin.list_transactions()]
         stage.producer.send("t", b"behind")

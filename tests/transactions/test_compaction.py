@@ -18,7 +18,7 @@ from tests.broker.conftest import config_for
 from tests.broker.raw import RawClient
 from tests.support.kafka_client import KafkaClient
 from tests.support.waiting import wait_until
-from tests.transactions.raw import Transactor, end_of
+from tests.transactions.raw import RawProducer, end_of
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -34,7 +34,7 @@ def test_records_stay_hidden_after_the_abort(tmp_path: Path) -> None:
         client.create_topic(
             "t", cleanup_policy="compact,delete", max_compaction_lag_ms="1", retention_ms="-1"
         )
-        transaction = Transactor(client).begin()
+        transaction = RawProducer(client).begin()
         batch = encode_batch(
             [b"deleted", b"aborted"],
             [b"a", b"b"],

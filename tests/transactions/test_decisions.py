@@ -11,8 +11,8 @@ import pytest
 from streambus_broker.log.transactions import is_marker
 from streambus_client import AsyncAdmin, AsyncProducer
 from streambus_protocol import COORDINATION_TOPIC, iterate_batches, transaction_coordinator
-from tests.cluster.calm import CalmCluster
-from tests.cluster.mutant_injection import planted
+from tests.cluster.calm import ScriptedCluster
+from tests.cluster.mutant_injection import injected
 from tests.support.seeded_bugs import Mutant
 from tests.transactions import test_offsets, test_serving
 
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 EARLY = Mutant(
     "marker-before-decision",
     "coordinators.transactor",
-    "Transactor._send_markers",
+    "TransactionCoordinator._send_markers",
     "if not self._coordinator.has_committed(",
     "if False and (not self._coordinator.has_committed)(",
     "a marker is sent before the decision is committed",
@@ -33,7 +33,7 @@ EARLY = Mutant(
 LOSER = Mutant(
     "loser-commits",
     "coordinators.transactor",
-    "Transactor.end",
+    "TransactionCoordinator.end",
     "if result.error:",
     "if False:",
     "a member that lost its partition commits its transaction",
@@ -41,7 +41,7 @@ LOSER = Mutant(
 WITHOUT_OUTCOME = Mutant(
     "offsets-without-outcome",
     "coordinators.transactor",
-    "Transactor.end",
+    "TransactionCoordinator.end",
     "if entries and commit and request.claims:",
     "if entries and request.claims:",
     "offsets count although the transaction was aborted",
@@ -65,7 +65,7 @@ LATE_ABORT = Mutant(
 STUCK = Mutant(
     "stuck-before-marker",
     "requests.fetch",
-    "FetchApi.read_one",
+    "FetchApi.read_partition",
     "batches, NO_REPLICA, next_offset)",
     "batches, NO_REPLICA, -1)",
     "the answer does not say where to go on behind aborted batches",
@@ -89,7 +89,7 @@ def markers(host: Host) -> int:
 
 def test_a_marker_waits_until_the_decision_is_committed() -> None:
     """The coordinator is cut off from the other brokers, and has the partition on its own disk."""
-    cluster = CalmCluster(3)
+    cluster = ScriptedCluster(3)
     hosts = cluster.hosts
 
     async def script() -> None:
@@ -120,7 +120,7 @@ def test_a_marker_waits_until_the_decision_is_committed() -> None:
 
 def test_markers_arrive_despite_brief_lease_expiry() -> None:
     """The lease is missing just when the decision is committed, and back before any job looks."""
-    cluster = CalmCluster(3)
+    cluster = ScriptedCluster(3)
     hosts = cluster.hosts
 
     async def script() -> None:
@@ -137,8 +137,8 @@ def test_markers_arrive_despite_brief_lease_expiry() -> None:
             assert broker is not None
             await asyncio.sleep(1)
             node, coordinators = broker.node, await broker.coordinators.all()
-            (coordinator,) = (each for each in coordinators if each.transactor.known.unsettled)
-            coordinator.transactor.abort(*coordinator.transactor.known.unsettled)
+            (coordinator,) = (each for each in coordinators if each.transactor.known.incomplete)
+            coordinator.transactor.abort(*coordinator.transactor.known.incomplete)
             lease_s, node.leads_until_s = node.leads_until_s, 0.0
             coordinator.when_committed(lambda _: setattr(node, "leads_until_s", lease_s))
             await cluster.until(lambda: sum(map(markers, hosts.all)) == 3, "the markers")
@@ -147,7 +147,7 @@ def test_markers_arrive_despite_brief_lease_expiry() -> None:
     cluster.run(script)
 
 
-async def _coordinator(cluster: CalmCluster) -> Host:
+async def _coordinator(cluster: ScriptedCluster) -> Host:
     """The coordinator of the open transaction."""
     found: list[int] = []
 
@@ -168,7 +168,7 @@ async def _coordinator(cluster: CalmCluster) -> Host:
 
 
 def test_a_marker_before_its_decision_is_found() -> None:
-    with planted(EARLY), pytest.raises(AssertionError, match="nobody else knows"):
+    with injected(EARLY), pytest.raises(AssertionError, match="nobody else knows"):
         test_a_marker_waits_until_the_decision_is_committed()
 
 
@@ -183,7 +183,7 @@ def test_a_marker_before_its_decision_is_found() -> None:
 def test_a_seeded_bug_of_offsets_is_found(
     worker: test_offsets.Worker, mutant: Mutant, test: Callable[[test_offsets.Worker], None]
 ) -> None:
-    with planted(mutant), pytest.raises(AssertionError):
+    with injected(mutant), pytest.raises(AssertionError):
         test(worker)
 
 
@@ -197,5 +197,5 @@ def test_a_seeded_bug_of_offsets_is_found(
 def test_a_seeded_bug_of_serving_is_found(
     worker: test_offsets.Worker, mutant: Mutant, test: Callable[[RawClient], None]
 ) -> None:
-    with planted(mutant), pytest.raises(AssertionError):
+    with injected(mutant), pytest.raises(AssertionError):
         test(worker.client)

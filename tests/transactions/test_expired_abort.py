@@ -15,7 +15,7 @@ from streambus_broker.coordinators.txn import state
 from streambus_client import AsyncAdmin, AsyncProducer
 from streambus_client._producer import transactions as _transactions
 from streambus_client.errors import TransactionAbortedError
-from tests.cluster.calm import CalmCluster
+from tests.cluster.calm import ScriptedCluster
 
 
 @pytest.mark.parametrize("pause", ["for hours", "for weeks", "for weeks, suspended"])
@@ -28,7 +28,7 @@ def test_a_transaction_that_has_paused_is_not_committed(
         monkeypatch.setattr(state, "KEEP_ABORTED_MS", 1000)
     if pause == "for weeks":
         monkeypatch.setattr(_transactions, "AGE_S_MAX", 9.0)
-    cluster = CalmCluster(3)
+    cluster = ScriptedCluster(3)
     address = cluster.hosts.bootstrap
     clock = {"now_ms": 1_700_000_000_000}
 

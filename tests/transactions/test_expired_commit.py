@@ -14,13 +14,13 @@ from streambus_broker import broker
 from streambus_broker.coordinators.txn import state
 from streambus_client import AsyncAdmin, AsyncConsumer, AsyncProducer
 from streambus_client.errors import TransactionUncertainError
-from tests.cluster.calm import CLIENTS, CalmCluster
+from tests.cluster.calm import CLIENTS, ScriptedCluster
 
 
 def test_the_outcome_is_uncertain(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(broker, "EXPIRE_S", 0.5)
     monkeypatch.setattr(state, "KEEP_MS", 1000)
-    cluster = CalmCluster(3)
+    cluster = ScriptedCluster(3)
     address, network = cluster.hosts.bootstrap, cluster.simulation.network
     hosts = [each.name for each in cluster.hosts.all]
     clock = {"now_ms": 1_700_000_000_000}

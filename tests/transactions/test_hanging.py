@@ -39,7 +39,7 @@ def known_with(state, epoch=0, partitions=(), producer=None):
 
 
 V1 = ProducerValue(ID, 0, 1000, 0, repeats_epoch=True)
-V2 = V1.bumped(0, committed=True)
+V2 = V1.with_next_epoch(0, committed=True)
 
 
 @pytest.mark.parametrize(
@@ -51,7 +51,7 @@ V2 = V1.bumped(0, committed=True)
         (known_with(ABORTED), ABORTED),
         (known_with(COMMITTED, producer=V2), COMMITTED),
         (known_with(COMMITTED, producer=V1), ABORTED),
-        (known_with(COMMITTED, 1, producer=V2.bumped(0, committed=True)), ABORTED),
+        (known_with(COMMITTED, 1, producer=V2.with_next_epoch(0, committed=True)), ABORTED),
     ],
 )
 def test_only_a_certain_commit_is_written_again(known, outcome):

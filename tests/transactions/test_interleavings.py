@@ -22,7 +22,7 @@ def orders(world: World, depth: int) -> Iterator[World]:
         for before in front:
             for event in before.events():
                 after = before.copy()
-                after.happen(event)
+                after.apply_event(event)
                 state = after.fingerprint()
                 if state not in seen:
                     seen.add(state)
@@ -37,7 +37,7 @@ def random_run(seed: int, events: int = 60) -> World:
     for _ in range(events):
         happens = world.events()
         usual = [event for event in happens if event[0] == "deliver"]
-        world.happen(rng.choice(usual if usual and rng.random() < 0.8 else happens))
+        world.apply_event(rng.choice(usual if usual and rng.random() < 0.8 else happens))
     world.quiesce()
     return world
 

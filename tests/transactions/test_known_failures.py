@@ -16,7 +16,7 @@ from streambus_protocol import ErrorCode
 from tests.cluster.batches import header_of
 from tests.support.waiting import wait_until
 from tests.transactions import test_serving
-from tests.transactions.raw import Transactor, end_of, read
+from tests.transactions.raw import RawProducer, end_of, read
 
 if TYPE_CHECKING:
     from tests.broker.raw import RawClient
@@ -81,7 +81,7 @@ def test_numbers_outlive_metadata(client: RawClient) -> None:
     host, port = client.socket.getpeername()
     with Producer(f"{host}:{port}") as producer:
         for number in range(4):
-            producer._session.cluster.forget("t")
+            producer._session.cluster.invalidate("t")
             producer.submit("t", b"%d" % number, partition=0)
             producer.flush()
     assert read(client, "t", committed=False) == [b"0", b"1", b"2", b"3"]
@@ -107,7 +107,7 @@ def test_a_producer_is_not_forgotten_while_its_transaction_is_open() -> None:
     states = ProducerStates(ProducerLimits(partition_max=16))
     states.kept = {7}
     for producer in (7, *range(100, 1_000)):
-        states.appended(header_of(1, producer, 0, 0), producer)
+        states.record_append(header_of(1, producer, 0, 0), producer)
     for _ in range(5):
         states.expire(1)
     assert states.check(header_of(1, 7, 0, 1)) is None
@@ -136,7 +136,7 @@ def test_the_lag_of_a_group_reaches_zero_behind_markers(client: RawClient) -> No
 
 
 def test_a_search_by_time_finds_nothing_that_may_not_be_read_yet(client: RawClient) -> None:
-    transaction = Transactor(client).begin()
+    transaction = RawProducer(client).begin()
     transaction.send("t", b"a")
     assert end_of(client, "t", committed=False, time_ms=1_000) == 0
     assert end_of(client, "t", committed=True, time_ms=1_000) == -1
@@ -148,7 +148,7 @@ def test_a_search_by_time_finds_nothing_that_may_not_be_read_yet(client: RawClie
 
 def test_transactions_may_write_to_partitions_in_opposite_orders(client: RawClient) -> None:
     """Neither waits for the other one: each partition has an order of its own."""
-    one, two = Transactor(client).begin(), Transactor(client).begin()
+    one, two = RawProducer(client).begin(), RawProducer(client).begin()
     for transaction, value, partition in (
         (one, b"1", 0), (two, b"2", 1), (two, b"2", 0), (one, b"1", 1),
     ):  # fmt: skip

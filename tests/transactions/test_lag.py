@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from streambus_broker.http.metrics.groups import group_metrics
-from streambus_broker.network.steps import at_once
+from streambus_broker.network.steps import run_to_completion
 from streambus_broker.testing import SimulatedCluster
 from streambus_client import AsyncAdmin, AsyncProducer, TopicPartition
 
@@ -41,7 +41,7 @@ def test_clients_and_metrics_count_only_records(restart):
             assert {
                 int(sample.labels["consumergroup"]): sample.value / 3
                 for machine in cluster.machines.values()
-                for family in at_once(group_metrics(machine.broker))
+                for family in run_to_completion(group_metrics(machine.broker))
                 for sample in family.samples
                 if sample.name == "kafka_consumergroup_lag_sum"
             } == lags

@@ -18,7 +18,7 @@ from streambus_protocol import COORDINATION_PARTITIONS, EndTransactionRequest, E
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-    from streambus_broker.coordinators.transactor import Transactor
+    from streambus_broker.coordinators.transactor import TransactionCoordinator
 
 LIMIT = 20
 
@@ -27,7 +27,9 @@ def id_of(producer: int, number: int = 0) -> int:
     return (producer << 32) + number * COORDINATION_PARTITIONS
 
 
-def end(transactor: Transactor, transaction_id: int, *, commit: bool, wrote: bool = False) -> int:
+def end(
+    transactor: TransactionCoordinator, transaction_id: int, *, commit: bool, wrote: bool = False
+) -> int:
     try:
         transactor.end(EndTransactionRequest(transaction_id, commit, wrote, "", "", ()), "client a")
     except RefusedError as error:
@@ -35,13 +37,13 @@ def end(transactor: Transactor, transaction_id: int, *, commit: bool, wrote: boo
     return 0
 
 
-def add_to_transaction(transactor: Transactor, transaction_id: int, address="a") -> int:
+def add_to_transaction(transactor: TransactionCoordinator, transaction_id: int, address="a") -> int:
     return transactor.add_to_transaction(
         [Enlistment(transaction_id, 0, 1, "t", 0, address, False)]
     )[0].error
 
 
-def play(script: Callable[[Transactor], Awaitable[None]], limit: int = LIMIT) -> None:
+def play(script: Callable[[TransactionCoordinator], Awaitable[None]], limit: int = LIMIT) -> None:
     cluster = SimulatedCluster(brokers=1, seed=1, transaction_outcomes_max=limit)
 
     async def whole() -> None:
@@ -50,13 +52,13 @@ def play(script: Callable[[Transactor], Awaitable[None]], limit: int = LIMIT) ->
             await admin.reset_group("first", {})  # has the coordination log made
         broker = cluster.machines[1].broker
         assert broker is not None
-        await script((await broker.coordinators.loaded(0)).transactor)
+        await script((await broker.coordinators.wait_loaded(0)).transactor)
 
     cluster.run(whole)
 
 
 def test_a_flood_of_producers_is_refused_and_every_outcome_stays() -> None:
-    async def script(transactor: Transactor) -> None:
+    async def script(transactor: TransactionCoordinator) -> None:
         assert not add_to_transaction(transactor, id_of(1))
         assert not add_to_transaction(transactor, id_of(2))
         transactor.abort(id_of(2))
@@ -103,7 +105,7 @@ def test_each_writer_leaves_room_for_the_next_also_after_a_replay():
 def test_known_producers_have_a_limit_too(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "OPEN_MAX", 5)
 
-    async def script(transactor: Transactor) -> None:
+    async def script(transactor: TransactionCoordinator) -> None:
         codes = [
             add_to_transaction(transactor, id_of(1, number)) for number in range(40)
         ]  # no marker is sent
@@ -114,15 +116,15 @@ def test_known_producers_have_a_limit_too(monkeypatch: pytest.MonkeyPatch) -> No
 
 
 def test_names_are_limited_in_number_and_length() -> None:
-    async def script(transactor: Transactor) -> None:
+    async def script(transactor: TransactionCoordinator) -> None:
         with pytest.raises(RefusedError, match="characters"):
-            await transactor.initialize("n" * (NAME_LENGTH_MAX + 1), None, id_of(99), 1000)
+            await transactor.init_producer("n" * (NAME_LENGTH_MAX + 1), None, id_of(99), 1000)
         for number in range(LIMIT):
-            await transactor.initialize(f"name-{number}", None, id_of(number), 1000)
+            await transactor.init_producer(f"name-{number}", None, id_of(number), 1000)
         with pytest.raises(RefusedError, match="transaction_outcomes_max"):
-            await transactor.initialize("one more", None, id_of(99), 1000)
-        assert await transactor.initialize("name-3", None, id_of(99), 1000) == (id_of(3), 1)
-        await transactor.initialize("one more", None, id_of(99), 1000, "user b")
+            await transactor.init_producer("one more", None, id_of(99), 1000)
+        assert await transactor.init_producer("name-3", None, id_of(99), 1000) == (id_of(3), 1)
+        await transactor.init_producer("one more", None, id_of(99), 1000, "user b")
 
     play(script)
 
@@ -132,13 +134,16 @@ def test_space_is_reclaimed_when_cleanup_exceeds_one_batch(monkeypatch: pytest.M
     monkeypatch.setattr(state, "KEEP_MS", 0)
     monkeypatch.setattr(state, "KEEP_NAME_MS", 0)
 
-    async def script(transactor: Transactor) -> None:
+    async def script(transactor: TransactionCoordinator) -> None:
         names = [str(number).ljust(NAME_LENGTH_MAX, "\N{BUS}") for number in range(count)]
         await asyncio.gather(
-            *(transactor.initialize(name, None, id_of(at), 1000) for at, name in enumerate(names))
+            *(
+                transactor.init_producer(name, None, id_of(at), 1000)
+                for at, name in enumerate(names)
+            )
         )
-        transactor.forget()
+        transactor.expire()
         assert not transactor.known.producers
-        await transactor.initialize("one more", None, id_of(count), 1000)
+        await transactor.init_producer("one more", None, id_of(count), 1000)
 
     play(script, count)

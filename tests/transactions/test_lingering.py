@@ -11,7 +11,7 @@ from streambus_broker.partitions.marker_linger import (
     BACKOFF_MARKERS,
     LINGER_S,
     LINGER_S_MAX,
-    Lingering,
+    MarkerLinger,
 )
 from streambus_broker.testing import Simulation
 
@@ -27,15 +27,15 @@ def waits(steps: Sequence[tuple[float, float]]) -> list[float]:
     loop, waited = simulation.loop, []
 
     async def script() -> None:
-        lingering = Lingering(loop)
+        lingering = MarkerLinger(loop)
         for gap_s, announcing_s in steps:
 
             def write(came_s: float = loop.time()) -> None:
                 waited.append(loop.time() - came_s)
 
-            lingering.marker_came(write, announcing=False)
+            lingering.on_marker(write, announcing=False)
             await asyncio.sleep(gap_s)
-            lingering.batch_came()
+            lingering.on_batch()
             await asyncio.sleep(announcing_s)
             lingering.write()
 

@@ -14,12 +14,12 @@ import pytest
 from streambus_broker.config.topics import TopicSettings
 from streambus_broker.log.partition import PartitionLog
 from streambus_broker.log.store import LogStore
-from streambus_broker.log.transactions import TRANSACTIONAL, committed_only, encode_marker
+from streambus_broker.log.transactions import TRANSACTIONAL, encode_marker, filter_committed
 from streambus_broker.partitions.replica_log import ReplicaLog
 from streambus_protocol import ProducerStamp, encode_batch, iterate_batches, read_batch_header
 from streambus_storage import LSMTree, Options
 from streambus_storage.testing import SimulatedClock, SimulatedFileSystem, SimulatedScheduler
-from tests.cluster.mutant_injection import planted
+from tests.cluster.mutant_injection import injected
 from tests.support.seeded_bugs import Mutant
 
 STEPS = 120
@@ -135,7 +135,7 @@ class Run:
         if not stable:
             return 0, []
         data = self.replica.store.read(log, 0, 1 << 30, stop_offset=stable)
-        batches = committed_only(log.transactions, data, stable).batches
+        batches = filter_committed(log.transactions, data, stable).batches
         headers = [header for header, _ in iterate_batches(batches)]
         return stable, [each.base_offset for each in headers if not each.flags & 2]
 
@@ -163,8 +163,8 @@ MUTANTS = [
     Mutant(
         "marker-counts-at-once",
         "log.transactions",
-        "PartitionTransactions.ended",
-        "self._ending.append(ended)",
+        "PartitionTransactions.record_marker",
+        "self._unreplicated.append(ended)",
         "pass",
         "a marker above the high watermark ends its transaction",
     ),
@@ -181,6 +181,6 @@ MUTANTS = [
 
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
 def test_a_seeded_bug_is_found(mutant: Mutant) -> None:
-    with planted(mutant), pytest.raises(AssertionError, match="seed"):
+    with injected(mutant), pytest.raises(AssertionError, match="seed"):
         for seed in range(SEEDS_MAX):
             run(seed)

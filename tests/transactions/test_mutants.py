@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.cluster.mutant_injection import planted
+from tests.cluster.mutant_injection import injected
 from tests.support.seeded_bugs import Mutant
 from tests.transactions.test_interleavings import random_run
 
@@ -13,15 +13,15 @@ MUTANTS = [
     Mutant(
         "appends-unannounced",
         "partitions.announced",
-        "Announced.admits",
-        "return self._known.get(transaction_id) == epoch",
+        "AddedTransactions.is_added",
+        "return self._added.get(transaction_id) == epoch",
         "return True",
         "a partition takes a batch that no coordinator knows of",
     ),
     Mutant(
         "announced-is-enough",
         "partitions.announced",
-        "Announced.answered",
+        "AddedTransactions.answered",
         "in_time = number in waiting",
         "in_time = True",
         "a batch is appended although a marker came in between",
@@ -53,7 +53,7 @@ MUTANTS = [
     Mutant(
         "aborted-forgotten",
         "log.transactions",
-        "PartitionTransactions.ended",
+        "PartitionTransactions.record_marker",
         "if not is_committed(marker):",
         "if False:",
         "aborted records are readable",
@@ -63,6 +63,6 @@ MUTANTS = [
 
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
 def test_a_seeded_bug_is_found(mutant: Mutant) -> None:
-    with planted(mutant), pytest.raises(AssertionError):
+    with injected(mutant), pytest.raises(AssertionError):
         for seed in range(RUNS_MAX):
             random_run(seed)

@@ -19,7 +19,7 @@ from tests.broker.raw import RawClient
 from tests.coordinators.test_claims import beat
 from tests.coordinators.world import GROUP
 from tests.support.waiting import wait_until
-from tests.transactions.raw import WAIT_S_MAX, Transaction, Transactor, read
+from tests.transactions.raw import WAIT_S_MAX, RawProducer, Transaction, read
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -31,7 +31,7 @@ class Worker:
 
     def __init__(self, client: RawClient) -> None:
         self.client = client
-        self.producer = Transactor(client, coordination_partition(GROUP))
+        self.producer = RawProducer(client, coordination_partition(GROUP))
         self.claims = wait_until(
             lambda: getattr(client.call(beat("m")), "gained", None), "the partitions", WAIT_S_MAX
         )  # its coordinator may still read its log
@@ -89,7 +89,7 @@ def test_offsets_of_an_aborted_transaction_do_not_count(worker: Worker) -> None:
 
 
 def test_a_transaction_belongs_to_the_coordinator_of_its_group(worker: Worker) -> None:
-    elsewhere = Transactor(worker.client, (coordination_partition(GROUP) + 1) % 32).begin()
+    elsewhere = RawProducer(worker.client, (coordination_partition(GROUP) + 1) % 32).begin()
     assert worker.end(elsewhere) is ErrorCode.INVALID_REQUEST
 
 

@@ -10,11 +10,11 @@ import asyncio
 from random import Random
 
 from streambus_client import AsyncAdmin, AsyncConsumer, AsyncProducer
-from tests.cluster.calm import CalmCluster
+from tests.cluster.calm import ScriptedCluster
 
 
 def test_held_partition_wakes_no_poll_until_the_transaction_ends() -> None:
-    cluster = CalmCluster(3)
+    cluster = ScriptedCluster(3)
     address = cluster.hosts.bootstrap
 
     def member(number: int) -> AsyncConsumer:

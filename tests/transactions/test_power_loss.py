@@ -52,7 +52,7 @@ def test_dropped_batch_does_not_reappear(
         replica.append(read_batch_header(batch), batch)
         tree.sync()
         if starts_over:
-            replica.start_over(0)
+            replica.truncate_fully(0)
         else:
             replica.truncate(0)
         found = disk.power_cut(Random(1), "drop")

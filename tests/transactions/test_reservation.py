@@ -10,8 +10,8 @@ import pytest
 from streambus_broker.coordinators.entries import State
 from streambus_broker.coordinators.txn.reservation import next_transaction
 from streambus_client import AsyncAdmin, AsyncProducer
-from tests.cluster.calm import CalmCluster
-from tests.cluster.mutant_injection import planted
+from tests.cluster.calm import ScriptedCluster
+from tests.cluster.mutant_injection import injected
 from tests.support.seeded_bugs import Mutant
 from tests.transactions.test_interleavings import orders
 from tests.transactions.world import Message, World
@@ -40,7 +40,7 @@ def reserved() -> World:
     """The second commit has just reserved the third transaction; its response is lost."""
     world = World(4)
     while not world.reservations.unused:
-        world.happen(("deliver", 0))
+        world.apply_event(("deliver", 0))
     world.messages = [each for each in world.messages if each.kind != "ended"]
     world.messages.append(Message("end", world.current, -1, (True,)))
     return world
@@ -52,7 +52,7 @@ def random_run(seed: int) -> World:
     for _ in range(50):
         happens = world.events()
         usual = [event for event in happens if event[0] == "deliver"]
-        world.happen(rng.choice(usual if usual and rng.random() < 0.8 else happens))
+        world.apply_event(rng.choice(usual if usual and rng.random() < 0.8 else happens))
     world.quiesce()
     return world
 
@@ -62,7 +62,7 @@ def test_partitions_are_added_to_a_reserved_transaction_without_a_write() -> Non
     third = next_transaction(world.current)
     while not all(each.holds(third or 0) for each in world.partitions):
         before, kind = len(world.log), world.messages[0].kind
-        world.happen(("deliver", 0))
+        world.apply_event(("deliver", 0))
         assert kind != "enlist" or len(world.log) == before
     world.quiesce()
     assert list(world.answered.values()) == [State.COMMITTED] * 4
@@ -82,13 +82,13 @@ def test_long_runs() -> None:
 
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
 def test_a_seeded_bug_is_found(mutant: Mutant) -> None:
-    with planted(mutant), pytest.raises(AssertionError, match=r"told wrong|nobody knows"):
+    with injected(mutant), pytest.raises(AssertionError, match=r"told wrong|nobody knows"):
         for seed in range(300):
             random_run(seed)
 
 
 def test_a_reservation_is_not_shown_and_ends_by_itself() -> None:
-    cluster = CalmCluster(3)
+    cluster = ScriptedCluster(3)
     address = cluster.hosts.bootstrap
 
     def reservations() -> int:

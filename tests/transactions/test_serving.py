@@ -17,7 +17,7 @@ from streambus_protocol import (
 from tests.broker.conftest import config_for
 from tests.broker.raw import RawClient
 from tests.support.waiting import wait_until
-from tests.transactions.raw import WAIT_S_MAX, Transactor, end_of, read
+from tests.transactions.raw import WAIT_S_MAX, RawProducer, end_of, read
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -32,7 +32,7 @@ def client(tmp_path: Path) -> Iterator[RawClient]:
 
 
 def test_readers_see_a_transaction_once_it_is_committed(client: RawClient) -> None:
-    producer = Transactor(client)
+    producer = RawProducer(client)
     client.produce("t", b"before", acks=-1)
     transaction = producer.begin()
     assert transaction.send("t", b"a", b"b").base_offset == 1
@@ -54,7 +54,7 @@ def test_readers_see_a_transaction_once_it_is_committed(client: RawClient) -> No
 
 
 def test_aborted_records_are_left_out_and_passed(client: RawClient) -> None:
-    producer = Transactor(client)
+    producer = RawProducer(client)
     for number in range(3):
         transaction = producer.begin()
         transaction.send("t", b"%d" % number)
@@ -65,7 +65,7 @@ def test_aborted_records_are_left_out_and_passed(client: RawClient) -> None:
 
 
 def test_fetch_of_only_aborted_records_returns_the_next_offset(client: RawClient) -> None:
-    transaction = Transactor(client).begin()
+    transaction = RawProducer(client).begin()
     transaction.send("t", b"a")
     assert transaction.end(commit=False) is ErrorCode.NONE
     wait_until(lambda: end_of(client, "t", committed=True) == 2, "the marker", WAIT_S_MAX)
@@ -75,7 +75,7 @@ def test_fetch_of_only_aborted_records_returns_the_next_offset(client: RawClient
 
 
 def test_transaction_outcome_is_final(client: RawClient) -> None:
-    producer = Transactor(client)
+    producer = RawProducer(client)
     transaction = producer.begin()
     transaction.send("t", b"a")
     assert transaction.end(commit=True) is ErrorCode.NONE
@@ -94,7 +94,7 @@ def test_a_transaction_that_is_never_ended_is_aborted(tmp_path: Path) -> None:
     config = config_for(tmp_path, transaction_timeout_ms=1000)
     with EmbeddedBroker(config) as broker, RawClient(broker.address) as client:
         client.create_topic("t")
-        producer = Transactor(client)
+        producer = RawProducer(client)
         transaction = producer.begin()
         transaction.send("t", b"a")
         client.produce("t", b"b", acks=-1)
@@ -109,7 +109,7 @@ def test_a_transaction_that_is_never_ended_is_aborted(tmp_path: Path) -> None:
 def test_a_restart_forgets_nothing(tmp_path: Path) -> None:
     with EmbeddedBroker(config_for(tmp_path)) as broker, RawClient(broker.address) as client:
         client.create_topic("t")
-        producer = Transactor(client)
+        producer = RawProducer(client)
         for number in range(3):
             transaction = producer.begin()
             transaction.send("t", b"%d" % number)
@@ -130,7 +130,7 @@ def test_a_restart_forgets_nothing(tmp_path: Path) -> None:
 
 
 def test_a_deleted_topic_holds_up_no_transaction(client: RawClient) -> None:
-    producer = Transactor(client)
+    producer = RawProducer(client)
     client.create_topic("gone")
     transaction = producer.begin()
     transaction.send("gone", b"a")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from streambus_broker.coordinators import shard
-from tests.cluster.mutant_injection import planted
+from tests.cluster.mutant_injection import injected
 from tests.support.history import CheckFailedError
 from tests.support.seeded_bugs import Mutant
 from tests.transactions.scenario import CopyScenario
@@ -13,9 +13,9 @@ from tests.transactions.scenario import CopyScenario
 MUTANT = Mutant(
     "follower-reads-all",
     "requests.fetch",
-    "FetchApi.read_one",
-    "committed = request.committed and log.transactions.matters",
-    "committed = request.committed and log.leads and log.transactions.matters",
+    "FetchApi.read_partition",
+    "committed = request.committed and log.transactions.needs_filtering",
+    "committed = request.committed and log.leads and log.transactions.needs_filtering",
     "followers do not filter",
 )
 
@@ -38,6 +38,6 @@ def test_a_seed_repeats_exactly() -> None:
 
 def test_a_seeded_bug_is_found() -> None:
     symptoms = r"copies differ|a reader got|two readers differ"
-    with planted(MUTANT), pytest.raises(CheckFailedError, match=symptoms):
+    with injected(MUTANT), pytest.raises(CheckFailedError, match=symptoms):
         for seed in range(5, 25):
             CopyScenario(seed).run()

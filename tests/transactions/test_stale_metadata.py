@@ -17,7 +17,7 @@ import pytest
 from streambus_client import AsyncAdmin, AsyncProducer, TopicPartition
 from streambus_client.errors import TransactionAbortedError
 from streambus_protocol import COORDINATION_PARTITIONS, COORDINATION_TOPIC, transaction_coordinator
-from tests.cluster.calm import CLIENTS, CalmCluster, calm
+from tests.cluster.calm import CLIENTS, ScriptedCluster, fault_free_shape
 from tests.cluster.hosts import PORT
 
 if TYPE_CHECKING:
@@ -40,7 +40,7 @@ def node_of(host: Host) -> Node:
 class Scene:
     """The broker `old` leads every partition, and `new` follows it. `others` hold nothing."""
 
-    def __init__(self, cluster: CalmCluster) -> None:
+    def __init__(self, cluster: ScriptedCluster) -> None:
         self.cluster = cluster
         self.controller = cluster.controller()
         self.old, self.new, *self.others = (
@@ -121,7 +121,7 @@ class Scene:
 
 
 def play(script: Callable[[Scene], Awaitable[None]], brokers: int = 3) -> None:
-    cluster = CalmCluster(3, replace(calm(brokers), session_ms=3000))
+    cluster = ScriptedCluster(3, replace(fault_free_shape(brokers), session_ms=3000))
 
     async def whole() -> None:
         await cluster.ready()

@@ -8,9 +8,9 @@ import pytest
 
 from streambus_broker.coordinators.entries import (
     Entry,
-    Kept,
     Key,
     Kind,
+    OffsetUpdate,
     Participant,
     ProducerValue,
     State,
@@ -42,7 +42,7 @@ class Log:
     def write(self, entries: Iterable[Entry]) -> None:
         for entry in entries:
             record = encode_entry(entry)
-            self.shard.play(len(self.records), *record)
+            self.shard.replay(len(self.records), *record)
             self.records.append(record)
 
     def add_to_transaction(self, number: int, epoch: int = 0) -> None:
@@ -87,7 +87,7 @@ def test_successor_ends_the_open_transaction_and_fences(log: Log) -> None:
 def test_transactional_id_gets_a_new_producer_id_after_its_last_epoch(
     log: Log, timed_out: bool
 ) -> None:
-    last = transactional_ids.EPOCHS_END - 1
+    last = transactional_ids.FENCING_EPOCH - 1
     log.write([Entry(Key(Kind.PRODUCER, "copier", ""), ProducerValue(OLD, last, 1000, 0))])
     log.add_to_transaction(OLD, last)
     if timed_out:
@@ -111,24 +111,24 @@ def test_producer_learns_that_its_transaction_was_aborted(log: Log) -> None:
 
 
 def test_offsets_are_held_until_the_end_and_survive_the_coordinator(log: Log) -> None:
-    first, second = (Kept(1, "t", 0, offset, -1, "") for offset in (5, 9))
-    log.write(state.hold(log.known, "g", OLD, 1, [first]))
-    log.write(state.hold(log.known, "g", OLD, 1, [second]))
+    first, second = (OffsetUpdate(1, "t", 0, offset, -1, "") for offset in (5, 9))
+    log.write(state.store_pending_offsets(log.known, "g", OLD, 1, [first]))
+    log.write(state.store_pending_offsets(log.known, "g", OLD, 1, [second]))
     successor = Log()
     for place, record in enumerate(log.records):
-        successor.shard.play(place, *record)
-    assert not state.held_for(successor.known, OLD, 0), "a late marker releases nothing"
-    assert state.held_for(successor.known, OLD, 1) == {"g": [second]}
-    log.write([state.release("g", OLD)])
-    assert state.held_for(log.known, OLD, 1) == {}
+        successor.shard.replay(place, *record)
+    assert not state.pending_offsets_for(successor.known, OLD, 0), "a late marker releases nothing"
+    assert state.pending_offsets_for(successor.known, OLD, 1) == {"g": [second]}
+    log.write([state.pending_tombstone("g", OLD)])
+    assert state.pending_offsets_for(log.known, OLD, 1) == {}
 
 
 def test_transactional_id_is_kept_while_in_use(log: Log) -> None:
     log.add_to_transaction(OLD)
     log.end(OLD, commit=True)
-    log.write(state.forget(log.known, state.KEEP_NAME_MS))
+    log.write(state.expire(log.known, state.KEEP_NAME_MS))
     assert OLD not in log.known.by_id
     assert list(log.known.producers) == ["copier"]
-    log.write(state.forget(log.known, 2 * state.KEEP_NAME_MS))
+    log.write(state.expire(log.known, 2 * state.KEEP_NAME_MS))
     assert not log.known.producers
     assert not log.known.names

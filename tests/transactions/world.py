@@ -17,10 +17,10 @@ from streambus_broker.errors import RefusedError
 from streambus_broker.log.transactions import (
     TRANSACTIONAL,
     PartitionTransactions,
-    committed_only,
     encode_marker,
+    filter_committed,
 )
-from streambus_broker.partitions.announced import Announced
+from streambus_broker.partitions.announced import AddedTransactions
 from streambus_protocol import (
     ProducerStamp,
     encode_batch,
@@ -53,27 +53,27 @@ class Partition:
     def __init__(self) -> None:
         self.batches: list[bytes] = []
         self.known = PartitionTransactions()
-        self.announced = Announced()
+        self.announced = AddedTransactions()
         self.era = 0  # the leader's era
 
     def append(self, batch: bytes) -> None:
         offset = len(self.batches)
         self.batches.append(stamp_batch(batch, offset, self.era))
-        self.learn(offset)
+        self.apply_batch(offset)
 
-    def learn(self, offset: int) -> None:
+    def apply_batch(self, offset: int) -> None:
         header = read_batch_header(self.batches[offset])
         if header.flags == TRANSACTIONAL:
-            self.known.wrote(header.producer_id, offset)
+            self.known.record_batch(header.producer_id, offset)
         else:
-            self.known.ended(header, offset)
+            self.known.record_marker(header, offset)
 
     def elect(self) -> None:
         """Another replica leads: it has the log, and no more."""
         self.era += 1
-        self.known, self.announced = PartitionTransactions(), Announced()
+        self.known, self.announced = PartitionTransactions(), AddedTransactions()
         for offset in range(len(self.batches)):
-            self.learn(offset)
+            self.apply_batch(offset)
 
     def holds(self, number: int) -> bool:
         headers = map(read_batch_header, self.batches)
@@ -82,7 +82,7 @@ class Partition:
     def read(self) -> list[int]:
         """The transactions whose records a reader of committed ones gets."""
         end = self.known.stable_offset(len(self.batches))
-        found = committed_only(self.known, b"".join(self.batches[:end]), end)
+        found = filter_committed(self.known, b"".join(self.batches[:end]), end)
         return [
             header.producer_id
             for header, _ in iterate_batches(found.batches)
@@ -151,7 +151,7 @@ class World:
     def _on_batch(self, message: Message) -> None:
         number, place = message.transaction, message.partition
         partition = self.partitions[place]
-        if number in partition.known.open or partition.announced.admits(number):
+        if number in partition.known.open or partition.announced.is_added(number):
             self._append(number, place)
             return
         question = partition.announced.begin(number)
@@ -179,7 +179,7 @@ class World:
     def _on_marker(self, message: Message) -> None:
         _, number, place, (commit,) = message
         partition = self.partitions[place]
-        partition.announced.ended(number)
+        partition.announced.record_marker(number)
         if number in partition.known.open:
             partition.append(encode_marker(number, 0, 0, commit=commit, reused=False))
         self.messages.append(Message("told", number, place))
@@ -190,13 +190,13 @@ class World:
         """Make a decision the state, and tell partitions of outcomes."""
         for entry in entries:
             key, value = encode_entry(entry)
-            self.shard.play(len(self.log), key, value)
+            self.shard.replay(len(self.log), key, value)
             self.log.append((key, value))
         for number, known in self.shard.transactions.by_id.items():
             if known.state is not State.OPEN:
                 assert self.decided.setdefault(number, known.state) is known.state, "decided twice"
 
-    def _tell(self, numbers: Iterable[int]) -> None:
+    def _send_markers(self, numbers: Iterable[int]) -> None:
         for number in numbers:
             known = self.shard.transactions.by_id.get(number)
             if known is not None and known.state is not State.OPEN:
@@ -220,7 +220,9 @@ class World:
         else:
             accepted = True
             self.reservations.partitions_added(number, partitions)
-        self._tell(list(self.shard.transactions.unsettled))  # a later one ends those before it
+        self._send_markers(
+            list(self.shard.transactions.incomplete)
+        )  # a later one ends those before it
         self.messages.append(Message("enlisted", number, place, (*fields, accepted)))
 
     def _on_end(self, message: Message) -> None:
@@ -234,7 +236,7 @@ class World:
             self.write(entries)
         except RefusedError:
             outcome = State.ABORTED if commit else State.COMMITTED
-        self._tell([number])
+        self._send_markers([number])
         self.messages.append(Message("ended", number, -1, (outcome,)))
 
     def _on_told(self, message: Message) -> None:
@@ -256,7 +258,7 @@ class World:
             found.append(("withdraw", 0))
         return [*found, ("expire", 0), ("replace", 0), ("give_up", 0), ("forget", 0)]
 
-    def happen(self, event: tuple[str, int]) -> None:
+    def apply_event(self, event: tuple[str, int]) -> None:
         """Let an event happen, and look whether everything still holds."""
         name, place = event
         getattr(self, f"_{name}")(place)
@@ -278,25 +280,25 @@ class World:
     def _expire(self, _: int) -> None:
         """Open transactions are aborted: their time is over."""
         known = self.shard.transactions
-        for number in list(known.unsettled):
+        for number in list(known.incomplete):
             if known.by_id[number].state is State.OPEN:
                 self.write(transactions.end(known, number, 0, commit=False, wrote=True))
-        self._tell(list(known.unsettled))
+        self._send_markers(list(known.incomplete))
 
     def _withdraw(self, _: int) -> None:
         """The time of reservations is over."""
-        self.write(self.reservations.withdraw(self.shard.transactions, 2 * reservation.BUSY_S))
+        self.write(self.reservations.expire_unused(self.shard.transactions, 2 * reservation.BUSY_S))
 
     def _replace(self, _: int) -> None:
         """Another broker coordinates: it has the log, and no more."""
         self.shard, self.reservations = Shard(), reservation.Reservations()
         for offset, (key, value) in enumerate(self.log):
-            self.shard.play(offset, key, value)
-        self._tell(list(self.shard.transactions.unsettled))
+            self.shard.replay(offset, key, value)
+        self._send_markers(list(self.shard.transactions.incomplete))
 
     def _forget(self, _: int) -> None:
         """Advance a week. Only a rejected producer may still send requests, but no commit."""
-        entries = transactions.forget(self.shard.transactions, transactions.KEEP_ABORTED_MS)
+        entries = transactions.expire(self.shard.transactions, transactions.KEEP_ABORTED_MS)
         refused = [each for each in entries if self.decided[int(each.key.part)] is State.ABORTED]
         self.write(refused)
         forgotten = {each.key.part for each in refused}
@@ -348,12 +350,12 @@ class World:
         for partition in self.partitions:
             assert not partition.known.open, "a transaction never ends"
             assert partition.read() == committed
-        assert not self.shard.transactions.unsettled
+        assert not self.shard.transactions.incomplete
 
     def fingerprint(self) -> str:
         """A value that is equal for worlds with the same future."""
         partitions = [
-            (each.batches, each.era, each.announced._under_way, sorted(each.announced._known))
+            (each.batches, each.era, each.announced._in_flight, sorted(each.announced._added))
             for each in self.partitions
         ]
         return repr(

@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING
 
 import msgpack
 
-from streambus_broker.controller.commands import LEVEL_MAX, LEVEL_MIN, brought_by, decode_command
+from streambus_broker.controller.commands import LEVEL_MAX, LEVEL_MIN, decode_command, introduced_in
 from streambus_broker.testing.loop import current_process
-from tests.cluster.mutant_injection import planted
+from tests.cluster.mutant_injection import injected
 from tests.support.seeded_bugs import Mutant
 
 if TYPE_CHECKING:
@@ -48,7 +48,7 @@ def decode(data: bytes) -> Command:
     command = decode_command(data)
     kind, written = type(command).__name__, len(msgpack.unpackb(data)) - 2
     used = {kind, *(f"{kind}.{each.name}" for each in dataclasses.fields(command)[:written])}
-    unknown = {name for later in range(level() + 1, NEW + 1) for name in brought_by(later)}
+    unknown = {name for later in range(level() + 1, NEW + 1) for name in introduced_in(later)}
     if used & unknown:
         _unreadable.extend(used & unknown)
         raise ValueError("a later release wrote this command")
@@ -63,7 +63,7 @@ def two_releases(earlier: int) -> Iterator[None]:
     _unreadable.clear()
     with ExitStack() as stack:
         for difference in _DIFFERENCES:
-            stack.enter_context(planted(Mutant("earlier-release", *difference, effect="")))
+            stack.enter_context(injected(Mutant("earlier-release", *difference, effect="")))
         try:
             yield
         finally:

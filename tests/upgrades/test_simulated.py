@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.cluster.mutant_injection import planted
+from tests.cluster.mutant_injection import injected
 from tests.support.seeded_bugs import Mutant
 from tests.upgrades.releases import EARLIER_LEVELS
 from tests.upgrades.scenario import UpgradeScenario
@@ -17,18 +17,18 @@ MUTANTS = [
     ),
     Mutant(
         "refused-rise-enters-the-log", "quorum.metadata", "MetadataQuorum._check_level",
-        "check_rise(self.state, command.level)", "pass", "cannot read",
+        "check_upgrade(self.state, command.level)", "pass", "cannot read",
     ),
     Mutant(
         "new-field-always-written", "controller.commands", "encode_command",
         "row[-1] != each.default", "True", "cannot read",
     ),
     Mutant(
-        "absent-broker-does-not-count", "controller.cluster_version", "check_rise",
+        "absent-broker-does-not-count", "controller.cluster_version", "check_upgrade",
         "each.level_max < level", "each.level_max < level and not each.fenced", "rose early",
     ),
     Mutant(
-        "finalised-without-waiting", "liveness.upgrade_finalizer", "Finalizing.check",
+        "finalised-without-waiting", "liveness.upgrade_finalizer", "UpgradeFinalizer.check",
         "now_s - self._since_s < after_ms / 1000", "False", "rose early",
     ),
     Mutant(
@@ -49,6 +49,6 @@ def test_upgrade_and_rollback_succeed_under_faults(seed: int) -> None:
 
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
 def test_a_seeded_bug_is_found(mutant: Mutant) -> None:
-    with planted(mutant), pytest.raises(AssertionError, match=mutant.effect):
+    with injected(mutant), pytest.raises(AssertionError, match=mutant.effect):
         for seed in range(SEEDS_MAX):
             UpgradeScenario(seed, 0.0).run()

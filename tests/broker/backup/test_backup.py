@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from streambus_broker.backup import ledger
-from streambus_broker.backup.format import OWNER, Sealing
+from streambus_broker.backup.format import OWNER, ObjectBuilder
 from streambus_broker.backup.repository import opener
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_client import Admin, Consumer, Importer, Producer, TopicPartition
@@ -160,7 +160,7 @@ def test_an_encrypted_backup_needs_its_key(tmp_path: Path) -> None:
     assert not any(b"counts" in each.read_bytes() for each in folder.rglob("*") if each.is_file())
     assert b"--key" in streambus("backup", "verify", str(folder)).stderr
     assert streambus("backup", "verify", str(folder), "--key", str(key)).returncode == 0
-    plain = Sealing(OWNER, None)
+    plain = ObjectBuilder(OWNER, None)
     plain.add(b'{"cluster_id": "forged"}')
     (folder / OWNER).write_bytes(plain.finish())
     forged = streambus("backup", "verify", str(folder), "--key", str(key))

@@ -7,11 +7,11 @@ import random
 import time
 from typing import TYPE_CHECKING
 
-from streambus_broker.backup.plan import Planner
-from streambus_broker.backup.reader import history
+from streambus_broker.backup.plan import RestorePlanner
+from streambus_broker.backup.reader import read_manifests
 from streambus_broker.backup.repository import Repository, opener
 from streambus_broker.embedded import EmbeddedBroker
-from streambus_broker.log.compaction import Aged
+from streambus_broker.log.compaction import LaggedEndOffsets
 from streambus_client import Admin, Producer
 from streambus_protocol import BatchFlags, decode_columns, iterate_batches
 from tests.broker.backup.test_backup import saved
@@ -25,8 +25,8 @@ KEYS = {b"%d" % number for number in range(20)}
 
 async def keys_at(place: Repository, time_ms: int) -> tuple[int, set[bytes]]:
     """Give the end of the topic's log at a moment, and the keys that a restore would bring."""
-    planner = Planner(time_ms)
-    async for manifest, counts in history(place):
+    planner = RestorePlanner(time_ms)
+    async for manifest, counts in read_manifests(place):
         if not planner.take(manifest, counts=counts):
             break
     plan = planner.plan(["table"])
@@ -43,7 +43,9 @@ async def keys_at(place: Repository, time_ms: int) -> tuple[int, set[bytes]]:
 
 
 async def moments(place: Repository) -> list[int]:
-    return [each.time_ms async for manifest, _ in history(place) for each in manifest.moments]
+    return [
+        each.time_ms async for manifest, _ in read_manifests(place) for each in manifest.moments
+    ]
 
 
 def test_each_restore_point_has_all_keys(tmp_path: Path) -> None:
@@ -75,7 +77,7 @@ def test_each_restore_point_has_all_keys(tmp_path: Path) -> None:
 
 def test_compaction_continues_behind_the_backup() -> None:
     lag_s = 60.0
-    aged = Aged(lag_s)
+    aged = LaggedEndOffsets(lag_s)
     assert aged.end(1, 10, 5.0) == 0
     assert aged.end(1, 20, 4.0 + lag_s) == 0
     assert aged.end(1, 30, 5.0 + lag_s) == 10

@@ -110,7 +110,7 @@ def test_the_brokers_check_compares_every_byte_with_the_log() -> None:
         await asyncio.sleep(3 * SAVE_S)
         broker = cluster.machines[1].broker
         assert broker is not None
-        place, check = broker.conductor.open_place(URL), broker.conductor.saving.check
+        place, check = broker.conductor.open_repository(URL), broker.conductor.uploader.check
         [saved] = (await planned(place, NEWEST_MS)).objects
         assert (await check(BackupCheckRequest(1, URL, saved))).compared_bytes == saved.size_bytes
         body = bytearray(await place.read(saved.name))

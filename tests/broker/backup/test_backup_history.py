@@ -13,15 +13,15 @@ from streambus_broker.backup.format import (
     DATA,
     STANDING_EVERY,
     VOLUMES,
-    End,
     Manifest,
+    PartitionOffsets,
     RestorePoint,
 )
 from streambus_broker.backup.ledger import Leader
-from streambus_broker.backup.plan import NEWEST_MS, NoRestorePointError, Planner
-from streambus_broker.backup.reader import history, read_planner, verify
+from streambus_broker.backup.plan import NEWEST_MS, NoRestorePointError, RestorePlanner
+from streambus_broker.backup.reader import read_manifests, read_planner, verify
 from streambus_broker.backup.repository import Repository
-from streambus_broker.backup.retention import GRACE_MS, fold, let_go
+from streambus_broker.backup.retention import GRACE_MS, delete_expired, merge_into_volumes
 from streambus_broker.controller.records import PartitionRecord, TopicRecord
 from streambus_broker.controller.state import ClusterState
 from streambus_broker.testing import SimulatedBucket
@@ -40,14 +40,14 @@ async def write_history(place: Repository, count: int) -> None:
     for offset in range(ledger.number, count):
         start = max(0, offset - KEPT)
         ledger.observe([PartitionEnds(1, 0, start, offset + 1, offset + 1, (EpochStart(0, 0),))])
-        assert ledger.note((offset + 1) * STEP_MS, state, {1: Leader(1, 0)})
+        assert ledger.add_restore_point((offset + 1) * STEP_MS, state, {1: Leader(1, 0)})
         batch = encode_batch([b"%d" % offset], base_timestamp_ms=0, base_offset=offset)
         digest = await place.create(f"{DATA}/{offset:06}", batch)
         piece = SavedPiece(1, offset, offset + 1, 0, len(batch), 0)
         saved = SavedObject(f"{DATA}/{offset:06}", len(batch), digest, (piece,))
-        manifest = ledger.draft((saved,))
+        manifest = ledger.build_manifest((saved,))
         assert manifest is not None
-        ledger.created(manifest, await place.create_manifest(manifest))
+        ledger.on_manifest_stored(manifest, await place.create_manifest(manifest))
 
 
 def test_data_needed_by_a_restore_point_is_never_deleted() -> None:
@@ -59,13 +59,13 @@ def test_data_needed_by_a_restore_point_is_never_deleted() -> None:
     async def live() -> int:
         for stop in range(STANDING_EVERY // 2, count + 1, STANDING_EVERY // 2):
             await write_history(place, stop)
-            await fold(place)
-            tidied = await let_go(place, stop * STEP_MS - keep_ms)
+            await merge_into_volumes(place)
+            tidied = await delete_expired(place, stop * STEP_MS - keep_ms)
         return tidied.first_ms
 
     async def planned(at_ms: int) -> int:
-        planner = Planner(at_ms)
-        async for manifest, counts in history(place):
+        planner = RestorePlanner(at_ms)
+        async for manifest, counts in read_manifests(place):
             if not planner.take(manifest, counts=counts):
                 break
         plan = planner.plan()
@@ -92,8 +92,8 @@ def test_a_missing_volume_before_the_horizon_is_found() -> None:
 
     async def problems() -> list[str]:
         await write_history(place, 2 * STANDING_EVERY)
-        await fold(place)
-        await let_go(place, 2 * STANDING_EVERY * STEP_MS + GRACE_MS)
+        await merge_into_volumes(place)
+        await delete_expired(place, 2 * STANDING_EVERY * STEP_MS + GRACE_MS)
         del bucket.objects[min(name for name in bucket.objects if name.startswith(VOLUMES))]
         return (await verify(place, 1.0, Random(2), lambda _: None)).problems
 
@@ -108,7 +108,7 @@ def test_restore_test_plans_with_only_the_newest_volumes() -> None:
 
     async def offsets(volumes_max: int) -> tuple[int, int, int]:
         await write_history(place, count)
-        await fold(place)
+        await merge_into_volumes(place)
         plan = (await read_planner(place, NEWEST_MS, volumes_max)).plan(recent=True)
         return plan.parts[1].end.start_offset, plan.parts[1].end.end_offset, len(plan.objects)
 
@@ -123,14 +123,14 @@ def test_a_plan_takes_little_memory_for_each_piece() -> None:
     state = ClusterState(topics={"t": TopicRecord("t", bytes(16), records)}).encode()
     tracemalloc.start()
     try:
-        planner = Planner(NEWEST_MS)
+        planner = RestorePlanner(NEWEST_MS)
         for number in range(count):
             pieces = tuple(
                 SavedPiece(key, number * step, (number + 1) * step, key * step, step, 0)
                 for key in keys
             )
             moment = RestorePoint(
-                number, dict.fromkeys(keys, End(0, 0, (number + 1) * step)), state
+                number, dict.fromkeys(keys, PartitionOffsets(0, 0, (number + 1) * step)), state
             )
             saved = SavedObject(f"{DATA}/{number}", step * len(keys), bytes(16), pieces)
             planner.take(Manifest(number, b"", (), (saved,), (moment,), None))

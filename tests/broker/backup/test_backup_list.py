@@ -10,7 +10,7 @@ import pytest
 
 from streambus_broker.backup.format import OWNER, Manifest, manifest_name
 from streambus_broker.backup.repository import opener
-from streambus_broker.commands.backup import EXIT_CHECK_FAILED, when
+from streambus_broker.commands.backup import EXIT_CHECK_FAILED, format_time
 from streambus_protocol import SavedObject, SavedPiece
 from tests.broker.backup.test_backup_history import STEP_MS, write_history
 from tests.client.cli.test_command_line import streambus
@@ -43,7 +43,7 @@ def test_restore_points_before_a_damaged_manifest_are_listed(
         assert manifest_name(2) in done.stderr.decode()
     assert len(table.stdout.splitlines()) == 2
     assert [each["last_ms"] for each in json.loads(document.stdout)] == [STEP_MS, 2 * STEP_MS]
-    planned = streambus("restore", str(folder), "--at", when(2 * STEP_MS), "--dry-run")
+    planned = streambus("restore", str(folder), "--at", format_time(2 * STEP_MS), "--dry-run")
     assert planned.returncode == 0, planned.stderr
 
 

@@ -15,11 +15,11 @@ import pytest
 
 from streambus_broker.backup.coordinator import read_ledger
 from streambus_broker.backup.format import DATA, STANDING_EVERY
-from streambus_broker.backup.ledger import Leader, Ledger
-from streambus_broker.backup.plan import NEWEST_MS, Plan, Planner
-from streambus_broker.backup.reader import history
+from streambus_broker.backup.ledger import BackupState, Leader
+from streambus_broker.backup.plan import NEWEST_MS, RestorePlan, RestorePlanner
+from streambus_broker.backup.reader import read_manifests
 from streambus_broker.backup.repository import Repository
-from streambus_broker.backup.retention import GRACE_MS, fold, let_go
+from streambus_broker.backup.retention import GRACE_MS, delete_expired, merge_into_volumes
 from streambus_broker.controller.records import PartitionRecord, TopicRecord
 from streambus_broker.controller.state import ClusterState
 from streambus_broker.testing import SimulatedBucket
@@ -60,7 +60,7 @@ class Model:
         self.random = Random(seed)
         self.bucket = SimulatedBucket(self.random)
         self.bucket.answers_s = 0
-        self.place, self.ledger = Repository("s3://b", self.bucket, None), Ledger()
+        self.place, self.ledger = Repository("s3://b", self.bucket, None), BackupState()
         self.logs: dict[int, Log] = {}
         self.numbers = itertools.count(1)
         self.contents: dict[str, Records] = {}
@@ -82,7 +82,7 @@ class Model:
             for key in self.logs
         }
         leaders = {key: Leader(1 if log.online else -1, log.epoch) for key, log in logs}
-        assert self.ledger.note(time_ms, ClusterState(topics=topics).encode(), leaders)
+        assert self.ledger.add_restore_point(time_ms, ClusterState(topics=topics).encode(), leaders)
         self.past[time_ms] = {
             key: dict(enumerate(log.records[log.deleted_to :], log.deleted_to))
             for key, log in logs
@@ -92,7 +92,7 @@ class Model:
 
     def upload(self, records_max: int) -> tuple[SavedObject, ...]:
         objects = []
-        for key, (start, end) in self.ledger.missing().items():
+        for key, (start, end) in self.ledger.unsaved_ranges().items():
             name, stop = f"{DATA}/{next(self.numbers)}", min(end, start + records_max)
             records = self.logs[key].records[start:stop]
             self.bucket.objects[name], self.contents[name] = b"", dict(enumerate(records, start))
@@ -101,10 +101,10 @@ class Model:
         return tuple(objects)
 
     async def commit(self, objects: tuple[SavedObject, ...]) -> None:
-        if manifest := self.ledger.draft(objects):
-            self.ledger.created(manifest, await self.place.create_manifest(manifest))
+        if manifest := self.ledger.build_manifest(objects):
+            self.ledger.on_manifest_stored(manifest, await self.place.create_manifest(manifest))
 
-    def check(self, plan: Plan) -> None:
+    def check(self, plan: RestorePlan) -> None:
         restored: dict[int, Records] = {key: {} for key in plan.parts}
         for each in plan.objects:
             assert each.name in self.bucket.objects
@@ -127,10 +127,10 @@ class Model:
         now_ms = self.note()
         await self.commit(self.upload(10**6))
         assert self.ledger.last_ms == now_ms, "the backup stands still"
-        await fold(self.place)
-        await let_go(self.place, now_ms + GRACE_MS)
-        planner = Planner(NEWEST_MS)
-        async for manifest, counts in history(self.place):
+        await merge_into_volumes(self.place)
+        await delete_expired(self.place, now_ms + GRACE_MS)
+        planner = RestorePlanner(NEWEST_MS)
+        async for manifest, counts in read_manifests(self.place):
             planner.take(manifest, counts=counts)
             if counts and manifest.moments:
                 self.check(planner.plan())

@@ -12,7 +12,7 @@ import pytest
 from streambus_broker.backup import coordinator, ledger
 from streambus_broker.backup.plan import NEWEST_MS
 from streambus_broker.backup.repository import Repository
-from streambus_broker.commands.backup import show_status, when
+from streambus_broker.commands.backup import format_time, show_status
 from streambus_broker.commands.output import Output
 from streambus_broker.http.metrics.backup import backup_metrics
 from streambus_client import BackupStatus
@@ -85,7 +85,7 @@ def test_command_names_the_last_exact_restore_point(capfd: pytest.CaptureFixture
     assert "exact" not in shown(replace(exact, exact_ms=None, is_exact=None))  # an older broker
 
     inexact = replace(exact, exact_ms=now_ms - 3_600_000, is_exact=False)
-    assert f"exact     {when(inexact.exact_ms)}, 1:0" in shown(inexact)
+    assert f"exact     {format_time(inexact.exact_ms)}, 1:0" in shown(inexact)
     assert "--inexact" in shown(inexact)
     assert "exact     no restore point\n" in shown(replace(inexact, exact_ms=None))
     fields = json.loads(shown(inexact, Output.json))

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from streambus_broker.backup.format import End
-from streambus_broker.backup.plan import Part
+from streambus_broker.backup.format import PartitionOffsets
+from streambus_broker.backup.plan import PartitionPlan
 from streambus_broker.backup.transactions import OpenTransactions
 from streambus_broker.coordinators.entries import (
     Entry,
@@ -52,8 +52,8 @@ def test_orphaned_transaction_ends_with_its_original_outcome() -> None:
     log += stamp_batch(encode_marker(16, 0, 1, commit=True, reused=False), 8, 3)
     behind_the_end = stamp_batch(encode_marker(15, 0, 1, commit=True, reused=False), 9, 3)
 
-    found = OpenTransactions({HERE: Part("t", 0, End(3, 0, 9))}, 1)
-    found.play(HERE, log + behind_the_end)
+    found = OpenTransactions({HERE: PartitionPlan("t", 0, PartitionOffsets(3, 0, 9))}, 1)
+    found.replay(HERE, log + behind_the_end)
     [(partition_id, batches, count)] = found.markers([shard])
     headers = [header for header, _ in iterate_batches(batches)]
     assert (partition_id, count) == (HERE, 5)

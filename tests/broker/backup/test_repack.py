@@ -13,13 +13,18 @@ from streambus_broker.backup.format import (
     REPACKED,
     STANDING_EVERY,
     VOLUMES,
-    Mark,
+    ManifestPosition,
 )
-from streambus_broker.backup.ledger import Leader, Ledger
+from streambus_broker.backup.ledger import BackupState, Leader
 from streambus_broker.backup.reader import read_planner, verify
 from streambus_broker.backup.repack import Repacker
 from streambus_broker.backup.repository import Repository
-from streambus_broker.backup.retention import GRACE_MS, delete_superseded, fold, let_go
+from streambus_broker.backup.retention import (
+    GRACE_MS,
+    delete_expired,
+    delete_superseded,
+    merge_into_volumes,
+)
 from streambus_broker.controller.records import PartitionRecord, TopicRecord
 from streambus_broker.controller.state import ClusterState
 from streambus_broker.log import compaction
@@ -55,7 +60,7 @@ def plain(*values):
 
 
 def mark(clean_to, forget_to):
-    return compaction.encode_mark(compaction.Mark(-1, clean_to, forget_to, ()), b"", 0)
+    return compaction.encode_mark(compaction.CompactionMark(-1, clean_to, forget_to, ()), b"", 0)
 
 
 WRITES = {
@@ -86,7 +91,7 @@ AT_HORIZON = {
 
 async def write(place):
     """Save a manifest with one restore point for each step."""
-    ledger, ends = Ledger(), dict.fromkeys(range(1, 6), 0)
+    ledger, ends = BackupState(), dict.fromkeys(range(1, 6), 0)
     for step in range(STEPS):
         if step == 140:
             ends[TRUNCATED] = 0
@@ -107,14 +112,16 @@ async def write(place):
             for key in ends
         }
         leaders = {key: Leader(1, epoch) for key, epoch in epochs.items()}
-        assert ledger.note(time_of(step), ClusterState(topics=topics).encode(), leaders)
+        assert ledger.add_restore_point(
+            time_of(step), ClusterState(topics=topics).encode(), leaders
+        )
         objects, name = (), f"{DATA}/{step}"
         if pieces:
             objects = (SavedObject(name, len(body), await place.create(name, body), tuple(pieces)),)
-        manifest = ledger.draft(objects)
-        ledger.created(manifest, await place.create_manifest(manifest))
-    await fold(place)
-    await let_go(place, time_of(STEPS) + GRACE_MS)
+        manifest = ledger.build_manifest(objects)
+        ledger.on_manifest_stored(manifest, await place.create_manifest(manifest))
+    await merge_into_volumes(place)
+    await delete_expired(place, time_of(STEPS) + GRACE_MS)
 
 
 def time_of(step):
@@ -140,7 +147,7 @@ async def run_pass(place, day, random):
     if horizon is not None:
         with contextlib.closing(KeyIndex(":memory:")) as index:
             await repacker.run(horizon, lambda topic: topic.name == str(TABLE), index)
-        await place.create(Mark(horizon.number, day * GRACE_MS).name(PASSES), b"")
+        await place.create(ManifestPosition(horizon.number, day * GRACE_MS).name(PASSES), b"")
     return repacker.damage
 
 
@@ -198,7 +205,7 @@ def test_a_running_restore_keeps_its_objects_for_a_day(written):
         before = await values(place, plan)
         await run_pass(place, 1, random)
         await run_pass(place, 1.99, random)
-        await let_go(place, time_of(STEPS) + GRACE_MS)
+        await delete_expired(place, time_of(STEPS) + GRACE_MS)
         assert await values(place, plan) == before
 
     asyncio.run(live())

@@ -9,14 +9,14 @@ from streambus_broker.backup.format import MANIFESTS
 from streambus_broker.backup.reader import read_planner
 from streambus_broker.backup.repository import Repository
 from streambus_broker.backup.topics import restore_cluster
-from streambus_broker.controller.backup import PRODUCERS_AHEAD, SCHEMAS_AHEAD
+from streambus_broker.controller.backup import PRODUCER_ID_MARGIN, SCHEMA_ID_MARGIN
 from streambus_broker.controller.commands import ChangeSchemas, TakeProducerIds
 from streambus_broker.controller.schemas import SchemaRecord
 from streambus_broker.testing import SimulatedBucket
 from tests.cluster.backup.test_backup import URL
 from tests.links.sites import TOPIC, Site
 
-IMPORTED_ID = SCHEMAS_AHEAD + 1
+IMPORTED_ID = SCHEMA_ID_MARGIN + 1
 """A migration keeps the ids of the other registry, however high they are."""
 
 
@@ -36,7 +36,7 @@ def test_ids_begin_above_the_last_readable_restore_point() -> None:
             assert early_ms is not None
             record = SchemaRecord(IMPORTED_ID, "AVRO", b"digest", '"int"')
             await broker.quorum.propose(ChangeSchemas(0, (record,), {}, IMPORTED_ID + 1))
-            await broker.quorum.propose(TakeProducerIds(2 * PRODUCERS_AHEAD))
+            await broker.quorum.propose(TakeProducerIds(2 * PRODUCER_ID_MARGIN))
             await asyncio.sleep(40)
             return early_ms
 
@@ -50,7 +50,7 @@ def test_ids_begin_above_the_last_readable_restore_point() -> None:
             state = broker.node.state
             assert not state.schemas.records
             assert state.schemas.next_id > IMPORTED_ID
-            assert state.next_producer_id > 2 * PRODUCERS_AHEAD
+            assert state.next_producer_id > 2 * PRODUCER_ID_MARGIN
 
     at_ms = old.run(live)
     bucket.objects[max(name for name in bucket.objects if name.startswith(MANIFESTS))] = b"damaged"

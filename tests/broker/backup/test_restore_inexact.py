@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from streambus_broker.backup.plan import STEP_BACK_MS
-from streambus_broker.commands.backup import when
+from streambus_broker.backup.plan import EXACT_LOOKBACK_MS
+from streambus_broker.commands.backup import format_time
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_client import Admin
 from tests.broker.backup.test_backup import ran
@@ -93,13 +93,17 @@ def test_the_operator_chooses_and_can_have_both(url: str, tmp_path: Path) -> Non
 
 def test_a_few_inexact_seconds_are_left_out_and_named(url: str) -> None:
     exact, inexact = listed(url)
-    assert inexact["first_ms"] - exact["last_ms"] <= STEP_BACK_MS, "this seed leaves too long a gap"
-    command = ("restore", url, "--at", when(inexact["first_ms"]), "--dry-run")
+    assert inexact["first_ms"] - exact["last_ms"] <= EXACT_LOOKBACK_MS, (
+        "this seed leaves too long a gap"
+    )
+    command = ("restore", url, "--at", format_time(inexact["first_ms"]), "--dry-run")
     stepped = streambus(*command)
     assert stepped.returncode == 0
-    assert f"--inexact keeps them\nmoment   {when(exact['last_ms'])}" in stepped.stdout.decode()
+    assert (
+        f"--inexact keeps them\nmoment   {format_time(exact['last_ms'])}" in stepped.stdout.decode()
+    )
     kept = streambus(*command, "--inexact").stdout.decode()
-    assert kept.startswith(f"moment   {when(inexact['first_ms'])}")
+    assert kept.startswith(f"moment   {format_time(inexact['first_ms'])}")
 
 
 def test_backup_without_an_exact_restore_point_names_the_only_choice(tmp_path: Path) -> None:

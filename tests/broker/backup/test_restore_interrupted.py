@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from streambus_broker.backup.plan import NEWEST_MS, Plan, Planner
-from streambus_broker.backup.reader import history
+from streambus_broker.backup.plan import NEWEST_MS, RestorePlan, RestorePlanner
+from streambus_broker.backup.reader import read_manifests
 from streambus_broker.backup.repository import opener
 from streambus_broker.backup.topics import restore_cluster, restore_topics
 from streambus_broker.embedded import EmbeddedBroker
@@ -26,12 +26,12 @@ class CutOffError(Exception):
     """The restore ends here."""
 
 
-def begin(url: str, address: str, *, whole: bool) -> Plan:
+def begin(url: str, address: str, *, whole: bool) -> RestorePlan:
     """Restore the newest moment, up to the last object."""
 
-    async def program() -> Plan:
-        place, planner = opener("", None)(url), Planner(NEWEST_MS)
-        async for manifest, counts in history(place):
+    async def program() -> RestorePlan:
+        place, planner = opener("", None)(url), RestorePlanner(NEWEST_MS)
+        async for manifest, counts in read_manifests(place):
             planner.take(manifest, counts=counts)
         plan = planner.plan(None if whole else ["t"])
         left = len(plan.objects)

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from streambus_broker.backup.plan import NEWEST_MS
 from streambus_broker.backup.repository import Repository, opener
 from streambus_broker.backup.restore_test import next_test_delay_s
-from streambus_broker.backup.sampling import sampled
+from streambus_broker.backup.sampling import sample_plan
 from streambus_broker.backup.topics import restore_cluster
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_client import Admin, Consumer, Producer
@@ -86,7 +86,7 @@ def test_sample_restores_a_record_range_within_its_byte_limit() -> None:
         new = Site(1, brokers=1)
 
         async def restore() -> Records:
-            plan = sampled(await planned(place, NEWEST_MS), bytes_max, Random(seed))
+            plan = sample_plan(await planned(place, NEWEST_MS), bytes_max, Random(seed))
             async with new.connected():
                 await restore_cluster(place, plan, new.admin, new.importer, lambda _: None)
                 return await new.records()

@@ -59,7 +59,7 @@ class Page(HTMLParser):
         return re.sub(r"\s+", " ", " ".join(self._texts))
 
 
-class Site:
+class ConsoleClient:
     """The console of a broker, as one caller sees it."""
 
     def __init__(
@@ -129,6 +129,6 @@ def shop(tmp_path_factory: pytest.TempPathFactory) -> Iterator[EmbeddedBroker]:
 
 
 @pytest.fixture(scope="session")
-def site(shop: EmbeddedBroker) -> Site:
+def site(shop: EmbeddedBroker) -> ConsoleClient:
     assert shop.http_address is not None
-    return Site(shop.http_address)
+    return ConsoleClient(shop.http_address)

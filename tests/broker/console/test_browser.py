@@ -20,7 +20,7 @@ from streambus_broker.embedded import EmbeddedBroker
 from streambus_client import Admin, Producer
 from tests.broker.conftest import config_for
 from tests.broker.console.chromium import CHROMIUM, FLAGS
-from tests.broker.console.conftest import HOSTILE, LONG_NAME, Site
+from tests.broker.console.conftest import HOSTILE, LONG_NAME, ConsoleClient
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -79,7 +79,7 @@ def places(page: Page) -> list[str]:
     return [str(rows.nth(at).get_attribute("data-at")) for at in range(rows.count())]
 
 
-def test_a_topic_is_read_with_the_keyboard_alone(page: Page, site: Site) -> None:
+def test_a_topic_is_read_with_the_keyboard_alone(page: Page, site: ConsoleClient) -> None:
     page.goto(site.url("topic", name="orders"))
     page.keyboard.press("ArrowDown")
     page.keyboard.press("j")
@@ -110,7 +110,7 @@ def test_a_followed_topic_shows_each_new_record_once(page: Page, tmp_path: Path)
     config = config_for(tmp_path, http="127.0.0.1:0", auto_create_topics=True)
     with EmbeddedBroker(config) as broker, Producer(broker.address) as producer:
         producer.send("t", b"on the page")
-        page.goto(Site(broker.http_address or "").url("topic", name="t"))
+        page.goto(ConsoleClient(broker.http_address or "").url("topic", name="t"))
         producer.send("t", HOSTILE.encode())
         page.keyboard.press("l")
         expect(page.locator("#live")).to_have_attribute("aria-pressed", "true")
@@ -132,7 +132,7 @@ def test_live_page_reports_why_it_stopped(browser: Browser, tmp_path: Path) -> N
         Admin(broker.address) as admin,
         browser.new_context() as context,
     ):
-        page, site = context.new_page(), Site(broker.http_address or "")
+        page, site = context.new_page(), ConsoleClient(broker.http_address or "")
         admin.create_topic("t")
         page.goto(site.url("topic", name="t", q="("))
         assert not page.locator("#live").count(), "there is no list for new records"
@@ -152,7 +152,7 @@ def test_a_page_reports_when_it_cannot_be_refreshed(browser: Browser, tmp_path: 
         with EmbeddedBroker(config_for(tmp_path, http="127.0.0.1:0")) as broker:
             with Admin(broker.address) as admin:
                 admin.create_topic("t")
-                page.goto(Site(broker.http_address or "").url("topic", name="t"))
+                page.goto(ConsoleClient(broker.http_address or "").url("topic", name="t"))
                 expect(page.locator("#stale")).to_be_hidden()
                 admin.delete_topic("t")
             expect(page.locator("#stale")).to_contain_text("There is no topic 't'")
@@ -169,7 +169,7 @@ def violations(page: Page, **options: object) -> list[str]:
 
 @pytest.mark.parametrize(("path", "query"), PAGES, ids=lambda each: str(each)[:40])
 def test_every_page_is_accessible(
-    browser: Browser, site: Site, path: str, query: dict[str, object]
+    browser: Browser, site: ConsoleClient, path: str, query: dict[str, object]
 ) -> None:
     context = browser.new_context()
     context.add_init_script(path=AXE_FILE_PATH)
@@ -187,7 +187,7 @@ def test_a_topic_is_created_with_the_keyboard_alone(page: Page, tmp_path: Path) 
     config = config_for(tmp_path, http="127.0.0.1:0", console_writes=True)
     with EmbeddedBroker(config) as broker:
         assert broker.http_address is not None
-        page.goto(Site(broker.http_address).url("change", do="create-topic"))
+        page.goto(ConsoleClient(broker.http_address).url("change", do="create-topic"))
         page.get_by_label("Name", exact=True).focus()
         page.keyboard.type("made-here")
         page.keyboard.press("Enter")
@@ -199,7 +199,7 @@ def test_a_topic_is_created_with_the_keyboard_alone(page: Page, tmp_path: Path) 
         page.goto("about:blank")  # else its next refresh may find the broker gone, and log an error
 
 
-def test_pages_fit_a_phone_screen(browser: Browser, site: Site) -> None:
+def test_pages_fit_a_phone_screen(browser: Browser, site: ConsoleClient) -> None:
     context = browser.new_context(viewport={"width": 360, "height": 740})
     page = context.new_page()
     for path, query in PAGES:
@@ -210,7 +210,7 @@ def test_pages_fit_a_phone_screen(browser: Browser, site: Site) -> None:
 
 
 def test_pages_refresh_themselves_and_keep_what_is_typed(
-    page: Page, site: Site, shop: EmbeddedBroker
+    page: Page, site: ConsoleClient, shop: EmbeddedBroker
 ) -> None:
     page.goto(site.url(""))
     page.keyboard.press("/")
@@ -225,7 +225,9 @@ def test_pages_refresh_themselves_and_keep_what_is_typed(
     expect(page.locator("#state h1")).to_have_count(1)
 
 
-def test_everything_works_behind_a_proxy_under_another_path(page: Page, site: Site) -> None:
+def test_everything_works_behind_a_proxy_under_another_path(
+    page: Page, site: ConsoleClient
+) -> None:
     console = site.root.rstrip("/")
 
     class Proxy(BaseHTTPRequestHandler):
@@ -260,7 +262,7 @@ def test_everything_works_behind_a_proxy_under_another_path(page: Page, site: Si
             serving.join()
 
 
-def test_the_curves_are_drawn(page: Page, site: Site, shop: EmbeddedBroker) -> None:
+def test_the_curves_are_drawn(page: Page, site: ConsoleClient, shop: EmbeddedBroker) -> None:
     assert shop.broker is not None
     shop.broker.history.take()
     page.goto(site.url(""))
@@ -268,7 +270,7 @@ def test_the_curves_are_drawn(page: Page, site: Site, shop: EmbeddedBroker) -> N
     expect(page.locator("figcaption").first).to_contain_text("B/s")
 
 
-def test_injected_script_does_not_run(browser: Browser, site: Site) -> None:
+def test_injected_script_does_not_run(browser: Browser, site: ConsoleClient) -> None:
     context = browser.new_context()
     page = context.new_page()
     page.goto(site.url(""))
@@ -287,7 +289,7 @@ def test_back_keeps_a_value_as_it_was_typed(browser: Browser, tmp_path: Path) ->
     ):
         admin.create_topic("t")
         page = context.new_page()
-        page.goto(Site(str(broker.http_address)).url("change", do="write", name="t"))
+        page.goto(ConsoleClient(str(broker.http_address)).url("change", do="write", name="t"))
         page.get_by_label("Value").fill("\nsecond line\n")
         page.get_by_role("button", name="Preview").press("Enter")
         page.get_by_role("button", name="Back").press("Enter")

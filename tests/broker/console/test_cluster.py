@@ -13,10 +13,10 @@ from typing import TYPE_CHECKING
 import pytest
 
 from streambus_broker.embedded import EmbeddedBroker
-from streambus_broker.http.console.positions import NAMED_MAX
+from streambus_broker.http.console.positions import CURSOR_PARTITIONS_MAX
 from streambus_client import Admin, Consumer, Producer, TopicPartition
 from tests.broker.conftest import config_for
-from tests.broker.console.conftest import Site
+from tests.broker.console.conftest import ConsoleClient
 from tests.broker.lifecycle.test_process import Process
 from tests.support.waiting import wait_until
 
@@ -30,7 +30,7 @@ def test_remote_partitions_are_read_or_reported_unavailable(tmp_path: Path) -> N
         second = EmbeddedBroker(config)
         second.start()
         assert first.http_address is not None
-        site = Site(first.http_address)
+        site = ConsoleClient(first.http_address)
         try:
             with Admin(first.address) as admin:
                 wait_until(lambda: len(admin.cluster().brokers) == 2)
@@ -70,7 +70,7 @@ def test_remote_partitions_are_read_or_reported_unavailable(tmp_path: Path) -> N
         assert "is empty" not in site.get("topic", name="orders", **{"from": "1.0.0"}).text
 
 
-@pytest.mark.parametrize("count", [2, NAMED_MAX + 1])
+@pytest.mark.parametrize("count", [2, CURSOR_PARTITIONS_MAX + 1])
 def test_a_late_record_hides_no_others_of_its_partition_on_another_broker(
     tmp_path: Path, count: int
 ) -> None:
@@ -83,7 +83,7 @@ def test_a_late_record_hides_no_others_of_its_partition_on_another_broker(
     ):
         wait_until(lambda: len(admin.cluster().brokers) == 2)
         admin.create_topic("t", partitions=count, replication_factor=1, config={"retention_ms": -1})
-        site = Site(str(first.http_address))
+        site = ConsoleClient(str(first.http_address))
         wait_until(lambda: "missing here" not in site.get("topic", name="t").text)
         leaders = [each.leader for each in admin.describe_topic("t").partitions]
         here, there = leaders.index(1), leaders.index(2)
@@ -104,7 +104,7 @@ def test_the_marker_of_a_transaction_is_no_record(tmp_path: Path) -> None:
             admin.create_topic("t", partitions=1)
             with producer.transaction() as transaction:
                 transaction.send("t", b"committed")
-        site = Site(str(broker.http_address))
+        site = ConsoleClient(str(broker.http_address))
         wait_until(lambda: "committed" in site.get("topic", name="t").text)
         page = site.get("topic", name="t", at="0-1")
         assert re.findall(r'data-at="(.*?)"', page.source) == ["0-0"]
@@ -141,7 +141,7 @@ def test_the_overview_names_the_problem_of_another_broker(tmp_path: Path) -> Non
     with EmbeddedBroker(config_for(tmp_path / "1")) as first, Admin(first.address) as admin:
         config = config_for(tmp_path / "2", node_id=2, join=first.address, http="127.0.0.1:0")
         with EmbeddedBroker(config) as second:
-            site = Site(str(second.http_address))
+            site = ConsoleClient(str(second.http_address))
             admin.start_backup(folder.as_uri())
             folder.rename(tmp_path / "unmounted")
             folder.touch()
@@ -156,7 +156,7 @@ def test_a_topic_does_not_look_unread_while_its_coordinator_is_away(tmp_path: Pa
             admin.reset_group("g", {TopicPartition("t", 0): 0})
         config = config_for(tmp_path / "2", node_id=2, join=first.address, http="127.0.0.1:0")
         with EmbeddedBroker(config) as second:
-            site = Site(str(second.http_address))
+            site = ConsoleClient(str(second.http_address))
             wait_until(lambda: "g no members" in site.get("topic", name="t").text)
             first.stop()
             page, overview = site.get("topic", name="t"), site.get("")
@@ -168,7 +168,7 @@ def test_a_topic_does_not_look_unread_while_its_coordinator_is_away(tmp_path: Pa
 def test_a_page_that_has_waited_for_a_silent_broker_refreshes_soon(tmp_path: Path) -> None:
     config = config_for(tmp_path / "1", http="127.0.0.1:0", broker_timeout_ms=60_000)
     with EmbeddedBroker(config) as first:
-        site = Site(str(first.http_address))
+        site = ConsoleClient(str(first.http_address))
         second = Process(tmp_path / "2", "--node-id", "2", "--join", first.address)
         try:
             wait_until(lambda: "All 2 brokers are in sync" in site.get("").text)

@@ -12,7 +12,7 @@ from tests.repository.test_command_guide import run_line
 
 if TYPE_CHECKING:
     from streambus_broker.embedded import EmbeddedBroker
-    from tests.broker.console.conftest import Site
+    from tests.broker.console.conftest import ConsoleClient
 
 PARTIAL = "without some conditions of the search"
 
@@ -29,7 +29,9 @@ PARTIAL = "without some conditions of the search"
         "until 1797528600030",
     ],
 )
-def test_the_command_prints_the_same_records(shop: EmbeddedBroker, site: Site, line: str) -> None:
+def test_the_command_prints_the_same_records(
+    shop: EmbeddedBroker, site: ConsoleClient, line: str
+) -> None:
     page = site.get("topic", name="orders", q=line)
     [command] = re.findall(r'<code id="command">(.*?)</code>', page.source)
     printed = run_line(f"{html.unescape(command)} -f '%p-%o '", shop.address).stdout.decode()
@@ -38,10 +40,10 @@ def test_the_command_prints_the_same_records(shop: EmbeddedBroker, site: Site, l
 
 
 @pytest.mark.parametrize("line", ["bob", "offset < 5", "partition = 1 or partition = 2"])
-def test_a_command_that_cannot_search_reports_it(site: Site, line: str) -> None:
+def test_a_command_that_cannot_search_reports_it(site: ConsoleClient, line: str) -> None:
     assert PARTIAL in site.get("topic", name="orders", q=line).text
 
 
-def test_the_example_in_the_search_line_is_a_search(site: Site) -> None:
+def test_the_example_in_the_search_line_is_a_search(site: ConsoleClient) -> None:
     [example] = re.findall(r"placeholder='(.*?)'", site.get("topic", name="orders").source)
     assert "search-error" not in site.get("topic", name="orders", q=example).source

@@ -17,7 +17,7 @@ from streambus_broker.http.console import groups
 from streambus_broker.requests.groups import without_hidden_topics
 from streambus_client import Admin, Consumer, Producer
 from streambus_protocol import NO_OFFSET, GroupDescription, GroupPartition
-from tests.broker.console.conftest import Site
+from tests.broker.console.conftest import ConsoleClient
 from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
@@ -39,7 +39,7 @@ def broker(monkeypatch: pytest.MonkeyPatch) -> Iterator[EmbeddedBroker]:
 
 
 def follow_links(broker: EmbeddedBroker, sentence: str) -> None:
-    site = Site(broker.http_address or "")
+    site = ConsoleClient(broker.http_address or "")
     wait_until(lambda: sentence in site.get("").text)
     group = site.get(next(link for link in site.get("").links if link.startswith("group?")))
     [record] = [link for link in group.links if "at=" in link]
@@ -67,7 +67,7 @@ def test_the_record_is_named_before_the_member_is_said_to_hang(
 ) -> None:
     monkeypatch.setattr(groups, "STALLED_MS", 3_600_000)
     monkeypatch.setattr(groups, "SLOW_MS", 1000)
-    site = Site(broker.http_address or "")
+    site = ConsoleClient(broker.http_address or "")
     with Consumer(broker.address, "t", group="g", start="earliest") as consumer:
         while [each.value for each in consumer.poll(max_records=1, timeout=0.5)] != [b"poison"]:
             pass
@@ -114,7 +114,7 @@ def test_a_slow_member_is_not_blamed_for_a_partition_that_it_has_not_reached(
     monkeypatch.setattr(groups, "_AGES_MAX", ages_max)
     settings = {"group.id": "g", "enable.auto.commit": False}
     consumer = confluent.Consumer({"bootstrap.servers": broker.kafka_address, **settings})
-    site = Site(broker.http_address or "")
+    site = ConsoleClient(broker.http_address or "")
 
     def is_stalled_after(*offsets: int) -> bool:
         done = [confluent.TopicPartition("t", *each) for each in enumerate(offsets)]
@@ -165,7 +165,7 @@ def read_up_to_the_poison(broker: EmbeddedBroker) -> None:
 def test_a_program_that_fails_at_a_record_and_restarts_is_named_between_its_runs(
     broker: EmbeddedBroker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    site = Site(broker.http_address or "")
+    site = ConsoleClient(broker.http_address or "")
 
     def is_stalled_after_a_run() -> bool:
         read_up_to_the_poison(broker)
@@ -180,7 +180,7 @@ def test_a_program_that_fails_at_a_record_and_restarts_is_named_between_its_runs
 def test_a_group_that_was_stopped_before_its_records_came_is_not_stalled(
     broker: EmbeddedBroker,
 ) -> None:
-    site = Site(broker.http_address or "")
+    site = ConsoleClient(broker.http_address or "")
     with Consumer(broker.address, "t", group="g", start="earliest") as consumer:
         assert len(list(itertools.islice(consumer, 12))) == 12
         consumer.commit()
@@ -207,7 +207,7 @@ def test_a_client_of_kafka_that_has_never_committed_may_hang_on_its_first_record
         consumer.subscribe(["t"])
         while not consumer.assignment():
             consumer.poll(0.1)
-        site = Site(broker.http_address or "")
+        site = ConsoleClient(broker.http_address or "")
         page = site.get("group", name="g")
         assert "has committed nothing in 3 partitions" in page.text
         assert "t[1] at 0" in page.text

@@ -13,14 +13,14 @@ import pytest
 
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_broker.http.console.positions import (
-    NAMED_MAX,
-    Positions,
-    read_positions,
-    write_positions,
+    CURSOR_PARTITIONS_MAX,
+    PageCursor,
+    decode_cursor,
+    encode_cursor,
 )
 from streambus_client import Admin, Producer
 from tests.broker.conftest import config_for
-from tests.broker.console.conftest import Site
+from tests.broker.console.conftest import ConsoleClient
 from tests.broker.secured import Certificates
 from tests.support.waiting import wait_until
 
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
     from pathlib import Path
 
-FROM_THE_START = write_positions(Positions(offsets={0: 0}))
+FROM_THE_START = encode_cursor(PageCursor(offsets={0: 0}))
 
 
 @contextmanager
@@ -86,7 +86,9 @@ def test_records_whose_fetch_failed_come_later(tmp_path: Path) -> None:
                 producer.send("t", b"small")
             producer.send("t", bytes(100_000))
         bob = certificates.user("bob").context()
-        Site(str(broker.http_address), bob).get("value", name="t", at="0-3")  # uses up the quota
+        ConsoleClient(str(broker.http_address), bob).get(
+            "value", name="t", at="0-3"
+        )  # uses up the quota
         with following(broker, context=bob) as events:
             assert "more than your quota" in next(events)
             admin.alter_quota("bob", {"bytes_out_per_s": None})
@@ -132,7 +134,7 @@ def test_follow_ends_when_another_topic_has_taken_the_name(tmp_path: Path) -> No
                     producer.send("t", b"v")
 
         create(2)
-        page = Site(str(broker.http_address)).get("topic", name="t").source
+        page = ConsoleClient(str(broker.http_address)).get("topic", name="t").source
         [(link, after)] = re.findall(r'data-live="(.*?)" data-after="(.*?)"', page)
         admin.delete_topic("t")
         create(3)
@@ -154,14 +156,14 @@ def test_reconnect_resumes_after_records_that_did_not_fit(tmp_path: Path) -> Non
             admin.create_topic("t", partitions=1)
             producer.send("t", b"another")
         with streaming(broker, f"live?name=t&q=wanted&after={FROM_THE_START}") as stream:
-            assert read_positions(next_id(stream)).offsets == {0: 1}
+            assert decode_cursor(next_id(stream)).offsets == {0: 1}
 
 
 def test_a_reconnect_without_positions_reports_that_records_may_be_missing(tmp_path: Path) -> None:
     with EmbeddedBroker(config_for(tmp_path, http="127.0.0.1:0")) as broker:
         with Admin(broker.address) as admin:
-            admin.create_topic("t", partitions=NAMED_MAX + 1)
-        site = Site(str(broker.http_address))
+            admin.create_topic("t", partitions=CURSOR_PARTITIONS_MAX + 1)
+        site = ConsoleClient(str(broker.http_address))
         wait_until(lambda: "missing here" not in site.get("topic", name="t").text)
         with streaming(broker, "live?name=t&after=") as stream:
             after = next_id(stream)

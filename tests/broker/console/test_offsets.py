@@ -9,7 +9,7 @@ import pytest
 
 from streambus_broker import EmbeddedBroker
 from streambus_client import Admin, Producer, TopicPartition
-from tests.broker.console.conftest import Site
+from tests.broker.console.conftest import ConsoleClient
 from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
@@ -36,7 +36,7 @@ def test_a_partition_is_read_whose_beginning_was_deleted_within_a_batch(
     admin = admins.AdminClient({"bootstrap.servers": broker.kafka_address})
     [deleted] = admin.delete_records([confluent.TopicPartition("t", 0, 8)]).values()
     deleted.result()
-    site = Site(str(broker.http_address))
+    site = ConsoleClient(str(broker.http_address))
     assert re.findall(r'data-at="(.*?)"', site.get("topic", name="t").source) == ["0-9", "0-8"]
     assert "2 records wait" in site.get("group", name="g").text
     assert " t 1 1 2 " in site.get("").text
@@ -53,7 +53,7 @@ def test_markers_and_aborted_records_do_not_count_as_lag(broker: EmbeddedBroker)
         producer.produce("t", b"record")
         producer.flush()
         end()
-    site = Site(str(broker.http_address))
+    site = ConsoleClient(str(broker.http_address))
     wait_until(lambda: "4 offsets" in site.get("topic", name="t").text)
     with Admin(broker.address) as admin:
         admin.reset_group("g", {TopicPartition("t", 0): 1})
@@ -65,7 +65,7 @@ def test_a_backlog_of_transactions_counts_only_their_records(broker: EmbeddedBro
         for _ in range(3):
             with producer.transaction() as transaction:
                 transaction.send("t", b"record")
-    site = Site(str(broker.http_address))
+    site = ConsoleClient(str(broker.http_address))
     wait_until(lambda: "6 offsets" in site.get("topic", name="t").text)
     assert "3 records wait" in site.get("group", name="g").text
 
@@ -83,7 +83,7 @@ def test_records_after_an_open_transaction_are_named_by_every_broker(
         EmbeddedBroker(node_id=2, join=broker.address, http="127.0.0.1:0") as second,
         Producer(broker.address) as producer,
     ):
-        sites = [Site(str(each.http_address)) for each in (broker, second)]
+        sites = [ConsoleClient(str(each.http_address)) for each in (broker, second)]
         wait_until(lambda: sites[1].get("group", name="g").status == 200)
         producer.send("t", b"behind it")
         for site in sites:

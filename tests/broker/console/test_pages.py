@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from streambus_broker.http.console.positions import Positions, write_positions
-from tests.broker.console.conftest import HOSTILE, LONG_NAME, Page, Site
+from streambus_broker.http.console.positions import PageCursor, encode_cursor
+from tests.broker.console.conftest import HOSTILE, LONG_NAME, ConsoleClient, Page
 
 if TYPE_CHECKING:
     from streambus_broker.embedded import EmbeddedBroker
@@ -34,7 +34,9 @@ PAGES = [
 
 
 @pytest.mark.parametrize(("path", "query"), PAGES, ids=lambda each: str(each)[:40])
-def test_untrusted_text_is_escaped(site: Site, path: str, query: dict[str, object]) -> None:
+def test_untrusted_text_is_escaped(
+    site: ConsoleClient, path: str, query: dict[str, object]
+) -> None:
     page = site.get(path, **query)
     assert "img" not in page.tags
     assert page.tags.count("script") == 3
@@ -47,7 +49,7 @@ def test_untrusted_text_is_escaped(site: Site, path: str, query: dict[str, objec
 
 
 @pytest.mark.parametrize(("path", "query"), PAGES[:10], ids=lambda each: str(each)[:40])
-def test_every_url_is_relative(site: Site, path: str, query: dict[str, object]) -> None:
+def test_every_url_is_relative(site: ConsoleClient, path: str, query: dict[str, object]) -> None:
     page = site.get(path, **query)
     assert page.status == 200
     for link in (*page.links, *page.files, *re.findall(r'hx-get="([^"]*)"', page.source)):
@@ -69,7 +71,7 @@ def test_root_path_leads_browsers_to_the_console(shop: EmbeddedBroker) -> None:
         assert json.load(answer) == {}
 
 
-def test_healthy_overview_reports_no_problem_and_lists_everything(site: Site) -> None:
+def test_healthy_overview_reports_no_problem_and_lists_everything(site: ConsoleClient) -> None:
     page = site.get("")
     assert re.search(
         "needs? attention|no action is needed", page.text
@@ -90,7 +92,7 @@ def offsets(page: Page) -> list[tuple[int, int]]:
     return [(int(partition), int(offset)) for partition, offset in places]
 
 
-def test_a_topic_opens_with_its_newest_records(site: Site) -> None:
+def test_a_topic_opens_with_its_newest_records(site: ConsoleClient) -> None:
     page = site.get("topic", name="orders")
     assert offsets(page)[:4] == [(2, 39), (1, 39), (0, 39), (2, 38)]
     assert len(offsets(page)) == 50
@@ -104,15 +106,15 @@ def test_a_topic_opens_with_its_newest_records(site: Site) -> None:
     assert sorted(found) == [(partition, offset) for partition in range(3) for offset in range(40)]
 
 
-def test_no_link_is_offered_that_would_lead_to_the_same_page_again(site: Site) -> None:
+def test_no_link_is_offered_that_would_lead_to_the_same_page_again(site: ConsoleClient) -> None:
     """A search through 10,000 partitions names them all; its link was read only in part."""
-    others = write_positions(Positions(offsets=dict.fromkeys(range(5000, 9999), 0)))
+    others = encode_cursor(PageCursor(offsets=dict.fromkeys(range(5000, 9999), 0)))
     page = site.get("topic", name="orders", **{"from": others})
     assert not [each for each in page.links if "from=" in each]
     assert "too many partitions" in page.text
 
 
-def test_a_search_is_one_line(site: Site) -> None:
+def test_a_search_is_one_line(site: ConsoleClient) -> None:
     found = site.get("topic", name="orders", q="value.user = bob and offset > 20")
     assert offsets(found) == [(2, 36), (1, 33), (0, 30), (2, 26), (1, 23)]
     assert len(offsets(site.get("topic", name="orders", q="order-11"))) == 11
@@ -130,7 +132,7 @@ def test_a_search_is_one_line(site: Site) -> None:
     assert offsets(wrong) == []
 
 
-def test_record_is_shown_in_detail(site: Site) -> None:
+def test_record_is_shown_in_detail(site: ConsoleClient) -> None:
     page = site.get("topic", name="orders", at="1-7")
     assert "order-22" in page.text
     assert "4bf92f" in page.text
@@ -146,17 +148,17 @@ def test_record_is_shown_in_detail(site: Site) -> None:
         assert answer.headers["content-disposition"].startswith("attachment")
 
 
-def test_the_name_of_a_header_cannot_reverse_its_text(site: Site) -> None:
+def test_the_name_of_a_header_cannot_reverse_its_text(site: ConsoleClient) -> None:
     assert "\ufffdgnp.exe" in site.get("topic", name="odd", at="0-2").text
 
 
-def test_a_record_of_megabytes_is_shown_in_part(site: Site) -> None:
+def test_a_record_of_megabytes_is_shown_in_part(site: ConsoleClient) -> None:
     page = site.get("topic", name="big", at="0-0")
     assert len(page.source) < 200_000
     assert "The first 65.5 KB of 5.0 MB" in page.text.replace("\u00a0", " ")
 
 
-def test_lagging_group_reports_cause_and_record(site: Site) -> None:
+def test_lagging_group_reports_cause_and_record(site: ConsoleClient) -> None:
     page = site.get("group", name="billing")
     assert "70 records wait" in page.text
     links = [link for link in page.links if "at=" in link]
@@ -166,7 +168,7 @@ def test_lagging_group_reports_cause_and_record(site: Site) -> None:
     assert "topic?name=orders&q=partition+%3D+1" in page.links
 
 
-def test_missing_resource_gets_the_right_status(site: Site) -> None:
+def test_missing_resource_gets_the_right_status(site: ConsoleClient) -> None:
     assert site.get("topic", name="none").status == 404
     assert site.get("group", name="none").status == 404
     assert site.get("broker", id="7").status == 404
@@ -177,7 +179,7 @@ def test_missing_resource_gets_the_right_status(site: Site) -> None:
     assert site.get("value", name="orders", at=f"0-{2**64}").status == 404
 
 
-def test_page_fragments_are_served_separately(site: Site) -> None:
+def test_page_fragments_are_served_separately(site: ConsoleClient) -> None:
     for path, query in (
         ("", {"only": "lists"}),
         ("topic", {"name": "orders", "only": "readers"}),
@@ -191,7 +193,7 @@ def test_page_fragments_are_served_separately(site: Site) -> None:
     assert "html" in site.get("", only="../app").tags
 
 
-def test_history_is_served_as_columns(site: Site, shop: EmbeddedBroker) -> None:
+def test_history_is_served_as_columns(site: ConsoleClient, shop: EmbeddedBroker) -> None:
     assert shop.broker is not None
     shop.broker.history.take()
     with urllib.request.urlopen(site.url("history"), timeout=60) as answer:

@@ -9,7 +9,7 @@ import pytest
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_client import Admin, Consumer, Producer, Security
 from tests.broker.conftest import config_for
-from tests.broker.console.conftest import Site
+from tests.broker.console.conftest import ConsoleClient
 from tests.broker.secured import Certificates
 from tests.support.waiting import wait_until
 
@@ -25,12 +25,12 @@ class Consoles:
     def __init__(self, broker: EmbeddedBroker, certificates: Certificates) -> None:
         assert broker.http_address is not None
         self._address = broker.http_address
-        self.admin = Site(self._address, certificates.user("admin").context())
+        self.admin = ConsoleClient(self._address, certificates.user("admin").context())
         self._trusted = Security(certificates.path / "user-admin" / "ca.crt").context()
 
-    def site(self, user: str) -> Site:
+    def site(self, user: str) -> ConsoleClient:
         """The console for somebody with a password."""
-        return Site(self._address, self._trusted, f"{user}:{PASSWORD}")
+        return ConsoleClient(self._address, self._trusted, f"{user}:{PASSWORD}")
 
 
 @pytest.fixture(scope="module")
@@ -135,7 +135,7 @@ def test_admins_see_all_permissions_and_users_see_their_own(consoles: Consoles) 
 
 
 def test_anonymous_callers_are_asked_to_log_in(consoles: Consoles) -> None:
-    anonymous = Site(consoles.admin.root.split("/")[2], consoles._trusted)
+    anonymous = ConsoleClient(consoles.admin.root.split("/")[2], consoles._trusted)
     assert anonymous.get("").status == 401
     assert anonymous.get("static/console.js").status == 401
 

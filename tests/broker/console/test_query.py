@@ -11,27 +11,27 @@ from streambus_broker.http.console.predicates import (
     Bounds,
     Subject,
     bounds_of,
-    may_fit,
-    needles_of,
-    test_of,
+    compile_predicate,
+    may_match,
+    required_substrings,
 )
 from streambus_broker.http.console.query import (
     LENGTH_MAX,
-    All,
+    And,
     Compare,
     Contains,
     Field,
     Not,
+    Or,
     QueryError,
-    Some,
-    Within,
+    TimeRange,
     parse,
     parse_time_ms,
 )
 from streambus_client.errors import InputError
 from streambus_protocol import decode_columns, encode_batch
 
-test_of.__test__ = False  # type: ignore[attr-defined]  # it makes tests of records
+compile_predicate.__test__ = False  # type: ignore[attr-defined]  # it makes tests of records
 NOW_MS = 1_797_528_600_000  # 2026-12-17 17:30:00 UTC
 ORDER = {
     "user": "alice",
@@ -59,7 +59,7 @@ def subject(value: Any = ORDER, key: bytes | None = b"order-7", **changes: Any) 
 
 
 def fits(line: str, of: Subject | None = None) -> bool:
-    return test_of(parse(line, NOW_MS))(subject() if of is None else of)
+    return compile_predicate(parse(line, NOW_MS))(subject() if of is None else of)
 
 
 @pytest.mark.parametrize(
@@ -142,7 +142,7 @@ def test_a_number_is_compared_however_it_is_written(written: object) -> None:
     batch = decode_columns(encode_batch([record.value], [None], base_timestamp_ms=0))
     for line in ("total > 9", "total = 12.5", "total = 12.500", f"id > {2**63 - 2}"):
         assert fits(f"value.{line}", record), line
-        assert may_fit(batch, needles_of(parse(f"value.{line}", NOW_MS))), line
+        assert may_match(batch, required_substrings(parse(f"value.{line}", NOW_MS))), line
     assert not fits("value.total > 13", record)
     assert not fits('value.total = "12.500"', record)
 
@@ -208,13 +208,13 @@ def test_invalid_search_reports_position_and_remedy(line: str, problem: str, pos
 
 
 def test_a_search_becomes_a_tree() -> None:
-    assert parse("a or b and not value.c[1] = 'd e'", NOW_MS) == Some(
+    assert parse("a or b and not value.c[1] = 'd e'", NOW_MS) == Or(
         (
             Contains("a"),
-            All((Contains("b"), Not(Compare(Field("value", ("c", 1)), "=", "d e", "d e")))),
+            And((Contains("b"), Not(Compare(Field("value", ("c", 1)), "=", "d e", "d e")))),
         )
     )
-    assert parse("since 1797528600", 0) == Within(NOW_MS, None)
+    assert parse("since 1797528600", 0) == TimeRange(NOW_MS, None)
 
 
 def test_times_are_utc_and_spans_end_now() -> None:
@@ -253,11 +253,11 @@ def test_arbitrary_input_is_parsed_or_refused(line: str) -> None:
     except QueryError as error:
         assert 0 <= error.position <= len(line)
         return
-    bounds, test = bounds_of(node), test_of(node)
+    bounds, test = bounds_of(node), compile_predicate(node)
     for each in (subject(), subject(None, None), subject(b"\xff"), subject([1, "a"], offset=3)):
         found = test(each)
         batch = decode_columns(encode_batch([each.value], [each.key], base_timestamp_ms=0))
-        assert may_fit(batch, needles_of(node)) or not found
+        assert may_match(batch, required_substrings(node)) or not found
         assert isinstance(found, bool)
         if found:  # nothing that fits lies outside the bounds
             assert each.offset >= bounds.offset_min

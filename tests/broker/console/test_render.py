@@ -8,8 +8,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from streambus_broker.http.console.formatting import format_duration, moment, number, size
-from streambus_broker.http.console.positions import Positions, read_positions, write_positions
-from streambus_broker.http.console.render import Form, preview, show
+from streambus_broker.http.console.positions import PageCursor, decode_cursor, encode_cursor
+from streambus_broker.http.console.render import DisplayFormat, preview, render_value
 
 OURS = {"div", "pre", "details", "summary", "ul", "li", "b", "i", "small", "span"}
 
@@ -35,8 +35,8 @@ class Markup(HTMLParser):
 
 def test_json_folds_and_keeps_every_digit() -> None:
     value = b'{"id": 12345678901234567890123, "total": 1.10, "items": [{"sku": "A"}], "no": null}'
-    shown = show(value)
-    assert shown.form is Form.JSON
+    shown = render_value(value)
+    assert shown.form is DisplayFormat.JSON
     found = Markup(shown.markup)
     assert "12345678901234567890123" in found.text
     assert "1.10" in found.text
@@ -44,33 +44,40 @@ def test_json_folds_and_keeps_every_digit() -> None:
 
 
 def test_each_form_can_be_requested() -> None:
-    assert show(b'{"a": 1}').forms == (Form.JSON, Form.TEXT, Form.HEX)
-    assert "7b 22 61 22" in show(b'{"a": 1}', Form.HEX).markup
-    assert show(b'{"a": 1}', Form.TEXT).form is Form.TEXT
-    assert show(b"\xff\xfe").forms == (Form.HEX,)
-    assert show(b"plain").forms == (Form.TEXT, Form.HEX)
-    assert show(b"\x00\x00\x00\x00\x07x", None, '{"from": "a schema"}').form is Form.JSON
+    assert render_value(b'{"a": 1}').forms == (
+        DisplayFormat.JSON,
+        DisplayFormat.TEXT,
+        DisplayFormat.HEX,
+    )
+    assert "7b 22 61 22" in render_value(b'{"a": 1}', DisplayFormat.HEX).markup
+    assert render_value(b'{"a": 1}', DisplayFormat.TEXT).form is DisplayFormat.TEXT
+    assert render_value(b"\xff\xfe").forms == (DisplayFormat.HEX,)
+    assert render_value(b"plain").forms == (DisplayFormat.TEXT, DisplayFormat.HEX)
+    assert (
+        render_value(b"\x00\x00\x00\x00\x07x", None, '{"from": "a schema"}').form
+        is DisplayFormat.JSON
+    )
 
 
 def test_large_values_are_marked_as_truncated() -> None:
-    shown = show(json.dumps({"blob": "x" * 5_000_000}).encode())
-    assert (shown.form, shown.shown_bytes) == (Form.TEXT, 65536)
+    shown = render_value(json.dumps({"blob": "x" * 5_000_000}).encode())
+    assert (shown.form, shown.shown_bytes) == (DisplayFormat.TEXT, 65536)
     assert len(shown.markup) < 70_000
-    binary = show(b"\xff" * 1_000_000)
-    assert (binary.form, binary.shown_bytes) == (Form.HEX, 4096)
-    assert "4000 more" in Markup(show(json.dumps(list(range(6000))).encode()).markup).text
+    binary = render_value(b"\xff" * 1_000_000)
+    assert (binary.form, binary.shown_bytes) == (DisplayFormat.HEX, 4096)
+    assert "4000 more" in Markup(render_value(json.dumps(list(range(6000))).encode()).markup).text
     assert preview(b"y" * 1_000_000).cut
 
 
 def test_truncation_splits_no_character() -> None:
-    assert show(("ä" * 100_000).encode()).form is Form.TEXT
+    assert render_value(("ä" * 100_000).encode()).form is DisplayFormat.TEXT
     for before in ("", "a", "ab"):
         assert preview((before + "€" * 1000).encode()).kind == "text"
 
 
 def test_lone_surrogates_are_replaced() -> None:
-    shown = show(b'{"a\\ud800": ["\\udfff"]}')
-    assert shown.form is Form.JSON
+    shown = render_value(b'{"a\\ud800": ["\\udfff"]}')
+    assert shown.form is DisplayFormat.JSON
     assert "a\ufffd" in shown.markup.encode().decode()
 
 
@@ -86,20 +93,20 @@ def test_lone_surrogates_are_replaced() -> None:
 )
 def test_untrusted_values_are_shown_as_text(hostile: str) -> None:
     for value in (hostile, json.dumps({hostile: [hostile]}), json.dumps([hostile])):
-        for form in (None, *Form):
-            found = Markup(show(value.encode(), form).markup)
+        for form in (None, *DisplayFormat):
+            found = Markup(render_value(value.encode(), form).markup)
             assert found.tags <= OURS
             assert found.attributes <= {"class", "open", "tabindex"}
 
 
 def test_record_cannot_reverse_the_text_direction() -> None:
     assert "\u202e" not in preview("a\u202eb".encode()).text
-    assert "\u202e" not in show("a\u202eb".encode()).markup
+    assert "\u202e" not in render_value("a\u202eb".encode()).markup
 
 
-@given(st.binary(max_size=200), st.sampled_from([None, *Form]))
-def test_arbitrary_bytes_can_be_shown(data: bytes, form: Form | None) -> None:
-    assert Markup(show(data, form).markup).tags <= OURS
+@given(st.binary(max_size=200), st.sampled_from([None, *DisplayFormat]))
+def test_arbitrary_bytes_can_be_shown(data: bytes, form: DisplayFormat | None) -> None:
+    assert Markup(render_value(data, form).markup).tags <= OURS
     preview(data)
 
 
@@ -112,19 +119,19 @@ def test_arbitrary_bytes_can_be_shown(data: bytes, form: Form | None) -> None:
 def test_positions_survive_a_link(
     until_ms: int | None, searched: int, took: int, offsets: dict[int, int]
 ) -> None:
-    positions = Positions(until_ms, searched, took, offsets)
-    assert read_positions(write_positions(positions)) == positions
+    positions = PageCursor(until_ms, searched, took, offsets)
+    assert decode_cursor(encode_cursor(positions)) == positions
 
 
 @given(st.text(max_size=50))
 def test_broken_link_resets_the_position(text: str) -> None:
-    assert isinstance(read_positions(text), Positions)
+    assert isinstance(decode_cursor(text), PageCursor)
 
 
 @pytest.mark.parametrize("text", ["0.-zz.0", "0.0.-zz", "-zz.0.0", f"0.{'z' * 400}.0"])
 def test_link_with_invalid_numbers_resets_the_position(text: str) -> None:
     """A negative number held the broker in an endless loop; a huge one fits no float."""
-    assert read_positions(text) == Positions()
+    assert decode_cursor(text) == PageCursor()
 
 
 def test_sizes_numbers_and_times_are_formatted_compactly() -> None:

@@ -12,7 +12,7 @@ from streambus_client import Admin, Producer
 
 if TYPE_CHECKING:
     from streambus_broker.embedded import EmbeddedBroker
-    from tests.broker.console.conftest import Site
+    from tests.broker.console.conftest import ConsoleClient
 
 pytest.importorskip("avro")
 ORDER = {
@@ -37,7 +37,7 @@ def avro(schema_id: int, user: str, total: int) -> bytes:
     return b"\0%b%c%b%c" % (schema_id.to_bytes(4, "big"), len(user) * 2, user.encode(), total * 2)
 
 
-def test_values_match_their_schema(shop: EmbeddedBroker, site: Site) -> None:
+def test_values_match_their_schema(shop: EmbeddedBroker, site: ConsoleClient) -> None:
     assert shop.http_address is not None
     schema_id = register(shop.http_address)
     with Admin(shop.address) as admin, Producer(shop.address) as producer:
@@ -63,7 +63,7 @@ def test_values_match_their_schema(shop: EmbeddedBroker, site: Site) -> None:
 
 @pytest.mark.parametrize(("topic", "first"), [("tombstone", None), ("no-schema", b"plain")])
 def test_a_search_decodes_a_batch_whatever_its_first_record_is(
-    shop: EmbeddedBroker, site: Site, topic: str, first: bytes | None
+    shop: EmbeddedBroker, site: ConsoleClient, topic: str, first: bytes | None
 ) -> None:
     assert shop.http_address is not None
     order = avro(register(shop.http_address), "alice", 42)
@@ -75,7 +75,7 @@ def test_a_search_decodes_a_batch_whatever_its_first_record_is(
 
 
 def test_a_record_reports_that_the_registry_lacks_its_schema(
-    shop: EmbeddedBroker, site: Site
+    shop: EmbeddedBroker, site: ConsoleClient
 ) -> None:
     with Admin(shop.address) as admin, Producer(shop.address) as producer:
         admin.create_topic("orphans")

@@ -17,10 +17,10 @@ import pytest
 from streambus_broker import Broker
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_broker.http.console.live import idle_s
-from streambus_broker.http.console.partition_reader import Reader
-from streambus_broker.http.console.positions import Positions, read_positions, write_positions
+from streambus_broker.http.console.partition_reader import PartitionReader
+from streambus_broker.http.console.positions import PageCursor, decode_cursor, encode_cursor
 from streambus_broker.http.console.query import parse
-from streambus_broker.http.console.search import Budget, Found, find
+from streambus_broker.http.console.search import Budget, SearchResult, find
 from streambus_broker.http.local_connection import LocalConnection
 from streambus_client import Admin, Consumer, Producer
 from streambus_protocol import (
@@ -35,7 +35,7 @@ from streambus_protocol import (
     encode_batch,
 )
 from tests.broker.conftest import config_for
-from tests.broker.console.conftest import Site
+from tests.broker.console.conftest import ConsoleClient
 from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
@@ -72,12 +72,12 @@ class Topic:
 
     async def page(
         self,
-        start: Positions,
+        start: PageCursor,
         search: str = "",
         budget: tuple[int, float] = AMPLE,
         count: int = 50,
-    ) -> Found:
-        async with Reader(self.broker, self.visitor) as reader:
+    ) -> SearchResult:
+        async with PartitionReader(self.broker, self.visitor) as reader:
             extents = await reader.extents(self.broker.node.state.topics["t"])
             return await find(
                 reader,
@@ -93,14 +93,14 @@ class Topic:
     async def everything(self, search: str = "", budget: tuple[int, float] = AMPLE) -> list[int]:
         """Turn all pages, over links; give the records' numbers."""
         found: list[int] = []
-        start = Positions()
+        start = PageCursor()
         for _ in range(10_000):
             page = await self.page(start, search, budget)
             assert not page.problems
             found += [int((each.value or b"").split(b" ")[0]) for each in page.records]
             if page.rest is None:
                 return found
-            start = read_positions(write_positions(page.rest))
+            start = decode_cursor(encode_cursor(page.rest))
         raise AssertionError("the pages do not end")
 
 
@@ -133,7 +133,7 @@ def test_search_over_budget_reports_its_progress(tmp_path: Path) -> None:
             await topic.create()
             for _ in range(40):
                 await topic.write(0, 10, 10_000)
-            found = await topic.page(Positions(), "nothing", (1_000_000, 60.0))
+            found = await topic.page(PageCursor(), "nothing", (1_000_000, 60.0))
             assert found.is_stopped
             assert found.records == []
             assert found.rest is not None
@@ -153,7 +153,7 @@ def test_a_page_of_a_long_partition_reads_little(tmp_path: Path) -> None:
             await topic.create()
             for at in range(200):
                 await topic.write(at % 2, 50, 1000)
-            found = await topic.page(Positions())
+            found = await topic.page(PageCursor())
             assert len(found.records) == 50
             assert found.rest is not None
             assert found.rest.searched_bytes < 1_500_000, "of ten million"
@@ -180,7 +180,7 @@ def test_records_appended_during_paging_are_excluded(tmp_path: Path) -> None:
             await topic.create()
             await topic.write(1, 10)
             await topic.write(0, 10)
-            first = await topic.page(Positions(), count=5)
+            first = await topic.page(PageCursor(), count=5)
             await topic.write(0, 5)
             await topic.write(1, 5)
             assert first.rest is not None
@@ -227,7 +227,7 @@ def test_records_after_a_large_aborted_transaction_are_listed(tmp_path: Path) ->
                     assert len(list(islice(raw, 3))) == 3
                 raise ZeroDivisionError
             offset = producer.send("t", b"it counts").offset
-        site = Site(str(broker.http_address))
+        site = ConsoleClient(str(broker.http_address))
         wait_until(lambda: "it counts" in site.get("topic", name="t", at=f"0-{offset}").text)
         for search in ("", "counts"):
             page = site.get("topic", name="t", q=search)
@@ -243,7 +243,7 @@ def test_a_search_counts_compressed_records_as_large_as_they_are(tmp_path: Path)
             await topic.create()
             for _ in range(40):
                 await topic.write(0, 1, 900_000, Codec.ZSTD)
-            found = await topic.page(Positions(), "nothing", (1_000_000, 60.0))
+            found = await topic.page(PageCursor(), "nothing", (1_000_000, 60.0))
             assert found.rest is not None
             assert found.rest.offsets[0] >= 35
             assert await topic.everything("", (3_000_000, 60.0)) == list(range(39, -1, -1))
@@ -260,7 +260,7 @@ def test_a_long_search_line_neither_holds_the_broker_nor_outlasts_its_budget(
             await topic.create()
             await topic.write(0, 3, 1_000_000)
             line = " or ".join(["ü"] * 200)
-            search = asyncio.create_task(topic.page(Positions(), line, (1 << 40, 0.0)))
+            search = asyncio.create_task(topic.page(PageCursor(), line, (1 << 40, 0.0)))
             turns_s = []  # of this thread's own work, however busy the machine is
             while not search.done():
                 began_s = thread_time()
@@ -280,7 +280,7 @@ def test_search_is_skipped_after_the_browser_disconnects(tmp_path: Path) -> None
         with Admin(broker.address) as admin, Producer(broker.address) as producer:
             admin.create_topic("t", partitions=1)
             producer.send("t", bytes(900_000))
-        site, line = Site(str(broker.http_address)), " or ".join(["ü"] * 30)
+        site, line = ConsoleClient(str(broker.http_address)), " or ".join(["ü"] * 30)
         assert site.get("").status == 200
         host, _, port = str(broker.http_address).partition(":")
         request = f"GET /console/topic?name=t&q={quote(line)} HTTP/1.1\r\nHost: {host}\r\n\r\n"

@@ -67,7 +67,7 @@ def test_local_connection_has_the_callers_permissions_and_is_audited(
     async def visit() -> None:
         async with Broker(secured) as broker:
             assert broker.node.server.credentials is not None
-            domain = broker.node.server.credentials.own.domain
+            domain = broker.node.server.credentials.principal.domain
             admin = LocalConnection(broker, Principal(domain, "user", "admin"), "127.0.0.1")
             alice = LocalConnection(broker, Principal(domain, "user", "alice"), "127.0.0.2")
             await admin.ask(CREATE, CreateTopicsResponse)
@@ -75,7 +75,7 @@ def test_local_connection_has_the_callers_permissions_and_is_audited(
                 await alice.ask(FETCH, FetchResponse)
             assert refused.value.code is ErrorCode.NOT_ALLOWED
             with pytest.raises(RefusedError, match="streambus grant alice read orders"):
-                alice.admit(FETCH)
+                alice.authorize(FETCH)
             grant = AlterGrantsRequest("alice", ("read orders",), ())
             await admin.ask(grant, AlterGrantsResponse)
             assert (await alice.ask(FETCH, FetchResponse)).partitions[0].error == 0

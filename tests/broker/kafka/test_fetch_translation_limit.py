@@ -8,7 +8,7 @@ from streambus_protocol.kafka.messages.fetch import FetchPartition, FetchRequest
 from tests.broker.raw import RawClient
 from tests.support.kafka_client import KafkaClient
 from tests.support.waiting import wait_until
-from tests.transactions.raw import Transactor, end_of
+from tests.transactions.raw import RawProducer, end_of
 
 BATCHES = 12
 LARGE = encode_batch([bytes(4_000_000)], base_timestamp_ms=1_000, codec=Codec.ZSTD)
@@ -37,7 +37,7 @@ def test_the_rest_comes_with_the_next_fetches() -> None:
         assert found == list(range(BATCHES))
 
         # A truncated response must not skip past the aborted records at the end of the log.
-        aborted = Transactor(writer).begin()
+        aborted = RawProducer(writer).begin()
         assert not aborted.send("t", b"aborted").error
         assert not aborted.end(commit=False)
         wait_until(lambda: end_of(writer, "t", committed=True) > BATCHES, "the marker")

@@ -21,7 +21,7 @@ from streambus_broker.controller.commands import (
 from streambus_broker.controller.grants import parse_grant
 from streambus_broker.controller.state import ClusterState
 from streambus_broker.embedded import EmbeddedBroker
-from streambus_broker.kafka.acls import Filter, acls_of, wanted
+from streambus_broker.kafka.acls import Filter, acls_to_grants, grant_to_acls
 from streambus_broker.schemas.permissions import Permissions
 from streambus_broker.security.principal import Principal
 from streambus_client import Admin, Producer
@@ -70,11 +70,13 @@ def acl(operation: int, name: str = "t", pattern: int = LITERAL, kind: int = TOP
 )
 def test_grant_round_trips_through_its_rules(text: str) -> None:
     grant = parse_grant(text)
-    assert wanted(acls_of("bob", grant)) == ({"bob": [grant]}, {})
+    assert acls_to_grants(grant_to_acls("bob", grant)) == ({"bob": [grant]}, {})
 
 
 def test_overly_permissive_rules_are_refused() -> None:
-    grants, refused = wanted([acl(WRITE), acl(DESCRIBE), acl(CREATE)])  # kafka-acls --producer
+    grants, refused = acls_to_grants(
+        [acl(WRITE), acl(DESCRIBE), acl(CREATE)]
+    )  # kafka-acls --producer
     assert grants == {"bob": [parse_grant("write t")]}
     assert list(refused) == [2]
     others = (
@@ -85,7 +87,7 @@ def test_overly_permissive_rules_are_refused() -> None:
         acl(DESCRIBE, "alone"),
         acl(READ, "orders*"),  # no pattern in Kafka
     )
-    grants, refused = wanted(others)
+    grants, refused = acls_to_grants(others)
     assert (grants, sorted(refused)) == ({}, [0, 1, 2, 3, 4, 5])
 
 
@@ -160,8 +162,8 @@ def test_acls_and_grants_are_evaluated_together(acls, grants, allowed):
 def test_a_denied_prefix_covers_the_offsets_topic_and_the_registry():
     state = state_with([acl(ALL, "*"), deny(ALL, "__consumer", PREFIXED), deny(WRITE)])
     assert not is_allowed(state, BOB, "read", "topic", "__coordination")
-    assert Permissions(state, BOB).may("write", "t2-value")
-    assert not Permissions(state, BOB).may("write", "t-value")
+    assert Permissions(state, BOB).allows("write", "t2-value")
+    assert not Permissions(state, BOB).allows("write", "t-value")
 
 
 def test_alter_on_the_cluster_makes_no_administrator():

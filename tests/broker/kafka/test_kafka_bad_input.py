@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from streambus_broker.embedded import EmbeddedBroker
-from streambus_broker.kafka.table import SERVED
+from streambus_broker.kafka.table import SUPPORTED_APIS
 from streambus_protocol import kafka
 from streambus_protocol.kafka.messages import api_versions
 from tests.protocol.kafka.random_messages import random_message
@@ -34,7 +34,7 @@ def connect(running: EmbeddedBroker) -> KafkaClient:
 
 def senseless(rng: random.Random, key: int) -> tuple[Any, int]:
     """A request that is well written and means nothing, in a version that is served."""
-    served, api = SERVED[key], kafka.APIS[key]
+    served, api = SUPPORTED_APIS[key], kafka.APIS[key]
     version = rng.randint(max(served.version_min, api.version_min), served.version_max)
     request: Any = random_message(rng, api.request, version)
     if hasattr(request, "max_wait_ms"):
@@ -56,7 +56,7 @@ def test_nonsensical_requests_get_a_response(running: EmbeddedBroker) -> None:
     with connect(running) as client:
         client.create("a")
         for _ in range(40):
-            for key in SERVED:
+            for key in SUPPORTED_APIS:
                 request, version = senseless(rng, key)
                 assert type(client.ask(request, version)) is kafka.APIS[key].response
     assert unexpected(running) == 0
@@ -68,7 +68,7 @@ def test_damaged_requests_are_answered_or_end_the_connection(running: EmbeddedBr
     rng = random.Random(seed)
     client, ended = connect(running), 0
     for _ in range(20):
-        for key in SERVED.keys() - MAY_WAIT:
+        for key in SUPPORTED_APIS.keys() - MAY_WAIT:
             request, version = senseless(rng, key)
             frame = bytearray(kafka.encode_request(request, version, 7, "damaged"))
             for _ in range(rng.randint(1, 3)):

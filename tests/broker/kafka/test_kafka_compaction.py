@@ -12,7 +12,7 @@ import pytest
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_client import Admin, Consumer
 from streambus_protocol import HEADERS_MAX, Codec, kafka
-from streambus_protocol.kafka._batches import seal_record_batch
+from streambus_protocol.kafka._batches import build_record_batch
 from streambus_protocol.kafka._records import encode_records
 from tests.broker.conftest import config_for
 from tests.support.kafka_client import KafkaClient
@@ -33,7 +33,7 @@ def batch_of(base_ms: int, delta_ms: int, header_count: int) -> bytes:
     )
     flat: list[str | bytes | None] = ["tried", b"again"]
     section = encode_records(VALUES, KEYS, [0, delta_ms, 0], [None, flat * header_count, None])
-    return seal_record_batch(header, section)
+    return build_record_batch(header, section)
 
 
 @pytest.mark.parametrize(

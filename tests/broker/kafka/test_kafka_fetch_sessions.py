@@ -10,7 +10,7 @@ import pytest
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_broker.kafka.fetch_wire import UnusualRequestError, fetch_wire
 from streambus_broker.kafka.leader_hints import Endpoint
-from streambus_broker.kafka.table import SERVED
+from streambus_broker.kafka.table import SUPPORTED_APIS
 from streambus_client import Admin, Producer
 from streambus_protocol import ProducerStamp, encode_batch, kafka
 from streambus_protocol.kafka import KafkaErrorCode as Code
@@ -26,7 +26,7 @@ from tests.broker.requests.test_pipeline import Stage
 from tests.support.kafka_client import KafkaClient
 from tests.support.waiting import wait_until
 
-VERSIONS = range(SERVED[1].version_min, SERVED[1].version_max + 1)
+VERSIONS = range(SUPPORTED_APIS[1].version_min, SUPPORTED_APIS[1].version_max + 1)
 PLACES = [(topic, number) for topic in "tu" for number in range(3)]
 T0, T1, T2 = PLACES[:3]
 
@@ -184,14 +184,14 @@ def test_invalid_session_makes_the_client_start_again(running, cause):
             admin.delete_topic("t")
             admin.create_topic("t", partitions=1)
         if cause == "rules":
-            running.broker.pipeline.use_rules(Stage("authorise"))
+            running.broker.pipeline.set_authorizer(Stage("authorise"))
         try:
             assert (reader.poll({}), reader.error) == ({}, Code.FETCH_SESSION_ID_NOT_FOUND)
             code = {"rules": Code.INVALID_REQUEST, "recreated": Code.UNKNOWN_TOPIC_ID}.get(cause, 0)
             assert reader.poll({T0: 0})[T0].error_code == code
             assert bool(reader.id) == (not code)
         finally:
-            running.broker.pipeline.use_rules(None)
+            running.broker.pipeline.set_authorizer(None)
 
 
 def test_full_cache_declines_sessions_and_still_serves(running, writer):
@@ -230,12 +230,12 @@ def test_comparison_finds_exactly_the_changes_in_any_order(version):
         wanted = tuple(FetchPartition(number, fetch_offset=offset) for number, offset in rows)
         request = FetchRequest(topics=(FetchTopic("t", partitions=wanted),))
         [new] = wire.split(kafka.encode_message(request, version), 0, 99)[1].values()
-        moved, removed = wire.changes(old, new)
+        moved, removed = wire.diff_positions(old, new)
         assert {(each[0], each[2]) for each in moved} == set(rows) - set(before.items())
         assert set(removed) == before.keys() - dict(rows)
         old, before = new, dict(rows)
     with pytest.raises(UnusualRequestError):
-        wire.changes(old, old[: len(old) // 2] * 2)
+        wire.diff_positions(old, old[: len(old) // 2] * 2)
 
 
 def test_new_leader_is_encoded_as_the_general_codec_reads_it():
@@ -244,7 +244,7 @@ def test_new_leader_is_encoded_as_the_general_codec_reads_it():
         wire.length(1), bytes(16), wire.length(1), wire.partition(0, 6, -1, -1, -1, False, -1),
         wire.length(0), wire.leader_tags((2, 7)), wire.tags, wire.endpoint_tags([endpoint]),
     )  # fmt: skip
-    frame = wire.frame(1, 20, 3, b"".join(pieces))
+    frame = wire.encode_frame(1, 20, 3, b"".join(pieces))
     response = kafka.decode_response(FetchResponse, frame[4:], 16).message
     assert response.responses[0].partitions[0].current_leader == (2, 7)
     assert (response.throttle_time_ms, response.node_endpoints) == (20, (endpoint,))

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import pytest
 
 from streambus_broker.embedded import EmbeddedBroker
-from streambus_broker.kafka.table import SERVED
+from streambus_broker.kafka.table import SUPPORTED_APIS
 from streambus_client import Admin
 from streambus_protocol import kafka
 from streambus_protocol.kafka import KafkaErrorCode
@@ -131,7 +131,7 @@ def codes_of(value: Any) -> set[int]:
     return set()
 
 
-@pytest.mark.parametrize("served", SERVED.values(), ids=lambda served: served.name)
+@pytest.mark.parametrize("served", SUPPORTED_APIS.values(), ids=lambda served: served.name)
 def test_each_api_is_refused_without_a_grant(callers: Callers, served: Any) -> None:
     request_type = kafka.APIS[served.key].request
     for version in {served.version_min, served.version_max}:

@@ -34,7 +34,7 @@ from streambus_protocol.sasl import (
     write_plain,
 )
 from tests.broker.security.test_logins import PASSWORD, World
-from tests.support.kafka import KafkaMissingError, are_wanted, jars
+from tests.support.kafka import KafkaMissingError, jars, kafka_tests_enabled
 from tests.support.kafka_client import KafkaClient
 
 if TYPE_CHECKING:
@@ -43,7 +43,9 @@ if TYPE_CHECKING:
 
 MECHANISMS = (SCRAM_SHA_256, SCRAM_SHA_512, PLAIN)
 SESSION_MS = 2000
-foreign = pytest.mark.skipif(not are_wanted(), reason="hatch run kafka:test has their programs")
+foreign = pytest.mark.skipif(
+    not kafka_tests_enabled(), reason="hatch run kafka:test has their programs"
+)
 
 
 @pytest.fixture(scope="module")

@@ -8,16 +8,22 @@ from typing import Any
 
 import pytest
 
-from streambus_broker.kafka.group.classic import ClassicGroup, Joined, Joining, State, Synced
+from streambus_broker.kafka.group.classic import (
+    ClassicGroup,
+    JoinRequest,
+    JoinResult,
+    State,
+    SyncResult,
+)
 from streambus_protocol.kafka import KafkaErrorCode as Code
 
 SESSION_S = 10.0
 REBALANCE_S = 60.0
 
 
-def said(member_id: str = "", name: str | None = None, **changes: Any) -> Joining:
+def said(member_id: str = "", name: str | None = None, **changes: Any) -> JoinRequest:
     protocols = {"range": b"r", "sticky": b"s"}
-    given = Joining(
+    given = JoinRequest(
         member_id, name, "client", "host", SESSION_S, REBALANCE_S, "consumer", protocols
     )
     return given._replace(**changes)
@@ -54,14 +60,14 @@ class Client:
     def again(self) -> None:
         self.generation, self.part, self.leads = -1, None, ()
 
-    def joined(self, answer: Joined) -> None:
+    def joined(self, answer: JoinResult) -> None:
         self.waits = False
         self.id = "" if answer.error == Code.UNKNOWN_MEMBER_ID else answer.member_id
         if not answer.error:
             self.generation, self.leads = answer.generation, answer.members
             assert bool(answer.members) == (answer.leader == self.id)
 
-    def synced(self, answer: Synced) -> None:
+    def synced(self, answer: SyncResult) -> None:
         self.waits = False
         if answer.error:
             self.again()
@@ -108,9 +114,9 @@ def test_live_members_share_a_generation_within_a_session(seed: int | None) -> N
     assert [client.part for client in living] == [client.id.encode() for client in living]
 
 
-def joined(group: ClassicGroup, now_s: float, *who: Joining) -> list[Joined]:
+def joined(group: ClassicGroup, now_s: float, *who: JoinRequest) -> list[JoinResult]:
     """Join the members concurrently and return their responses."""
-    answers: list[Joined] = []
+    answers: list[JoinResult] = []
     for number, each in enumerate(who):
         group.join(each, now_s, answers.append, new_id=f"id-{number}", asks_twice=False)
     group.tick(now_s + 1)
@@ -119,9 +125,9 @@ def joined(group: ClassicGroup, now_s: float, *who: Joining) -> list[Joined]:
 
 def test_member_receives_its_id_first() -> None:
     """Otherwise each lost response leaves a stale member that delays rebalances (KIP-394)."""
-    group, answers = ClassicGroup(), list[Joined]()
+    group, answers = ClassicGroup(), list[JoinResult]()
     group.join(said(), 0, answers.append, new_id="a", asks_twice=True)
-    assert answers == [Joined(Code.MEMBER_ID_REQUIRED, "a")]
+    assert answers == [JoinResult(Code.MEMBER_ID_REQUIRED, "a")]
     group.join(said("a"), 0, answers.append, new_id="b", asks_twice=True)
     group.tick(1)
     assert (answers[1].error, answers[1].member_id, answers[1].leader) == (0, "a", "a")
@@ -136,12 +142,12 @@ def test_static_member_rejoins_without_a_rebalance() -> None:
     parts = {"id-0": b"A", "id-1": b"B"}
     for member_id in ("id-0", "id-1"):
         group.sync(member_id, 1, parts, 2, lambda _: None)
-    answers: list[Joined] = []
+    answers: list[JoinResult] = []
     group.join(said(name="one"), 5, answers.append, new_id="new", asks_twice=True)
     assert answers[0][:3] == (0, "new", first.generation)
-    synced: list[Synced] = []
+    synced: list[SyncResult] = []
     group.sync("new", 1, {}, 5, synced.append)
-    assert synced == [Synced(0, b"A")]
+    assert synced == [SyncResult(0, b"A")]
     assert group.heartbeat("id-0", 1, 5) == Code.UNKNOWN_MEMBER_ID
     assert [group.is_replaced(each, "one") for each in ("id-0", "new")] == [True, False]
 
@@ -152,7 +158,7 @@ def test_restarted_consumer_rebalances_only_if_its_topics_changed(
 ) -> None:
     """Real consumers also send the partitions that they own, and own none after a restart."""
 
-    def consumer(name: str, topic: bytes, owned: bytes) -> Joining:
+    def consumer(name: str, topic: bytes, owned: bytes) -> JoinRequest:
         return said(name=name, protocols={"range": b"\0\3\0\0\0\1\0\1" + topic + owned})
 
     group = ClassicGroup()
@@ -197,7 +203,7 @@ def test_all_members_get_a_response_when_the_coordinator_stops() -> None:
 
 def test_unused_id_blocks_nothing() -> None:
     """A client asks for an id twice, and joins with the second (librdkafka#5570)."""
-    group, answers = ClassicGroup(), list[Joined]()
+    group, answers = ClassicGroup(), list[JoinResult]()
     joined(group, 0, said())
     group.sync("id-0", 1, {}, 1, lambda _: None)
     for new_id in ("unused", "second"):

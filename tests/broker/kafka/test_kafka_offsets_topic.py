@@ -69,10 +69,10 @@ def test_a_fetch_does_not_wait_for_more_bytes_than_the_view_gives(running: Embed
     partition = FetchPartition(coordination_partition("g"), partition_max_bytes=1 << 20)
     topics = (FetchTopic(TOPIC, partitions=(partition,)),)
     with KafkaClient(running.kafka_address or "") as client:
-        waited = running.broker.handlers.fetch.waited
+        waited = running.broker.handlers.fetch.delayed_count
         response = client.ask(FetchRequest(max_wait_ms=1000, min_bytes=5000, topics=topics), 12)
     assert response.responses[0].partitions[0].records
-    assert running.broker.handlers.fetch.waited == waited
+    assert running.broker.handlers.fetch.delayed_count == waited
 
 
 def test_a_pattern_that_the_broker_resolves_finds_the_topic(running: EmbeddedBroker) -> None:

@@ -11,13 +11,13 @@ import pytest
 
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_client import Producer
-from tests.support.kafka import KafkaMissingError, are_wanted, jars
+from tests.support.kafka import KafkaMissingError, jars, kafka_tests_enabled
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
 pytestmark = [
-    pytest.mark.skipif(not are_wanted(), reason="hatch run kafka:test has their programs"),
+    pytest.mark.skipif(not kafka_tests_enabled(), reason="hatch run kafka:test has their programs"),
     pytest.mark.timeout(300),
 ]
 COUNT = 1000

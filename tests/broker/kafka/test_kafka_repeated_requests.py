@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from streambus_broker.embedded import EmbeddedBroker
-from streambus_broker.kafka.table import SERVED
+from streambus_broker.kafka.table import SUPPORTED_APIS
 from streambus_client import Admin, Producer
 from streambus_protocol import Codec, ProducerStamp, kafka
 from streambus_protocol.kafka import KafkaErrorCode as Code
@@ -30,7 +30,9 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 NOW_MS = time.time_ns() // 1_000_000
-PRODUCE, FETCH = (range(SERVED[key].version_min, SERVED[key].version_max + 1) for key in (0, 1))
+PRODUCE, FETCH = (
+    range(SUPPORTED_APIS[key].version_min, SUPPORTED_APIS[key].version_max + 1) for key in (0, 1)
+)
 
 
 class Setup:
@@ -174,12 +176,12 @@ def test_rule_change_applies_immediately(setup: Setup) -> None:
     for _ in range(2):
         assert setup.client.produce("t", batch()).error_code == 0
         assert setup.client.fetch("t", offset=1, wait_ms=0).error_code == 0
-    setup.broker.pipeline.use_rules(Stage("authorise"))
+    setup.broker.pipeline.set_authorizer(Stage("authorise"))
     try:
         assert setup.client.produce("t", batch()).error_code == Code.INVALID_REQUEST
         assert setup.client.fetch("t", offset=1).error_code == Code.INVALID_REQUEST
     finally:
-        setup.broker.pipeline.use_rules(None)
+        setup.broker.pipeline.set_authorizer(None)
     assert setup.client.produce("t", batch()).base_offset == 2
 
 

@@ -34,7 +34,7 @@ def test_partitions_stay_and_have_no_leader(tmp_path: Path) -> None:
             topic_id = cluster.broker(1).node.state.topics["t"].topic_id
             cluster.stop(2)
             cluster.stop(3)
-            wait_until(cluster.broker(1).node.lapsed)
+            wait_until(cluster.broker(1).node.is_lease_expired)
             topic = describe(client, "t")
             assert (topic.error_code, topic.topic_id) == (0, topic_id)
             found = [(one.error_code, one.leader_id) for one in topic.partitions]

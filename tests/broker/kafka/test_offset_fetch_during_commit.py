@@ -51,7 +51,7 @@ def test_expired_lease_does_not_block_the_response(version: int) -> None:
 
         def sync_without_a_lease() -> None:
             lease_after_the_sync(until_s)
-            durability._ask()
+            durability._request_sync()
 
         node.loop.call_soon_threadsafe(hold_the_disk)
         assert held.wait(20)

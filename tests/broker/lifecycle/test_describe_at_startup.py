@@ -23,7 +23,7 @@ def test_starting_broker_reports_only_its_group() -> None:
     server = RaftServer(1, (1,), Register(), MemoryLogStorage(1), transport, config=config)
     with pytest.raises(StoppedError):
         server.metrics()
-    server._stopped = "it could not be started"  # its state while it reads its log
+    server._stop_reason = "it could not be started"  # its state while it reads its log
     with pytest.raises(StoppedError):
         server.metrics()
     group = cast("MetadataQuorum", SimpleNamespace(server=server, name="metadata-x"))

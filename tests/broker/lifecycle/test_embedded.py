@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from streambus_broker import Broker, BrokerConfig, ConfigError
-from streambus_broker.config.broker import LeftOpen
+from streambus_broker.config.broker import DefaultString
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_client import Admin, Producer, TopicPartition
 from tests.broker.conftest import config_for
@@ -71,9 +71,9 @@ def test_one_setting_may_differ(tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
 
 def test_explicit_setting_applies_even_if_it_equals_the_default() -> None:
     config = BrokerConfig(listen="127.0.0.1:9092", data_dir="streambus-data")
-    assert not isinstance(config.listen, LeftOpen)
-    assert not isinstance(config.data_dir, LeftOpen)
-    assert isinstance(config.http, LeftOpen)
+    assert not isinstance(config.listen, DefaultString)
+    assert not isinstance(config.data_dir, DefaultString)
+    assert isinstance(config.http, DefaultString)
 
 
 def test_an_embedded_broker_leaves_nothing_behind() -> None:

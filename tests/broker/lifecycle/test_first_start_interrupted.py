@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from streambus_broker.quorum.identity import keep_group, load_identity
+from streambus_broker.quorum.identity import load_identity, store_identity
 from streambus_storage import LSMTree
 from streambus_storage.errors import ClosedError
 from streambus_storage.testing import SimulatedWorld
@@ -40,10 +40,10 @@ def test_a_directory_with_half_an_identity_and_nothing_else_is_new(
     identity = load_identity(meta, data, "/", 1, world.random)
     meta.close()
     with pytest.raises(ClosedError):
-        keep_group(meta, data, identity, "group", (1,))
+        store_identity(meta, data, identity, "group", (1,))
     assert data.first() is not None, "half of it was written"
     with LSMTree.open("/meta", world.options()) as meta:
         identity = load_identity(meta, data, "/", 1, world.random)
         assert not identity.group
-        keep_group(meta, data, identity, "group", (1,))
+        store_identity(meta, data, identity, "group", (1,))
         assert load_identity(meta, data, "/", 1, world.random).group == "group"

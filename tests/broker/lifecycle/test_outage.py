@@ -5,7 +5,7 @@ from __future__ import annotations
 import io
 import json
 
-from streambus_broker.liveness.outage import WAIT_S_MAX, Outage
+from streambus_broker.liveness.outage import WAIT_S_MAX, OutageLogger
 from streambus_broker.telemetry.logs import LogSink
 
 
@@ -13,7 +13,7 @@ def test_outage_logs_one_error_and_its_recovery() -> None:
     stream = io.StringIO()
     logger = LogSink(stream, lambda: 0).logger("cluster", {"cluster": "info"})
     now_s, problem = 100.0, ""
-    outage = Outage(lambda: problem or None, logger, lambda: now_s)
+    outage = OutageLogger(lambda: problem or None, logger, lambda: now_s)
 
     def wait(seconds: float) -> None:
         nonlocal now_s

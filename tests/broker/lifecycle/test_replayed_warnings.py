@@ -35,7 +35,7 @@ def test_only_new_warnings_are_logged(history_end: int, told: int) -> None:
         stream = io.StringIO()
         sink = LogSink(stream, lambda: 0)
         machine = MetadataMachine(ClusterState(), sink.logger("cluster", {"cluster": "info"}))
-        machine.history_end = history_end
+        machine.replay_end_index = history_end
         for index, command in enumerate(LOG, 1):
             ((code, detail, _, _),) = machine.apply(index, [c.encode_command(command)])
             assert code == 0, detail

@@ -9,12 +9,12 @@ import pytest
 
 from streambus_broker.config.topics import TopicSettings
 from streambus_broker.log.cleaner import clean
-from streambus_broker.log.compaction import Copies, Mark, encode_mark
+from streambus_broker.log.compaction import CompactionMark, TombstoneGuard, encode_mark
 from streambus_broker.log.keys import TOTALS_BYTES, partition_prefix
 from streambus_broker.log.partition import PartitionLog
 from streambus_broker.log.retention import Expiry
 from streambus_broker.log.store import LogStore
-from streambus_broker.log.transactions import TRANSACTIONAL, committed_only, encode_marker
+from streambus_broker.log.transactions import TRANSACTIONAL, encode_marker, filter_committed
 from streambus_broker.partitions.replica_log import ReplicaLog
 from streambus_protocol import (
     ProducerStamp,
@@ -72,13 +72,13 @@ class Disk:
     def copy(self, leader: Leader, bytes_max: int = 1 << 20) -> None:
         """Fetch from the leader once, or start over if it has dropped deletions meanwhile."""
         end = self.log.next_offset
-        if not leader.copies.admits(id(self), end or None, leader.log.compaction):
-            self.replica.start_over(0)
+        if not leader.copies.may_resume(id(self), end or None, leader.log.compaction):
+            self.replica.truncate_fully(0)
             return  # it names its new end with the next request
         if end < leader.log.next_offset:
             stop = leader.log.next_offset
             found = leader.replica.store.read(leader.log, end, bytes_max, stop_offset=stop)
-            self.replica.follow(found)
+            self.replica.append_as_follower(found)
         self.log.advance_high_watermark(min(leader.log.high_watermark, self.log.next_offset))
 
     def batches(self) -> list[bytes]:
@@ -89,7 +89,7 @@ class Disk:
         """Every record that a consumer would get, by offset."""
         found: Rows = {}
         stored = b"".join(self.batches())
-        committed = committed_only(self.log.transactions, stored, self.log.stable_offset)
+        committed = filter_committed(self.log.transactions, stored, self.log.stable_offset)
         for header, view in iterate_batches(committed.batches):
             if not header.flags & 2:
                 columns = decode_columns(view)
@@ -108,8 +108,8 @@ class Leader(Disk):
         self.sequences = [0] * PRODUCERS
         self.open_rows: dict[int, Rows] = {}  # rows of open transactions
         self.transactions = 100
-        self.marks: list[Mark] = []
-        self.copies = Copies()
+        self.marks: list[CompactionMark] = []
+        self.copies = TombstoneGuard()
 
     def produce(self) -> None:
         random, log = self.random, self.log
@@ -147,7 +147,7 @@ class Leader(Disk):
         log = self.log
         forget_to = max(forget_to, self.marks[-1].forget_to if self.marks else 0)
         dirt = self.replica.store.dirty_range(log, log.stable_offset, now_ms=1_000)
-        mark = Mark(-1, dirt.stop, forget_to, ())
+        mark = CompactionMark(-1, dirt.stop, forget_to, ())
         self.append(encode_mark(mark, log.producers.encode(log.next_offset), 0))
         self.marks.append(log.compaction.marks[-1])
 

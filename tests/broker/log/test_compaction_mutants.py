@@ -8,7 +8,7 @@ from streambus_broker.log.producers import SequenceError
 from tests.broker.log.test_compaction import (
     test_replicas_that_clean_at_different_times_end_up_equal,
 )
-from tests.cluster.mutant_injection import planted
+from tests.cluster.mutant_injection import injected
 from tests.support.seeded_bugs import Mutant
 
 SEEDS_MAX = 300
@@ -16,7 +16,7 @@ MUTANTS = [
     Mutant(
         "keeps-the-first",
         "log.compaction_filter",
-        "superseded",
+        "mask_superseded",
         "newest is None or newest <= offset",
         "newest is None or newest > offset",
         "the oldest record of a key stays",
@@ -32,7 +32,7 @@ MUTANTS = [
     Mutant(
         "away-and-back",
         "log.compaction",
-        "Copies.admits",
+        "TombstoneGuard.may_resume",
         "return compaction.forgetting_to <= max(end, self._clean_to.get(follower, 0))",
         "return True",
         "a replica that was away for long goes on, with deleted keys",
@@ -40,7 +40,7 @@ MUTANTS = [
     Mutant(
         "numbers-cleaned-away",
         "log.producer_snapshots",
-        "take_mark",
+        "apply_compaction_mark",
         "log.producers.load(producers)",
         "pass",
         "a producer is refused after a run",
@@ -74,6 +74,6 @@ MUTANTS = [
 
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
 def test_a_seeded_bug_is_found(mutant: Mutant) -> None:
-    with planted(mutant), pytest.raises((AssertionError, SequenceError)):
+    with injected(mutant), pytest.raises((AssertionError, SequenceError)):
         for seed in range(SEEDS_MAX):
             test_replicas_that_clean_at_different_times_end_up_equal(seed)

@@ -8,10 +8,10 @@ from streambus_broker.config.topics import TopicSettings
 from streambus_broker.log.compaction import (
     NO_COMPACTION,
     NO_MARK,
-    Compaction,
-    Copies,
+    CompactionMark,
+    CompactionState,
     DirtyRange,
-    Mark,
+    TombstoneGuard,
     decode_compaction,
     next_mark,
 )
@@ -22,7 +22,7 @@ KIB = 1024
 
 
 def ordered(
-    last: Mark = NO_MARK,
+    last: CompactionMark = NO_MARK,
     *,
     stop: int = 100,
     new_bytes: int = 100 * KIB,
@@ -32,8 +32,8 @@ def ordered(
     deletions: int = 0,
     copied_to: int | None = None,
     **settings: Any,
-) -> Mark | None:
-    known = Compaction(marks=(last,), deletions=deletions)
+) -> CompactionMark | None:
+    known = CompactionState(marks=(last,), deletions=deletions)
     dirt = DirtyRange(stop, new_bytes, clean_bytes, since_ms)
     topic = TopicSettings(cleanup_policy="compact", **settings)
     return next_mark(known, last, dirt, topic, now_ms, copied_to)
@@ -41,13 +41,13 @@ def ordered(
 
 def test_a_log_is_compacted_once_a_part_of_it_is_new() -> None:
     assert ordered(new_bytes=15 * KIB) is None
-    assert ordered(new_bytes=16 * KIB) == Mark(-1, 100, 0, ((1_000, 100),))
+    assert ordered(new_bytes=16 * KIB) == CompactionMark(-1, 100, 0, ((1_000, 100),))
     assert ordered(new_bytes=100 * KIB, clean_bytes=1_000 * KIB) is None
     assert ordered(new_bytes=151 * KIB, clean_bytes=1_000 * KIB) is not None
 
 
 def test_mark_alone_triggers_no_compaction() -> None:
-    last = Mark(100, 100, 0, ((0, 100),))
+    last = CompactionMark(100, 100, 0, ((0, 100),))
     assert ordered(last, stop=101) is None
     assert ordered(last, stop=101, new_bytes=1, max_compaction_lag_ms=1, now_ms=DAY_MS) is None
     assert ordered(last, stop=102) is not None
@@ -60,11 +60,13 @@ def test_an_old_record_is_compacted_however_little_there_is() -> None:
 
 
 def test_tombstones_are_removed_after_their_retention_time() -> None:
-    last = Mark(100, 100, 0, ((0, 60), (HOUR_MS, 100)))
+    last = CompactionMark(100, 100, 0, ((0, 60), (HOUR_MS, 100)))
     idle: dict[str, Any] = {"stop": 101, "new_bytes": 100, "deletions": 3}
     assert ordered(last, now_ms=DAY_MS - 1, **idle) is None
-    assert ordered(last, now_ms=DAY_MS, **idle) == Mark(-1, 100, 60, last.history)
-    assert ordered(last, now_ms=DAY_MS, copied_to=40, **idle) == Mark(-1, 100, 40, last.history)
+    assert ordered(last, now_ms=DAY_MS, **idle) == CompactionMark(-1, 100, 60, last.history)
+    assert ordered(last, now_ms=DAY_MS, copied_to=40, **idle) == CompactionMark(
+        -1, 100, 40, last.history
+    )
     assert ordered(last, now_ms=DAY_MS, stop=101, new_bytes=100) is None, "there are none"
 
 
@@ -84,7 +86,7 @@ def test_mark_history_stays_bounded() -> None:
 
 
 def test_compaction_state_survives_encoding() -> None:
-    known = Compaction((Mark(9, 8, 7, ((5, 6),)),), 8, 7, 6, 5, 400, 300)
+    known = CompactionState((CompactionMark(9, 8, 7, ((5, 6),)),), 8, 7, 6, 5, 400, 300)
     assert decode_compaction(known.encode()) == known
     assert decode_compaction(NO_COMPACTION.encode()) == NO_COMPACTION
 
@@ -92,7 +94,7 @@ def test_compaction_state_survives_encoding() -> None:
 def test_only_the_newest_committed_mark_and_later_ones_are_kept() -> None:
     known = NO_COMPACTION
     for offset in (10, 20, 30):
-        known = known.found(Mark(offset, offset, 0, ()), high_watermark=25)
+        known = known.found(CompactionMark(offset, offset, 0, ()), high_watermark=25)
     assert [each.offset for each in known.marks] == [20, 30]
     assert known.mark(25).offset == 20
     assert known.found(known.marks[0], 25) == known
@@ -100,10 +102,10 @@ def test_only_the_newest_committed_mark_and_later_ones_are_kept() -> None:
 
 
 def test_follower_that_missed_deletions_resets_once() -> None:
-    copies, clean = Copies(), Compaction(cleaned_to=80, forgetting_to=50)
-    assert copies.admits(2, 60, clean)
-    assert not copies.admits(2, 40, clean), "a deletion that it needs may be gone"
-    assert copies.admits(2, None, clean)
-    assert copies.admits(2, 40, clean), "what it copied was clean by then"
-    assert copies.admits(2, 40, clean._replace(forgetting_to=80))
-    assert not copies.admits(2, 40, clean._replace(cleaned_to=99, forgetting_to=99))
+    copies, clean = TombstoneGuard(), CompactionState(cleaned_to=80, forgetting_to=50)
+    assert copies.may_resume(2, 60, clean)
+    assert not copies.may_resume(2, 40, clean), "a deletion that it needs may be gone"
+    assert copies.may_resume(2, None, clean)
+    assert copies.may_resume(2, 40, clean), "what it copied was clean by then"
+    assert copies.may_resume(2, 40, clean._replace(forgetting_to=80))
+    assert not copies.may_resume(2, 40, clean._replace(cleaned_to=99, forgetting_to=99))

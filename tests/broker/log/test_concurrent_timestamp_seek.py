@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 from streambus_client import Consumer, TopicPartition
 from streambus_client._consumer.core import offsets_for
 from streambus_protocol import ListOffsetsResponse
-from tests.client.stage import Stage
+from tests.client.stage import GroupHarness
 
 if TYPE_CHECKING:
     from streambus_client._network.operations import Operation
@@ -19,7 +19,7 @@ WHERE = TopicPartition("t", 0)
 
 
 def test_a_record_between_the_requests_is_not_skipped() -> None:
-    with Stage(records=0) as stage, Consumer(stage.address, "t") as consumer:
+    with GroupHarness(records=0) as stage, Consumer(stage.address, "t") as consumer:
         time_ms = stage.producer.send("t", b"earlier").timestamp_ms + 1
 
         def write_after_the_first_answer(operation: Operation[Any]) -> Operation[Any]:

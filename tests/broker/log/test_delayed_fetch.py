@@ -1,32 +1,32 @@
 from __future__ import annotations
 
-from streambus_broker.log.delayed_fetch import Wait, WaitSet
+from streambus_broker.log.delayed_fetch import DelayedFetch, FetchPurgatory
 
 
 def test_a_wait_is_due_when_enough_has_arrived_in_any_of_its_partitions() -> None:
-    waits = WaitSet()
-    wait = Wait("a", 100, (1, 2))
+    waits = FetchPurgatory()
+    wait = DelayedFetch("a", 100, (1, 2))
     waits.add(wait)
-    assert waits.grown(1, 60) == []
-    assert waits.grown(3, 60) == []
-    assert waits.grown(2, 40) == [wait]
-    assert wait.over
+    assert waits.on_new_bytes(1, 60) == []
+    assert waits.on_new_bytes(3, 60) == []
+    assert waits.on_new_bytes(2, 40) == [wait]
+    assert wait.is_completed
     assert waits.count == 0
     assert waits.by_partition == {}
 
 
 def test_append_completes_only_satisfied_waits() -> None:
-    waits = WaitSet()
-    small, large = Wait("small", 1, (1,)), Wait("large", 1000, (1,))
+    waits = FetchPurgatory()
+    small, large = DelayedFetch("small", 1, (1,)), DelayedFetch("large", 1000, (1,))
     waits.add(large)
     waits.add(small)
-    assert waits.grown(1, 10) == [small]
+    assert waits.on_new_bytes(1, 10) == [small]
     assert waits.by_partition == {1: [large]}
 
 
 def test_removing_twice_is_harmless() -> None:
-    waits = WaitSet()
-    wait = Wait("a", 1, (1,))
+    waits = FetchPurgatory()
+    wait = DelayedFetch("a", 1, (1,))
     waits.add(wait)
     waits.remove(wait)
     waits.remove(wait)
@@ -34,11 +34,11 @@ def test_removing_twice_is_harmless() -> None:
 
 
 def test_a_partition_or_everything_can_be_emptied() -> None:
-    waits = WaitSet()
-    both, other = Wait("both", 1, (1, 2)), Wait("other", 1, (2,))
+    waits = FetchPurgatory()
+    both, other = DelayedFetch("both", 1, (1, 2)), DelayedFetch("other", 1, (2,))
     waits.add(both)
     waits.add(other)
-    assert waits.all_of(1) == [both]
-    assert waits.all_of(1) == []
-    assert waits.everything() == [other]
-    assert waits.everything() == []
+    assert waits.pop_partition(1) == [both]
+    assert waits.pop_partition(1) == []
+    assert waits.pop_all() == [other]
+    assert waits.pop_all() == []

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from streambus_broker.config.topics import TopicSettings
-from streambus_broker.log.keys import StartMark, batch_key, encode_start_mark, start_mark_key
+from streambus_broker.log.keys import LogStartState, batch_key, encode_log_start, log_start_key
 from streambus_broker.log.partition import PartitionLog
 from streambus_broker.log.store import LogStore
 from streambus_protocol import check_produced_batch, encode_batch
@@ -37,7 +37,7 @@ def fill(store: LogStore, partition_id: int, *counts: int) -> PartitionLog:
         batch = encode_batch([b"v"] * count, base_timestamp_ms=1)
         header = check_produced_batch(batch, 1_000_000)
         store.tree.put(*log.place(header, batch))
-        log.appended(header)
+        log.record_append(header)
     return log
 
 
@@ -79,8 +79,8 @@ def test_log_bounds_follow_its_mark_and_batches(
     fill(store, PARTITION - 1, 9)
     fill(store, PARTITION + 1, 9)
     if start:
-        mark = StartMark(start, max(start, written.next_offset), written.end_position, 1)
-        store.tree.put(start_mark_key(PARTITION), encode_start_mark(mark))
+        mark = LogStartState(start, max(start, written.next_offset), written.end_position, 1)
+        store.tree.put(log_start_key(PARTITION), encode_log_start(mark))
     log = log_of(PARTITION)
     store.recover(log)
     assert (log.log_start_offset, log.next_offset) == found
@@ -88,7 +88,7 @@ def test_log_bounds_follow_its_mark_and_batches(
 
 
 def test_preloaded_marks_are_not_used_after_a_write(store: LogStore) -> None:
-    key = start_mark_key(PARTITION)
+    key = log_start_key(PARTITION)
     store.tree.put(key, b"mark")
     assert list(store.marks.preload()) == [key]
     assert store.marks.get(key) == b"mark"

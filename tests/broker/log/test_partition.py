@@ -4,12 +4,12 @@ from streambus_broker.config.topics import TopicSettings
 from streambus_broker.log.keys import (
     TOTALS,
     TOTALS_BYTES,
-    StartMark,
+    LogStartState,
     batch_key,
-    decode_start_mark,
-    encode_start_mark,
+    decode_log_start,
+    encode_log_start,
 )
-from streambus_broker.log.partition import AHEAD_MS_MAX, PartitionLog
+from streambus_broker.log.partition import TIMESTAMP_AHEAD_MS_MAX, PartitionLog
 from streambus_broker.log.rewrite import rewrite_for
 from streambus_protocol import (
     Codec,
@@ -31,7 +31,7 @@ def append(log: PartitionLog, count: int, timestamp_ms: int) -> tuple[bytes, byt
     batch = encode_batch([b"v"] * count, base_timestamp_ms=timestamp_ms)
     header = check_produced_batch(batch, 1_000_000)
     placed = log.place(header, batch)
-    log.appended(header)
+    log.record_append(header)
     log.advance_high_watermark(log.next_offset)
     return placed
 
@@ -89,9 +89,9 @@ def test_a_timestamp_from_the_future_counts_as_the_time_of_its_arrival() -> None
     assert decode_columns(value[TOTALS_BYTES:]).timestamps_ms[0] == now_ms * 1_000
     append(log, 1, now_ms + 10)
     assert log.max_timestamp_ms == now_ms + 10
-    now_ms += 2 * AHEAD_MS_MAX
-    append(log, 1, now_ms + AHEAD_MS_MAX)  # no more ahead than clocks may differ
-    assert log.max_timestamp_ms == now_ms + AHEAD_MS_MAX
+    now_ms += 2 * TIMESTAMP_AHEAD_MS_MAX
+    append(log, 1, now_ms + TIMESTAMP_AHEAD_MS_MAX)  # no more ahead than clocks may differ
+    assert log.max_timestamp_ms == now_ms + TIMESTAMP_AHEAD_MS_MAX
 
 
 def test_future_timestamp_counts_as_arrival_time_on_a_follower() -> None:
@@ -99,15 +99,15 @@ def test_future_timestamp_counts_as_arrival_time_on_a_follower() -> None:
     log.clock_ms = lambda: 5_000
     batch = stamp_batch(encode_batch([b"v"], base_timestamp_ms=10**15), 0, 3)
     header = read_batch_header(batch)
-    _, value = log.place_stamped(header, batch)
-    log.appended(header, 0)
+    _, value = log.build_replicated_entry(header, batch)
+    log.record_append(header, 0)
     assert TOTALS.unpack_from(value) == (0, 5_000)
     assert log.max_timestamp_ms == 5_000
 
 
 def test_a_start_mark_survives_encoding() -> None:
-    mark = StartMark(3, 17, 4096, 1_700_000_000_000)
-    assert decode_start_mark(encode_start_mark(mark)) == mark
+    mark = LogStartState(3, 17, 4096, 1_700_000_000_000)
+    assert decode_log_start(encode_log_start(mark)) == mark
 
 
 def test_settings_decide_on_rewriting() -> None:

@@ -7,9 +7,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from streambus_broker.log.producers import (
-    BATCHES_REMEMBERED,
+    BATCHES_RETAINED,
     SEQUENCE_MASK,
-    IdleProducers,
+    ProducerExpiry,
     ProducerLimits,
     ProducerStates,
     SequenceError,
@@ -24,7 +24,7 @@ def appended(states: ProducerStates, *batches: tuple[int, int], epoch: int = 0) 
     for count, sequence in batches:
         header = header_of(count, 7, epoch, sequence)
         assert states.check(header) is None
-        states.appended(header, offset)
+        states.record_append(header, offset)
         offset += count
 
 
@@ -77,7 +77,7 @@ def test_a_new_epoch_begins_at_0() -> None:
 
 def test_sequence_numbers_wrap_around() -> None:
     states = ProducerStates()
-    states.appended(header_of(2, 7, 0, SEQUENCE_MASK), 0)
+    states.record_append(header_of(2, 7, 0, SEQUENCE_MASK), 0)
     assert states.check(header_of(1, 7, 0, 1)) is None
 
 
@@ -87,7 +87,7 @@ def test_a_batch_without_epoch_is_refused() -> None:
 
 def test_batch_older_than_the_cached_batches_is_a_duplicate() -> None:
     states = ProducerStates()
-    appended(states, *[(2, 2 * number) for number in range(BATCHES_REMEMBERED + 2)])
+    appended(states, *[(2, 2 * number) for number in range(BATCHES_RETAINED + 2)])
     assert refusal(states, 2, 0, 0) is ErrorCode.DUPLICATE_SEQUENCE
     assert refusal(states, 2, 0, 2) is ErrorCode.DUPLICATE_SEQUENCE
     assert refusal(states, 2, 0, 3) is ErrorCode.OUT_OF_ORDER_SEQUENCE  # half of it is remembered
@@ -104,23 +104,23 @@ def test_idle_producers_expire() -> None:
 
 
 def test_expiry_passes_add_up_to_the_configured_time() -> None:
-    day = IdleProducers(24 * 3600 * 1000, 0.0)
+    day = ProducerExpiry(24 * 3600 * 1000, 0.0)
     assert day.due(59.0) == 0
     assert day.due(60.0) == 24 * 60
     assert day.due(119.0) == 0
-    assert IdleProducers(1_000, 0.0).due(1.0) == 1
+    assert ProducerExpiry(1_000, 0.0).due(1.0) == 1
 
 
 def begin(states: ProducerStates, producers: range) -> None:
     for producer in producers:
-        states.appended(header_of(1, producer, 0, 0), producer)
+        states.record_append(header_of(1, producer, 0, 0), producer)
 
 
 def test_full_partition_evicts_the_longest_idle_producer() -> None:
     limits = ProducerLimits(partition_max=16)
     states = ProducerStates(limits)
     begin(states, range(16))
-    states.appended(header_of(1, 0, 0, 1), 16)  # the first of them is busy again
+    states.record_append(header_of(1, 0, 0, 1), 16)  # the first of them is busy again
     begin(states, range(17, 1_000))
     assert len(states) <= 16
     assert limits.count == len(states)
@@ -132,8 +132,8 @@ def test_full_partition_evicts_the_longest_idle_producer() -> None:
 def test_busy_producer_is_not_evicted_by_new_producers() -> None:
     states = ProducerStates(ProducerLimits(partition_max=16))
     for number in range(200):
-        states.appended(header_of(1, 10**6, 0, number), 2 * number)
-        states.appended(header_of(1, number, 0, 0), 2 * number + 1)
+        states.record_append(header_of(1, 10**6, 0, number), 2 * number)
+        states.record_append(header_of(1, number, 0, 0), 2 * number + 1)
     assert states.check(header_of(1, 10**6, 0, 200)) is None
 
 
@@ -184,7 +184,7 @@ def test_any_retry_of_the_last_batches_is_found_again(
     appended(states, *batches)
     restored = ProducerStates()
     assert restored.load(states.encode(100 + sequence)) == 100 + sequence
-    index = data.draw(st.integers(max(0, len(batches) - BATCHES_REMEMBERED), len(batches) - 1))
+    index = data.draw(st.integers(max(0, len(batches) - BATCHES_RETAINED), len(batches) - 1))
     count, first = batches[index]
     for known in (
         states.check(header_of(count, 7, 0, first)),

@@ -61,7 +61,7 @@ def test_any_operation_order_keeps_limit_and_serves_only_added_items() -> None:
         start = log[-1][1] if log else 0
         action = random.random()
         if action < 0.002:
-            tail.forget(number)
+            tail.invalidate(number)
         elif action < 0.7:
             start += random.choice((0, 0, 0, 4))
             stop = start + random.randint(1, 5)

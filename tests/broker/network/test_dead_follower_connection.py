@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 from streambus_client import AsyncAdmin, AsyncProducer
-from tests.cluster.calm import CalmCluster
+from tests.cluster.calm import ScriptedCluster
 
 
 async def send(producer: AsyncProducer, partition: int) -> None:
@@ -25,7 +25,7 @@ async def send(producer: AsyncProducer, partition: int) -> None:
 
 @pytest.mark.parametrize("seed", range(4))
 def test_full_follower_with_dead_connections_catches_up_once_space_is_freed(seed: int) -> None:
-    cluster = CalmCluster(seed)
+    cluster = ScriptedCluster(seed)
     bootstrap, loop = cluster.hosts.bootstrap, cluster.simulation.loop
 
     async def script() -> None:

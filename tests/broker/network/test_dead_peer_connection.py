@@ -10,13 +10,13 @@ import asyncio
 
 import pytest
 
-from tests.cluster.calm import CalmCluster
+from tests.cluster.calm import ScriptedCluster
 from tests.cluster.hosts import PORT
 
 
 @pytest.mark.parametrize("seed", range(3))
 def test_broker_recovers_from_dead_connection_within_seconds(seed: int) -> None:
-    cluster = CalmCluster(seed)
+    cluster = ScriptedCluster(seed)
 
     async def script() -> None:
         await cluster.ready()

@@ -12,18 +12,18 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from streambus_broker.network.handshakes import IN_A_TURN_MAX, UNDER_WAY_MAX, Handshakes
+from streambus_broker.network.handshakes import CONCURRENT_MAX, PER_ITERATION_MAX, HandshakeLimiter
 from streambus_broker.network.tls_port import TlsPort
 
 if TYPE_CHECKING:
     import ssl
 
-    from streambus_broker.network.admission import Arrival
+    from streambus_broker.network.admission import IncomingConnection
 
 
 def test_handshakes_are_limited_in_total_and_per_loop_iteration() -> None:
     async def shake_many() -> None:
-        handshakes, turn = Handshakes(), 0
+        handshakes, turn = HandshakeLimiter(), 0
         begun: dict[int, int] = {}
         most = 0
 
@@ -43,8 +43,8 @@ def test_handshakes_are_limited_in_total_and_per_loop_iteration() -> None:
         turns = asyncio.create_task(count_turns())
         await asyncio.gather(*(shake() for _ in range(300)))
         turns.cancel()
-        assert most <= UNDER_WAY_MAX
-        assert max(begun.values()) <= IN_A_TURN_MAX
+        assert most <= CONCURRENT_MAX
+        assert max(begun.values()) <= PER_ITERATION_MAX
         assert sum(begun.values()) == 300
         assert handshakes.under_way == 0
 
@@ -53,7 +53,7 @@ def test_handshakes_are_limited_in_total_and_per_loop_iteration() -> None:
 
 def test_slot_is_freed_immediately_even_if_its_timer_is_overdue() -> None:
     async def overrun() -> None:
-        handshakes = Handshakes()
+        handshakes = HandshakeLimiter()
         async with handshakes.place():
             time.sleep(0.25)  # the loop is late on purpose
         assert handshakes.under_way == 0
@@ -65,14 +65,14 @@ def test_slot_is_freed_immediately_even_if_its_timer_is_overdue() -> None:
 
 def test_stalled_handshakes_do_not_block_others() -> None:
     async def stall() -> None:
-        handshakes = Handshakes()
+        handshakes = HandshakeLimiter()
 
         async def never() -> None:
             async with handshakes.place():
                 await asyncio.sleep(3600)
 
         with ExitStack() as stack:
-            for _ in range(UNDER_WAY_MAX):
+            for _ in range(CONCURRENT_MAX):
                 stack.callback(asyncio.create_task(never()).cancel)
             await asyncio.sleep(0.01)
             async with asyncio.timeout(20), handshakes.place():
@@ -89,7 +89,7 @@ def test_no_handshake_begins_for_a_client_that_has_left() -> None:
     events: asyncio.Queue[str] = asyncio.Queue()
 
     class Port(TlsPort):
-        def admits(self, arrival: Arrival) -> bool:
+        def try_admit(self, arrival: IncomingConnection) -> bool:
             return True
 
         def context(self) -> ssl.SSLContext:
@@ -99,7 +99,7 @@ def test_no_handshake_begins_for_a_client_that_has_left() -> None:
             events.put_nowait(problem)
 
     async def serve(listener: socket.socket) -> str:
-        with closing(Port(listener, Handshakes(), 60)):
+        with closing(Port(listener, HandshakeLimiter(), 60)):
             return await events.get()
 
     with socket.create_server(("127.0.0.1", 0)) as listener:

@@ -17,7 +17,7 @@ from streambus_protocol import ApiKey, HandshakeRequest, encode_frame, encode_me
 from tests.broker.conftest import config_for
 from tests.broker.raw import RawClient
 from tests.broker.secured import Certificates
-from tests.cluster.calm import CalmCluster
+from tests.cluster.calm import ScriptedCluster
 from tests.cluster.hosts import PORT, Host, Hosts
 
 if TYPE_CHECKING:
@@ -38,8 +38,8 @@ class LowLimitHosts(Hosts):
         return replace(config, queued_bytes_max=MIB, connections_max=CONNECTIONS_MAX)
 
 
-def tight_cluster() -> CalmCluster:
-    cluster = CalmCluster(1)
+def tight_cluster() -> ScriptedCluster:
+    cluster = ScriptedCluster(1)
     cluster.hosts = LowLimitHosts(cluster.simulation, cluster.shape)
     return cluster
 

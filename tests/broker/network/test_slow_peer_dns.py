@@ -7,18 +7,18 @@ import socket
 from typing import Any
 
 from streambus_broker.network.peers import connect
-from tests.cluster.calm import CalmCluster
+from tests.cluster.calm import ScriptedCluster
 
 
 def test_a_broker_is_reached_behind_a_slow_resolver_and_a_dead_address() -> None:
-    cluster = CalmCluster(1)
+    cluster = ScriptedCluster(1)
 
     async def script() -> None:
         await cluster.ready()
         node = cluster.controller().node
         assert node is not None
-        assert node.me is not None
-        host, port = node.me.host, node.me.port
+        assert node.registration is not None
+        host, port = node.registration.host, node.registration.port
 
         async def resolve(*_: object, **__: object) -> Any:
             await asyncio.sleep(5)  # the first name server is down

@@ -8,31 +8,33 @@ from types import SimpleNamespace
 
 import pytest
 
-from streambus_broker.network.calls import TURN_S, Turn, in_thread
-from streambus_broker.network.steps import at_once, collected, ordered
+from streambus_broker.network.calls import TIME_SLICE_S, TimeSlice, run_in_thread
+from streambus_broker.network.steps import collect_in_steps, run_to_completion, sort_in_steps
 
 
 def slow_turn():
     """A turn that is over whenever it reads its clock."""
-    clock = itertools.count(0, 2 * TURN_S)
-    return Turn(SimpleNamespace(turn_queue=asyncio.Lock()), clock.__next__)
+    clock = itertools.count(0, 2 * TIME_SLICE_S)
+    return TimeSlice(SimpleNamespace(turn_queue=asyncio.Lock()), clock.__next__)
 
 
 @pytest.mark.parametrize("count", [0, 1_000, 2_345])
 def test_ordered_is_a_stable_sort(count):
     items = Random(1).sample(range(count), count)
-    assert at_once(ordered(items, lambda each: each % 7)) == sorted(items, key=lambda e: e % 7)
+    assert run_to_completion(sort_in_steps(items, lambda each: each % 7)) == sorted(
+        items, key=lambda e: e % 7
+    )
 
 
 def test_a_short_computation_needs_no_task():
-    assert slow_turn().start(collected(range(3))) == [0, 1, 2]
+    assert slow_turn().start(collect_in_steps(range(3))) == [0, 1, 2]
 
 
 def test_long_computations_alternate():
     order = []
 
     async def both():
-        work = (collected(map(order.append, name * 200)) for name in "ab")
+        work = (collect_in_steps(map(order.append, name * 200)) for name in "ab")
         return await asyncio.gather(*(slow_turn().start(each) for each in work))
 
     assert list(map(len, asyncio.run(both()))) == [200, 200]
@@ -42,5 +44,5 @@ def test_long_computations_alternate():
 def test_in_thread_raises_the_error_and_restores_the_switch_interval():
     before_s = sys.getswitchinterval()
     with pytest.raises(ZeroDivisionError):
-        asyncio.run(in_thread(divmod, 1, 0))
+        asyncio.run(run_in_thread(divmod, 1, 0))
     assert sys.getswitchinterval() == pytest.approx(before_s, abs=1e-5)

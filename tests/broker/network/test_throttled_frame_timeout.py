@@ -54,6 +54,6 @@ def test_all_records_are_stored(tmp_path: Path, limit: str) -> None:
             writer.socket.sendall(request_of(10_000) + last[:20])  # a pause of four seconds
             wait_until(lambda: node.server.quota_pauses > 0)
             writer.socket.sendall(last[20:])
-            log, closed_for = node.logs["t", 0], node.server.closed_for
+            log, closed_for = node.logs["t", 0], node.server.close_counts
             wait_until(lambda: log.next_offset == 2 or limit in closed_for)
             assert log.next_offset == 2

@@ -6,7 +6,7 @@ import time
 from itertools import pairwise
 
 from streambus_broker.embedded import EmbeddedBroker
-from streambus_broker.network.calls import TURN_S
+from streambus_broker.network.calls import TIME_SLICE_S
 from streambus_protocol import (
     HealthRequest,
     HealthResponse,
@@ -55,4 +55,4 @@ def test_multiple_costly_requests_are_interleaved() -> None:
         loop.call_soon_threadsafe(watch)
         client.socket.sendall(b"".join(client.encode(request) for _ in range(requests)))
         wait_until(lambda: len(used_s) == ROUNDS)
-    assert min(after - before for before, after in pairwise(used_s)) < TURN_S
+    assert min(after - before for before, after in pairwise(used_s)) < TIME_SLICE_S

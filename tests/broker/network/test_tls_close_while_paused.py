@@ -94,7 +94,7 @@ def test_nothing_is_served_once_the_broker_has_ended_the_connection(stage: Stage
     stage.call(connection.hold_requests)
     stage.writer.produce("t", b"v", acks=0)
     stage.call(lambda: None)  # the TLS layer reads ahead in this turn
-    stage.call(lambda: connection.server.close_for(connection, "revoked", ""))
+    stage.call(lambda: connection.server.close_with_reason(connection, "revoked", ""))
     stage.call(connection.release_requests)
     assert stage.stored_at_the_end() == 0
 

@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 def counters(broker: EmbeddedBroker) -> dict[str, int]:
     running = broker.broker
     assert running is not None
-    return running.node.server.closed_for
+    return running.node.server.close_counts
 
 
 def lives(broker: EmbeddedBroker) -> bool:
@@ -252,7 +252,7 @@ def test_unfinished_frames_keep_to_the_budget(tmp_path: Path) -> None:
         server = broker.broker.node.server
         wait_until(lambda: server.reading_paused > 0)
         assert server.held_bytes < 8 << 20  # the oldest frame is never paused
-        wait_until(lambda: server.closed_for.get("frame_timeout") == 4)
+        wait_until(lambda: server.close_counts.get("frame_timeout") == 4)
         wait_until(lambda: server.held_bytes == 0)
         assert lives(broker)
         for hog in hogs:

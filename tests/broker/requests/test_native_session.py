@@ -111,13 +111,13 @@ def test_deletion_ends_the_wait_and_removes_the_slots(running, reader):
 
 def test_changed_permissions_end_the_session(running, reader, writer):
     writer.produce("t", b"secret")
-    running.broker.pipeline.use_rules(Stage("authorise"))
+    running.broker.pipeline.set_authorizer(Stage("authorise"))
     try:
         assert (reader.poll(), reader.epoch) == ({}, 0)
         reader.ask([0])
         assert "refused" in reader.receive().detail
     finally:
-        running.broker.pipeline.use_rules(None)
+        running.broker.pipeline.set_authorizer(None)
 
 
 def test_wrong_epoch_ends_the_session(reader):

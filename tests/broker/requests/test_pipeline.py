@@ -58,7 +58,7 @@ class Stage:
     def authorise(self, connection: Connection, operation: Operation, resource: Resource) -> None:
         self._pass("authorise", (operation, resource))
 
-    def shows(self, connection: Connection, resource: Resource) -> bool:
+    def is_visible(self, connection: Connection, resource: Resource) -> bool:
         return True
 
     def meter(self, connection: Connection) -> Meter | None:
@@ -83,13 +83,13 @@ def test_each_api_is_refused_at_each_stage(
     request = data.draw(messages(api.request))
     for stage in STAGES:
         rules = Stage(stage)
-        broker.pipeline.use_rules(rules)
+        broker.pipeline.set_authorizer(rules)
         try:
             if stage == "authorise" and not _names_something(broker, api.key, request):
                 continue
             answer = client.call(request, api.version_max)
         finally:
-            broker.pipeline.use_rules(None)
+            broker.pipeline.set_authorizer(None)
         assert (answer.error, answer.detail) == (
             ErrorCode.INVALID_REQUEST,
             f"refused to {stage}",
@@ -104,7 +104,7 @@ def traced() -> Iterator[tuple[EmbeddedBroker, InMemorySpanExporter]]:
     with EmbeddedBroker() as embedded:
         assert embedded.broker is not None
         embedded.broker.node.server.tracer = Traces(1, SimpleSpanProcessor(spans))
-        embedded.broker.pipeline.trace()
+        embedded.broker.pipeline.enable_tracing()
         yield embedded, spans
 
 
@@ -148,12 +148,12 @@ def test_rule_change_applies_to_fast_paths_immediately(
     for _ in range(3):
         assert client.produce("lanes", b"v").error == 0
         assert client.fetch("lanes", 0).error == 0
-    broker.pipeline.use_rules(Stage("authorise"))
+    broker.pipeline.set_authorizer(Stage("authorise"))
     try:
         with pytest.raises(AttributeError, match="partitions"):  # the request as a whole is refused
             client.produce("lanes", b"v")
         with pytest.raises(AttributeError, match="partitions"):
             client.fetch("lanes", 0)
     finally:
-        broker.pipeline.use_rules(None)
+        broker.pipeline.set_authorizer(None)
     assert client.produce("lanes", b"v").base_offset == 3

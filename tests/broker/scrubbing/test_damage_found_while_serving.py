@@ -11,20 +11,20 @@ import asyncio
 import pytest
 
 from streambus_broker.errors import StoredStateError
-from streambus_broker.quorum.identity import load_identity, note_damage
+from streambus_broker.quorum.identity import load_identity, mark_corrupt
 from streambus_storage import CorruptionError, LSMTree
 from streambus_storage.testing import SimulatedWorld
-from tests.cluster.calm import CalmCluster
-from tests.support.clients import Writing
+from tests.cluster.calm import ScriptedCluster
+from tests.support.clients import ProducerProfile
 
 
 def test_broker_that_finds_corruption_is_rebuilt_and_in_sync_again() -> None:
-    cluster = CalmCluster(1)
+    cluster = ScriptedCluster(1)
 
     async def script() -> None:
         await cluster.ready()
         await cluster.clients.create_topic(replication_factor=3)
-        writing = asyncio.create_task(cluster.clients.produce(0, Writing("all", 50)))
+        writing = asyncio.create_task(cluster.clients.produce(0, ProducerProfile("all", 50)))
         await asyncio.sleep(1.0)
         host = cluster.hosts.hosts[2]
         host.damaged = True  # the operator will be told to empty this disk
@@ -46,12 +46,12 @@ def test_broker_that_finds_corruption_is_rebuilt_and_in_sync_again() -> None:
 
 def test_corrupt_records_found_by_merges_are_repaired() -> None:
     """The broker kept retrying the merge and stopped accepting records (steady seed 101)."""
-    cluster = CalmCluster(1)
+    cluster = ScriptedCluster(1)
 
     async def script() -> None:
         await cluster.ready()
         await cluster.clients.create_topic(replication_factor=3)
-        writing = asyncio.create_task(cluster.clients.produce(0, Writing("all", 50)))
+        writing = asyncio.create_task(cluster.clients.produce(0, ProducerProfile("all", 50)))
         await asyncio.sleep(1.0)
         host = cluster.hosts.hosts[2]
         assert host.node is not None
@@ -66,7 +66,9 @@ def test_corrupt_records_found_by_merges_are_repaired() -> None:
         tree.put(b"\xff", b"")  # now there is something to merge it with
         with pytest.raises(CorruptionError):
             tree.compact()
-        await cluster.until(lambda: scrubber.mended and not scrubber.findings, "it is mended")
+        await cluster.until(
+            lambda: scrubber.repaired_count and not scrubber.findings, "it is mended"
+        )
         tree.compact()
         assert tree.background_error is None
         assert host.process is first, "it serves all the time"
@@ -82,7 +84,7 @@ async def _meet(node: object, error: CorruptionError) -> None:
     node.storage.failed("read", error)  # type: ignore[attr-defined]  # a node of the cluster
 
 
-def _in_sync(cluster: CalmCluster, node_id: int) -> bool:
+def _in_sync(cluster: ScriptedCluster, node_id: int) -> bool:
     node = cluster.hosts.hosts[1].node
     assert node is not None
     return all(node_id in replica.record.in_sync for replica in node.replicas.values())
@@ -92,6 +94,6 @@ def test_directory_marked_as_corrupt_is_refused() -> None:
     world = SimulatedWorld(1)
     meta, data = (LSMTree.open(f"/{name}", world.options()) for name in ("meta", "data"))
     load_identity(meta, data, "/", 1, world.random)
-    note_damage(meta, "/data/000001.sst at byte 12: a block is damaged")
+    mark_corrupt(meta, "/data/000001.sst at byte 12: a block is damaged")
     with pytest.raises(StoredStateError, match=r"found damaged: .* at byte 12"):
         load_identity(meta, data, "/", 1, world.random)

@@ -10,19 +10,19 @@ import asyncio
 
 import pytest
 
-from tests.cluster.calm import CalmCluster
+from tests.cluster.calm import ScriptedCluster
 from tests.cluster.losses import restore_tree
-from tests.support.clients import Writing
+from tests.support.clients import ProducerProfile
 
 
 @pytest.mark.parametrize("has_snapshot", [False, True])
 def test_broker_that_finds_corruption_at_startup_is_rebuilt(has_snapshot) -> None:
-    cluster = CalmCluster(1)
+    cluster = ScriptedCluster(1)
 
     async def script() -> None:
         await cluster.ready()
         await cluster.clients.create_topic(replication_factor=3)
-        writing = asyncio.create_task(cluster.clients.produce(0, Writing("all", 50)))
+        writing = asyncio.create_task(cluster.clients.produce(0, ProducerProfile("all", 50)))
         await asyncio.sleep(3.0)
         host = cluster.hosts.hosts[2]
         assert host.node is not None
@@ -54,7 +54,7 @@ def test_a_broker_whose_metadata_log_has_lost_its_end_is_rebuilt() -> None:
     It said that its node was in quarantine, and not that its directory has to be emptied (simulated
     seed 8001027).
     """
-    cluster = CalmCluster(2)
+    cluster = ScriptedCluster(2)
 
     async def script() -> None:
         await cluster.ready()

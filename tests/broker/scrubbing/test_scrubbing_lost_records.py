@@ -31,6 +31,6 @@ def test_scrub_continues_past_lost_records(tmp_path: Path) -> None:
 
         wait_until(lambda: len(scrubber.findings) == 2 or "scrub" in broker.jobs.failing)
         assert len(scrubber.findings) == 2, broker.jobs.failing
-        before = scrubber.done_ms
-        wait_until(lambda: scrubber.done_ms > before, "a whole round")
+        before = scrubber.last_completed_ms
+        wait_until(lambda: scrubber.last_completed_ms > before, "a whole round")
         assert scrubber.found == 2

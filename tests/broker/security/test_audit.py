@@ -10,15 +10,15 @@ import pytest
 
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_broker.errors import RefusedError
-from streambus_broker.requests.audit import note_head
+from streambus_broker.requests.audit import checkpoint_audit_head
 from streambus_broker.requests.authorizer import Callers, Operation
 from streambus_broker.security.audit import AuditLog
 from streambus_broker.security.tally import (
-    KINDS_MAX,
-    QUIET_S,
+    DISTINCT_EVENTS_MAX,
     REFUSALS_PER_CALLER_MAX,
+    WINDOW_S,
     Event,
-    Tally,
+    EventDeduplicator,
 )
 from streambus_broker.telemetry.logs import LogSink
 from streambus_client import Admin, Producer
@@ -182,7 +182,7 @@ def test_verify_detects_tampering(audited: Audited, tmp_path: Path) -> None:
 
     async def note() -> None:
         await audit.sync()
-        await note_head(audit, running.node, running.quorum)
+        await checkpoint_audit_head(audit, running.node, running.quorum)
 
     asyncio.run_coroutine_threadsafe(note(), running.node.loop).result(20)
     [check] = audited.admin.verify_audit()
@@ -212,7 +212,7 @@ def tell_the_cluster(embedded: EmbeddedBroker) -> None:
         audit = running.node.server.audit
         assert audit is not None
         await audit.sync()
-        await note_head(audit, running.node, running.quorum)
+        await checkpoint_audit_head(audit, running.node, running.quorum)
 
     asyncio.run_coroutine_threadsafe(note(), running.node.loop).result(20)
 
@@ -296,7 +296,7 @@ def test_a_full_disk_refuses_changes_and_counts_the_rest() -> None:
         audit = on_disk(disk)
         first = audit.number
         disk.capacity_bytes = disk.used_bytes
-        audit.note("login", None, "10.0.0.1", "certificate")
+        audit.log_event("login", None, "10.0.0.1", "certificate")
         with pytest.raises(RefusedError, match="changes are rejected while the audit log"):
             audit.begin_change(None, "10.0.0.1", "create_topics", {})
         assert (audit.number, audit.lost) == (first, 2)
@@ -390,36 +390,36 @@ def test_oldest_files_are_deleted_and_the_rest_is_intact() -> None:
 
 
 def test_tally_logs_the_first_event_and_counts_the_rest() -> None:
-    tally = Tally()
+    tally = EventDeduplicator()
     refused = Event("refusal", "user bob", "10.0.0.1", "produce topic t")
-    assert tally.is_new(refused, 0.0) == refused
-    assert [tally.is_new(refused, 1.0) for _ in range(5)] == [None] * 5
-    assert list(tally.ended(QUIET_S - 1)) == []
-    assert list(tally.ended(QUIET_S)) == [(refused, 5)]
-    assert tally.is_new(refused, QUIET_S) == refused
+    assert tally.record(refused, 0.0) == refused
+    assert [tally.record(refused, 1.0) for _ in range(5)] == [None] * 5
+    assert list(tally.pop_expired(WINDOW_S - 1)) == []
+    assert list(tally.pop_expired(WINDOW_S)) == [(refused, 5)]
+    assert tally.record(refused, WINDOW_S) == refused
 
 
 def test_many_distinct_names_do_not_fill_the_log() -> None:
-    tally = Tally()
+    tally = EventDeduplicator()
     told = [
-        tally.is_new(Event("refusal", "user bob", "10.0.0.1", f"topic {number}"), 0.0)
-        for number in range(10 * KINDS_MAX)
+        tally.record(Event("refusal", "user bob", "10.0.0.1", f"topic {number}"), 0.0)
+        for number in range(10 * DISTINCT_EVENTS_MAX)
     ]
     assert sum(each is not None for each in told) == REFUSALS_PER_CALLER_MAX + 1
     login = Event("login", "user eve", "10.0.0.2", "certificate")
-    assert tally.is_new(login, 0.0) == login, "the events of others keep their names"
-    counted = 10 * KINDS_MAX - REFUSALS_PER_CALLER_MAX - 1
-    assert list(tally.ended(QUIET_S)) == [(("refusal", "user bob", "", "others"), counted)]
+    assert tally.record(login, 0.0) == login, "the events of others keep their names"
+    counted = 10 * DISTINCT_EVENTS_MAX - REFUSALS_PER_CALLER_MAX - 1
+    assert list(tally.pop_expired(WINDOW_S)) == [(("refusal", "user bob", "", "others"), counted)]
 
 
 def test_many_distinct_addresses_do_not_fill_the_log() -> None:
-    tally = Tally()
+    tally = EventDeduplicator()
     told = [
-        tally.is_new(Event("no_login", "", f"::{number}", "wrong"), 0.0)
-        for number in range(10 * KINDS_MAX)
+        tally.record(Event("no_login", "", f"::{number}", "wrong"), 0.0)
+        for number in range(10 * DISTINCT_EVENTS_MAX)
     ]
-    assert sum(each is not None for each in told) == KINDS_MAX + 1
-    assert max(count for _, count in tally.ended(QUIET_S)) == 9 * KINDS_MAX - 1
+    assert sum(each is not None for each in told) == DISTINCT_EVENTS_MAX + 1
+    assert max(count for _, count in tally.pop_expired(WINDOW_S)) == 9 * DISTINCT_EVENTS_MAX - 1
 
 
 def test_broker_without_certificates_has_no_audit_log(broker: EmbeddedBroker) -> None:

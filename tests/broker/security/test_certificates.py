@@ -15,12 +15,12 @@ import typer
 
 from streambus_broker.commands.certificates import renew, rotate
 from streambus_broker.embedded import EmbeddedBroker
-from streambus_broker.requests.certificates import Renewal
+from streambus_broker.requests.certificates import CertificateRenewer
 from streambus_broker.security.authority import (
     BROKER_DAYS,
     USER_DAYS,
     Authority,
-    make_request,
+    make_csr,
     write_files,
 )
 from streambus_broker.security.credentials import Credentials, CredentialsError
@@ -48,7 +48,7 @@ def check(broker: EmbeddedBroker) -> None:
     assert running is not None
     node, credentials = running.node, running.node.server.credentials
     assert credentials is not None
-    renewal = Renewal(node, running.quorum, credentials, running.logger("broker"))
+    renewal = CertificateRenewer(node, running.quorum, credentials, running.logger("broker"))
     asyncio.run_coroutine_threadsafe(renewal.check(), node.loop).result(20)
 
 
@@ -117,7 +117,7 @@ def test_renewed_certificate_names_its_owner_regardless_of_request(tmp_path: Pat
     write_files(certificates.path / "broker-1", certificates.authority.files())
     bob = certificates.user("bob")
     with EmbeddedBroker(config_for(tmp_path / "data", security=folder)) as broker:
-        request, key = make_request()
+        request, key = make_csr()
         with RawClient(broker.address, tls=bob.context()) as client:
             answer = client.call(RenewCertificateRequest(request))
             assert client.call(RenewCertificateRequest(b"nonsense")).error
@@ -177,7 +177,7 @@ def test_health_and_log_report_an_unrenewed_certificate(tmp_path: Path) -> None:
     credentials = Credentials(certificates.broker(1), 1)
     now_ms = int(dt.datetime.now(dt.UTC).timestamp() * 1000)
     assert "expires in 9 days" in credentials.problem(now_ms)
-    assert credentials.is_due(now_ms)
+    assert credentials.needs_renewal(now_ms)
     assert not credentials.problem(now_ms - 10 * 86_400_000)
 
 

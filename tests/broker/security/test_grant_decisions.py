@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from streambus_broker.controller import state_machine
 from streambus_broker.controller.commands import AlterGrants, decode_command, encode_command
-from streambus_broker.controller.grants import Grant, may, parse_grant
+from streambus_broker.controller.grants import Grant, grants_allow, parse_grant
 from streambus_broker.controller.state import ClusterState
 from streambus_broker.errors import RefusedError
 from streambus_broker.security.principal import Principal
@@ -23,19 +23,19 @@ def test_user_manager_cannot_become_an_administrator() -> None:
         "role:chiefs": (parse_grant("admin"),),
     }
     desk, chief = Principal("d", "user", "help"), Principal("d", "user", "chief")
-    assert may(grants, desk, "manage", "user", "bob")
+    assert grants_allow(grants, desk, "manage", "user", "bob")
     for target in ("admin", "chief"):
-        assert not may(grants, desk, "manage", "user", target)
-        assert may(grants, chief, "manage", "user", target)
-    assert not may(grants, desk, "manage", "grants")
+        assert not grants_allow(grants, desk, "manage", "user", target)
+        assert grants_allow(grants, chief, "manage", "user", target)
+    assert not grants_allow(grants, desk, "manage", "grants")
 
 
 def test_transaction_is_a_separate_resource() -> None:
     grants = {"bob": (parse_grant("write transaction:pay-*"), parse_grant("write t"))}
     bob = Principal("d", "user", "bob")
-    assert may(grants, bob, "write", "transaction", "pay-1")
-    assert not may(grants, bob, "write", "transaction", "t")
-    assert not may(grants, bob, "write", "topic", "pay-1")
+    assert grants_allow(grants, bob, "write", "transaction", "pay-1")
+    assert not grants_allow(grants, bob, "write", "transaction", "t")
+    assert not grants_allow(grants, bob, "write", "topic", "pay-1")
 
 
 def test_invalid_grants_are_refused() -> None:

@@ -28,7 +28,7 @@ from streambus_broker.controller.commands import (
 from streambus_broker.controller.state import ClusterState
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_broker.errors import RefusedError
-from streambus_broker.security.attempts import PLACES, Attempts, network_of
+from streambus_broker.security.attempts import SLOTS_PER_ADDRESS, LoginRateLimiter, network_of
 from streambus_client import (
     Admin,
     AsyncAdmin,
@@ -99,7 +99,7 @@ def world(tmp_path_factory: pytest.TempPathFactory) -> Iterator[World]:
 def _forgiven(world: World) -> None:
     """Clear the delays caused by failed logins in earlier tests."""
     assert world.running.broker is not None
-    world.running.broker.logins.attempts = Attempts()
+    world.running.broker.logins.attempts = LoginRateLimiter()
 
 
 # --- getting in --------------------------------------------------------------------------------
@@ -450,11 +450,11 @@ def test_invalid_user_is_refused(command: Any, problem: str) -> None:
 
 
 def test_password_guessing_is_delayed_without_affecting_others() -> None:
-    attempts = Attempts()
+    attempts = LoginRateLimiter()
     waits = [attempts.failed("10.0.0.1", now) for now in range(8)]
     assert waits == sorted(waits)
     assert waits[0] < 0.2 < 4 < waits[-1] <= 5
-    for _ in range(PLACES):
+    for _ in range(SLOTS_PER_ADDRESS):
         attempts.failed("10.0.0.1", 8.0)
     assert not attempts.may_try("10.0.0.1", 8.1)
     assert attempts.may_try("10.0.0.2", 8.1)

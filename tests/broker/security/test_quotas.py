@@ -10,7 +10,7 @@ import anyio
 import pytest
 
 from streambus_broker.controller.grants import parse_grant
-from streambus_broker.controller.quotas import NO_LIMIT, quota_of
+from streambus_broker.controller.quotas import NO_LIMIT, effective_quota
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_broker.requests.meters import BYTES_IN, CHANGES, Meter
 from streambus_client import Admin, AsyncProducer, Consumer, Producer, TopicPartition
@@ -213,19 +213,19 @@ def test_quota_precedence_is_user_then_role_then_default() -> None:
         "role:one": {BYTES_IN: 20},
         "role:two": {BYTES_IN: 30},
     }
-    assert quota_of(quotas, grants, "bob") == {BYTES_IN: 30, CHANGES: 5}
-    assert quota_of(quotas, grants, "carol") == {BYTES_IN: 10, CHANGES: 5}
-    assert quota_of(quotas, grants, "admin") == {}
+    assert effective_quota(quotas, grants, "bob") == {BYTES_IN: 30, CHANGES: 5}
+    assert effective_quota(quotas, grants, "carol") == {BYTES_IN: 10, CHANGES: 5}
+    assert effective_quota(quotas, grants, "admin") == {}
     own = quotas | {"bob": {BYTES_IN: NO_LIMIT}, "admin": {CHANGES: 1}}
-    assert quota_of(own, grants, "bob") == {CHANGES: 5}
-    assert quota_of(own, grants, "admin") == {CHANGES: 1}
+    assert effective_quota(own, grants, "bob") == {CHANGES: 5}
+    assert effective_quota(own, grants, "admin") == {CHANGES: 1}
 
 
 def test_a_meter_holds_its_rate_over_time() -> None:
     meter = Meter({BYTES_IN: 1000})
     now_s, sent = 0.0, 0
     while now_s < 100:
-        meter.spend(BYTES_IN, 700, now_s)
+        meter.charge(BYTES_IN, 700, now_s)
         sent += 700
-        now_s += meter.wait_ms(now_s) / 1000
+        now_s += meter.throttle_time_ms(now_s) / 1000
     assert 100_000 <= sent <= 102_000

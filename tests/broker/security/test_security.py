@@ -414,7 +414,7 @@ def test_broker_starts_only_with_its_own_complete_certificates(
     certificates: Certificates, tmp_path: Path
 ) -> None:
     folder = certificates.broker(7)
-    assert Credentials(folder, 7).own.name == "7"
+    assert Credentials(folder, 7).principal.name == "7"
     with pytest.raises(CredentialsError, match="belongs to broker 7, and this is broker 8"):
         Credentials(folder, 8)
     (tmp_path / "security").mkdir()

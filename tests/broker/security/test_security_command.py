@@ -72,7 +72,7 @@ def test_certificates_for_more_brokers_and_users(
     security = tmp_path / "streambus-data" / "security"
     streambus(environment, tmp_path, "security", "issue", "3@127.0.0.1")
     for node in (2, 3):
-        assert Credentials(str(security / f"broker-{node}"), node).own.name == str(node)
+        assert Credentials(str(security / f"broker-{node}"), node).principal.name == str(node)
     streambus(environment, tmp_path, "security", "issue", "alice")
     assert (security / "user-alice" / "client.crt").exists()
     for wrong in ("a/b", "x@host", "4@"):

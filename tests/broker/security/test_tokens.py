@@ -29,7 +29,7 @@ from tests.broker.security.test_logins import World
 
 pytest.importorskip("jwt", reason="hatch run test has PyJWT")
 
-from streambus_broker.security.tokens import IssuerKeys, Tokens, TokensError, fetch
+from streambus_broker.security.tokens import IssuerKeys, TokensError, TokenVerifier, fetch
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -83,18 +83,18 @@ def settings_of(keys: object) -> dict[str, str]:
 
 
 @pytest.fixture(scope="module")
-def tokens(keys_file: Path) -> Tokens:
+def tokens(keys_file: Path) -> TokenVerifier:
     config = BrokerConfig(**settings_of(keys_file))  # type: ignore[arg-type]  # by keyword
-    return Tokens(config, lambda: int(time.time() * 1000))
+    return TokenVerifier(config, lambda: int(time.time() * 1000))
 
 
 # --- accepted tokens ---------------------------------------------------------------------------
 
 
-def test_valid_token_identifies_the_user_until_it_expires(tokens: Tokens) -> None:
+def test_valid_token_identifies_the_user_until_it_expires(tokens: TokenVerifier) -> None:
     now = int(time.time())
-    assert tokens.evaluate(token_of(exp=now + 60)) == ("shop", b"", (now + 60) * 1000)
-    assert tokens.evaluate(token_of(aud=["other", AUDIENCE], iat=now, jti="x")).user == "shop"
+    assert tokens.verify(token_of(exp=now + 60)) == ("shop", b"", (now + 60) * 1000)
+    assert tokens.verify(token_of(aud=["other", AUDIENCE], iat=now, jti="x")).user == "shop"
 
 
 @pytest.mark.parametrize(
@@ -115,7 +115,7 @@ def test_unknown_key_type_does_not_affect_other_keys(
     assert keys.find("strange") is None
 
 
-def test_token_from_another_library_is_accepted(tokens: Tokens) -> None:
+def test_token_from_another_library_is_accepted(tokens: TokenVerifier) -> None:
     pytest.importorskip("joserfc", reason="hatch run test has joserfc")
     from joserfc import jwk, jwt
 
@@ -132,7 +132,7 @@ def test_token_from_another_library_is_accepted(tokens: Tokens) -> None:
         claims = {"iss": ISSUER, "aud": AUDIENCE, "sub": "shop", "exp": now + 60}
         header = {"alg": algorithm, "kid": key_id}
         signed = jwt.encode(header, claims, kind.import_key(pem))
-        assert tokens.evaluate(signed).user == "shop"
+        assert tokens.verify(signed).user == "shop"
 
 
 # --- rejected tokens ---------------------------------------------------------------------------
@@ -189,22 +189,22 @@ HOSTILE: dict[str, Callable[[], str]] = {
 
 
 @pytest.mark.parametrize("what", HOSTILE)
-def test_invalid_token_is_refused(tokens: Tokens, what: str) -> None:
+def test_invalid_token_is_refused(tokens: TokenVerifier, what: str) -> None:
     token = HOSTILE[what]()
     with pytest.raises(SaslError) as caught:
-        tokens.evaluate(token)
+        tokens.verify(token)
     assert not token or token not in str(caught.value)
 
 
 @given(st.data())
-def test_tampered_token_is_refused(tokens: Tokens, data: st.DataObject) -> None:
+def test_tampered_token_is_refused(tokens: TokenVerifier, data: st.DataObject) -> None:
     good = token_of()
     at = data.draw(st.integers(0, len(good) - 2))  # the last character has bits to spare
     other = data.draw(st.characters(codec="ascii"))
     if other == good[at]:
         return
     with pytest.raises(SaslError):
-        tokens.evaluate(good[:at] + other + good[at + 1 :])
+        tokens.verify(good[:at] + other + good[at + 1 :])
 
 
 @given(st.binary(max_size=300))
@@ -220,10 +220,10 @@ def test_any_message_is_a_token_or_refused(data: bytes) -> None:
 
 def test_clock_four_years_ahead_refuses_an_old_token(keys_file: Path) -> None:
     config = BrokerConfig(**settings_of(keys_file))  # type: ignore[arg-type]  # by keyword
-    ahead = Tokens(config, lambda: int((time.time() + 4 * YEAR_S) * 1000))
+    ahead = TokenVerifier(config, lambda: int((time.time() + 4 * YEAR_S) * 1000))
     with pytest.raises(SaslError, match="has expired"):
-        ahead.evaluate(token_of())
-    assert ahead.evaluate(token_of(exp=int(time.time()) + 4 * YEAR_S + 60)).user == "shop"
+        ahead.verify(token_of())
+    assert ahead.verify(token_of(exp=int(time.time()) + 4 * YEAR_S + 60)).user == "shop"
 
 
 # --- keys --------------------------------------------------------------------------------------

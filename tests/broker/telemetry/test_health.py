@@ -2,13 +2,13 @@ from __future__ import annotations
 
 import pytest
 
-from streambus_broker.telemetry.health import Facts, Health, evaluate
+from streambus_broker.telemetry.health import Health, HealthInputs, evaluate_health
 
-GOOD = Facts(1000, True, False, None, False, 0.01, 0.1, 5, 100, 0)
+GOOD = HealthInputs(1000, True, False, None, False, 0.01, 0.1, 5, 100, 0)
 
 
 def judged(**facts: object) -> Health:
-    return evaluate(GOOD._replace(**facts))  # type: ignore[arg-type]  # by keyword
+    return evaluate_health(GOOD._replace(**facts))  # type: ignore[arg-type]  # by keyword
 
 
 def test_a_healthy_broker_is_live_and_ready() -> None:

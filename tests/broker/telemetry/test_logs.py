@@ -6,12 +6,12 @@ import io
 import json
 import logging
 
-from streambus_broker.telemetry.logs import LibraryMessages, LogSink
+from streambus_broker.telemetry.logs import LibraryLogHandler, LogSink
 
 
 def test_warnings_of_libraries_are_lines_of_the_brokers_log() -> None:
     stream = io.StringIO()
-    handler = LibraryMessages(LogSink(stream, lambda: 0).logger("broker", {"broker": "info"}))
+    handler = LibraryLogHandler(LogSink(stream, lambda: 0).logger("broker", {"broker": "info"}))
     library = logging.getLogger("streambus_storage.some_part")
     library.addHandler(handler)
     try:

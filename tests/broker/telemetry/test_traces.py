@@ -37,7 +37,7 @@ def test_a_request_continues_the_trace_of_its_frame(
     collected: tuple[Traces, InMemorySpanExporter],
 ) -> None:
     traces, exporter = collected
-    with traces.request(CONTEXT, ApiKey.FETCH), traces.handling(ApiKey.FETCH):
+    with traces.request(CONTEXT, ApiKey.FETCH), traces.handler_span(ApiKey.FETCH):
         pass
     (span,) = exporter.get_finished_spans()
     assert span.name == "streambus fetch"
@@ -63,9 +63,9 @@ def test_a_request_without_a_context_and_one_that_fails_have_spans(
 ) -> None:
     traces, exporter = collected
 
-    with traces.handling(ApiKey.METADATA):
+    with traces.handler_span(ApiKey.METADATA):
         pass
-    with pytest.raises(ValueError, match="wrong"), traces.handling(9999):
+    with pytest.raises(ValueError, match="wrong"), traces.handler_span(9999):
         raise ValueError("wrong")
     metadata, failed = exporter.get_finished_spans()
     assert (metadata.name, metadata.parent) == ("streambus metadata", None)

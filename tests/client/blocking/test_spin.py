@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from streambus_client._blocking._spin import BACKOFF_REQUESTS, Spin, may_spin
+from streambus_client._blocking._spin import BACKOFF_REQUESTS, BusyPoll, may_spin
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -26,18 +26,18 @@ def pair() -> Iterator[Pair]:
 
 def test_spin_receives_available_data(pair: Pair) -> None:
     ours, theirs = pair
-    spin = Spin()
+    spin = BusyPoll()
     for number in range(3):
         theirs.sendall(b"answer %d" % number)
         assert spin.receive(ours, 100) == b"answer %d" % number
-    assert spin.rest == 0
+    assert spin.skip_count == 0
     theirs.close()
     assert spin.receive(ours, 100) == b"", "the end of the stream is seen too"
 
 
 def test_unsuccessful_spin_ends_and_backs_off(pair: Pair) -> None:
     ours, theirs = pair
-    spin = Spin()
+    spin = BusyPoll()
     began = time.monotonic()
     assert spin.receive(ours, 100) is None
     assert time.monotonic() - began < 5, "the bound is 100 µs; this machine may be busy"

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from streambus_client._cli import BUILT_IN, elsewhere
+from streambus_client._cli import BUILT_IN, find_plugin_commands
 from streambus_client._cli._help import subcommands
 from streambus_client._cli._runner import load_command
 from tests.client.cli.test_command_line import streambus
@@ -18,7 +18,11 @@ if TYPE_CHECKING:
 
 TYPER_TARGETS = {
     **{name: target for name, (target, _) in BUILT_IN.items()},
-    **{name: target for name, target in elsewhere().items() if "run_arguments" not in target},
+    **{
+        name: target
+        for name, target in find_plugin_commands().items()
+        if "run_arguments" not in target
+    },
 }
 
 OURS = {*BUILT_IN, "migrate"}

@@ -2,7 +2,12 @@
 
 from __future__ import annotations
 
-from streambus_client._cli._output import explained, table_lines, typed, without_empty
+from streambus_client._cli._output import (
+    drop_empty_columns,
+    format_setting,
+    table_lines,
+    to_json_value,
+)
 
 ROWS = [
     {"node_id": 1, "host": "127.0.0.1", "rack": None, "voter": True, "replicas": (1, 2)},
@@ -36,18 +41,18 @@ def test_wide_table_becomes_blocks_without_splitting_words() -> None:
 
 
 def test_special_value_minus_one_is_explained() -> None:
-    assert explained("retention_bytes", "-1") == "-1 (no limit)"
-    assert explained("retention_bytes", "1") == "1"
-    assert explained("default_partitions", "-1") == "-1"
+    assert format_setting("retention_bytes", "-1") == "-1 (no limit)"
+    assert format_setting("retention_bytes", "1") == "1"
+    assert format_setting("default_partitions", "-1") == "-1"
 
 
 def test_uninformative_columns_are_omitted() -> None:
     rows = [{"a": 1, "b": None, "c": None}, {"a": 2, "b": None, "c": 0}]
-    assert without_empty(rows) == [{"a": 1, "c": None}, {"a": 2, "c": 0}]
+    assert drop_empty_columns(rows) == [{"a": 1, "c": None}, {"a": 2, "c": 0}]
 
 
 def test_machine_output_has_numbers_and_booleans() -> None:
-    assert [typed(each) for each in ("60000", "-1", "true", "delete", "1.5", "-")] == [
+    assert [to_json_value(each) for each in ("60000", "-1", "true", "delete", "1.5", "-")] == [
         60000,
         -1,
         True,

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from streambus_client._cli._positions import Last, parse_place, parse_time
+from streambus_client._cli._positions import LastRecords, parse_position, parse_time
 from streambus_client._types import Timestamp
 
 if TYPE_CHECKING:
@@ -43,13 +43,13 @@ def at(hour: int, minute: int = 0, second: int = 0, *, day: int = 17) -> Timesta
         ("end", "latest"),
         ("latest", "latest"),
         ("17", 17),
-        ("-10", Last(10)),
+        ("-10", LastRecords(10)),
         ("@-5m", at(16, 35)),
         ("@now", at(16, 40)),
     ],
 )
 def test_positions_are_parsed(text: str, place: object) -> None:
-    assert parse_place(text, NOW) == place
+    assert parse_position(text, NOW) == place
 
 
 @pytest.mark.parametrize(
@@ -85,4 +85,4 @@ def test_time_unit_is_inferred_from_magnitude() -> None:
 )
 def test_invalid_position_error_lists_valid_forms(text: str) -> None:
     with pytest.raises(ValueError, match=r"-5m|-N"):
-        parse_place(text, NOW)
+        parse_position(text, NOW)

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from tests.client.both import SHELLS, Shell, ready, run_on
+from tests.client.both import SHELLS, ClientFactory, maybe_await, run_on
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -19,7 +19,7 @@ def test_consumer_keeps_undo_state_of_last_call_only(
 ) -> None:
     topic = new_topic()
 
-    async def scenario(shell: Shell) -> None:
+    async def scenario(shell: ClientFactory) -> None:
         async with (
             shell.producer(address, acks=1) as producer,
             shell.consumer(
@@ -27,8 +27,8 @@ def test_consumer_keeps_undo_state_of_last_call_only(
             ) as consumer,
         ):
             for _ in range(20):
-                await ready(producer.send(topic, b""))
-                while not await ready(consumer.poll(timeout=40)):
+                await maybe_await(producer.send(topic, b""))
+                while not await maybe_await(consumer.poll(timeout=40)):
                     pass
             assert len(consumer._core.fetcher.undo) <= 1
 

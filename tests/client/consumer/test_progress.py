@@ -13,7 +13,7 @@ from streambus_client._consumer.progress import Progress
 def test_ranges_hold_exactly_the_finished_offsets(seed):
     random, progress, finished = Random(seed), Progress(0), set()
     for _ in range(60):
-        progress.hand(0, 50)
+        progress.deliver_range(0, 50)
         start = random.randrange(40)
         if start > progress.done_to and random.random() < 0.1:
             progress.move(start)

@@ -152,11 +152,11 @@ def test_partitions_pinned_to_leader_are_fetched_separately() -> None:
 def test_fast_path_expires_with_replica_choice() -> None:
     fetcher = make_one()
     place = fetcher.readers[TopicPartition("t", 0)].place
-    assert place.settled_until(5.0) == float("inf")
+    assert place.expires_at(5.0) == float("inf")
     fetcher.answered(ask(fetcher, 1), sent_on(2), 0.0)
-    assert place.settled_until(5.0) == PERIOD_S
+    assert place.expires_at(5.0) == PERIOD_S
     fetcher.answered(ask(fetcher, 2), refused(ErrorCode.NOT_LEADER), 0.0)
-    assert 0 < place.settled_until(0.0) <= 0.1
+    assert 0 < place.expires_at(0.0) <= 0.1
 
 
 def test_rack_must_be_string() -> None:

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from streambus_client.errors import InvalidArgumentError
-from tests.client.both import ready
-from tests.client.stage import Stage, both
+from tests.client.both import maybe_await
+from tests.client.stage import GroupHarness, both
 
 
 @both
@@ -22,8 +22,8 @@ def test_seek_is_rejected_in_handler_but_allowed_in_callback(shell: str) -> None
 
         members.append(consumer)
         with pytest.raises(InvalidArgumentError, match="run is already in progress"):
-            await ready(consumer.run(handle, order="partition"))
+            await maybe_await(consumer.run(handle, order="partition"))
 
-    with Stage() as stage:
-        stage.play(shell, scenario, on_assigned=lambda _: members[0].seek("t", 0, 3))
+    with GroupHarness() as stage:
+        stage.run(shell, scenario, on_assigned=lambda _: members[0].seek("t", 0, 3))
         assert stage.committed() == {0: 3}

@@ -10,11 +10,11 @@ import asyncio
 from random import Random
 
 from streambus_client import AsyncAdmin, AsyncConsumer, AsyncProducer, Record
-from tests.cluster.calm import CalmCluster
+from tests.cluster.calm import ScriptedCluster
 
 
 def test_backlog_adds_no_delay_to_handlers() -> None:
-    cluster = CalmCluster(3)
+    cluster = ScriptedCluster(3)
     address = cluster.hosts.bootstrap
 
     async def script() -> None:

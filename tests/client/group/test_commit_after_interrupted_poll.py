@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from tests.client.interrupting import interrupted
-from tests.client.stage import Stage
+from tests.client.stage import GroupHarness
 
 if TYPE_CHECKING:
     from streambus_client import Record
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 @pytest.mark.parametrize("then", ["commit", "poll and commit", "end of the transaction"])
 def test_only_delivered_records_are_committed(then: str) -> None:
-    with Stage(records=2000) as stage, stage.member() as consumer:
+    with GroupHarness(records=2000) as stage, stage.member() as consumer:
         seen: list[Record] = consumer.poll(1, timeout=30)
         consumer.commit()
         for step in count(1):

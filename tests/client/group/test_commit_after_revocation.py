@@ -10,22 +10,22 @@ from typing import Any
 import pytest
 
 from streambus_client.errors import PartitionLostError
-from tests.client.both import ready
-from tests.client.stage import Stage, both, take
+from tests.client.both import maybe_await
+from tests.client.stage import GroupHarness, both, take
 
 
 @both
 def test_commit_raises_partition_lost_once(shell: str) -> None:
-    with Stage(partitions=2) as stage:
+    with GroupHarness(partitions=2) as stage:
 
         async def scenario(consumer: Any) -> None:
             await take(consumer, 20)
-            stage.rival()
+            stage.idle_member()
             while len(consumer.assignment()) > 1:
-                await ready(consumer.poll(timeout=0.05))
+                await maybe_await(consumer.poll(timeout=0.05))
             with pytest.raises(PartitionLostError):
-                await ready(consumer.commit())
-            await ready(consumer.commit())
+                await maybe_await(consumer.commit())
+            await maybe_await(consumer.commit())
 
-        stage.play(shell, scenario, commit="manual")
+        stage.run(shell, scenario, commit="manual")
         assert sorted(stage.committed().values()) == [0, 10]

@@ -9,14 +9,14 @@ import threading
 from typing import Any
 
 from streambus_client import Consumer, TopicPartition
-from tests.client.both import ready
-from tests.client.stage import WAIT_S_MAX, Stage, both, until
+from tests.client.both import maybe_await
+from tests.client.stage import WAIT_S_MAX, GroupHarness, both, until
 from tests.support.waiting import wait_until
 
 
 @both
 def test_dead_letter_is_stored_before_revocation(shell: str) -> None:
-    with Stage(partitions=2, records=1) as stage:
+    with GroupHarness(partitions=2, records=1) as stage:
         stage.admin.create_topic("dead")
         begun: list[int] = []
         joining = threading.Lock()
@@ -26,7 +26,7 @@ def test_dead_letter_is_stored_before_revocation(shell: str) -> None:
                 with joining:
                     begun.append(record.partition)
                     if len(begun) == 2:
-                        stage.rival()
+                        stage.idle_member()
 
             def is_asked_back() -> bool:
                 return len(begun) == 2 and len(consumer.health().partitions) == 1
@@ -47,9 +47,9 @@ def test_dead_letter_is_stored_before_revocation(shell: str) -> None:
                 fail(record)
 
             handler = blocking if shell == "blocking" else awaiting
-            await ready(consumer.run(handler, workers=2, dead_letters="dead"))
+            await maybe_await(consumer.run(handler, workers=2, dead_letters="dead"))
 
-        stage.play(shell, scenario)
+        stage.run(shell, scenario)
         assert stage.committed() == {0: 1, 1: 1}
         with Consumer(stage.address, "dead", start="earliest") as reader:
             letters = reader.poll(1, timeout=10) + reader.poll(1, timeout=10)

@@ -31,13 +31,13 @@ def test_assign_and_revoke_between_heartbeats() -> None:
         stays, leaves = Member(client, "stays", **PATIENT), Member(client, "leaves", **PATIENT)
         share(stays, leaves)
         assert broker.broker is not None
-        coordinator = broker.broker.coordinators.last_of("g")
+        coordinator = broker.broker.coordinators.latest_for_group("g")
         assert coordinator is not None
         leaves.beat(ConsumerGroupHeartbeatRequest("g", "leaves", -1))
         wait_until(lambda: len(coordinator.shard.groups["g"].owned["stays"]) == 4)
         comes = Member(client, "comes", **PATIENT)
         others = [Member(client, name, **PATIENT) for name in "ab"]
-        wait_until(lambda: len(coordinator.sessions("g").asked_back) == 3)
+        wait_until(lambda: len(coordinator.sessions("g").revocation_deadlines) == 3)
         share(stays, comes, *others)
 
 
@@ -50,9 +50,9 @@ def test_assign_and_revoke_across_coordinator_change() -> None:
         with connect(broker) as client:
             first.client = second.client = client
             assert broker.broker is not None
-            coordinator = broker.broker.coordinators.last_of("g")
+            coordinator = broker.broker.coordinators.latest_for_group("g")
             assert coordinator is not None
-            wait_until(lambda: coordinator.sessions("g").asked_back)
+            wait_until(lambda: coordinator.sessions("g").revocation_deadlines)
             owned = (TopicPartitions(first.topic_id, (0, 1, 2, 3)),)
             full = first.first._replace(member_epoch=first.epoch, topic_partitions=owned)
             for _ in range(2):

@@ -22,7 +22,7 @@ from streambus_client.errors import (
     TopicNotFoundError,
 )
 from streambus_protocol import COORDINATION_TOPIC
-from tests.client.both import SHELLS, Shell, ready, run_on
+from tests.client.both import SHELLS, ClientFactory, maybe_await, run_on
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -48,7 +48,7 @@ def fill(address: str, topic: str, count: int, first: int = 0) -> None:
 async def some(consumer: Any) -> list[Any]:
     """Poll until there are records."""
     with anyio.fail_after(WAIT_S_MAX):
-        while not (records := await ready(consumer.poll(timeout=1.0))):
+        while not (records := await maybe_await(consumer.poll(timeout=1.0))):
             await anyio.sleep(0)
     return list(records)
 
@@ -58,7 +58,7 @@ async def gather(consumer: Any, count: int) -> list[int]:
     found: list[int] = []
     with anyio.fail_after(WAIT_S_MAX):
         while len(found) < count:
-            found += [int(record.value) for record in await ready(consumer.poll(timeout=0.1))]
+            found += [int(record.value) for record in await maybe_await(consumer.poll(timeout=0.1))]
             await anyio.sleep(0)
     return found
 
@@ -70,7 +70,7 @@ def test_members_share_partitions_and_survivor_takes_over(
     topic, group = new_topic(partitions=4), group_name()
     fill(address, topic, 100)
 
-    async def scenario(clients: Shell) -> None:
+    async def scenario(clients: ClientFactory) -> None:
         assigned: list[TopicPartition] = []
         revoked: list[TopicPartition] = []
         options = {"group": group, "start": "earliest"}
@@ -82,21 +82,21 @@ def test_members_share_partitions_and_survivor_takes_over(
             async with clients.consumer(address, topic, **options) as two:
                 with anyio.fail_after(WAIT_S_MAX):
                     while len(two.assignment()) < 2:
-                        await ready(one.poll(timeout=0.05))
-                        await ready(two.poll(timeout=0.05))
+                        await maybe_await(one.poll(timeout=0.05))
+                        await maybe_await(two.poll(timeout=0.05))
                 assert sorted([*one.assignment(), *two.assignment()]) == sorted(assigned[:4])
                 assert sorted(revoked) == sorted(two.assignment())
                 fill(address, topic, 100, first=100)
                 with anyio.fail_after(WAIT_S_MAX):
                     while len(found) < 200:
                         for each in (one, two):
-                            records = await ready(each.poll(timeout=0.05))
+                            records = await maybe_await(each.poll(timeout=0.05))
                             found += [int(record.value) for record in records]
-                await ready(two.commit())
+                await maybe_await(two.commit())
             fill(address, topic, 100, first=200)
             found += await gather(one, 100)
-            await ready(one.commit())
-            committed = await ready(one.committed())
+            await maybe_await(one.commit())
+            committed = await maybe_await(one.committed())
             assert sum(committed.values()) == 300
             assert one.health().ok
         assert sorted(found) == list(range(300))
@@ -111,7 +111,7 @@ def test_record_is_done_when_next_one_is_requested(
     topic, group = new_topic(), group_name()
     fill(address, topic, 20)
 
-    async def scenario(clients: Shell) -> None:
+    async def scenario(clients: ClientFactory) -> None:
         with pytest.raises(ZeroDivisionError):
             async with (
                 clients.consumer(address, topic, group=group, start="earliest") as consumer,
@@ -120,7 +120,7 @@ def test_record_is_done_when_next_one_is_requested(
                 async for record in records:
                     1 // (7 - int(record.value))
         async with clients.consumer(address, topic, group=group) as consumer:
-            assert await ready(consumer.committed()) == {TopicPartition(topic, 0): 7}
+            assert await maybe_await(consumer.committed()) == {TopicPartition(topic, 0): 7}
             assert (await gather(consumer, 1))[0] == 7
 
     run_on(shell, scenario)
@@ -133,7 +133,7 @@ def test_done_records_after_gap_are_not_redelivered(
     topic, group = new_topic(), group_name()
     fill(address, topic, 10)
 
-    async def scenario(clients: Shell) -> None:
+    async def scenario(clients: ClientFactory) -> None:
         options: Any = {"group": group, "commit": "manual", "start": "earliest"}
         async with clients.consumer(address, topic, **options) as consumer:
             records = await some(consumer)
@@ -143,9 +143,9 @@ def test_done_records_after_gap_are_not_redelivered(
                     consumer.done(record)
         async with clients.consumer(address, topic, **options) as consumer:
             assert await gather(consumer, 2) == [2, 5]
-            await ready(consumer.commit())
+            await maybe_await(consumer.commit())
         async with clients.consumer(address, topic, **options) as consumer:
-            assert await ready(consumer.poll(timeout=0.3)) == []
+            assert await maybe_await(consumer.poll(timeout=0.3)) == []
 
     run_on(shell, scenario)
 
@@ -159,7 +159,7 @@ def test_workers_keep_key_order_and_dead_letter_failures(
     handled: dict[bytes | None, list[int]] = {}
     tries = 0
 
-    async def scenario(clients: Shell) -> None:
+    async def scenario(clients: ClientFactory) -> None:
         async with clients.consumer(address, topic, group=group, start="earliest") as consumer:
 
             def handle(record: Record) -> None:
@@ -174,17 +174,17 @@ def test_workers_keep_key_order_and_dead_letter_failures(
 
             retry = Retry(3, wait_ms=5)
             with anyio.fail_after(WAIT_S_MAX):
-                await ready(consumer.run(handle, workers=8, retry=retry, dead_letters=dead))
+                await maybe_await(consumer.run(handle, workers=8, retry=retry, dead_letters=dead))
         assert tries == 3
         for number, key in enumerate((b"0", b"1", b"2", b"3", b"4")):
             assert handled[key] == [each for each in range(number, 200, 5) if each != 50]
         async with clients.consumer(address, dead, start="earliest") as consumer:
-            (record,) = await ready(consumer.poll(timeout=WAIT_S_MAX))
+            (record,) = await maybe_await(consumer.poll(timeout=WAIT_S_MAX))
             headers = dict(record.headers)
             assert (record.value, headers["streambus.topic"]) == (b"50", topic.encode())
             assert headers["streambus.error"] == b"ValueError: fifty"
         async with clients.consumer(address, topic, group=group) as consumer:
-            assert await ready(consumer.poll(timeout=0.3)) == []
+            assert await maybe_await(consumer.poll(timeout=0.3)) == []
 
     run_on(shell, scenario)
 
@@ -197,7 +197,7 @@ def test_records_left_by_run_reach_next_run_or_poll(
     topic = new_topic(partitions=2)
     fill(address, topic, 300)
 
-    async def scenario(clients: Shell) -> None:
+    async def scenario(clients: ClientFactory) -> None:
         seen: set[int] = set()
         async with clients.consumer(
             address, topic, group=group_name(), start="earliest"
@@ -213,13 +213,15 @@ def test_records_left_by_run_reach_next_run_or_poll(
                     consumer.stop()
 
             with pytest.raises(ValueError, match="the first"):
-                await ready(consumer.run(handle, order="partition"))
+                await maybe_await(consumer.run(handle, order="partition"))
             with anyio.fail_after(WAIT_S_MAX):
-                await ready(consumer.run(handle, order="partition"))
+                await maybe_await(consumer.run(handle, order="partition"))
                 while len(seen) < 300:
-                    seen.update(int(each.value) for each in await ready(consumer.poll(timeout=0.1)))
-            await ready(consumer.commit())
-            assert sum((await ready(consumer.committed())).values()) == 300
+                    seen.update(
+                        int(each.value) for each in await maybe_await(consumer.poll(timeout=0.1))
+                    )
+            await maybe_await(consumer.commit())
+            assert sum((await maybe_await(consumer.committed())).values()) == 300
 
     run_on(shell, scenario)
 
@@ -231,14 +233,14 @@ def test_permanent_handler_failure_ends_run_and_redelivers_record(
     topic, group = new_topic(), group_name()
     fill(address, topic, 10)
 
-    async def scenario(clients: Shell) -> None:
+    async def scenario(clients: ClientFactory) -> None:
         def handle(record: Record) -> None:
             if record.value == b"3":
                 raise ValueError("three")
 
         async with clients.consumer(address, topic, group=group, start="earliest") as consumer:
             with pytest.raises(ValueError, match="three"), anyio.fail_after(WAIT_S_MAX):
-                await ready(consumer.run(handle, order="partition"))
+                await maybe_await(consumer.run(handle, order="partition"))
         async with clients.consumer(address, topic, group=group) as consumer:
             assert (await gather(consumer, 1))[0] == 3
 
@@ -252,7 +254,7 @@ def test_slow_member_loses_partitions_and_rejoins_on_poll(
     topic, group = new_topic(partitions=2), group_name()
     fill(address, topic, 20)
 
-    async def scenario(clients: Shell) -> None:
+    async def scenario(clients: ClientFactory) -> None:
         revoked: list[TopicPartition] = []
         options: Any = {"group": group, "start": "earliest", "commit": "manual"}
         async with clients.consumer(
@@ -263,15 +265,15 @@ def test_slow_member_loses_partitions_and_rejoins_on_poll(
                 found: list[bytes] = []
                 with anyio.fail_after(WAIT_S_MAX):
                     while len(found) < 20:  # all of it, although the first one had some in hand
-                        polled = await ready(other.poll(timeout=0.1))
+                        polled = await maybe_await(other.poll(timeout=0.1))
                         found += [record.value for record in polled]
                         await anyio.sleep(0.01)
                 with pytest.raises(PartitionLostError):
                     slow.done(records[0])
                 with anyio.fail_after(WAIT_S_MAX):
                     while not slow.assignment() or not revoked:
-                        await ready(slow.poll(timeout=0.05))
-                        await ready(other.poll(timeout=0.05))
+                        await maybe_await(slow.poll(timeout=0.05))
+                        await maybe_await(other.poll(timeout=0.05))
 
     run_on(shell, scenario)
 
@@ -282,23 +284,23 @@ def test_unsupported_group_operations_are_reported(
 ) -> None:
     topic, group = new_topic(), group_name()
 
-    async def scenario(clients: Shell) -> None:
+    async def scenario(clients: ClientFactory) -> None:
         async with clients.consumer(address, topic) as alone:
             for refused in (alone.commit, alone.committed):
                 with pytest.raises(InvalidArgumentError, match="group="):
-                    await ready(refused())
+                    await maybe_await(refused())
             assert alone.health().ok
         async with clients.consumer(address, topic, group=group, member_name="left") as one:
-            await ready(one.poll(timeout=0.2))
+            await maybe_await(one.poll(timeout=0.2))
             with pytest.raises(InvalidArgumentError, match="assigned by the group"):
                 one.assign([(topic, 0)])
             async with clients.consumer(address, topic, group=group, member_name="left") as two:
                 with pytest.raises(MemberExistsError, match="is already active"):
-                    await ready(two.poll(timeout=WAIT_S_MAX))
+                    await maybe_await(two.poll(timeout=WAIT_S_MAX))
         for missing in ("missing", "miss*"):
             async with clients.consumer(address, missing, group=group_name()) as consumer:
                 with pytest.raises(TopicNotFoundError, match="no topic matches"):
-                    await ready(consumer.poll(timeout=WAIT_S_MAX))
+                    await maybe_await(consumer.poll(timeout=WAIT_S_MAX))
 
     run_on(shell, scenario)
 
@@ -402,11 +404,11 @@ def test_held_heartbeat_is_not_overdue(
 ) -> None:
     topic = new_topic()
 
-    async def scenario(clients: Shell) -> None:
+    async def scenario(clients: ClientFactory) -> None:
         async with clients.consumer(address, topic, group=group_name()) as consumer:
             deadline = time.monotonic() + 3.5  # a heartbeat is held for 3 seconds
             while time.monotonic() < deadline:
-                await ready(consumer.poll(timeout=0.5))
+                await maybe_await(consumer.poll(timeout=0.5))
 
     run_on(shell, scenario)
     assert "waiting for" not in caplog.text

@@ -15,7 +15,7 @@ import pytest
 from streambus_client._aio import _heartbeats as async_heartbeats
 from streambus_client._blocking import _heartbeats as blocking_heartbeats
 from tests.client.interrupting import Interruption, interrupted
-from tests.client.stage import WAIT_S_MAX, Stage, take
+from tests.client.stage import WAIT_S_MAX, GroupHarness, take
 
 
 @pytest.fixture(autouse=True)
@@ -31,7 +31,7 @@ def test_a_commit_after_an_exception_from_a_signal_handler() -> None:
         kept[:] = [Interruption()]
         raise kept[-1]
 
-    with Stage(records=2000) as stage, stage.member(commit="manual") as consumer:
+    with GroupHarness(records=2000) as stage, stage.member(commit="manual") as consumer:
         for step in count(1):
             assert consumer.poll(1, timeout=30)
             place = interrupted(consumer.commit, step, interrupt)
@@ -61,5 +61,5 @@ def test_a_commit_after_a_cancelled_one() -> None:
         await consumer.commit(timeout=600)
         assert kept
 
-    with Stage() as stage:
-        stage.play("asyncio", scenario)
+    with GroupHarness() as stage:
+        stage.run("asyncio", scenario)

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 import anyio
 
-from tests.client.stage import Stage, take, until
+from tests.client.stage import GroupHarness, take, until
 
 if TYPE_CHECKING:
     import pytest
@@ -37,8 +37,8 @@ def test_on_assigned_repeats_after_cancellation(caplog: pytest.LogCaptureFixture
         assert "has to allow for it" in caplog.text, "a timeout that is too short would starve it"
         assert (await take(consumer, 1))[0].offset == 7
 
-    with Stage() as stage:
-        stage.play("asyncio", scenario, on_assigned=on_assigned)
+    with GroupHarness() as stage:
+        stage.run("asyncio", scenario, on_assigned=on_assigned)
 
 
 def test_on_assigned_repeats_after_ctrl_c() -> None:
@@ -49,7 +49,7 @@ def test_on_assigned_repeats_after_ctrl_c() -> None:
             raise interruptions.pop()
         consumer.seek(*partitions[0], 7)
 
-    with Stage() as stage, stage.member(on_assigned=on_assigned) as consumer:
+    with GroupHarness() as stage, stage.member(on_assigned=on_assigned) as consumer:
         with suppress(KeyboardInterrupt):
             consumer.poll(timeout=30)
         assert consumer.poll(timeout=30)[0].offset == 7
@@ -69,10 +69,10 @@ def test_repeated_on_assigned_omits_revoked_partition() -> None:
         with anyio.CancelScope() as scope:
             scopes.append(scope)
             await take(consumer, 1)
-        stage.rival()
+        stage.idle_member()
         await until(lambda: len(consumer._member.group.membership.claims) == 1)
         await take(consumer, 1)
         assert told == [consumer.assignment()]
 
-    with Stage(partitions=2) as stage:
-        stage.play("asyncio", scenario, on_assigned=on_assigned)
+    with GroupHarness(partitions=2) as stage:
+        stage.run("asyncio", scenario, on_assigned=on_assigned)

@@ -13,7 +13,7 @@ import pytest
 
 from streambus_client import Admin, AsyncConsumer, Consumer
 from streambus_client.errors import ClientClosedError, InvalidArgumentError, TopicNotFoundError
-from tests.client.both import Shell, ready, run_on
+from tests.client.both import ClientFactory, maybe_await, run_on
 from tests.client.group.test_groups import WAIT_S_MAX, fill
 from tests.client.test_lifetime import in_child
 from tests.support.waiting import wait_until
@@ -39,7 +39,7 @@ class Group:
     def play(self, shell: str, scenario: Callable[[Any], Awaitable[None]]) -> None:
         """Run a scenario with one member."""
 
-        async def with_member(clients: Shell) -> None:
+        async def with_member(clients: ClientFactory) -> None:
             with anyio.fail_after(WAIT_S_MAX):
                 async with self.member(clients.consumer) as consumer:
                     await scenario(consumer)
@@ -83,8 +83,8 @@ def test_a_commit_during_or_after_a_run_leaves_out_unhandled_records(
             return consumer.commit()
 
         with pytest.raises(ValueError, match="three"):
-            await ready(consumer.run(handle, order="partition"))
-        await ready(consumer.commit())
+            await maybe_await(consumer.run(handle, order="partition"))
+        await maybe_await(consumer.commit())
 
     group.play(shell, scenario)
     assert group.committed() == 3
@@ -95,7 +95,7 @@ def test_zero_timeout_polls_return_records(shell: str, group: Group) -> None:
     async def scenario(consumer: Any) -> None:
         found: list[Record] = []
         while len(found) < 10:
-            found += await ready(consumer.poll(timeout=0))
+            found += await maybe_await(consumer.poll(timeout=0))
             await anyio.sleep(0.01)
 
     group.play(shell, scenario)
@@ -105,10 +105,10 @@ def test_zero_timeout_polls_return_records(shell: str, group: Group) -> None:
 def test_early_stop_ends_only_next_run_and_runs_do_not_nest(shell: str, group: Group) -> None:
     async def scenario(consumer: Any) -> None:
         consumer.stop()
-        await ready(consumer.run(lambda _: 1 / 0))
+        await maybe_await(consumer.run(lambda _: 1 / 0))
         for nested in (lambda _: consumer.run(print), lambda _: consumer.poll()):
             with pytest.raises(InvalidArgumentError, match="already in progress"):
-                await ready(consumer.run(nested))
+                await maybe_await(consumer.run(nested))
 
     group.play(shell, scenario)
 
@@ -118,9 +118,9 @@ def test_run_raises_plain_errors_on_misuse(shell: str, group: Group) -> None:
     async def scenario(consumer: Any) -> None:
         consumer.subscribe("missing.*")
         with pytest.raises(InvalidArgumentError, match="loop forever"):
-            await ready(consumer.run(print, dead_letters="missing.dead"))
+            await maybe_await(consumer.run(print, dead_letters="missing.dead"))
         with pytest.raises(TopicNotFoundError):
-            await ready(consumer.run(print))
+            await maybe_await(consumer.run(print))
 
     group.play(shell, scenario)
 
@@ -134,9 +134,9 @@ def test_close_in_a_handler_commits_every_handled_record(shell: str, group: Grou
             handled.append(record)
             return consumer.close()
 
-        await ready(consumer.run(handle, order="partition"))
+        await maybe_await(consumer.run(handle, order="partition"))
         with pytest.raises(ClientClosedError):
-            await ready(consumer.poll())
+            await maybe_await(consumer.poll())
 
     group.play(shell, scenario)
     assert group.committed() == len(handled)
@@ -185,7 +185,7 @@ def test_close_ends_the_wait_of_a_member_without_partitions(shell: str, group: G
             else:
                 tasks.start_soon(reserve.close)
             with pytest.raises(ClientClosedError):
-                await ready(reserve.poll(timeout=WAIT_S_MAX / 2))
+                await maybe_await(reserve.poll(timeout=WAIT_S_MAX / 2))
 
     with group.member() as owner:
         assert owner.poll(timeout=WAIT_S_MAX)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from random import Random
 
 from streambus_client._consumer.membership import Membership
-from streambus_client._group.requests import beat
+from streambus_client._group.requests import send_heartbeat
 from streambus_client._network.operations import Call, Session
 from streambus_client._options import ClientOptions
 from streambus_protocol import (
@@ -41,7 +41,7 @@ def test_a_busy_coordinator_is_given_more_time_after_each_failure() -> None:
     )
     times = []
     for failures in range(6):
-        call = next(beat(session, membership, failures))
+        call = next(send_heartbeat(session, membership, failures))
         assert isinstance(call, Call)
         times.append(call.timeout_s - call.holds_s)
     assert times == [1.5, 3, 6, 12, 24, 24]

@@ -8,11 +8,11 @@ from __future__ import annotations
 import time
 
 from streambus_client import Consumer, Producer
-from tests.client.stage import Stage
+from tests.client.stage import GroupHarness
 
 
 def test_the_new_partition_is_read_from_its_first_record() -> None:
-    with Stage() as stage, Consumer(stage.address, "t", metadata_age_ms_max=100) as consumer:
+    with GroupHarness() as stage, Consumer(stage.address, "t", metadata_age_ms_max=100) as consumer:
         assert consumer.positions() == {("t", 0): 10}
         stage.admin.create_topic("other")
         stage.admin.alter_topic("t", partitions=2)

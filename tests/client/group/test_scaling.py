@@ -9,8 +9,8 @@ from random import Random
 import pytest
 
 from streambus_client import AsyncAdmin, AsyncConsumer, AsyncProducer, Retry
-from tests.client.stage import WAIT_S_MAX, Stage
-from tests.cluster.calm import CalmCluster
+from tests.client.stage import WAIT_S_MAX, GroupHarness
+from tests.cluster.calm import ScriptedCluster
 
 
 def lines_per_record(partitions):
@@ -21,7 +21,7 @@ def lines_per_record(partitions):
         counts[-1] += 1
         return trace
 
-    with Stage(partitions, records=0) as stage, stage.member() as consumer:
+    with GroupHarness(partitions, records=0) as stage, stage.member() as consumer:
         for _ in range(10):
             stage.producer.send("t", b"x", partition=1)
             counts.append(0)
@@ -41,7 +41,7 @@ def test_idle_partitions_add_no_work_to_poll_and_commit():
 
 def simulate(script):
     """Run a script in virtual time, with a backlog of one key in the first of two partitions."""
-    cluster = CalmCluster(3)
+    cluster = ScriptedCluster(3)
     address = cluster.hosts.bootstrap
 
     async def run():
@@ -115,7 +115,7 @@ def test_failing_key_does_not_stop_worker_threads():
         if len(good) == 2000:
             consumer.stop()
 
-    with Stage(2, records=0) as stage, stage.member() as consumer:
+    with GroupHarness(2, records=0) as stage, stage.member() as consumer:
         stage.producer.submit_many("t", [b"x"] * 2000, partition=0).result()
         consumer.run(handle, workers=4, order="partition", retry=Retry(20))
     assert (failed, good) == ({0}, list(range(2000)))

@@ -8,11 +8,11 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
-from tests.client.stage import Stage, take
+from tests.client.stage import GroupHarness, take
 
 
 def test_next_commit_rewinds_offset() -> None:
-    with Stage() as stage:
+    with GroupHarness() as stage:
 
         async def scenario(consumer: Any) -> None:
             await take(consumer, 1)
@@ -24,5 +24,5 @@ def test_next_commit_rewinds_offset() -> None:
             await committing
             await consumer.commit()
 
-        stage.play("asyncio", scenario, commit="manual")
+        stage.run("asyncio", scenario, commit="manual")
         assert stage.committed() == {0: 5}

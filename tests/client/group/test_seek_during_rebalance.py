@@ -7,25 +7,25 @@ from __future__ import annotations
 
 from typing import Any
 
-from tests.client.both import ready
-from tests.client.stage import Stage, both, until
+from tests.client.both import maybe_await
+from tests.client.stage import GroupHarness, both, until
 
 
 @both
 def test_next_owner_starts_at_seek_offset(shell: str) -> None:
-    with Stage(partitions=2) as stage:
+    with GroupHarness(partitions=2) as stage:
 
         async def scenario(consumer: Any) -> None:
             records: list[Any] = []
             while len(records) < 20:  # until one poll has the records of both partitions
                 for where in consumer.assignment():
-                    await ready(consumer.seek(*where, 0))
-                records = await ready(consumer.poll())
-            stage.rival()
+                    await maybe_await(consumer.seek(*where, 0))
+                records = await maybe_await(consumer.poll())
+            stage.idle_member()
             await until(lambda: len(consumer.health().partitions) == 1)
             for partition in (0, 1):
-                await ready(consumer.seek("t", partition, 5))
-            await ready(consumer.poll(timeout=0))
+                await maybe_await(consumer.seek("t", partition, 5))
+            await maybe_await(consumer.poll(timeout=0))
 
-        stage.play(shell, scenario)
+        stage.run(shell, scenario)
         assert stage.committed() == {0: 5, 1: 5}

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from tests.client.both import ready
-from tests.client.stage import Stage, both, take
+from tests.client.both import maybe_await
+from tests.client.stage import GroupHarness, both, take
 
 
 @both
@@ -17,12 +17,12 @@ def test_unfinished_records_are_redelivered(shell: str, to: int, again: list[int
         records = await take(consumer, 8)
         for offset in (0, 2, 6):
             consumer.done(records[offset])
-        await ready(consumer.seek("t", 0, to))
+        await maybe_await(consumer.seek("t", 0, to))
         assert [record.offset for record in await take(consumer, 10 - to)] == [*range(to, 10)]
 
     async def second(consumer: Any) -> None:
-        assert [record.offset for record in await ready(consumer.poll(timeout=20))] == again
+        assert [record.offset for record in await maybe_await(consumer.poll(timeout=20))] == again
 
-    with Stage() as stage:
-        stage.play(shell, first, commit="manual")
-        stage.play(shell, second)
+    with GroupHarness() as stage:
+        stage.run(shell, first, commit="manual")
+        stage.run(shell, second)

@@ -12,7 +12,7 @@ from streambus_client import Admin, TopicPartition
 from streambus_client.errors import TransactionStateError
 from streambus_protocol import AlterGroupRequest, GroupOffset
 from tests.broker.raw import RawClient
-from tests.client.both import SHELLS, Shell, ready, run_on
+from tests.client.both import SHELLS, ClientFactory, maybe_await, run_on
 from tests.client.group.test_groups import WAIT_S_MAX, fill, gather, group_name, some
 from tests.client.producer.test_transactions import OurError, block
 
@@ -29,7 +29,7 @@ def test_a_seek_commits_nothing_of_an_aborted_transaction(
     topic, group = new_topic(), group_name()
     fill(address, topic, 10)
 
-    async def scenario(clients: Shell) -> None:
+    async def scenario(clients: ClientFactory) -> None:
         async with (
             clients.producer(address) as producer,
             clients.consumer(address, topic, group=group, start="earliest") as consumer,
@@ -37,7 +37,7 @@ def test_a_seek_commits_nothing_of_an_aborted_transaction(
             with suppress(TransactionStateError, OurError):
                 async with block(producer.transaction(consumer)):
                     await gather(consumer, 10)
-                    await ready(consumer.seek(topic, 0, 5))  # the rest is for the next one
+                    await maybe_await(consumer.seek(topic, 0, 5))  # the rest is for the next one
                     raise OurError
         async with clients.consumer(address, topic, group=group, start="earliest") as consumer:
             assert (await some(consumer))[0].offset == 0
@@ -58,7 +58,7 @@ def test_a_member_beyond_the_end_of_the_log_starts_over(
         beyond = AlterGroupRequest(group, (GroupOffset(topic, 0, 1000),), False, False)
         assert not raw.call(beyond).error  # as if the log had lost its end
 
-    async def scenario(clients: Shell) -> None:
+    async def scenario(clients: ClientFactory) -> None:
         async with clients.consumer(
             address, topic, group=group, out_of_range="earliest"
         ) as consumer:
@@ -72,13 +72,13 @@ def test_a_member_beyond_the_end_of_the_log_starts_over(
             if way == "run":
                 gives_up = threading.Timer(WAIT_S_MAX, consumer.stop)
                 gives_up.start()
-                await ready(consumer.run(handle, order="partition"))
+                await maybe_await(consumer.run(handle, order="partition"))
                 gives_up.cancel()
                 gives_up.join()
             else:
                 handled = await gather(consumer, 10)
             assert handled == list(range(10))
-            await ready(consumer.commit())
-            assert await ready(consumer.committed()) == {where: 10}
+            await maybe_await(consumer.commit())
+            assert await maybe_await(consumer.committed()) == {where: 10}
 
     run_on(shell, scenario)

@@ -8,20 +8,20 @@ from __future__ import annotations
 import threading
 from typing import Any
 
-from tests.client.both import ready
-from tests.client.stage import Stage, both
+from tests.client.both import maybe_await
+from tests.client.stage import GroupHarness, both
 
 
 @both
 def test_a_record_after_a_long_silence_is_delivered(shell: str) -> None:
-    with Stage(records=0) as stage:
+    with GroupHarness(records=0) as stage:
         # The heartbeat that follows the handler's timeout leaves within three seconds.
         late = threading.Timer(4.0, stage.producer.send, ("t", b"late"))
 
         async def scenario(consumer: Any) -> None:
             late.start()
-            records = await ready(consumer.poll(timeout=20))
+            records = await maybe_await(consumer.poll(timeout=20))
             late.join()
             assert [record.value for record in records] == [b"late"]
 
-        stage.play(shell, scenario, handler_timeout_ms=1000)
+        stage.run(shell, scenario, handler_timeout_ms=1000)

@@ -8,7 +8,7 @@ from __future__ import annotations
 import sys
 from typing import TYPE_CHECKING, Any
 
-from tests.client.stage import WAIT_S_MAX, Stage
+from tests.client.stage import WAIT_S_MAX, GroupHarness
 from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 def test_the_heartbeat_thread_may_run_at_each_line_after_the_handler() -> None:
-    with Stage(records=1) as stage, stage.member() as consumer:
+    with GroupHarness(records=1) as stage, stage.member() as consumer:
         stage.admin.create_topic("other")
         member = consumer._member
 

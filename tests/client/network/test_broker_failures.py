@@ -23,7 +23,7 @@ from streambus_client.errors import (
     ProtocolViolationError,
     RequestTimedOutError,
 )
-from tests.client.both import Shell, ready, run_on
+from tests.client.both import ClientFactory, maybe_await, run_on
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -40,7 +40,7 @@ def test_clients_survive_broker_kill(name: str, broker_process: BrokerProcess) -
     broker = broker_process
     topic = broker.new_topic()
 
-    async def scenario(shell: Shell) -> None:
+    async def scenario(shell: ClientFactory) -> None:
         acknowledged: list[int] = []
         async with (
             shell.producer(broker.address, acks=1, **FAST) as producer,
@@ -52,19 +52,19 @@ def test_clients_survive_broker_kill(name: str, broker_process: BrokerProcess) -
                     broker.kill()
                     broker.start()
                 if number % 3:
-                    futures.append(await ready(producer.submit(topic, b"%d" % number)))
+                    futures.append(await maybe_await(producer.submit(topic, b"%d" % number)))
                 else:
-                    await ready(producer.send(topic, b"%d" % number))
+                    await maybe_await(producer.send(topic, b"%d" % number))
                     acknowledged.append(number)
                 if number == 50:
-                    assert await ready(consumer.poll(timeout=40.0))
-            await ready(producer.flush())
-            assert all([await ready(future.exception()) is None for future in futures])
-            await ready(consumer.seek(topic, 0, "earliest"))
+                    assert await maybe_await(consumer.poll(timeout=40.0))
+            await maybe_await(producer.flush())
+            assert all([await maybe_await(future.exception()) is None for future in futures])
+            await maybe_await(consumer.seek(topic, 0, "earliest"))
             seen: list[int] = []
             deadline = time.monotonic() + 30
             while len(set(seen)) < 300 and time.monotonic() < deadline:
-                seen += [int(one.value) for one in await ready(consumer.poll(timeout=1.0))]
+                seen += [int(one.value) for one in await maybe_await(consumer.poll(timeout=1.0))]
         assert list(dict.fromkeys(seen)) == list(range(300))
 
     run_on(name, scenario)
@@ -81,7 +81,7 @@ def test_idempotent_producers_write_once_across_broker_kill(
     broker = broker_process
     topic = broker.new_topic()
 
-    async def scenario(shell: Shell) -> None:
+    async def scenario(shell: ClientFactory) -> None:
         offsets: list[int] = []
         async with shell.producer(broker.address, linger_ms=1, **FAST) as producer:
             futures = []
@@ -90,15 +90,15 @@ def test_idempotent_producers_write_once_across_broker_kill(
                     broker.kill()
                     broker.start()
                 if number % 3:
-                    futures.append(await ready(producer.submit(topic, b"%d" % number)))
+                    futures.append(await maybe_await(producer.submit(topic, b"%d" % number)))
                 else:
-                    offsets.append((await ready(producer.send(topic, b"%d" % number))).offset)
-            offsets += [(await ready(future.result())).offset for future in futures]
+                    offsets.append((await maybe_await(producer.send(topic, b"%d" % number))).offset)
+            offsets += [(await maybe_await(future.result())).offset for future in futures]
         async with shell.consumer(broker.address, topic, start="earliest", **FAST) as consumer:
-            end = sum((await ready(consumer.latest())).values())
+            end = sum((await maybe_await(consumer.latest())).values())
             seen: list[int] = []
             while len(seen) < end:
-                seen += [int(one.value) for one in await ready(consumer.poll(timeout=5.0))]
+                seen += [int(one.value) for one in await maybe_await(consumer.poll(timeout=5.0))]
         assert seen == list(range(200))
         assert sorted(offsets) == list(range(200))
 
@@ -113,9 +113,9 @@ def test_send_waits_for_a_broker_that_is_late(name: str, broker_process: BrokerP
     starter = threading.Timer(0.5, broker.start)
     starter.start()
 
-    async def scenario(shell: Shell) -> None:
+    async def scenario(shell: ClientFactory) -> None:
         async with shell.producer(broker.address, acks=1, **FAST) as producer:
-            assert (await ready(producer.send(topic, b"x"))).offset == 0
+            assert (await maybe_await(producer.send(topic, b"x"))).offset == 0
 
     run_on(name, scenario)
     starter.join()
@@ -126,23 +126,23 @@ def test_stopped_broker_causes_timeouts_not_hangs(name: str, broker_process: Bro
     broker = broker_process
     topic = broker.new_topic()
 
-    async def scenario(shell: Shell) -> None:
+    async def scenario(shell: ClientFactory) -> None:
         async with shell.producer(
             broker.address, acks=1, request_timeout_ms=300, delivery_timeout_ms=1000, **FAST
         ) as producer:
-            await ready(producer.send(topic, b"0"))
+            await maybe_await(producer.send(topic, b"0"))
             broker.send(signal.SIGSTOP)
             began = time.monotonic()
-            future = await ready(producer.submit(topic, b"1"))
-            many = await ready(producer.submit_many(topic, [b"2", b"3"]))
+            future = await maybe_await(producer.submit(topic, b"1"))
+            many = await maybe_await(producer.submit_many(topic, [b"2", b"3"]))
             with pytest.raises(ClientError) as caught:
-                await ready(producer.send(topic, b"4"))
+                await maybe_await(producer.send(topic, b"4"))
             assert caught.value.retriable
-            assert isinstance(await ready(future.exception()), DeliveryTimedOutError)
-            assert isinstance(await ready(many.exception()), DeliveryTimedOutError)
+            assert isinstance(await maybe_await(future.exception()), DeliveryTimedOutError)
+            assert isinstance(await maybe_await(many.exception()), DeliveryTimedOutError)
             assert time.monotonic() - began < 30
             broker.send(signal.SIGCONT)
-            assert (await ready(producer.send(topic, b"5"))).offset >= 1
+            assert (await maybe_await(producer.send(topic, b"5"))).offset >= 1
 
     run_on(name, scenario)
 
@@ -154,22 +154,22 @@ def test_lost_connection_is_raised_without_retries(
     broker = broker_process
     topic = broker.new_topic()
 
-    async def scenario(shell: Shell) -> None:
+    async def scenario(shell: ClientFactory) -> None:
         async with shell.producer(broker.address, acks=1, retries_max=0, **FAST) as producer:
-            await ready(producer.send(topic, b"0"))
-            await ready((await ready(producer.submit(topic, b"1"))).result())
+            await maybe_await(producer.send(topic, b"0"))
+            await maybe_await((await maybe_await(producer.submit(topic, b"1"))).result())
             broker.kill()
             with pytest.raises((ConnectionLostError, RequestTimedOutError)):
-                await ready(producer.send(topic, b"2"))
-            future = await ready(producer.submit(topic, b"3"))
-            assert isinstance(await ready(future.exception()), ClientError)
+                await maybe_await(producer.send(topic, b"2"))
+            future = await maybe_await(producer.submit(topic, b"3"))
+            assert isinstance(await maybe_await(future.exception()), ClientError)
             broker.start()
             sent = None
             while sent is None:
                 with suppress(
                     NotLeaderError
                 ):  # it was not written: the broker has yet to take over
-                    sent = await ready(producer.send(topic, b"4"))
+                    sent = await maybe_await(producer.send(topic, b"4"))
             assert sent.offset == 2
 
     run_on(name, scenario)
@@ -180,13 +180,13 @@ def test_hard_close_ends_every_future(name: str, broker_process: BrokerProcess) 
     broker = broker_process
     topic = broker.new_topic()
 
-    async def scenario(shell: Shell) -> None:
+    async def scenario(shell: ClientFactory) -> None:
         async with shell.producer(broker.address, acks=1, linger_ms=60_000) as producer:
-            futures = [await ready(producer.submit(topic, b"%d" % n)) for n in range(10)]
+            futures = [await maybe_await(producer.submit(topic, b"%d" % n)) for n in range(10)]
             broker.send(signal.SIGSTOP)
-            await ready(producer.close(timeout=0.2))
+            await maybe_await(producer.close(timeout=0.2))
             for future in futures:
-                assert isinstance(await ready(future.exception()), ClientClosedError)
+                assert isinstance(await maybe_await(future.exception()), ClientClosedError)
 
     run_on(name, scenario)
 
@@ -231,10 +231,10 @@ def answers() -> Iterator[Callable[[bytes], str]]:
 def test_foreign_server_is_identified(name: str, answers: Callable[[bytes], str]) -> None:
     address = answers(b"HTTP/1.1 400 Bad Request\r\n\r\n")
 
-    async def scenario(shell: Shell) -> None:
+    async def scenario(shell: ClientFactory) -> None:
         async with shell.admin(address, request_timeout_ms=5000) as admin:
             with pytest.raises(ProtocolViolationError, match="does not speak StreamBus"):
-                await ready(admin.list_topics())
+                await maybe_await(admin.list_topics())
 
     run_on(name, scenario)
 
@@ -247,17 +247,17 @@ def test_silent_and_absent_brokers_are_unreachable(
     addresses = [silent, "127.0.0.1:1"]
     options: dict[str, Any] = {"request_timeout_ms": 300, "connect_timeout_ms": 200, **FAST}
 
-    async def scenario(shell: Shell) -> None:
+    async def scenario(shell: ClientFactory) -> None:
         async with shell.admin(addresses, **options) as admin:
             with pytest.raises(BrokerUnreachableError) as caught:
-                await ready(admin.list_topics())
+                await maybe_await(admin.list_topics())
             assert set(caught.value.reasons) == set(addresses)
         async with shell.consumer(addresses, "t", **options) as consumer:
             with pytest.raises(BrokerUnreachableError):
-                await ready(consumer.poll(timeout=0.5))
+                await maybe_await(consumer.poll(timeout=0.5))
         async with shell.producer(addresses, delivery_timeout_ms=500, **options) as producer:
             with pytest.raises(BrokerUnreachableError):
-                await ready(producer.send("t", b""))
+                await maybe_await(producer.send("t", b""))
 
     run_on(name, scenario)
 

@@ -108,7 +108,7 @@ def test_responses_match_requests_for_any_chunking(cuts: list[int], order: list[
     ]
     assert [answer.correlation_id for answer in answers] == [ids[number] for number in order]
     assert all(type(answer.message) is MetadataResponse for answer in answers)
-    assert core.waiting_count == 0
+    assert core.in_flight_count == 0
 
 
 def test_error_frame_ends_its_request_only() -> None:
@@ -142,7 +142,7 @@ def test_request_without_response_is_not_left_pending() -> None:
     core = connected()
     request = ProduceRequest(0, 1, (ProducePartition("t", 0, b""),))
     core.request(request, answered=False)
-    assert core.waiting_count == 0
+    assert core.in_flight_count == 0
 
 
 def test_correlation_ids_wrap() -> None:

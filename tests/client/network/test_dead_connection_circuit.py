@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from streambus_client import AsyncAdmin, TopicPartition
-from tests.cluster.calm import CalmCluster
+from tests.cluster.calm import ScriptedCluster
 from tests.cluster.hosts import PORT
 
 if TYPE_CHECKING:
@@ -37,7 +37,7 @@ async def is_listed(admin: AsyncAdmin) -> bool:
 def test_broker_is_not_blamed_after_power_cut(
     is_well: Callable[[AsyncAdmin], Awaitable[bool]],
 ) -> None:
-    cluster = CalmCluster(1)
+    cluster = ScriptedCluster(1)
     hosts = cluster.hosts
 
     async def script() -> None:

@@ -13,7 +13,7 @@ import anyio
 import pytest
 
 from streambus_client import Admin, AsyncConsumer, Producer
-from tests.client.both import Shell, ready, run_on
+from tests.client.both import ClientFactory, maybe_await, run_on
 from tests.client.producer.test_idempotence import SwallowingProxy, proxied, values_of
 
 if TYPE_CHECKING:
@@ -33,16 +33,16 @@ def test_producers_recover_on_new_connection(
     with Admin(address) as admin:
         admin.create_topic("t")
 
-    async def scenario(shell: Shell) -> None:
+    async def scenario(shell: ClientFactory) -> None:
         async with shell.producer(address, acks=acks) as producer:
-            await ready(producer.send("t", b"0"))
-            await ready((await ready(producer.submit("t", b"1"))).result())
+            await maybe_await(producer.send("t", b"0"))
+            await maybe_await((await maybe_await(producer.submit("t", b"1"))).result())
             began = time.monotonic()
             proxy.age += 1
-            submitted = await ready(producer.submit("t", b"2"))
-            assert (await ready(submitted.result())).offset == 2
+            submitted = await maybe_await(producer.submit("t", b"2"))
+            assert (await maybe_await(submitted.result())).offset == 2
             proxy.age += 1
-            assert (await ready(producer.send("t", b"3"))).offset == 3
+            assert (await maybe_await(producer.send("t", b"3"))).offset == 3
             assert time.monotonic() - began < ATTEMPT_S_MAX
 
     run_on(shell, scenario)
@@ -57,7 +57,7 @@ def test_consumers_and_admins_recover_on_new_connection(
     with Admin(address) as admin:
         admin.create_topic("t")
 
-    async def scenario(shell: Shell) -> None:
+    async def scenario(shell: ClientFactory) -> None:
         async with AsyncExitStack() as stack:
             enter: Callable[[Any], Any] = stack.enter_async_context
             admin = await enter(shell.admin(address))
@@ -65,13 +65,13 @@ def test_consumers_and_admins_recover_on_new_connection(
             reader = await enter(shell.consumer(address, "t", start="earliest"))
             member = await enter(shell.consumer(address, "t", group="g", start="earliest"))
             for number in range(2):
-                await ready(producer.send("t", b"%d" % number))
+                await maybe_await(producer.send("t", b"%d" % number))
                 began = time.monotonic()
                 for consumer in (reader, member):
-                    records = await ready(consumer.poll(timeout=ATTEMPT_S_MAX))
+                    records = await maybe_await(consumer.poll(timeout=ATTEMPT_S_MAX))
                     assert [record.value for record in records] == [b"%d" % number]
-                await ready(member.commit())
-                assert "t" in [each.name for each in await ready(admin.list_topics())]
+                await maybe_await(member.commit())
+                assert "t" in [each.name for each in await maybe_await(admin.list_topics())]
                 assert time.monotonic() - began < ATTEMPT_S_MAX
                 proxy.age += 1
 

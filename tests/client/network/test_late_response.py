@@ -11,10 +11,10 @@ from random import Random
 
 from streambus_client._addresses import Address
 from streambus_client._blocking._connection import BlockingConnection
-from streambus_client._blocking._pending_fetch import Flight, readable
+from streambus_client._blocking._pending_fetch import InFlightFetch, select_ready
 from streambus_client._consumer.fetch_session import FetchSession
 from streambus_client._consumer.fetcher import FetchCall
-from streambus_client._network.connection import Arrival
+from streambus_client._network.connection import ResponseTimeout
 from streambus_client._options import ClientOptions
 from streambus_protocol import FetchRequest
 
@@ -30,11 +30,11 @@ def test_late_response_is_delivered_once() -> None:
         connection = BlockingConnection(Address("127.0.0.1", node), options, None)
         connection.socket, broker = socket.socketpair()
         call = FetchCall(node, FetchRequest(0, 0, 0, ()), FetchSession(node, None))
-        late = Arrival(connection.core, began=0.0, wait_limit_s=0.0)
-        flights.append(Flight(call, connection, 0.0, late))
+        late = ResponseTimeout(connection.core, began=0.0, wait_limit_s=0.0)
+        flights.append(InFlightFetch(call, connection, 0.0, late))
         brokers.append(broker)
     brokers[0].send(b"an answer")
-    assert readable(flights, 0.0) == flights
+    assert select_ready(flights, 0.0) == flights
     for flight, broker in zip(flights, brokers, strict=True):
         flight.connection.close()
         broker.close()

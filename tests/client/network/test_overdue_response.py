@@ -20,9 +20,9 @@ from streambus_client._network.operations import (
     Call,
     LeaderCheckSchedule,
     Session,
-    at_leader,
     connect_timeout_s,
-    find_successor,
+    has_leader_changed,
+    request_leader,
 )
 from streambus_client._options import ClientOptions
 from streambus_client._types import TopicPartition
@@ -70,7 +70,7 @@ class World:
 
     def leader_check(self, answer: MetadataResponse | None, *wheres: TopicPartition) -> bool:
         """Look for a new leader; ``answer`` is another broker's response, if any."""
-        operation = find_successor(self.session, SILENT, wheres or (T0,))
+        operation = has_leader_changed(self.session, SILENT, wheres or (T0,))
         return finish(operation, answer, self)
 
 
@@ -147,7 +147,7 @@ def test_no_new_leader_is_found_if_no_broker_responds() -> None:
 def test_the_silent_broker_is_asked_last() -> None:
     world = World()
     world.now += 1
-    operation = find_successor(world.session, SILENT, (T0,))
+    operation = has_leader_changed(world.session, SILENT, (T0,))
     effect = next(operation)
     assert isinstance(effect, Call)
     assert effect.address == OTHER
@@ -156,7 +156,7 @@ def test_the_silent_broker_is_asked_last() -> None:
 def test_recent_lookup_is_not_repeated() -> None:
     world = World()
     world.now += LEADER_CHECK_PAUSE_S / 4
-    operation = find_successor(world.session, SILENT, (T0,))
+    operation = has_leader_changed(world.session, SILENT, (T0,))
     with pytest.raises(StopIteration) as end:
         next(operation)
     assert end.value.value is False
@@ -197,7 +197,7 @@ def test_no_leader_check_without_retries() -> None:
 
 def first_attempt(world: World, *, repeatable: bool, retries_max: int | None = None) -> Call:
     """The first request to the leader."""
-    operation = at_leader(
+    operation = request_leader(
         world.session, T0, MetadataRequest(()), lambda _: (0, None), world.now + 60,
         repeatable=repeatable, retries_max=retries_max,
     )  # fmt: skip

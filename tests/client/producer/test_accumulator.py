@@ -60,7 +60,7 @@ def test_next_batch_waits_for_in_flight_batch() -> None:
     follower = accumulator.peek_closed(WHERE)
     assert follower is not None
     assert follower.values == [b"1"]
-    accumulator.put_back(first, 3.0, RequestTimedOutError("late"))
+    accumulator.reenqueue(first, 3.0, RequestTimedOutError("late"))
     assert accumulator.sendable(2.9) == [], "a retry is not overtaken"
     again = accumulator.take(WHERE)
     assert again is first
@@ -86,10 +86,10 @@ def test_deadline_ends_waiting_batches_only() -> None:
     first = add(accumulator, b"1", 0.0)
     second = add(accumulator, b"2", 5.0)
     accumulator.take(WHERE)
-    assert accumulator.expired(20.0) == [], "what is under way is judged when it comes back"
-    accumulator.put_back(first, 20.0, RequestTimedOutError("late"))
-    assert accumulator.expired(12.0) == [first]
-    assert accumulator.expired(15.0) == [second]
+    assert accumulator.pop_expired(20.0) == [], "what is under way is judged when it comes back"
+    accumulator.reenqueue(first, 20.0, RequestTimedOutError("late"))
+    assert accumulator.pop_expired(12.0) == [first]
+    assert accumulator.pop_expired(15.0) == [second]
     assert accumulator.empty
 
 
@@ -207,14 +207,14 @@ class AccumulatorMachine(RuleBasedStateMachine):
             self.accumulator.acknowledge(batch, 0)
             self.written.setdefault(where, []).extend(batch.values)
         elif verdict == "retry":
-            self.accumulator.put_back(batch, self.now + 0.5, RequestTimedOutError("x"))
+            self.accumulator.reenqueue(batch, self.now + 0.5, RequestTimedOutError("x"))
         else:
             self.accumulator.fail(batch, ClientClosedError("x"))
             self.failed.setdefault(where, []).extend(batch.values)
 
     @rule()
     def expire(self) -> None:
-        for batch in self.accumulator.expired(self.now):
+        for batch in self.accumulator.pop_expired(self.now):
             where = TopicPartition(batch.topic, batch.partition)
             batch.outcome.fail(DeliveryTimedOutError("t", batch.partition, 1, None))
             self.failed.setdefault(where, []).extend(batch.values)

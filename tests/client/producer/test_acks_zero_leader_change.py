@@ -8,15 +8,15 @@ from __future__ import annotations
 import anyio
 import pytest
 
-from tests.client.both import Shell, run_on
-from tests.client.pair import Pair
+from tests.client.both import ClientFactory, run_on
+from tests.client.pair import BrokerPair
 from tests.client.stage import both
 
 
 @both
 @pytest.mark.parametrize("method", ["send", "submit"])
 def test_records_reach_the_new_leader(shell: str, method: str) -> None:
-    async def scenario(clients: Shell) -> None:
+    async def scenario(clients: ClientFactory) -> None:
         async with clients.producer(pair.address, acks=0) as producer:
 
             async def write_until_the_log_grows() -> None:
@@ -29,10 +29,10 @@ def test_records_reach_the_new_leader(shell: str, method: str) -> None:
                         await anyio.sleep(0.05)
 
             await write_until_the_log_grows()
-            pair.lead(2)
+            pair.set_leader(2)
             await anyio.sleep(1)  # records that are written later must arrive
             await write_until_the_log_grows()
 
-    with Pair() as pair:
-        pair.lead(1)
+    with BrokerPair() as pair:
+        pair.set_leader(1)
         run_on(shell, scenario)

@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from streambus_client import Consumer, Producer, Record, TopicPartition
-from streambus_client._arguments import header_bytes, headers_of
+from streambus_client._arguments import header_bytes, validate_headers
 from streambus_client._producer.burst import Burst, plain_headers
-from streambus_client._producer.core import take_record
+from streambus_client._producer.core import validate_record
 from streambus_client._producer.outcome import Outcome, Submitted
 from tests.client.interrupting import interrupted
 
@@ -213,7 +213,7 @@ def test_a_record_after_the_close_is_refused(address: str, new_topic: Callable[.
 
 @pytest.mark.parametrize("headers", [[("a", b"1"), ("a", b"")], (("é", b"22"),), {"a": b"1"}])
 def test_common_headers_match_general_path(headers: Any) -> None:
-    flat = headers_of(headers)
+    flat = validate_headers(headers)
     assert plain_headers(headers) == (tuple(flat), header_bytes(flat))
 
 
@@ -236,7 +236,7 @@ def test_burst_counts_bytes_as_general_path_and_stops_at_its_limit() -> None:
         value = bytes(rng.choice((0, 1, 50, 3_000)))
         key = rng.choice((None, b"", bytes(200)))
         headers = rng.choice((None, [("name", bytes(rng.randrange(99)))]))
-        size_bytes, _ = take_record("t", value, key, headers)
+        size_bytes, _ = validate_record("t", value, key, headers)
         fits = taken_bytes + size_bytes <= 20_000
         assert (burst.add(value, key, headers) is not None) == fits
         taken_bytes += size_bytes * fits

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from streambus_client import TopicPartition
-from streambus_client._arguments import column_of
+from streambus_client._arguments import validate_column
 from streambus_client._producer.batch import PendingBatch
 from streambus_client._producer.encoding import (
     ProduceTemplate,
@@ -74,4 +74,4 @@ def test_wrong_types_are_reported() -> None:
     with pytest.raises(InvalidArgumentError, match="value is str, not bytes; encode it first"):
         encode_record("text", None, None, 1, 0)  # type: ignore[arg-type]  # the point
     with pytest.raises(InvalidArgumentError, match=r"values\[2\] is str, not bytes; encode it"):
-        column_of("values", [b"", None, "x"])
+        validate_column("values", [b"", None, "x"])

@@ -22,9 +22,9 @@ from streambus_broker.log.producers import ProducerStates, SequenceError
 from streambus_client import Admin, Consumer, Producer
 from streambus_client._network.operations import Session
 from streambus_client._options import ClientOptions, ProducerOptions
-from streambus_client._producer.core import OneRecord, ProducerCore, send_one
+from streambus_client._producer.core import ProducerCore, SingleRecord, send_one
 from streambus_client._producer.encoding import encode_pending
-from streambus_client._producer.idempotence import EPOCH_MAX, Sequencer, Verdict, classify
+from streambus_client._producer.idempotence import EPOCH_MAX, SequenceOutcome, Sequencer, classify
 from streambus_client._types import TopicPartition
 from streambus_client.errors import ClientError, ConnectionLostError, InvalidArgumentError
 from streambus_protocol import (
@@ -37,7 +37,7 @@ from streambus_protocol import (
     encode_batch,
     read_batch_header,
 )
-from tests.client.both import SHELLS, Shell, ready, run_on
+from tests.client.both import SHELLS, ClientFactory, maybe_await, run_on
 from tests.client.producer.test_sender import Clock, learn
 from tests.support.ports import free_ports
 
@@ -53,48 +53,48 @@ WHERE = TopicPartition("t", 0)
 
 def test_sequences_count_records_and_reset_each_epoch() -> None:
     sequencer = Sequencer(7)
-    assert sequencer.stamp(WHERE, 3) == (7, 0, 0)
-    assert sequencer.stamp(WHERE, 2**31 - 4) == (7, 0, 3)
-    assert sequencer.stamp(WHERE, 2) == (7, 0, 2**31 - 1)
-    assert sequencer.stamp(WHERE, 1) == (7, 0, 1), "after the last number comes 0"
+    assert sequencer.assign_sequence(WHERE, 3) == (7, 0, 0)
+    assert sequencer.assign_sequence(WHERE, 2**31 - 4) == (7, 0, 3)
+    assert sequencer.assign_sequence(WHERE, 2) == (7, 0, 2**31 - 1)
+    assert sequencer.assign_sequence(WHERE, 1) == (7, 0, 1), "after the last number comes 0"
     other = TopicPartition("t", 1)
-    assert sequencer.stamp(other, 1) == (7, 0, 0)
-    sequencer.restart(WHERE)
-    assert sequencer.stamp(WHERE, 1) == (7, 1, 0)
-    assert sequencer.stamp(other, 1) == (7, 0, 1), "an epoch belongs to a partition"
+    assert sequencer.assign_sequence(other, 1) == (7, 0, 0)
+    sequencer.bump_epoch(WHERE)
+    assert sequencer.assign_sequence(WHERE, 1) == (7, 1, 0)
+    assert sequencer.assign_sequence(other, 1) == (7, 0, 1), "an epoch belongs to a partition"
 
 
 def test_a_sequencer_ends_with_its_last_epoch() -> None:
     sequencer = Sequencer(7, EPOCH_MAX - 1)
-    sequencer.stamp(WHERE, 1)
-    sequencer.restart(WHERE)
+    sequencer.assign_sequence(WHERE, 1)
+    sequencer.bump_epoch(WHERE)
     assert not sequencer.exhausted
-    sequencer.restart(WHERE)
+    sequencer.bump_epoch(WHERE)
     assert sequencer.exhausted
 
 
 def test_producer_id_used_by_another_writer_is_abandoned() -> None:
     sequencer = Sequencer(7)
-    sequencer.stamp(WHERE, 1)
-    sequencer.refused(WHERE, ErrorCode.UNKNOWN_PRODUCER_ID)
+    sequencer.assign_sequence(WHERE, 1)
+    sequencer.on_rejected(WHERE, ErrorCode.UNKNOWN_PRODUCER_ID)
     assert not sequencer.exhausted
-    sequencer.refused(WHERE, ErrorCode.INVALID_PRODUCER_EPOCH)
+    sequencer.on_rejected(WHERE, ErrorCode.INVALID_PRODUCER_EPOCH)
     assert sequencer.exhausted
 
 
 @pytest.mark.parametrize(
     ("code", "uncertain", "verdict"),
     [
-        (ErrorCode.OUT_OF_ORDER_SEQUENCE, False, Verdict.RENUMBER),
-        (ErrorCode.OUT_OF_ORDER_SEQUENCE, True, Verdict.RENUMBER),
-        (ErrorCode.UNKNOWN_PRODUCER_ID, False, Verdict.RENUMBER),
-        (ErrorCode.UNKNOWN_PRODUCER_ID, True, Verdict.UNKNOWN),
-        (ErrorCode.INVALID_PRODUCER_EPOCH, True, Verdict.UNKNOWN),
-        (ErrorCode.DUPLICATE_SEQUENCE, True, Verdict.WRITTEN),
+        (ErrorCode.OUT_OF_ORDER_SEQUENCE, False, SequenceOutcome.RENUMBER),
+        (ErrorCode.OUT_OF_ORDER_SEQUENCE, True, SequenceOutcome.RENUMBER),
+        (ErrorCode.UNKNOWN_PRODUCER_ID, False, SequenceOutcome.RENUMBER),
+        (ErrorCode.UNKNOWN_PRODUCER_ID, True, SequenceOutcome.UNKNOWN),
+        (ErrorCode.INVALID_PRODUCER_EPOCH, True, SequenceOutcome.UNKNOWN),
+        (ErrorCode.DUPLICATE_SEQUENCE, True, SequenceOutcome.WRITTEN),
     ],
 )
 def test_errors_are_classified_by_implied_log_state(
-    code: ErrorCode, uncertain: bool, verdict: Verdict
+    code: ErrorCode, uncertain: bool, verdict: SequenceOutcome
 ) -> None:
     assert classify(code, uncertain=uncertain) is verdict
 
@@ -125,7 +125,7 @@ class Partition:
             return ProducedPartition(0, None, known.base_offset, -1, 0)
         base_offset = len(self.values)
         self.values += decode_columns(batch).values
-        self.producers.appended(header, base_offset)
+        self.producers.record_append(header, base_offset)
         return ProducedPartition(0, None, base_offset, -1, 0)
 
 
@@ -166,16 +166,16 @@ class LossyRun:
             return
         if fate == "refused":
             refusals = [ProducedPartition(ErrorCode.NOT_LEADER, None, -1, -1, 0)] * len(request)
-            self.core.sender.succeeded(call, ProduceResponse(0, tuple(refusals)), now)
+            self.core.sender.on_response(call, ProduceResponse(0, tuple(refusals)), now)
             return
         answers = tuple(self.logs[partition].produce(batch) for partition, batch in request)
         if fate == "unanswered":
             self.core.sender.failed(call, ConnectionLostError("a:1", fate), now)
         else:
-            self.core.sender.succeeded(call, ProduceResponse(0, answers), now)
+            self.core.sender.on_response(call, ProduceResponse(0, answers), now)
 
     def _uncertain(self) -> bool:
-        return any(batch.uncertain for batch in self.core.accumulator.pending())
+        return any(batch.maybe_written for batch in self.core.accumulator.pending())
 
     def step(self) -> None:
         sender, now = self.core.sender, self.clock.now
@@ -330,17 +330,17 @@ def test_lost_responses_cause_no_duplicates(
         admin.create_topic("single")
         admin.create_topic("many")
 
-    async def scenario(shell: Shell) -> None:
+    async def scenario(shell: ClientFactory) -> None:
         async with shell.producer(address, retry_backoff_ms=5) as producer:
-            await ready(producer.send("single", b"0"))
+            await maybe_await(producer.send("single", b"0"))
             proxy.loss = 0.25
             for number in range(1, 20):
-                await ready(producer.send("single", b"%d" % number))
+                await maybe_await(producer.send("single", b"%d" % number))
             for number in range(30):
-                await ready(producer.submit("many", b"%d" % number))
+                await maybe_await(producer.submit("many", b"%d" % number))
                 if number % 3 == 0:
-                    await ready(producer.flush())
-            await ready(producer.flush())
+                    await maybe_await(producer.flush())
+            await maybe_await(producer.flush())
             proxy.loss = 0.0
 
     run_on(name, scenario)
@@ -393,7 +393,7 @@ def test_forged_epochs_lose_no_record_of_id_owner(address: str) -> None:
             def encode(_: ProducerStamp, batch: bytes = batch) -> bytes:
                 return batch
 
-            record = OneRecord(
+            record = SingleRecord(
                 TopicPartition("forged", 0),
                 encode,
                 -1,

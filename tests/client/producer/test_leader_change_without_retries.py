@@ -11,17 +11,17 @@ from contextlib import suppress
 from streambus_client import Producer
 from streambus_client._blocking._connection import IDLE_S
 from streambus_client.errors import ConnectionLostError
-from tests.client.pair import Pair
+from tests.client.pair import BrokerPair
 from tests.support.waiting import wait_until
 
 
 def test_one_send_fails_at_most() -> None:
     with (
-        Pair() as pair,
+        BrokerPair() as pair,
         Producer(pair.address, acks=1, retries_max=0) as has_sent,
         Producer(pair.address, acks=1, retries_max=0) as has_asked,
     ):
-        pair.lead(2)
+        pair.set_leader(2)
         has_sent.send("t", b"")
         has_asked.partition_count("t")
         pair.second.stop()

@@ -14,8 +14,8 @@ from streambus_client import Consumer
 from streambus_client._addresses import Address
 from streambus_client._admin.topics import alter_topic, list_topics
 from streambus_client._consumer.core import offsets_for
-from streambus_client._network.operations import Call, leader, refresh
-from streambus_client._producer.core import count_for
+from streambus_client._network.operations import Call, leader, refresh_metadata
+from streambus_client._producer.core import resolve_partition_count
 from streambus_client._types import TopicPartition
 from streambus_client.errors import PartitionNotFoundError
 from streambus_protocol import (
@@ -68,12 +68,12 @@ def metadata(count: int) -> MetadataResponse:
 def core() -> Iterator[ConsumerCore]:
     """The core of a client that has last heard from the broker that lags. Nothing connects."""
     with Consumer("b:1", start=0) as consumer:
-        run(refresh(consumer._session, ["t"], inf))
+        run(refresh_metadata(consumer._session, ["t"], inf))
         yield consumer._core
 
 
 def test_producer_can_target_new_partition(core: ConsumerCore) -> None:
-    assert run(count_for(core.session, "t", 1, inf)) == 2
+    assert run(resolve_partition_count(core.session, "t", 1, inf)) == 2
 
 
 def test_leader_of_new_partition_is_found(core: ConsumerCore) -> None:

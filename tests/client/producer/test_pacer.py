@@ -9,7 +9,7 @@ import pytest
 
 from streambus_client import Producer
 from streambus_client._blocking import _background
-from streambus_client._producer.pacer import BATCH_S, DEBT_S_MAX, REQUEST_S, REST_S_MAX, Pacer
+from streambus_client._producer.pacer import BATCH_S, DELAY_S_MAX, REQUEST_S, THROTTLE_S_MAX, Pacer
 from tests.client.producer.test_sender import Clock, make, submit
 
 
@@ -18,7 +18,7 @@ def test_light_load_never_rests():
     for tick in range(100):
         for thread in range(4):
             pacer.enter(thread)
-            assert pacer.turn_at(thread) <= tick / 100
+            assert pacer.ready_at(thread) <= tick / 100
             assert pacer.leave(thread, 1, tick / 100) is None
 
 
@@ -29,8 +29,8 @@ def test_threads_take_turns_at_a_rate_that_does_not_grow_with_them(threads):
         pacer.enter(thread)
     while now < 1:
         thread, successor = requests % threads, (requests + 1) % threads
-        assert pacer.turn_at(successor) == math.inf
-        now = max(now, pacer.turn_at(thread))
+        assert pacer.ready_at(successor) == math.inf
+        now = max(now, pacer.ready_at(thread))
         assert pacer.leave(thread, 1, now) == successor
         pacer.enter(thread)
         requests += 1
@@ -42,15 +42,15 @@ def test_debt_is_bounded():
     pacer.enter(1)
     pacer.enter(2)
     pacer.leave(1, 10_000, 0.0)
-    assert pacer.turn_at(2) == DEBT_S_MAX
+    assert pacer.ready_at(2) == DELAY_S_MAX
 
 
 def test_rest_never_holds_a_flushed_batch():
     core = make(Clock())
     submit(core, 0)
-    assert core.sender.rest_s_max() == REST_S_MAX
+    assert core.sender.throttle_s_max() == THROTTLE_S_MAX
     core.accumulator.close_all()
-    assert core.sender.rest_s_max() == 0
+    assert core.sender.throttle_s_max() == 0
 
 
 def test_a_stuck_thread_does_not_stop_other_producers(address, new_topic):

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from streambus_client import Consumer, Producer
-from tests.client.stage import Stage
+from tests.client.stage import GroupHarness
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -38,7 +38,10 @@ def transact(producer: Producer, key: bytes) -> None:
 
 @pytest.mark.parametrize("write", [send_beside_another_topic, submit, submit_many, transact])
 def test_keys_reach_the_new_partition(write: Callable[[Producer, bytes], None]) -> None:
-    with Stage(records=0) as stage, Producer(stage.address, metadata_age_ms_max=100) as producer:
+    with (
+        GroupHarness(records=0) as stage,
+        Producer(stage.address, metadata_age_ms_max=100) as producer,
+    ):
         stage.admin.create_topic("other")
         write(producer, b"")
         stage.admin.alter_topic("t", partitions=2)

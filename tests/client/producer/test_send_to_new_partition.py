@@ -8,14 +8,14 @@ import pytest
 
 from streambus_client import Consumer
 from streambus_client.errors import PartitionNotFoundError
-from tests.client.both import Shell, run_on
-from tests.client.stage import Stage, both
+from tests.client.both import ClientFactory, run_on
+from tests.client.stage import GroupHarness, both
 
 
 @both
 @pytest.mark.parametrize("method", ["send", "submit", "submit_many"])
 def test_metadata_is_refreshed_before_partition_is_rejected(shell: str, method: str) -> None:
-    async def scenario(clients: Shell) -> None:
+    async def scenario(clients: ClientFactory) -> None:
         async with clients.producer(stage.address) as producer:
 
             async def write(partition: int) -> None:
@@ -30,7 +30,7 @@ def test_metadata_is_refreshed_before_partition_is_rejected(shell: str, method: 
             with pytest.raises(PartitionNotFoundError, match="it has 0 to 1"):
                 await write(2)
 
-    with Stage(records=0) as stage:
+    with GroupHarness(records=0) as stage:
         run_on(shell, scenario)
         with Consumer(stage.address, "t") as consumer:
             assert consumer.latest() == {("t", 0): 1, ("t", 1): 1}

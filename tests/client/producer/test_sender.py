@@ -103,13 +103,13 @@ def test_due_partitions_of_one_leader_share_a_request() -> None:
     learn(core, [1, 2, 1])
     for partition in range(3):
         submit(core, partition)
-    assert core.sender.nodes_due(0.0) == {1, 2}
+    assert core.sender.ready_nodes(0.0) == {1, 2}
     call = core.sender.take(1, 0.0)
     assert call is not None
     assert [batch.partition for batch in call.batches] == [0, 2]
     assert core.sender.take(1, 0.0) is None, "one request at a time for a broker"
-    assert core.sender.nodes_due(0.0) == {2}
-    core.sender.succeeded(call, answered(0, 0), 0.0)
+    assert core.sender.ready_nodes(0.0) == {2}
+    core.sender.on_response(call, answered(0, 0), 0.0)
     assert all(batch.outcome.base_offset == 7 for batch in call.batches)
 
 
@@ -121,11 +121,11 @@ def test_leader_change_reroutes_batch_in_order() -> None:
     call = core.sender.take(1, 0.0)
     assert call is not None
     submit(core, 0, b"second")
-    core.sender.succeeded(call, answered(ErrorCode.NOT_LEADER), 0.0)
+    core.sender.on_response(call, answered(ErrorCode.NOT_LEADER), 0.0)
     assert not first.outcome.done
     clock.now = 1.0
     assert core.sender.topics_without_leader(1.0) == ["t"]
-    assert core.sender.nodes_due(1.0) == set()
+    assert core.sender.ready_nodes(1.0) == set()
     learn(core, [2], epoch=2, now=1.0)
     again = core.sender.take(2, 1.0)
     assert again is not None
@@ -145,13 +145,13 @@ def test_permanent_error_fails_only_its_batch() -> None:
     bad, good = submit(core, 0), submit(core, 1)
     call = core.sender.take(1, 0.0)
     assert call is not None
-    for callback in core.sender.succeeded(call, answered(ErrorCode.MESSAGE_TOO_LARGE, 0), 0.0):
+    for callback in core.sender.on_response(call, answered(ErrorCode.MESSAGE_TOO_LARGE, 0), 0.0):
         callback()
     assert isinstance(bad.outcome.error, RecordTooLargeError)
     assert good.outcome.base_offset == 7
     with pytest.raises(RecordTooLargeError):
-        core.raise_unseen()
-    core.raise_unseen()
+        core.raise_unobserved()
+    core.raise_unobserved()
 
 
 def test_lost_connections_end_at_the_deadline_with_their_cause() -> None:
@@ -217,7 +217,7 @@ def test_response_for_other_partitions_is_protocol_violation() -> None:
     batch = submit(core, 0)
     call = core.sender.take(1, 0.0)
     assert call is not None
-    core.sender.succeeded(call, answered(0, 0), 0.0)
+    core.sender.on_response(call, answered(0, 0), 0.0)
     assert isinstance(batch.outcome.error, ProtocolViolationError)
 
 
@@ -228,7 +228,7 @@ def test_deleted_topic_ends_its_batches() -> None:
     batch = submit(core, 0)
     core.session.cluster.apply(MetadataResponse("c", 1, (), ()), ("t",), HERE, 0.0)
     assert core.sender.topics_without_leader(0.0) == ["t"]
-    core.sender.leaders_requested(["t"], None, 0.0)
+    core.sender.on_metadata_result(["t"], None, 0.0)
     assert isinstance(batch.outcome.error, ClientError)
     assert core.accumulator.empty
 
@@ -265,7 +265,7 @@ def test_every_batch_completes_once_for_any_response(seed: int, data: st.DataObj
             for batch, code in zip(call.batches, codes, strict=True):
                 if code == 0:
                     log[batch.partition] += batch.values
-            core.sender.succeeded(call, answered(*codes), clock.now)
+            core.sender.on_response(call, answered(*codes), clock.now)
         else:
             for node in (1, 2):
                 call_made = core.sender.take(node, clock.now)

@@ -9,7 +9,7 @@ import pytest
 
 from streambus_client import Consumer, Producer
 from streambus_client.errors import InvalidArgumentError, TransactionStateError
-from tests.client.both import SHELLS, ready, run_on
+from tests.client.both import SHELLS, maybe_await, run_on
 from tests.client.group.test_groups import WAIT_S_MAX, fill, group_name
 from tests.client.producer.test_transactions import OurError, block, values
 from tests.support.waiting import wait_until
@@ -31,14 +31,14 @@ def test_a_transaction_per_record_counts_each_once(shell, named, after_error, ad
     async def copy(producer, consumer, record):
         transaction = producer.transaction(consumer, records=[record] if named else None)
         async with block(transaction) as tx:
-            await ready(tx.send(target, record.value))
+            await maybe_await(tx.send(target, record.value))
             if record.value in failing:
                 failing.remove(record.value)
                 raise OurError
         seen.append(record.value)
 
     async def work(producer, consumer):
-        for record in await ready(consumer.poll(timeout=0.2)):
+        for record in await maybe_await(consumer.poll(timeout=0.2)):
             try:
                 await copy(producer, consumer, record)
             except OurError:
@@ -59,7 +59,7 @@ def test_a_transaction_per_record_counts_each_once(shell, named, after_error, ad
                     ):
                         while len(seen) < 12:
                             await work(producer, reader)
-                        assert await ready(reader.poll(timeout=0.05)) == []
+                        assert await maybe_await(reader.poll(timeout=0.05)) == []
 
     run_on(shell, scenario)
     wait_until(lambda: sorted(map(int, values(address, target))) == list(range(12)))
@@ -112,11 +112,11 @@ def test_a_plain_send_inside_the_block_warns(shell, call, address, new_topic, ca
     async def scenario(clients):
         async with clients.producer(address) as producer:
             async with block(producer.transaction()) as tx:
-                await ready(tx.send(topic, b"inside"))
-            await ready(getattr(producer, call)(topic, value))
+                await maybe_await(tx.send(topic, b"inside"))
+            await maybe_await(getattr(producer, call)(topic, value))
             assert "not part of the transaction" not in caplog.text
             async with block(producer.transaction()):
-                await ready(getattr(producer, call)(topic, value))
+                await maybe_await(getattr(producer, call)(topic, value))
 
     run_on(shell, scenario)
     assert "not part of the transaction" in caplog.text
@@ -152,9 +152,9 @@ def test_run_honours_manual_commits(shell, finish, offset, address, new_topic, c
                     consumer.done(record)
                 return consumer.commit() if finish == "commit" and record.offset == 2 else None
 
-            await ready(consumer.run(handle, order="partition"))
+            await maybe_await(consumer.run(handle, order="partition"))
             if finish == "later":
-                await ready(consumer.commit())
+                await maybe_await(consumer.commit())
             for record in seen if finish == "each" else ():
                 consumer.done(record)
 

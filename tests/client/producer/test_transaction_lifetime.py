@@ -19,7 +19,7 @@ from streambus_client.errors import (
     TransactionStateError,
 )
 from tests.client.blocking.test_interruptions import steps
-from tests.client.both import Shell, ready, run_on
+from tests.client.both import ClientFactory, maybe_await, run_on
 from tests.client.group.test_groups import WAIT_S_MAX, fill
 from tests.client.interrupting import interrupted
 from tests.client.producer.test_transactions import block, values
@@ -72,16 +72,16 @@ def test_close_aborts_an_open_transaction(
 ) -> None:
     topic = new_topic()
 
-    async def scenario(clients: Shell) -> None:
+    async def scenario(clients: ClientFactory) -> None:
         async with clients.producer(address, batch_bytes_max=1_000) as producer:
             with pytest.raises(ClientError):
                 async with block(producer.transaction()) as transaction:
                     for _ in range(2):
-                        await ready(transaction.send(topic, bytes(600)))
+                        await maybe_await(transaction.send(topic, bytes(600)))
                     await anyio.to_thread.run_sync(
                         wait_until, lambda: values(address, topic, "uncommitted")
                     )
-                    await ready(producer.close())
+                    await maybe_await(producer.close())
             assert transaction.committed is False
 
     run_on(shell, scenario)

@@ -17,7 +17,7 @@ from streambus_client.errors import (
     TopicNotFoundError,
     TransactionStateError,
 )
-from tests.client.both import SHELLS, Shell, ready, run_on
+from tests.client.both import SHELLS, ClientFactory, maybe_await, run_on
 from tests.client.group.test_groups import WAIT_S_MAX, fill, group_name
 from tests.support.waiting import wait_until
 
@@ -62,23 +62,23 @@ def values(address: str, topic: str, isolation: str = "committed") -> list[bytes
 def test_transaction_is_atomic(shell: str, address: str, new_topic: Callable[..., str]) -> None:
     topic, other = new_topic(partitions=3), new_topic()
 
-    async def scenario(clients: Shell) -> None:
+    async def scenario(clients: ClientFactory) -> None:
         async with clients.producer(address) as producer:
             async with block(producer.transaction()) as one:
                 for number in range(30):
-                    await ready(one.send(topic, b"%d" % number, key=b"%d" % number))
-                await ready(one.send(other, b"all"))
+                    await maybe_await(one.send(topic, b"%d" % number, key=b"%d" % number))
+                await maybe_await(one.send(other, b"all"))
                 assert one.committed is None
             assert one.committed
             with pytest.raises(OurError):
                 async with block(producer.transaction()) as two:
-                    await ready(two.send(topic, b"never"))
+                    await maybe_await(two.send(topic, b"never"))
                     raise OurError
             assert two.committed is False
             async with block(producer.transaction()) as nothing:
                 pass
             assert nothing.committed
-            await ready(producer.send(topic, b"beside"))
+            await maybe_await(producer.send(topic, b"beside"))
 
     run_on(shell, scenario)
     expected = sorted([b"beside", *(b"%d" % number for number in range(30))])
@@ -93,22 +93,22 @@ def test_each_input_counts_once_though_transactions_fail(
     source, target, group = new_topic(partitions=3), new_topic(partitions=2), group_name()
     fill(address, source, 200)
 
-    async def scenario(clients: Shell) -> None:
+    async def scenario(clients: ClientFactory) -> None:
         polls, tries = 0, 0
         async with (
             clients.producer(address) as producer,
             clients.consumer(address, source, group=group, start="earliest") as consumer,
         ):
             with anyio.fail_after(WAIT_S_MAX):
-                while sum((await ready(consumer.committed())).values()) < 200:
+                while sum((await maybe_await(consumer.committed())).values()) < 200:
                     tries += 1
                     try:
                         async with block(producer.transaction(consumer)) as transaction:
                             for _ in range(2):
                                 polls += 1
-                                records = await ready(consumer.poll(10, timeout=0.2))
+                                records = await maybe_await(consumer.poll(10, timeout=0.2))
                                 for record in records:
-                                    await ready(transaction.send(target, record.value))
+                                    await maybe_await(transaction.send(target, record.value))
                             if tries % 3 == 0:
                                 raise OurError
                     except OurError:

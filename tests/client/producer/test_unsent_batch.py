@@ -26,7 +26,7 @@ def test_unsent_batch_is_written_with_new_sequence() -> None:
             call = sender.take(1, run.clock.now)
             assert call is not None
             answer = log.produce(encode_pending(call.batches[0], 0))
-            sender.succeeded(call, ProduceResponse(0, (answer,)), run.clock.now)
+            sender.on_response(call, ProduceResponse(0, (answer,)), run.clock.now)
 
     core.append(TopicPartition("t", 0), None, b"before", None, 5, 20)
     deliver()
@@ -34,6 +34,6 @@ def test_unsent_batch_is_written_with_new_sequence() -> None:
     core.append(TopicPartition("t", 0), None, b"after", None, 5, 20)
     core.session.cluster.mark_stale("t")
     outage = BrokerUnreachableError({"a:1": "Connection refused"})
-    sender.leaders_requested(["t"], outage, run.clock.now)
+    sender.on_metadata_result(["t"], outage, run.clock.now)
     deliver()
     assert log.values == [b"before", b"after"]

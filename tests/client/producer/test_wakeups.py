@@ -8,7 +8,7 @@ from random import Random
 
 import pytest
 
-from streambus_client._producer.wakeups import UPKEEP
+from streambus_client._producer.wakeups import MAINTENANCE
 from streambus_client.errors import ConnectionLostError
 from streambus_protocol import ErrorCode
 from tests.client.producer.test_sender import Clock, answered, learn, make, submit
@@ -23,7 +23,7 @@ class Loops:
         self.sender = self.core.sender
         self.leaders, self.epoch = leaders, 0
         self.woken, self.calls = [], {}
-        self.runs_at = dict.fromkeys((UPKEEP, 1, 2), 0.0)
+        self.runs_at = dict.fromkeys((MAINTENANCE, 1, 2), 0.0)
         self.refresh()
         for loop in self.runs_at:
             self.sender.wakeups.attach(loop, partial(self.wake, loop))
@@ -42,7 +42,7 @@ class Loops:
         for loop in self.runs_at:
             if self.runs_at[loop] > now or loop in self.calls:
                 continue
-            if loop is UPKEEP:
+            if loop is MAINTENANCE:
                 self.sender.expire(now)
                 if self.sender.topics_without_leader(now):
                     self.refresh()
@@ -55,7 +55,7 @@ class Loops:
         call = self.calls.pop(node)
         lost = ConnectionLostError("a:1", "gone")
         result = lost if code is None else answered(*[code] * len(call.batches))
-        self.sender.report(call, result, self.clock.now)
+        self.sender.complete_call(call, result, self.clock.now)
 
 
 def test_each_request_of_an_idle_producer_takes_one_wakeup():
@@ -66,7 +66,7 @@ def test_each_request_of_an_idle_producer_takes_one_wakeup():
         loops.run()
         loops.respond(1)
         loops.run()
-    assert [loops.woken.count(loop) for loop in (UPKEEP, 1, 2)] == [1, 50, 0]
+    assert [loops.woken.count(loop) for loop in (MAINTENANCE, 1, 2)] == [1, 50, 0]
 
 
 def test_records_behind_a_request_share_the_next_and_wake_nothing():
@@ -89,7 +89,7 @@ def test_batch_behind_a_silent_request_expires_on_time():
     loops.clock.now = 1.0
     batch = submit(loops.core, 1)
     while not batch.outcome.done:
-        loops.clock.now = loops.runs_at[UPKEEP]
+        loops.clock.now = loops.runs_at[MAINTENANCE]
         loops.run()
     assert loops.clock.now == pytest.approx(batch.deadline, abs=0.021)
 
@@ -112,5 +112,5 @@ def test_no_due_batch_waits_for_a_sleeping_loop():
                 codes = 0, 0, 0, None, ErrorCode.NOT_LEADER, ErrorCode.MESSAGE_TOO_LARGE
                 loops.respond(random.choice(list(loops.calls)), random.choice(codes))
             loops.run()
-            assert not loops.sender.nodes_due(loops.clock.now), f"seed {seed}"
+            assert not loops.sender.ready_nodes(loops.clock.now), f"seed {seed}"
             assert not loops.sender.topics_without_leader(loops.clock.now), f"seed {seed}"

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import pytest
 
-from streambus_broker.backup.plan import NEWEST_MS, Planner
-from streambus_broker.backup.reader import history, verify
+from streambus_broker.backup.plan import NEWEST_MS, RestorePlanner
+from streambus_broker.backup.reader import read_manifests, verify
 from streambus_broker.backup.repository import Repository
 from streambus_broker.backup.topics import restore_cluster
 from streambus_broker.testing import SimulatedBucket, SimulatedCluster
@@ -22,7 +22,7 @@ from streambus_client import (
 from streambus_client.errors import ClientError
 
 if TYPE_CHECKING:
-    from streambus_broker.backup.plan import Plan
+    from streambus_broker.backup.plan import RestorePlan
 
 URL = "s3://bucket/prod"
 PARTITIONS = 3
@@ -104,9 +104,9 @@ def live_and_die(seed: int, *, trouble: bool) -> Past:
     return Past(seed, bucket, sent, cluster.run(program))
 
 
-async def planned(place: Repository, at_ms: int, topics: list[str] | None = None) -> Plan:
-    planner = Planner(at_ms)
-    async for manifest, counts in history(place):
+async def planned(place: Repository, at_ms: int, topics: list[str] | None = None) -> RestorePlan:
+    planner = RestorePlanner(at_ms)
+    async for manifest, counts in read_manifests(place):
         if not planner.take(manifest, counts=counts):
             break
     return planner.plan(topics)
@@ -114,12 +114,12 @@ async def planned(place: Repository, at_ms: int, topics: list[str] | None = None
 
 def restored(
     past: Past, at_ms: int, seed: int
-) -> tuple[Plan, dict[tuple[int, int], bytes], dict[int, int]]:
+) -> tuple[RestorePlan, dict[tuple[int, int], bytes], dict[int, int]]:
     """Restore into a new cluster; give its records, and the offsets of the group."""
     cluster = SimulatedCluster(seed + 1000, bucket=past.bucket)
     place = Repository(URL, past.bucket, None)
 
-    async def program() -> tuple[Plan, dict[tuple[int, int], bytes], dict[int, int]]:
+    async def program() -> tuple[RestorePlan, dict[tuple[int, int], bytes], dict[int, int]]:
         plan = await planned(place, at_ms)
         async with (
             AsyncAdmin(cluster.address, random=Random(1)) as admin,
@@ -149,7 +149,9 @@ def restored(
 def whole_moments(bucket: SimulatedBucket) -> list[int]:
     async def gather() -> list[int]:
         place = Repository(URL, bucket, None)
-        return [each.time_ms async for manifest, _ in history(place) for each in manifest.moments]
+        return [
+            each.time_ms async for manifest, _ in read_manifests(place) for each in manifest.moments
+        ]
 
     return asyncio.run(gather())
 

@@ -7,7 +7,7 @@ import itertools
 from collections import Counter
 from typing import TYPE_CHECKING
 
-from streambus_broker.backup.read_committed import Settled
+from streambus_broker.backup.read_committed import CommittedBatchFilter
 from streambus_broker.backup.repository import Repository
 from streambus_broker.backup.topics import restore_cluster, restore_topics
 from streambus_broker.testing import Faults
@@ -19,7 +19,7 @@ from tests.links.sites import TOPIC, Site
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from streambus_broker.backup.plan import Plan
+    from streambus_broker.backup.plan import RestorePlan
     from streambus_protocol import BatchHeader
 
 PARTITIONS, PRODUCERS, WRITING_S = 3, 4, 8
@@ -73,11 +73,11 @@ def test_no_restore_point_splits_a_transaction() -> None:
         assert alone == whole
 
 
-async def saved_numbers(place: Repository, plan: Plan) -> Counter[bytes | None]:
+async def saved_numbers(place: Repository, plan: RestorePlan) -> Counter[bytes | None]:
     """How often each number is in a moment, by the markers in its partitions."""
     found: Counter[bytes | None] = Counter()
     for partition_id, part in plan.parts.items():
-        settled = Settled()
+        settled = CommittedBatchFilter()
         batches: list[tuple[BatchHeader, memoryview]] = []
         for saved in plan.objects:
             body = await place.read(saved.name, saved.digest)
@@ -85,12 +85,12 @@ async def saved_numbers(place: Repository, plan: Plan) -> Counter[bytes | None]:
                 for header, batch in iterate_batches(body[piece.position :][: piece.length]):
                     if header.next_offset <= part.end.end_offset:
                         batches += settled.take(header, batch)
-        for _, batch in (*batches, *settled.take_remaining()):
+        for _, batch in (*batches, *settled.flush()):
             found.update(decode_columns(batch).values)
     return found
 
 
-def plans_after_failures(seed: int, *, replicas: int) -> list[tuple[Plan, bool]]:
+def plans_after_failures(seed: int, *, replicas: int) -> list[tuple[RestorePlan, bool]]:
     """Kill brokers during commits; return each restore point and whether it is atomic."""
     site, numbers = Site(seed, faults=UNEVEN), itertools.count()
 
@@ -110,7 +110,7 @@ def plans_after_failures(seed: int, *, replicas: int) -> list[tuple[Plan, bool]]
             await writing
             await asyncio.sleep(6)
 
-    async def judge(time_ms: int) -> tuple[Plan, bool]:
+    async def judge(time_ms: int) -> tuple[RestorePlan, bool]:
         plan = await planned(place, time_ms, [TOPIC])
         return plan, set((await saved_numbers(place, plan)).values()) <= {PARTITIONS}
 

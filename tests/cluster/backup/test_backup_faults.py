@@ -17,7 +17,7 @@ from streambus_broker.testing import SimulatedBucket
 from streambus_client import TopicPartition
 from streambus_client.errors import BrokerError
 from tests.cluster.backup.test_backup import URL, clock_ms, planned
-from tests.links.sites import COMPACTED, LINK, TOPIC, Site, linked
+from tests.links.sites import COMPACTED, LINK, TOPIC, Site, create_linked_topic
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -94,7 +94,7 @@ async def test_a_log_grows_again_after_an_unclean_election(site: Site, *_: Site)
 
 @restores(b"a", b"x", b"y", b"z", brokers=1)
 async def test_a_log_grows_again_after_a_reversal(east: Site, west: Site) -> None:
-    await linked(east, west, b"a")
+    await create_linked_topic(east, west, b"a")
     await west.admin.promote_link(LINK, now=True)
     await east.write(b"cut", b"cut")
     await west.write(b"x", b"y", b"z")
@@ -153,13 +153,13 @@ async def test_another_partition_cannot_commit_after_a_restart(site: Site, *_: S
 
 @restores(b"a", brokers=1)
 async def test_a_promotion_has_closed_the_topic(east: Site, west: Site) -> None:
-    await linked(east, west, b"a")
+    await create_linked_topic(east, west, b"a")
     await west.admin.promote_link(LINK)
 
 
 @restores(b"a", b"b", brokers=1)
 async def test_the_topic_was_opened_again_after_a_promotion(east: Site, west: Site) -> None:
-    await linked(east, west, b"a")
+    await create_linked_topic(east, west, b"a")
     await west.admin.promote_link(LINK)
     await east.admin.alter_topic(TOPIC, config={"importing": None})
     await east.write(b"b")

@@ -33,11 +33,11 @@ def test_state_changes_only_on_the_event_loop() -> None:
 
     async def check(machine: MetadataMachine, chunks: list[bytes]) -> None:
         threads: list[threading.Thread] = []
-        machine.restored = lambda: threads.append(threading.current_thread())
+        machine.on_restore = lambda: threads.append(threading.current_thread())
         reading = asyncio.get_running_loop().run_in_executor(None, machine.restore, chunks)
         machine.state.index = 3
         ends_s = time.monotonic() + 40
-        while machine._read is None:  # the loop does not turn: nothing may change
+        while machine._pending_snapshot is None:  # the loop does not turn: nothing may change
             assert time.monotonic() < ends_s
             time.sleep(0.001)
         assert (machine.state.index, machine.state.settings) == (3, {})
@@ -51,7 +51,7 @@ def test_state_changes_only_on_the_event_loop() -> None:
 def test_next_operation_sees_the_installed_snapshot() -> None:
     async def check(machine: MetadataMachine, chunks: list[bytes]) -> None:
         restored: list[int] = []
-        machine.restored = lambda: restored.append(machine.state.index)
+        machine.on_restore = lambda: restored.append(machine.state.index)
         machine.restore(chunks)
         machine.query(None)
         assert restored == [7]
@@ -73,7 +73,7 @@ def test_unusable_snapshot_stops_the_broker() -> None:
         def fail() -> None:
             raise problem
 
-        machine.restored, machine.broken = fail, broken.append
+        machine.on_restore, machine.broken = fail, broken.append
         machine.restore(chunks)
         await asyncio.sleep(0)
         assert broken == [problem]

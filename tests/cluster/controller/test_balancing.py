@@ -7,11 +7,11 @@ from collections import Counter
 from hypothesis import given
 from hypothesis import strategies as st
 
-from streambus_broker.controller.balancer import Where, rebalance
+from streambus_broker.controller.balancer import PartitionKey, rebalance
 from streambus_broker.controller.placement import Load
 from streambus_broker.partitions.rate import WINDOW_S, Rate
 
-Assignments = dict[Where, tuple[int, ...]]
+Assignments = dict[PartitionKey, tuple[int, ...]]
 
 
 def loads(brokers: int, racks: int = 0) -> list[Load]:
@@ -101,26 +101,26 @@ def test_a_rate_is_a_mean_over_the_window() -> None:
     rate = Rate()
     assert rate.bytes_per_s(5.0) == 0
     for second in range(30):
-        rate.took(1_000, float(second))
+        rate.record(1_000, float(second))
     assert 900 <= rate.bytes_per_s(29.0) <= 1_200
     for tenth in range(100):
-        rate.took(1_000, 29.0 + tenth / 10)
+        rate.record(1_000, 29.0 + tenth / 10)
     assert 9_000 <= rate.bytes_per_s(39.0) <= 11_000
 
 
 def test_a_rate_begins_at_once_and_ends_with_its_window() -> None:
     rate = Rate()
-    rate.took(4_000, 100.0)
+    rate.record(4_000, 100.0)
     assert rate.bytes_per_s(100.0) == 4_000  # not divided by a moment
     assert rate.bytes_per_s(104.0) == 1_000
     assert rate.bytes_per_s(100.0 + WINDOW_S + 0.1) == 0
-    rate.took(500, 200.0)  # a resumed copy gets a fresh rate
+    rate.record(500, 200.0)  # a resumed copy gets a fresh rate
     assert rate.bytes_per_s(200.0) == 500
 
 
 def test_simultaneous_bytes_are_counted_together() -> None:
     rate = Rate()
     for _ in range(10_000):
-        rate.took(1, 7.0)
+        rate.record(1, 7.0)
     assert rate.bytes_per_s(7.0) == 10_000
-    assert len(rate._taken) == 1
+    assert len(rate._samples) == 1

@@ -3,11 +3,11 @@
 import asyncio
 
 from streambus_storage.testing import SimulatedFileSystem
-from tests.cluster.calm import CalmCluster
+from tests.cluster.calm import ScriptedCluster
 
 
 def test_empty_voters_wait_beside_a_survivor_until_their_disks_return():
-    cluster = CalmCluster(2)
+    cluster = ScriptedCluster(2)
     hosts, warned = cluster.hosts, set()
     hosts.heard = lambda host, _, event: "is empty" in event and warned.add(host.node_id)
     survivor, *others = hosts.all
@@ -39,7 +39,7 @@ def test_empty_voters_wait_beside_a_survivor_until_their_disks_return():
 
 
 def test_late_initial_voter_becomes_a_full_voter():
-    cluster = CalmCluster(2)
+    cluster = ScriptedCluster(2)
     hosts = cluster.hosts
     first, _, late = hosts.all
 

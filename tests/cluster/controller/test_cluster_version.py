@@ -65,8 +65,8 @@ def test_earlier_release_reads_data_without_new_fields() -> None:
     import msgpack
 
     assert msgpack.unpackb(c.encode_command(c.FormCluster("id"))) == [1, 1, "id"]
-    assert c.level_needed(c.FormCluster("id")) == 1
-    assert c.level_needed(c.FormCluster("id", 2)) == 2
+    assert c.required_level(c.FormCluster("id")) == 1
+    assert c.required_level(c.FormCluster("id", 2)) == 2
     assert c.decode_command(c.encode_command(c.FormCluster("id", 2))) == c.FormCluster("id", 2)
 
 

@@ -7,10 +7,10 @@ from random import Random
 
 import pytest
 
-from streambus_broker.controller.common_time import UNKNOWN_MS, CommonTime
+from streambus_broker.controller.common_time import UNKNOWN_MS, ClusterClock
 from streambus_broker.log.retention import RetentionClock
 from streambus_client import AsyncAdmin, AsyncProducer
-from tests.cluster.calm import CalmCluster
+from tests.cluster.calm import ScriptedCluster
 
 NOW_MS = 1_700_000_000_000
 YEAR_MS = 365 * 86_400_000
@@ -19,21 +19,21 @@ YEAR_MS = 365 * 86_400_000
 @pytest.mark.parametrize("wrong_ms", [YEAR_MS, -YEAR_MS])
 @pytest.mark.parametrize("broker", [1, 2, 3])
 def test_one_wrong_clock_of_three_does_not_count(broker: int, wrong_ms: int) -> None:
-    time = CommonTime()
+    time = ClusterClock()
     for each in (1, 2, 3):
         time.observe(each, NOW_MS + (wrong_ms if each == broker else each), 10.0)
-    assert time.agreed_ms({1, 2, 3}, 12.0) in range(NOW_MS + 2000, NOW_MS + 2004)
+    assert time.median_ms({1, 2, 3}, 12.0) in range(NOW_MS + 2000, NOW_MS + 2004)
 
 
 def test_with_half_of_the_clocks_ahead_the_time_is_not_ahead() -> None:
-    time = CommonTime()
+    time = ClusterClock()
     time.observe(1, NOW_MS, 0.0)
     time.observe(2, NOW_MS + YEAR_MS, 0.0)
-    assert time.agreed_ms({1, 2}, 0.0) == time.agreed_ms({1, 2, 3}, 0.0) == NOW_MS
+    assert time.median_ms({1, 2}, 0.0) == time.median_ms({1, 2, 3}, 0.0) == NOW_MS
 
 
 def test_two_distant_clocks_are_tied_until_a_third_reports() -> None:
-    time = CommonTime()
+    time = ClusterClock()
     time.observe(1, NOW_MS, 0.0)
     time.observe(2, NOW_MS - YEAR_MS, 0.0)
     assert time.is_tied({1, 2, 3})
@@ -42,24 +42,24 @@ def test_two_distant_clocks_are_tied_until_a_third_reports() -> None:
 
 
 def test_minority_cannot_agree_on_a_time() -> None:
-    time = CommonTime()
+    time = ClusterClock()
     time.observe(1, NOW_MS, 0.0)
     time.observe(7, NOW_MS, 0.0)  # removed since
     time.observe(2, -1, 0.0)  # an earlier version reports no time
-    assert time.agreed_ms({1, 2}, 0.0) == UNKNOWN_MS
-    assert time.agreed_ms({1}, 0.0) == NOW_MS
-    time.left()
-    assert time.agreed_ms({1}, 0.0) == UNKNOWN_MS
+    assert time.median_ms({1, 2}, 0.0) == UNKNOWN_MS
+    assert time.median_ms({1}, 0.0) == NOW_MS
+    time.on_step_down()
+    assert time.median_ms({1}, 0.0) == UNKNOWN_MS
 
 
 def test_broker_waits_for_cluster_time_then_uses_the_earlier_clock() -> None:
-    time = CommonTime()
-    assert time.earlier_ms(NOW_MS, 5.0) is None
-    time.set_agreed(UNKNOWN_MS, 5.0)
-    assert time.earlier_ms(NOW_MS, 5.0) is None
-    time.set_agreed(NOW_MS, 5.0)
-    assert time.earlier_ms(NOW_MS + YEAR_MS, 6.0) == NOW_MS + 1000
-    assert time.earlier_ms(NOW_MS - YEAR_MS, 6.0) == NOW_MS - YEAR_MS
+    time = ClusterClock()
+    assert time.clamp_to_median(NOW_MS, 5.0) is None
+    time.set_median(UNKNOWN_MS, 5.0)
+    assert time.clamp_to_median(NOW_MS, 5.0) is None
+    time.set_median(NOW_MS, 5.0)
+    assert time.clamp_to_median(NOW_MS + YEAR_MS, 6.0) == NOW_MS + 1000
+    assert time.clamp_to_median(NOW_MS - YEAR_MS, 6.0) == NOW_MS - YEAR_MS
 
 
 @pytest.mark.parametrize("wrong_ms", [YEAR_MS, -YEAR_MS])
@@ -79,7 +79,7 @@ def test_a_confirmed_clock_recovers_from_a_jump_back_of_all_brokers() -> None:
 
 @pytest.mark.parametrize("timestamp_type", ["create_time", "append_time"])
 def test_records_that_arrive_under_a_late_clock_are_kept_once_it_is_right(timestamp_type):
-    cluster = CalmCluster(1)
+    cluster = ScriptedCluster(1)
     hosts, now_ms = cluster.hosts, cluster.simulation.wall_clock_ms
     for host in hosts.all:
         host.flags["retention_check_ms"] = 500

@@ -11,12 +11,12 @@ from random import Random
 import pytest
 
 from streambus_client import AsyncAdmin
-from tests.cluster.calm import CalmCluster, calm
+from tests.cluster.calm import ScriptedCluster, fault_free_shape
 
 
 @pytest.mark.parametrize("absence", ["killed", "paused"])
 def test_controller_address_is_learned_from_another_broker(absence: str) -> None:
-    cluster = CalmCluster(5, calm(3, joined=1))
+    cluster = ScriptedCluster(5, fault_free_shape(3, joined=1))
     hosts = cluster.hosts
     away, new = hosts.hosts[3], hosts.hosts[4]
 

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from streambus_storage import TreeFailedError
-from tests.cluster.calm import CalmCluster
+from tests.cluster.calm import ScriptedCluster
 
 if TYPE_CHECKING:
     from streambus_broker.partitions.node import Node
@@ -20,14 +20,14 @@ if TYPE_CHECKING:
 
 @pytest.mark.parametrize("seed", range(6))
 def test_lease_expires_before_the_session_end_is_visible(seed: int) -> None:
-    cluster = CalmCluster(seed)
+    cluster = ScriptedCluster(seed)
 
     async def script() -> None:
         await cluster.ready()
         host = cluster.controller()
         node = host.node
         assert node is not None
-        me = node.me
+        me = node.registration
         assert me is not None
         await cluster.until(
             lambda: all(host.node_id in each.node.state.brokers for each in cluster.hosts.all),
@@ -45,7 +45,7 @@ def test_lease_expires_before_the_session_end_is_visible(seed: int) -> None:
         await cluster.until(
             lambda: any(is_fenced(each) for each in others), "its session ends", step_s=0.001
         )
-        assert node.lapsed()
+        assert node.is_lease_expired()
         assert cluster.controller() is host
 
     cluster.run(script)

@@ -45,7 +45,7 @@ def test_the_follower_takes_part_again_after_a_restart(tmp_path: Path, in_tree: 
             follower = await cluster.start(2)
             assert follower.metrics().status.quarantine is None
             await cluster.start(3)  # it needs the follower's vote
-            await cluster.by_leader(lambda leader: leader.propose(put("a", 1)))
+            await cluster.run_on_leader(lambda leader: leader.propose(put("a", 1)))
 
     with LSMTree.open(tmp_path / "meta") as tree:
         run(test)

@@ -9,12 +9,12 @@ import errno
 
 import pytest
 
-from tests.cluster.calm import CalmCluster
+from tests.cluster.calm import ScriptedCluster
 
 
 @pytest.mark.parametrize("restarted", [False, True])
 def test_a_voter_whose_disk_was_full_votes_again(restarted: bool) -> None:
-    cluster = CalmCluster(5)
+    cluster = ScriptedCluster(5)
 
     async def script() -> None:
         await cluster.ready()

@@ -11,12 +11,12 @@ import asyncio
 
 import pytest
 
-from tests.cluster.calm import CalmCluster, calm
+from tests.cluster.calm import ScriptedCluster, fault_free_shape
 
 
 @pytest.mark.parametrize("seed", range(3))
 def test_broker_killed_while_joining_restarts(seed: int) -> None:
-    cluster = CalmCluster(seed, calm(joined=1))
+    cluster = ScriptedCluster(seed, fault_free_shape(joined=1))
 
     async def script() -> None:
         joining = cluster.hosts.hosts[4]

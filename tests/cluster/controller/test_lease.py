@@ -8,7 +8,7 @@ import random
 import pytest
 
 from streambus_broker.controller.failure_detector import FailureDetector
-from streambus_broker.controller.lease import Leadership, Lease
+from streambus_broker.controller.lease import ControllerLease, Lease
 
 SESSION_S = 1.8
 
@@ -30,9 +30,9 @@ def test_late_keepalive_response_does_not_shorten_the_lease() -> None:
 
 
 def test_new_controllers_lease_does_not_exceed_its_successors_timeout() -> None:
-    lease, leadership = Lease(), Leadership(2.0)
+    lease, leadership = Lease(), ControllerLease(2.0)
     lease.granted(10.0, 2.0)
-    lease.shortened(10.1, leadership.own_lease_s)
+    lease.shorten(10.1, leadership.own_lease_s)
     assert lease.holds(10.9)
     assert not lease.holds(11.0)
 
@@ -40,20 +40,20 @@ def test_new_controllers_lease_does_not_exceed_its_successors_timeout() -> None:
 def test_lease_ends_with_its_session() -> None:
     lease = Lease()
     lease.granted(10.0, 2.0)
-    lease.ended()
+    lease.revoke()
     assert not lease.holds(10.0)
 
 
 def test_lease_does_not_outlast_confirmed_controller_leadership() -> None:
-    leadership = Leadership(2.0)
-    assert leadership.grant_s(10.0) == 0.0
-    leadership.confirmed(10.0)
-    assert leadership.grant_s(10.5) == pytest.approx(1.5)
-    assert leadership.grant_s(13.0) == 0.0
+    leadership = ControllerLease(2.0)
+    assert leadership.grant_duration_s(10.0) == 0.0
+    leadership.confirm(10.0)
+    assert leadership.grant_duration_s(10.5) == pytest.approx(1.5)
+    assert leadership.grant_duration_s(13.0) == 0.0
     assert leadership.holds(10.9)
     assert not leadership.holds(11.0)  # it has slept, perhaps: it must not fence
-    leadership.left()
-    assert leadership.grant_s(10.0) == 0.0
+    leadership.on_step_down()
+    assert leadership.grant_duration_s(10.0) == 0.0
 
 
 class Controller:
@@ -61,9 +61,9 @@ class Controller:
 
     def __init__(self, starts_s: float) -> None:
         self.starts_s = starts_s
-        self.leadership = Leadership(SESSION_S)
+        self.leadership = ControllerLease(SESSION_S)
         self.sessions = FailureDetector(SESSION_S, 0.4)
-        self.sessions.follow({1: 5}, starts_s)
+        self.sessions.set_brokers({1: 5}, starts_s)
         self.fences_s = math.inf
 
 
@@ -85,7 +85,7 @@ def test_no_leader_is_elected_during_a_lease() -> None:
                 next_s = now_s + 6.0 * rng.random()
             present = controllers[-1]
             if rng.random() < 0.5:  # a majority confirms that no election preceded the request
-                present.leadership.confirmed(now_s)
+                present.leadership.confirm(now_s)
             if rng.random() < 0.3:  # a keepalive, possibly to a deposed controller
                 to = rng.choice(controllers[-2:])
                 arriving.append((now_s + 0.1 * rng.random(), controllers.index(to), now_s))
@@ -94,7 +94,7 @@ def test_no_leader_is_elected_during_a_lease() -> None:
                 arriving.remove(first)
                 judge, asked_s = controllers[first[1]], first[2]
                 if judge.sessions.observe(1, now_s):
-                    lease.granted(asked_s, judge.leadership.grant_s(now_s))
+                    lease.granted(asked_s, judge.leadership.grant_duration_s(now_s))
             holds = lease.holds(now_s)
             held += holds
             if present.sessions.end(1, now_s) and math.isinf(present.fences_s):

@@ -7,7 +7,7 @@ import msgpack
 from streambus_broker.controller import commands as c
 from streambus_client import AsyncAdmin
 from streambus_protocol import ErrorCode
-from tests.cluster.calm import CalmCluster
+from tests.cluster.calm import ScriptedCluster
 
 MALFORMED = [
     b"\xc1",
@@ -31,7 +31,7 @@ MALFORMED = [
 
 
 def test_malformed_commands_are_refused_and_replayed_without_harm():
-    cluster = CalmCluster(1)
+    cluster = ScriptedCluster(1)
     hosts = cluster.hosts
 
     async def script():

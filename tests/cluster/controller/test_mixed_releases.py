@@ -61,7 +61,7 @@ def test_an_upgrade_and_its_way_back_fail_no_send(
             prefixes[node][:] = prefix
             server.start()
             cluster.wait_in_sync()
-            loads.move_on()
+            loads.wait_for_progress()
         done = streambus("cluster", "check", address=cluster.address)  # byte for byte
         assert done.returncode == 0, done.stdout + done.stderr
 

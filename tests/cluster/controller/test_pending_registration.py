@@ -19,7 +19,7 @@ from streambus_protocol import (
     decode_message,
     encode_message,
 )
-from tests.cluster.calm import CalmCluster
+from tests.cluster.calm import ScriptedCluster
 
 if TYPE_CHECKING:
     from streambus_broker.network.connection import Connection
@@ -28,7 +28,7 @@ AHEAD = 1_000_000
 
 
 def test_broker_ahead_of_the_controller_retries() -> None:
-    cluster = CalmCluster(11)
+    cluster = ScriptedCluster(11)
 
     async def script() -> None:
         await cluster.ready()
@@ -59,6 +59,8 @@ def test_broker_ahead_of_the_controller_retries() -> None:
         assert set(codes) == {ErrorCode.OFFSET_NOT_AVAILABLE}
         await asyncio.sleep(2.0)  # longer than a session
         assert broker.node.state.registrations == sessions
-        assert all(host.node is not None and not host.node.lapsed() for host in cluster.hosts.all)
+        assert all(
+            host.node is not None and not host.node.is_lease_expired() for host in cluster.hosts.all
+        )
 
     cluster.run(script)

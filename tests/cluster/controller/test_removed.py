@@ -12,7 +12,7 @@ import pytest
 from streambus_broker.liveness.registration import RemovedBrokerError
 from streambus_client import AsyncAdmin
 from streambus_client.errors import ClientError
-from tests.cluster.calm import CalmCluster, calm
+from tests.cluster.calm import ScriptedCluster, fault_free_shape
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -24,11 +24,11 @@ _TRIES_S = 20.0
 _AWAY_S = 7.0  # a removed broker stays a member of the metadata group for five seconds
 
 
-def _five() -> CalmCluster:
-    return CalmCluster(7, calm(voters=3, joined=2))
+def _five() -> ScriptedCluster:
+    return ScriptedCluster(7, fault_free_shape(voters=3, joined=2))
 
 
-async def _replace(cluster: CalmCluster, old: int, new: int) -> None:
+async def _replace(cluster: ScriptedCluster, old: int, new: int) -> None:
     """Replace a broker that is away, and wait until the others have forgotten it."""
     loop = cluster.simulation.loop
     async with AsyncAdmin(cluster.hosts.bootstrap, random=Random(1)) as admin:
@@ -45,7 +45,7 @@ async def _replace(cluster: CalmCluster, old: int, new: int) -> None:
     await asyncio.sleep(_AWAY_S)
 
 
-def _gave_up(cluster: CalmCluster, host: Host) -> bool:
+def _gave_up(cluster: ScriptedCluster, host: Host) -> bool:
     """Whether a broker exited after its removal, was emptied, and rejoined."""
     return host.removed == 1 and cluster.has_session(host.node_id)
 
@@ -84,7 +84,7 @@ def test_broker_replaced_while_partitioned_is_notified(gone: int) -> None:
     cluster.run(script)
 
 
-async def _soon(cluster: CalmCluster, holds: Callable[[], bool]) -> None:
+async def _soon(cluster: ScriptedCluster, holds: Callable[[], bool]) -> None:
     """Return as soon as the condition holds, before the cluster makes further progress."""
     ends_s = cluster.simulation.loop.time() + _TRIES_S
     while not holds():
@@ -92,7 +92,7 @@ async def _soon(cluster: CalmCluster, holds: Callable[[], bool]) -> None:
         await asyncio.sleep(0.000_1)
 
 
-async def _join_anew_and_be_cut_off(cluster: CalmCluster, host: Host) -> Host:
+async def _join_anew_and_be_cut_off(cluster: ScriptedCluster, host: Host) -> Host:
     """A broker rejoins, is a member of the group, and asks in vain to be registered.
 
     Returns:
@@ -128,7 +128,7 @@ async def _join_anew_and_be_cut_off(cluster: CalmCluster, host: Host) -> Host:
     return controller
 
 
-async def _remove(cluster: CalmCluster, node_id: int) -> None:
+async def _remove(cluster: ScriptedCluster, node_id: int) -> None:
     loop = cluster.simulation.loop
     ends_s = loop.time() + _TRIES_S
     async with AsyncAdmin(cluster.hosts.bootstrap, random=Random(1)) as admin:
@@ -170,7 +170,7 @@ def test_broker_removed_before_registering_is_readmitted() -> None:
 
 def test_removed_broker_does_not_wait_for_its_followers() -> None:
     """They have nothing to follow there any more, and ask all the same until it is gone."""
-    cluster = CalmCluster(7, calm(voters=3, joined=1))
+    cluster = ScriptedCluster(7, fault_free_shape(voters=3, joined=1))
     at_s: dict[str, float] = {}
 
     def heard(host: Host, operation: str, event: str) -> None:

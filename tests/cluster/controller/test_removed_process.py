@@ -48,7 +48,7 @@ def test_a_replaced_process_ends_with_an_error_and_its_reason(tmp_path: Path) ->
         leading = {one.leader for one in admin.describe_topic("t").partitions}
         assert 2 in leading
         admin.replace_broker(2, 4)
-        code = cluster.servers[2].wait_ended(WAIT_S_MAX)
+        code = cluster.servers[2].wait_for_exit(WAIT_S_MAX)
         for number in range(60):
             producer.send("t", b"%d" % number, partition=number % 6)
         while found < 120:

@@ -73,13 +73,13 @@ def test_cancellation_restores_the_assignment() -> None:
     changes = apply(state, c.ReplaceBroker(2, 4))
     assert changes.result == 3
     assert state.brokers[2].replaced_by == 4
-    assert not state.brokers[2].takes_replicas
+    assert not state.brokers[2].accepts_replicas
     assert all(each.adding == (4,) for each in state.topics["t"].partitions)
     assert all(each.removing == (2,) for each in state.topics["t"].partitions)
     apply(state, c.CancelReplace(2))
     assert [each.replicas for each in state.topics["t"].partitions] == before
     assert all(not each.adding and not each.removing for each in state.topics["t"].partitions)
-    assert state.brokers[2].takes_replicas
+    assert state.brokers[2].accepts_replicas
 
 
 def test_cancellation_keeps_finished_moves() -> None:
@@ -93,7 +93,7 @@ def test_cancellation_keeps_finished_moves() -> None:
         state,
         c.AlterInSync("t", 0, first.leader, first.leader_epoch, first.partition_epoch, members),
     )
-    assert [name for name, number, _ in broker_replacement.held_by(state, 2)] == ["t"]
+    assert [name for name, number, _ in broker_replacement.hosted_partitions(state, 2)] == ["t"]
     apply(state, c.CancelReplace(2))
     one, other = state.topics["t"].partitions
     assert 4 in one.replicas

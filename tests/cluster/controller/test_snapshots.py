@@ -6,11 +6,11 @@ from dataclasses import replace
 from random import Random
 from typing import TYPE_CHECKING
 
-from streambus_broker.controller.snapshots import CHANGES_MIN, worth_a_snapshot
+from streambus_broker.controller.snapshots import CHANGES_MIN, is_snapshot_due
 from streambus_broker.quorum.raft_log import TreeLogStorage
 from streambus_raft import Entry, EntryKind, Term, Write
 from streambus_storage import LSMTree
-from tests.cluster.calm import CalmCluster, calm
+from tests.cluster.calm import ScriptedCluster, fault_free_shape
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -22,14 +22,14 @@ PARTITIONS = 200
 
 
 def test_short_history_is_replayed() -> None:
-    assert not worth_a_snapshot(0, 0)
-    assert not worth_a_snapshot(CHANGES_MIN - 1, 3)
-    assert worth_a_snapshot(CHANGES_MIN, 3)
+    assert not is_snapshot_due(0, 0)
+    assert not is_snapshot_due(CHANGES_MIN - 1, 3)
+    assert is_snapshot_due(CHANGES_MIN, 3)
 
 
 def test_history_as_large_as_the_state_triggers_a_snapshot() -> None:
-    assert not worth_a_snapshot(9_999, 10_000)
-    assert worth_a_snapshot(10_000, 10_000)
+    assert not is_snapshot_due(9_999, 10_000)
+    assert is_snapshot_due(10_000, 10_000)
 
 
 def node_of(host: Host) -> Node:
@@ -45,7 +45,7 @@ def saved(host: Host) -> int:
 
 
 def test_broker_restarts_from_a_snapshot_after_broker_failures() -> None:
-    cluster = CalmCluster(1, replace(calm(), partitions=PARTITIONS))
+    cluster = ScriptedCluster(1, replace(fault_free_shape(), partitions=PARTITIONS))
     gone_through: list[int] = []
 
     async def restart(host: Host) -> None:

@@ -26,10 +26,10 @@ from streambus_protocol import ErrorCode
 
 if TYPE_CHECKING:
     from streambus_broker.controller.records import PartitionRecord
-    from streambus_broker.controller.state import Changes
+    from streambus_broker.controller.state import MetadataDelta
 
 
-def apply(state: ClusterState, command: Command) -> Changes:
+def apply(state: ClusterState, command: Command) -> MetadataDelta:
     """Carry a command out, by way of its form in the log."""
     state.index += 1
     changes = state_machine.evaluate(state, state.index, decode_command(encode_command(command)))
@@ -495,7 +495,9 @@ def test_state_stays_consistent_under_arbitrary_commands(
         assert set(after.in_sync) <= set(after.replicas)
         assert after.leader == -1 or after.leader in after.in_sync
         assert after.leader == -1 or not state.brokers[after.leader].fenced
-        assert after.leader in {-1, *state.able} or not state.able & {*after.in_sync}
+        assert after.leader in {-1, *state.eligible_brokers} or not state.eligible_brokers & {
+            *after.in_sync
+        }
         assert after.leader_epoch >= before.leader_epoch
         if after.leader != before.leader:
             assert after.leader_epoch > before.leader_epoch

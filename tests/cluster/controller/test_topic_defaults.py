@@ -9,16 +9,16 @@ from streambus_broker.config.table import DAY_MS
 from streambus_broker.controller import commands as c
 from streambus_broker.controller import state_machine
 from streambus_broker.controller.state import ClusterState
-from streambus_broker.controller.topic_defaults import BUILT_IN, NO_DEFAULTS, Report
+from streambus_broker.controller.topic_defaults import BUILT_IN, NO_DEFAULTS, DefaultsReport
 from streambus_client import AsyncAdmin, TopicPartition
-from tests.cluster.calm import CalmCluster, calm
+from tests.cluster.calm import ScriptedCluster, fault_free_shape
 from tests.cluster.test_health import by_code
 
 WEEK_MS = 7 * DAY_MS
 
 
 def report(defaults, broker_id, members=(1, 2, 3), disk=b"disk", **flags):
-    return defaults.with_report(broker_id, Report(disk, BUILT_IN | flags), members)
+    return defaults.with_report(broker_id, DefaultsReport(disk, BUILT_IN | flags), members)
 
 
 def founded(**flags):
@@ -73,7 +73,7 @@ def test_a_restore_keeps_the_saved_defaults(saved_ms, target_ms, restored_ms):
 
 
 def test_a_joining_broker_uses_the_clusters_defaults_and_logs_its_own():
-    cluster = CalmCluster(1, calm(joined=1))
+    cluster = ScriptedCluster(1, fault_free_shape(joined=1))
     hosts, warned = cluster.hosts, set()
     for each in (1, 2, 3):
         hosts.hosts[each].flags = {"default_retention_ms": -1, "default_min_insync_replicas": 3}
@@ -102,7 +102,7 @@ def test_a_joining_broker_uses_the_clusters_defaults_and_logs_its_own():
 
 def test_a_joining_broker_neither_expires_offsets_nor_creates_topics_by_its_own_flags(monkeypatch):
     monkeypatch.setattr("streambus_broker.broker.EXPIRE_S", 1.0)
-    cluster = CalmCluster(1, calm(joined=1))
+    cluster = ScriptedCluster(1, fault_free_shape(joined=1))
     hosts = cluster.hosts
     joining = hosts.hosts[4]
     joining.flags = {"group_retention_ms": 1000, "default_replication_factor": 1}
@@ -126,7 +126,7 @@ def test_a_joining_broker_neither_expires_offsets_nor_creates_topics_by_its_own_
 
 
 def test_a_lone_broker_applies_changed_flags_from_its_start():
-    cluster = CalmCluster(1, calm(voters=1))
+    cluster = ScriptedCluster(1, fault_free_shape(voters=1))
     hosts = cluster.hosts
     [host] = hosts.all
 
@@ -153,7 +153,7 @@ def test_a_lone_broker_applies_changed_flags_from_its_start():
 
 
 def test_conflicting_cleanup_policies_delete_nothing_until_one_is_chosen():
-    cluster = CalmCluster(1, calm())
+    cluster = ScriptedCluster(1, fault_free_shape())
     hosts = cluster.hosts
     hosts.hosts[1].flags = {"default_cleanup_policy": "compact"}
 

@@ -17,7 +17,7 @@ from streambus_broker.controller.commands import (
     RegisterBroker,
 )
 from streambus_broker.controller.records import TopicRecord
-from streambus_broker.controller.state import Changes, ClusterState
+from streambus_broker.controller.state import ClusterState, MetadataDelta
 from streambus_broker.errors import RefusedError
 from streambus_protocol import ErrorCode
 
@@ -62,7 +62,7 @@ def test_a_topic_is_created_altered_and_deleted() -> None:
 
 def test_topic_creation_with_the_same_id_is_idempotent() -> None:
     made = state(create())
-    assert state_machine.plan(made, create()) == Changes()
+    assert state_machine.plan(made, create()) == MetadataDelta()
     assert refused(made, create("u", factor=5)) is ErrorCode.INVALID_REPLICATION_FACTOR
 
 

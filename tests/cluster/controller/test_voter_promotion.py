@@ -9,11 +9,11 @@ import pytest
 
 from streambus_client import AsyncAdmin
 from streambus_client.errors import BrokerError
-from tests.cluster.calm import CalmCluster, calm
+from tests.cluster.calm import ScriptedCluster, fault_free_shape
 
 
 def test_a_late_broker_is_promoted_and_a_silent_one_is_not() -> None:
-    cluster = CalmCluster(5, calm(1, joined=1))
+    cluster = ScriptedCluster(5, fault_free_shape(1, joined=1))
     new = cluster.hosts.hosts[2]
 
     async def script() -> None:

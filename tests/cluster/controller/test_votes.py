@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from streambus_broker.controller import commands as c
 from streambus_broker.controller import votes
-from streambus_broker.controller.votes import NOTHING, Step
+from streambus_broker.controller.votes import NO_STEP, QuorumStep
 from streambus_raft import (
     Change,
     ChangeKind,
@@ -62,74 +62,77 @@ def change(kind: ChangeKind, node: int) -> Change:
 
 
 def test_no_step_is_planned_in_the_desired_state() -> None:
-    assert votes.next_step(state_of(3), status((1, 2, 3))) == NOTHING
-    assert votes.next_step(state_of(4, b4=True), status((1, 2, 3, 4))) == NOTHING
-    assert votes.next_step(state_of(4, b4=False), status((1, 2, 3), (4,))) == NOTHING
+    assert votes.next_step(state_of(3), status((1, 2, 3))) == NO_STEP
+    assert votes.next_step(state_of(4, b4=True), status((1, 2, 3, 4))) == NO_STEP
+    assert votes.next_step(state_of(4, b4=False), status((1, 2, 3), (4,))) == NO_STEP
 
 
 def test_learner_is_promoted_once_nearly_caught_up() -> None:
     state = state_of(4, b4=True)
-    promoted = Step(changes=(change(ChangeKind.VOTER, 4),))
+    promoted = QuorumStep(changes=(change(ChangeKind.VOTER, 4),))
     assert votes.next_step(state, status((1, 2, 3), (4,))) == promoted
     near = COMMIT - votes.LAG_ENTRIES_MAX
     assert votes.next_step(state, status((1, 2, 3), (4,), b4=member(near))) == promoted
     for far in (member(near - 1), member(active=False), member(refusal="no")):
-        assert votes.next_step(state, status((1, 2, 3), (4,), b4=far)) == NOTHING
+        assert votes.next_step(state, status((1, 2, 3), (4,), b4=far)) == NO_STEP
     told = status((1, 2, 3), (4,), b4=member(near - 1))
-    assert votes.pending(state, told, state.brokers[4]) == (
+    assert votes.describe_pending_change(state, told, state.brokers[4]) == (
         f"to be a voter: metadata entries behind: {votes.LAG_ENTRIES_MAX + 1}"
     )
     away = status((1, 2, 3), (4,), b4=member(active=False))
-    assert votes.pending(state, away, state.brokers[4]) == "to be a voter: it cannot be reached"
+    assert (
+        votes.describe_pending_change(state, away, state.brokers[4])
+        == "to be a voter: it cannot be reached"
+    )
 
 
 def test_no_other_change_starts_while_a_change_is_pending() -> None:
     state = state_of(4, b4=True)
     assert votes.next_step(state, status((1, 2, 3), (4,))._replace(membership_pending=True)) == (
-        NOTHING
+        NO_STEP
     )
 
 
 def test_a_voter_becomes_a_learner_unless_that_stops_the_cluster() -> None:
     state = state_of(3, b3=False)
-    demoted = Step(changes=(change(ChangeKind.LEARNER, 3),))
+    demoted = QuorumStep(changes=(change(ChangeKind.LEARNER, 3),))
     assert votes.next_step(state, status((1, 2, 3))) == demoted
     # One of the two remaining voters is down, so the quorum would be lost.
-    assert votes.next_step(state, status((1, 2, 3), b2=member(active=False))) == NOTHING
+    assert votes.next_step(state, status((1, 2, 3), b2=member(active=False))) == NO_STEP
 
 
 def test_controller_transfers_leadership_before_its_demotion() -> None:
     state = state_of(3, b1=False)
     seen = status((1, 2, 3), b2=member(900), b3=member(950))
-    assert votes.next_step(state, seen) == Step(hand_over_to=3)
+    assert votes.next_step(state, seen) == QuorumStep(hand_over_to=3)
     alone = status((1, 2, 3), b2=member(active=False), b3=member(refusal="no"))
-    assert votes.next_step(state, alone) == NOTHING
+    assert votes.next_step(state, alone) == NO_STEP
 
 
 def test_voter_with_a_new_disk_is_demoted_and_marked_for_promotion() -> None:
     seen = status((1, 2, 3), b3=member(foreign=True))
     state = state_of(3)
-    assert votes.next_step(state, seen) == Step(command=c.SetVote(3, wanted=True))
+    assert votes.next_step(state, seen) == QuorumStep(command=c.SetVote(3, wanted=True))
     apply(state, c.SetVote(3, wanted=True))
-    assert votes.next_step(state, seen) == Step(changes=(change(ChangeKind.LEARNER, 3),))
-    assert votes.pending(state, seen, state.brokers[3]) is not None
+    assert votes.next_step(state, seen) == QuorumStep(changes=(change(ChangeKind.LEARNER, 3),))
+    assert votes.describe_pending_change(state, seen, state.brokers[3]) is not None
     # The other two are a majority only together.
     lonely = status((1, 2, 3), b2=member(active=False), b3=member(foreign=True))
-    assert votes.next_step(state, lonely) == NOTHING
+    assert votes.next_step(state, lonely) == NO_STEP
 
 
 def test_registered_broker_is_added_as_a_learner() -> None:
     """The second half of its removal came after it had rejoined."""
-    taken_in = Step(changes=(Change(ChangeKind.LEARNER, NodeId(4)),))
+    taken_in = QuorumStep(changes=(Change(ChangeKind.LEARNER, NodeId(4)),))
     assert votes.next_step(state_of(4), status((1, 2, 3))) == taken_in
 
 
 def test_a_learner_with_another_disk_starts_afresh() -> None:
     """The broker rejoined while the quorum still knew it by its old storage."""
     seen = status((1, 2, 3), (4,), b4=member(foreign=True))
-    afresh = Step(changes=(Change(ChangeKind.REMOVE, NodeId(4)),))  # and taken in again
+    afresh = QuorumStep(changes=(Change(ChangeKind.REMOVE, NodeId(4)),))  # and taken in again
     assert votes.next_step(state_of(4), seen) == afresh
-    assert votes.next_step(state_of(4), status((1, 2, 3), (4,))) == NOTHING
+    assert votes.next_step(state_of(4), status((1, 2, 3), (4,))) == NO_STEP
 
 
 def test_replaced_broker_transfers_its_vote_and_leaves() -> None:
@@ -138,8 +141,8 @@ def test_replaced_broker_transfers_its_vote_and_leaves() -> None:
     old, new = 3, 4
     apply(state, c.ReplaceBroker(old, new))
     voters = (1, 2, 3)
-    assert votes.next_step(state, status(voters, (new,))) == NOTHING  # it holds something yet
-    pending = votes.pending(state, status(voters, (new,)), state.brokers[old])
+    assert votes.next_step(state, status(voters, (new,))) == NO_STEP  # it holds something yet
+    pending = votes.describe_pending_change(state, status(voters, (new,)), state.brokers[old])
     assert pending == f"replaced by {new}: 1 partitions left"
     (moving,) = state.topics["t"].partitions
     members = tuple((each, state.brokers[each].epoch) for each in moving.replicas)
@@ -148,23 +151,23 @@ def test_replaced_broker_transfers_its_vote_and_leaves() -> None:
         c.AlterInSync("t", 0, moving.leader, moving.leader_epoch, moving.partition_epoch, members),
     )
     assert old not in state.topics["t"].partitions[0].replicas
-    both = Step(changes=(change(ChangeKind.LEARNER, old), change(ChangeKind.VOTER, new)))
+    both = QuorumStep(changes=(change(ChangeKind.LEARNER, old), change(ChangeKind.VOTER, new)))
     assert votes.next_step(state, status(voters, (new,))) == both
     far: dict[str, MemberStatus] = {f"b{new}": member(1)}
-    assert votes.next_step(state, status(voters, (new,), **far)) == NOTHING
+    assert votes.next_step(state, status(voters, (new,), **far)) == NO_STEP
     after = tuple(sorted({*voters, new} - {old}))
-    assert votes.next_step(state, status(after, (old,))) == Step(command=c.RemoveBroker(old))
+    assert votes.next_step(state, status(after, (old,))) == QuorumStep(command=c.RemoveBroker(old))
 
 
 def test_a_vote_that_was_lost_with_a_disk_goes_to_the_successor() -> None:
     """Broker 3 came back with an empty disk. It is a learner, and is to vote again."""
     state, seen = state_of(4, b3=True), status((1, 2), (3, 4))
     apply(state, c.ReplaceBroker(3, 4))
-    assert votes.next_step(state, seen) == Step(command=c.SetVote(4, wanted=True))
+    assert votes.next_step(state, seen) == QuorumStep(command=c.SetVote(4, wanted=True))
     apply(state, c.SetVote(4, wanted=True))
-    assert votes.next_step(state, seen) == Step(command=c.RemoveBroker(3))
+    assert votes.next_step(state, seen) == QuorumStep(command=c.RemoveBroker(3))
     apply(state, c.RemoveBroker(3))
-    assert votes.next_step(state, seen) == Step(changes=(change(ChangeKind.VOTER, 4),))
+    assert votes.next_step(state, seen) == QuorumStep(changes=(change(ChangeKind.VOTER, 4),))
 
 
 def test_a_replacement_reports_that_it_waits_for_an_offline_partition() -> None:
@@ -173,7 +176,7 @@ def test_a_replacement_reports_that_it_waits_for_an_offline_partition() -> None:
     apply(state, c.ReplaceBroker(3, 4))
     for each in (1, 2, 3):
         apply(state, c.FenceBroker(each, state.brokers[each].epoch))
-    assert votes.pending(state, status((1, 2, 3), (4,)), state.brokers[3]) == (
+    assert votes.describe_pending_change(state, status((1, 2, 3), (4,)), state.brokers[3]) == (
         "replaced by 4: 1 partitions left, 1 of them offline (see `streambus cluster check`)"
     )
 
@@ -182,12 +185,12 @@ def test_the_only_voter_is_replaced_as_well() -> None:
     """It is the controller: a second one gets a vote, takes control, and lets the first go."""
     state = cluster(3, topic=False)
     apply(state, c.ReplaceBroker(CONTROLLER, 2))
-    joins = Step(changes=(change(ChangeKind.VOTER, 2),))
+    joins = QuorumStep(changes=(change(ChangeKind.VOTER, 2),))
     assert votes.next_step(state, status((CONTROLLER,), (2, 3))) == joins
-    assert votes.next_step(state, status((CONTROLLER,), (2, 3), b2=member(1))) == NOTHING
-    assert votes.next_step(state, status((CONTROLLER, 2), (3,))) == Step(hand_over_to=2)
+    assert votes.next_step(state, status((CONTROLLER,), (2, 3), b2=member(1))) == NO_STEP
+    assert votes.next_step(state, status((CONTROLLER, 2), (3,))) == QuorumStep(hand_over_to=2)
     unreachable = status((CONTROLLER, 2), (3,), b2=member(active=False))
-    assert votes.next_step(state, unreachable) == NOTHING
+    assert votes.next_step(state, unreachable) == NO_STEP
 
 
 @given(
@@ -216,8 +219,8 @@ def test_no_step_loses_the_quorum(
             after.add(node)
             assert votes.lag(seen, node) <= votes.LAG_ENTRIES_MAX
     if step.changes:
-        reached = sum(votes.answers(seen, each) for each in after)
+        reached = sum(votes.is_reachable(seen, each) for each in after)
         assert reached >= len(after) // 2 + 1
         assert CONTROLLER not in {node for _, node in step.changes}
     if step.hand_over_to is not None:
-        assert votes.answers(seen, step.hand_over_to)
+        assert votes.is_reachable(seen, step.hand_over_to)

@@ -12,7 +12,7 @@ from streambus_broker.embedded import EmbeddedBroker
 from streambus_broker.partitions.disk_guard import DiskGuard
 from streambus_client import Admin, AsyncAdmin, AsyncConsumer, AsyncProducer, Consumer, Producer
 from streambus_client.errors import ClientError
-from tests.cluster.calm import CalmCluster, calm
+from tests.cluster.calm import ScriptedCluster, fault_free_shape
 
 MIB = 1 << 20
 
@@ -20,7 +20,7 @@ MIB = 1 << 20
 @pytest.mark.parametrize("brokers", [1, 3])
 @pytest.mark.parametrize("remedy", ["delete", "retention"])
 def test_full_disks_refuse_only_records_until_space_is_freed(brokers, remedy):
-    cluster = CalmCluster(1, calm(voters=brokers))
+    cluster = ScriptedCluster(1, fault_free_shape(voters=brokers))
     hosts, random = cluster.hosts, Random(1)
     for host in hosts.all:
         host.flags = {"disk_free_bytes_min": 4 * MIB, "retention_check_ms": 500}
@@ -73,7 +73,7 @@ def test_the_refusal_names_the_free_space_at_which_writing_resumes():
 
 
 def test_the_metadata_spends_its_reserve_when_others_fill_the_disk():
-    cluster = CalmCluster(1)
+    cluster = ScriptedCluster(1)
     hosts = cluster.hosts
 
     async def script():
@@ -135,7 +135,7 @@ def test_a_broker_whose_files_vanish_refuses_records_and_serves_reads(tmp_path, 
 
 @pytest.mark.parametrize("expires_first", [False, True])
 def test_a_full_disk_purges_expired_records_from_shared_tables(expires_first):
-    cluster = CalmCluster(1, calm(voters=1))
+    cluster = ScriptedCluster(1, fault_free_shape(voters=1))
     hosts, random = cluster.hosts, Random(1)
     [host] = hosts.all
     host.flags = {"disk_free_bytes_min": 4 * MIB, "retention_check_ms": 500, "memtable_bytes": MIB}
@@ -165,7 +165,7 @@ def test_a_full_disk_purges_expired_records_from_shared_tables(expires_first):
 
 
 def test_a_new_leader_reports_the_end_offset_while_its_followers_disks_are_full():
-    cluster = CalmCluster(1)
+    cluster = ScriptedCluster(1)
     hosts = cluster.hosts
     for host in hosts.all:
         host.flags = {"disk_free_bytes_min": 4 * MIB}
@@ -183,7 +183,9 @@ def test_a_new_leader_reports_the_end_offset_while_its_followers_disks_are_full(
             leader, successor, lagging = (hosts.hosts[each] for each in replicas)
             for host in (lagging, leader, successor):
                 host.disk.capacity_bytes = host.disk.used_bytes + MIB
-                await cluster.until(lambda host=host: host.node.me.read_only, "a full disk")
+                await cluster.until(
+                    lambda host=host: host.node.registration.read_only, "a full disk"
+                )
                 if host is lagging:
                     await producer.send("t", b"on two replicas")
                 await asyncio.sleep(1)

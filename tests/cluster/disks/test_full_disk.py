@@ -28,7 +28,7 @@ from streambus_raft import (
 from streambus_raft.errors import StorageFullError
 from streambus_storage import LSMTree, Options, StorageIOError, WriteStallError
 from streambus_storage.testing import SimulatedClock, SimulatedFileSystem, SimulatedScheduler
-from tests.cluster.calm import CalmCluster
+from tests.cluster.calm import ScriptedCluster
 
 if TYPE_CHECKING:
     from tests.cluster.hosts import Host
@@ -43,7 +43,7 @@ def fill(host: Host) -> None:
 
 @pytest.mark.parametrize("role", ["controller", "follower"])
 def test_broker_resumes_after_a_full_metadata_disk(role: str) -> None:
-    cluster = CalmCluster(3)
+    cluster = ScriptedCluster(3)
     bootstrap = cluster.hosts.bootstrap
 
     async def script() -> None:
@@ -90,7 +90,7 @@ def test_broker_resumes_after_a_full_metadata_disk(role: str) -> None:
 
 @pytest.mark.parametrize("role", ["controller", "follower"])
 def test_leader_with_a_full_disk_steps_down_until_space_is_freed(role: str) -> None:
-    cluster = CalmCluster(5)
+    cluster = ScriptedCluster(5)
     bootstrap = cluster.hosts.bootstrap
 
     async def script() -> None:
@@ -153,7 +153,7 @@ def test_leader_with_a_full_disk_steps_down_until_space_is_freed(role: str) -> N
 
 
 def test_leader_without_a_successor_is_read_only_until_space_is_freed() -> None:
-    cluster = CalmCluster(6)
+    cluster = ScriptedCluster(6)
     bootstrap = cluster.hosts.bootstrap
 
     async def script() -> None:
@@ -187,7 +187,7 @@ def test_leader_without_a_successor_is_read_only_until_space_is_freed() -> None:
 @pytest.mark.parametrize("role", ["controller", "follower"])
 def test_broker_with_a_stopped_log_steps_down_and_blocks_no_leader(role: str) -> None:
     """A controller with a stopped log neither renewed leases nor fenced brokers."""
-    cluster = CalmCluster(7)
+    cluster = ScriptedCluster(7)
     bootstrap = cluster.hosts.bootstrap
 
     async def script() -> None:
@@ -231,7 +231,7 @@ def test_broker_with_a_stopped_log_steps_down_and_blocks_no_leader(role: str) ->
 
 
 def test_leader_steps_down_while_its_disk_hangs() -> None:
-    cluster = CalmCluster(8)
+    cluster = ScriptedCluster(8)
     bootstrap = cluster.hosts.bootstrap
 
     async def script() -> None:
@@ -269,7 +269,7 @@ def test_leader_steps_down_while_its_disk_hangs() -> None:
 
 def test_a_stall_of_a_followers_storage_is_no_failure() -> None:
     """A failure of its own is: it stays until a trial has passed, which nothing else tells it."""
-    cluster = CalmCluster(9)
+    cluster = ScriptedCluster(9)
 
     async def script() -> None:
         await cluster.ready()
@@ -287,7 +287,7 @@ def test_a_stall_of_a_followers_storage_is_no_failure() -> None:
 
 
 def test_cluster_pauses_and_resumes_when_all_disks_are_full() -> None:
-    cluster = CalmCluster(4)
+    cluster = ScriptedCluster(4)
     bootstrap = cluster.hosts.bootstrap
 
     async def script() -> None:
@@ -369,7 +369,7 @@ def test_metadata_write_to_a_full_disk_changes_nothing() -> None:
 
 
 def test_a_broker_stops_on_a_full_disk_and_starts_again():
-    cluster = CalmCluster(3)
+    cluster = ScriptedCluster(3)
     hosts, events = cluster.hosts, []
     hosts.heard = lambda _host, _operation, event: events.append(event)
 

@@ -11,7 +11,7 @@ import pytest
 from streambus_broker.demo.cluster import ClusterProcesses
 from streambus_client import Admin, Consumer, Producer, TopicPartition
 from streambus_client.errors import ClientError
-from tests.chaos.disk import SmallDisk, missing
+from tests.chaos.disk import SmallDisk, unavailable_reason
 from tests.support.ports import free_ports
 from tests.support.waiting import wait_until
 
@@ -25,7 +25,9 @@ NOWHERE = {TopicPartition("x" * 249, number): (9,) for number in range(800)}
 """A reassignment that is refused, and stands in the metadata log nevertheless: 200 KB of it."""
 
 
-@pytest.mark.skipif(bool(missing()), reason=missing() or "there are small disks")
+@pytest.mark.skipif(
+    bool(unavailable_reason()), reason=unavailable_reason() or "there are small disks"
+)
 @pytest.mark.timeout(300)  # processes on a busy machine
 def test_a_process_with_a_full_disk_resumes_without_a_restart(tmp_path: Path) -> None:
     addresses = [f"127.0.0.1:{port}" for port in free_ports(3)]
@@ -73,7 +75,9 @@ def test_a_process_with_a_full_disk_resumes_without_a_restart(tmp_path: Path) ->
         assert "is paused: the storage" in log.read_text()
 
 
-@pytest.mark.skipif(bool(missing()), reason=missing() or "there are small disks")
+@pytest.mark.skipif(
+    bool(unavailable_reason()), reason=unavailable_reason() or "there are small disks"
+)
 @pytest.mark.timeout(300)  # processes on a busy machine
 def test_process_with_a_full_record_disk_steps_down_until_space_is_freed(tmp_path: Path) -> None:
     """The two trees lie on disks of their own, so that the metadata still has room."""

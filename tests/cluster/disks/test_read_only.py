@@ -6,7 +6,7 @@ import math
 from typing import TYPE_CHECKING
 
 from streambus_broker.controller import commands as c
-from streambus_broker.liveness.storage_watch import Trials
+from streambus_broker.liveness.storage_watch import WriteProbe
 from streambus_protocol import ErrorCode
 from tests.cluster.controller.test_state import (
     apply,
@@ -34,7 +34,7 @@ def test_read_only_leader_steps_down_and_leaves_the_in_sync_set() -> None:
     set_read_only(state, first)
     assert (part(state).leader, part(state).leader_epoch) == (second, before + 1)
     assert part(state).in_sync == (second, third)
-    assert not state.brokers[first].leads
+    assert not state.brokers[first].can_lead
     assert apply(state, c.ElectLeaders(None, unclean=False)).result == 0, "it is not preferred now"
     assert refused(state, in_sync(state, first, second, third)) is ErrorCode.STALE_BROKER_EPOCH
     set_read_only(state, first, on=False)
@@ -129,31 +129,31 @@ def test_the_state_survives_its_snapshot() -> None:
 
 
 def test_storage_is_retried_immediately_and_then_every_second() -> None:
-    trials = Trials()
-    trials.broke(5.0)
+    trials = WriteProbe()
+    trials.on_write_failed(5.0)
     assert trials.begin(5.0)
     assert not trials.begin(9.0), "the first has no end yet"
-    trials.ended(9.0, passed=False)
+    trials.finish(9.0, passed=False)
     assert not trials.begin(9.9)
     assert trials.begin(10.0)
-    trials.ended(10.0, passed=True)
-    assert trials.sound
+    trials.finish(10.0, passed=True)
+    assert trials.is_healthy
     assert not trials.begin(math.inf)
 
 
 def test_repeated_failures_back_off() -> None:
-    trials, now_s, waits = Trials(), 0.0, []
+    trials, now_s, waits = WriteProbe(), 0.0, []
     for _ in range(8):
-        trials.broke(now_s)
+        trials.on_write_failed(now_s)
         broke_s = now_s
         while not trials.begin(now_s):
             now_s += 0.5
         waits.append(now_s - broke_s)
-        trials.ended(now_s, passed=True)
+        trials.finish(now_s, passed=True)
         now_s += 1.0
     assert waits == [0.0, 2.0, 4.0, 8.0, 16.0, 32.0, 32.0, 32.0]
     now_s += 100.0
-    trials.broke(now_s)
-    trials.broke(now_s + 0.5)
+    trials.on_write_failed(now_s)
+    trials.on_write_failed(now_s + 0.5)
     assert not trials.begin(now_s + 0.9)
     assert trials.begin(now_s + 1.0)

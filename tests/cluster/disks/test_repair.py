@@ -7,7 +7,12 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from streambus_broker.log.keys import STAMP_BYTES, TOTALS_BYTES, batch_key, partition_prefix
+from streambus_broker.log.keys import (
+    OFFSET_AND_EPOCH_BYTES,
+    TOTALS_BYTES,
+    batch_key,
+    partition_prefix,
+)
 from streambus_broker.partitions.delete_records import shorten
 from streambus_broker.scrubbing.repair import Repairer
 from streambus_client import TopicPartition
@@ -104,9 +109,11 @@ def test_a_leaders_fault_does_not_spread(
                 tree.delete(key)
             else:
                 tree.put(
-                    key, right[: TOTALS_BYTES + STAMP_BYTES] + other[TOTALS_BYTES + STAMP_BYTES :]
+                    key,
+                    right[: TOTALS_BYTES + OFFSET_AND_EPOCH_BYTES]
+                    + other[TOTALS_BYTES + OFFSET_AND_EPOCH_BYTES :],
                 )
-            brokers[0].node.store.tail.forget(number)
+            brokers[0].node.store.tail.invalidate(number)
             await asyncio.sleep(5)
             for broker in reversed(brokers):
                 assert (broker.data_tree.get(key) or b"")[TOTALS_BYTES:] == right[TOTALS_BYTES:]

@@ -54,7 +54,7 @@ def lose(broker: Broker, offset: int) -> None:
     """Make a hole, as `streambus storage repair` does."""
     number = log_of(broker).partition_id
     broker.data_tree.delete(batch_key(number, offset))
-    broker.node.store.tail.forget(number)
+    broker.node.store.tail.invalidate(number)
 
 
 def found(broker: Broker) -> int:
@@ -134,7 +134,7 @@ def test_followers_that_know_of_no_compaction_yet_bring_no_value_back() -> None:
             leader, *followers = await written(site, (1, 2, 3))
             await compact(site, leader)
             assert leader.scrubber is not None
-            await leader.scrubber._read_through(leader.node.replicas[log_of(leader).partition_id])
+            await leader.scrubber._scrub_replica(leader.node.replicas[log_of(leader).partition_id])
             assert not found(leader)
             with pytest.raises(NotRepairedError, match="has not finished compacting"):
                 await Repairer(leader.node, leader.quorum.transport.link).repair(ALL_LOGS)

@@ -10,7 +10,12 @@ import anyio.to_thread
 import pytest
 
 from streambus_broker import BrokerConfig, EmbeddedBroker
-from streambus_broker.log.keys import STAMP_BYTES, TOTALS_BYTES, batch_key, partition_prefix
+from streambus_broker.log.keys import (
+    OFFSET_AND_EPOCH_BYTES,
+    TOTALS_BYTES,
+    batch_key,
+    partition_prefix,
+)
 from streambus_client import Admin, Consumer, Producer, TopicPartition
 from streambus_protocol import ErrorCode, ReplicaDigestRequest
 from tests.broker.raw import RawClient
@@ -36,7 +41,9 @@ def fill(address: str, replicas: int) -> None:
 
 def largest_table(tree: LSMTree) -> Path:
     """Not found by the folder: a round that is reading a merged table keeps its file a while."""
-    largest = max(tree._store.present().tables.by_number.values(), key=lambda each: each.meta.size)
+    largest = max(
+        tree._store.current_state().tables.by_number.values(), key=lambda each: each.meta.size
+    )
     return Path(largest.path)
 
 
@@ -65,10 +72,10 @@ def test_flipped_bit_is_found_and_repaired(tmp_path: Path, role: str) -> None:
         broker = cluster.broker(next(n for n in (1, 2, 3) if (n == leader) == (role == "leader")))
         scrubber = broker.scrubber
         assert scrubber is not None
-        before = scrubber.done_ms
+        before = scrubber.last_completed_ms
         damage(broker)
-        wait_until(lambda: scrubber.mended > 0, "the damage is mended")
-        wait_until(lambda: scrubber.done_ms > before, "a whole round")
+        wait_until(lambda: scrubber.repaired_count > 0, "the damage is mended")
+        wait_until(lambda: scrubber.last_completed_ms > before, "a whole round")
         assert (scrubber.found, scrubber.findings, broker.node.storage.error) == (1, {}, None)
         cluster.wait_ready()  # on a busy machine a controller may be elected at any moment
         assert read_all(cluster.bootstrap) == [b"%d" % each * 100 for each in range(COUNT)]
@@ -102,13 +109,15 @@ def test_damage_repaired_during_a_scrub_counts_once(
         scrubber = broker.scrubber
         assert scrubber is not None
         damage(broker)
-        wait_until(lambda: stalled.is_set() or scrubber.mended > 0, "a round reads the damage")
+        wait_until(
+            lambda: stalled.is_set() or scrubber.repaired_count > 0, "a round reads the damage"
+        )
         with RawClient(cluster.addresses[0]) as client:
             client.call(ReplicaDigestRequest("t", 0, 0, COUNT, 1 << 20))
-        wait_until(lambda: scrubber.mended > 0, "the damage is mended")
-        before = scrubber.done_ms
+        wait_until(lambda: scrubber.repaired_count > 0, "the damage is mended")
+        before = scrubber.last_completed_ms
         resumed.set()
-        wait_until(lambda: scrubber.done_ms > before, "the round ends")
+        wait_until(lambda: scrubber.last_completed_ms > before, "the round ends")
         assert (scrubber.found, scrubber.findings) == (1, {})
 
 
@@ -132,7 +141,9 @@ def test_bad_sectors_over_adjacent_batches_are_repaired(tmp_path: Path, size_byt
         with path.open("r+b") as file:
             file.seek(path.stat().st_size // 2)
             file.write(bytes(12_288))
-        wait_until(lambda: scrubber.mended > 0 and not scrubber.findings, "the damage is mended")
+        wait_until(
+            lambda: scrubber.repaired_count > 0 and not scrubber.findings, "the damage is mended"
+        )
         assert all(tree[key] == value for key, value in stored.items())
 
 
@@ -164,7 +175,9 @@ def test_adjacent_damage_in_two_tables_is_repaired(tmp_path: Path) -> None:
                 flip(*place)
 
         broker.node.loop.call_soon_threadsafe(flip_both)  # no repair runs between the two
-        wait_until(lambda: scrubber.mended > 0 and not scrubber.findings, "the damage is mended")
+        wait_until(
+            lambda: scrubber.repaired_count > 0 and not scrubber.findings, "the damage is mended"
+        )
         assert all(tree[key] == value for key, value in stored.items())
 
 
@@ -179,7 +192,7 @@ def test_records_that_differ_from_the_leader_are_replaced(tmp_path: Path) -> Non
         right, other = (tree.get(batch_key(log.partition_id, each)) for each in (200, 201))
         assert right is not None
         assert other is not None
-        stamped = TOTALS_BYTES + STAMP_BYTES  # the checksum covers the rest
+        stamped = TOTALS_BYTES + OFFSET_AND_EPOCH_BYTES  # the checksum covers the rest
         tree.put(batch_key(log.partition_id, 200), right[:stamped] + other[stamped:])
         wait_until(
             lambda: tree.get(batch_key(log.partition_id, 200)) == right, "the batch is as it was"
@@ -220,7 +233,7 @@ def test_damaged_metadata_is_rewritten_from_memory(tmp_path: Path) -> None:
         tree.flush()
         path = largest_table(tree)
         flip(str(path), path.stat().st_size // 3)
-        wait_until(lambda: scrubber.mended > 0, "the damage is mended")
+        wait_until(lambda: scrubber.repaired_count > 0, "the damage is mended")
         assert tree.verify()
         cluster.stop(2)
         cluster.start(2)

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from streambus_client import AsyncAdmin, AsyncConsumer, AsyncProducer
-from tests.cluster.calm import CalmCluster
+from tests.cluster.calm import ScriptedCluster
 from tests.cluster.test_compaction import Compacted, compacted_topic_survives
 
 if TYPE_CHECKING:
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 FLIPS = 12
 
 
-async def flip(cluster: CalmCluster, random: Random) -> None:
+async def flip(cluster: ScriptedCluster, random: Random) -> None:
     """Turn a bit of a table of records, and wait until all is whole again."""
     host = random.choice(cluster.hosts.all)
     assert host.broker is not None
@@ -36,16 +36,16 @@ async def flip(cluster: CalmCluster, random: Random) -> None:
             await cluster.until(lambda: path not in host.disk.files(), f"{path} is gone", 60.0)
 
 
-async def end_of_round(cluster: CalmCluster, scrubber: Scrubber) -> None:
+async def end_of_round(cluster: ScriptedCluster, scrubber: Scrubber) -> None:
     """Wait until a round of scrubbing ends."""
-    done_ms = scrubber.done_ms
-    await cluster.until(lambda: scrubber.done_ms > done_ms, "a round ends", 60.0)
+    done_ms = scrubber.last_completed_ms
+    await cluster.until(lambda: scrubber.last_completed_ms > done_ms, "a round ends", 60.0)
 
 
-def mended(cluster: CalmCluster) -> int:
+def mended(cluster: ScriptedCluster) -> int:
     """The number of corrupt ranges that the brokers have repaired."""
     found = [host.broker.scrubber for host in cluster.hosts.all if host.broker is not None]
-    return sum(each.mended for each in found if each is not None)
+    return sum(each.repaired_count for each in found if each is not None)
 
 
 class BitRotCluster(Compacted):
@@ -66,7 +66,7 @@ def test_repair_resurrects_no_deleted_key(seed: int) -> None:
 
 @pytest.mark.parametrize("seed", range(3))
 def test_bit_rot_is_repaired_in_place(seed: int) -> None:
-    cluster = CalmCluster(seed)
+    cluster = ScriptedCluster(seed)
     hosts, random = cluster.hosts, Random(seed)
     sent: list[bytes] = []
     enough = False

@@ -4,7 +4,7 @@ import asyncio
 
 from streambus_client import AsyncAdmin, AsyncProducer
 from streambus_storage import CorruptionError
-from tests.cluster.calm import CalmCluster
+from tests.cluster.calm import ScriptedCluster
 
 
 async def fill(cluster, partitions, flushes):
@@ -32,7 +32,7 @@ def files_with(host, text):
 
 
 def test_deleted_topic_leaves_the_disk_although_its_deletes_stall_writes():
-    cluster = CalmCluster(1)
+    cluster = ScriptedCluster(1)
 
     async def script():
         host = await fill(cluster, 30, 1)
@@ -46,7 +46,7 @@ def test_deleted_topic_leaves_the_disk_although_its_deletes_stall_writes():
 
 
 def test_unreadable_shared_table_is_repaired_without_touching_the_others():
-    cluster = CalmCluster(1)
+    cluster = ScriptedCluster(1)
 
     async def script():
         host = await fill(cluster, 4, 3)
@@ -56,7 +56,9 @@ def test_unreadable_shared_table_is_repaired_without_touching_the_others():
         [table] = files_with(host, b"personal 1")
         host.disk.flip_bit(table, host.disk.files()[table] - 1)
         assert scrubber.takes(CorruptionError(table, 0, "the table's footer is damaged"))
-        await cluster.until(lambda: scrubber.mended and table not in host.disk.files(), "repaired")
+        await cluster.until(
+            lambda: scrubber.repaired_count and table not in host.disk.files(), "repaired"
+        )
         assert dict(tree.scan((1).to_bytes(8))) == records
         assert set(others) <= set(host.disk.files())
 

@@ -4,13 +4,13 @@ import asyncio
 from random import Random
 
 from streambus_client import AsyncAdmin, AsyncProducer
-from tests.cluster.calm import CalmCluster, calm
+from tests.cluster.calm import ScriptedCluster, fault_free_shape
 
 MIB = 1 << 20
 
 
 def test_a_broker_starts_repeatedly_on_a_full_disk_and_deletes_a_topic():
-    cluster = CalmCluster(1, calm(voters=1))
+    cluster = ScriptedCluster(1, fault_free_shape(voters=1))
     hosts, random = cluster.hosts, Random(1)
     [host] = hosts.all
     host.disk.capacity_bytes = 100 * MIB

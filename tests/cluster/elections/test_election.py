@@ -123,4 +123,4 @@ def test_ids_of_lost_topics_are_skipped_and_survive_a_snapshot():
     loaded = ClusterState()
     loaded.load(state.encode())
     assert (loaded.cluster, loaded.topics) == (state.cluster, state.topics)
-    assert [each for each in range(1, 8) if loaded.cluster.gave_out(each)] == [1, 5]
+    assert [each for each in range(1, 8) if loaded.cluster.has_allocated(each)] == [1, 5]

@@ -13,7 +13,7 @@ import pytest
 
 from streambus_client import AsyncAdmin, AsyncConsumer, AsyncProducer
 from streambus_storage import Options, repair
-from tests.cluster.calm import CalmCluster, calm
+from tests.cluster.calm import ScriptedCluster, fault_free_shape
 
 WEEK_MS = 7 * 24 * 3600 * 1000
 VALUES = [Random(number).randbytes(40_000) for number in range(3)]
@@ -24,7 +24,7 @@ VALUES = [Random(number).randbytes(40_000) for number in range(3)]
 )
 def test_all_brokers_were_down(lost: int, is_missing: bool) -> None:
     """A missing file, as after fsck, leaves nothing that the repair could set aside."""
-    cluster = CalmCluster(1, replace(calm(), scrub_interval_ms=WEEK_MS))
+    cluster = ScriptedCluster(1, replace(fault_free_shape(), scrub_interval_ms=WEEK_MS))
     hosts = cluster.hosts
 
     async def restart_all() -> None:

@@ -121,7 +121,7 @@ def test_a_new_leader_with_an_old_high_watermark_does_not_clear_a_short_log() ->
         await until(lambda: partition(cluster, sound).leader == sound)
         cluster.start(short)
         machine = cluster.machines[short]
-        await until(lambda: bool(machine.broker and machine.broker.node.me), 0.000_2)
+        await until(lambda: bool(machine.broker and machine.broker.node.registration), 0.000_2)
         cluster.kill(sound)
         await until(lambda: partition(cluster, short).leader != sound)
         await start(cluster, [sound])

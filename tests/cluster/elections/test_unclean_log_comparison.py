@@ -9,7 +9,7 @@ from random import Random
 from typing import TYPE_CHECKING
 
 from streambus_client import AsyncAdmin, AsyncProducer, TopicPartition
-from tests.cluster.calm import CalmCluster, calm
+from tests.cluster.calm import ScriptedCluster, fault_free_shape
 
 if TYPE_CHECKING:
     from streambus_broker.controller.state import ClusterState
@@ -18,7 +18,7 @@ CONTROLLER, SHORTER, LONGER, LOST = 1, 4, 5, 6
 WHERE = TopicPartition("t", 0)
 
 
-async def lose_all(cluster: CalmCluster, admin: AsyncAdmin) -> ClusterState:
+async def lose_all(cluster: ScriptedCluster, admin: AsyncAdmin) -> ClusterState:
     """Let the replicas die one after the other, each with one more record."""
     hosts, replicas = cluster.hosts, (SHORTER, LONGER, LOST)
     node = hosts.hosts[CONTROLLER].node
@@ -42,7 +42,7 @@ async def lose_all(cluster: CalmCluster, admin: AsyncAdmin) -> ClusterState:
 
 def test_a_shorter_log_returns_during_the_election() -> None:
     """Slow voters keep its registration uncommitted while the logs are compared."""
-    cluster = CalmCluster(3, replace(calm(voters=3, joined=3), session_ms=3000))
+    cluster = ScriptedCluster(3, replace(fault_free_shape(voters=3, joined=3), session_ms=3000))
     hosts = cluster.hosts
 
     async def script() -> None:

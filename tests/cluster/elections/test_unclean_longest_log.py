@@ -10,7 +10,7 @@ import pytest
 
 from streambus_client import AsyncAdmin, AsyncProducer, TopicPartition
 from streambus_client.errors import BrokerError
-from tests.cluster.calm import CalmCluster, calm
+from tests.cluster.calm import ScriptedCluster, fault_free_shape
 
 CONTROLLER = 2
 
@@ -18,7 +18,7 @@ CONTROLLER = 2
 @pytest.mark.parametrize(("longer", "stall_s"), [(CONTROLLER, 0.0), (5, 0.0), (5, 1.9), (5, 10.0)])
 def test_the_replica_that_left_last_leads(longer: int, stall_s: float) -> None:
     """If it stalls until it is fenced, the election must fail instead of taking the other one."""
-    cluster = CalmCluster(3, calm(voters=3, joined=3))
+    cluster = ScriptedCluster(3, fault_free_shape(voters=3, joined=3))
     hosts, where = cluster.hosts, TopicPartition("t", 0)
     shorter, lost = 4, 6
     replicas = (shorter, longer, lost)

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.log.producer_snapshots import store_mark
 from streambus_client import AsyncAdmin, AsyncProducer
-from tests.cluster.calm import CalmCluster, calm
+from tests.cluster.calm import ScriptedCluster, fault_free_shape
 
 if TYPE_CHECKING:
     import pytest
@@ -22,7 +22,7 @@ _PARTITIONS = 20
 
 def test_event_loop_sleeps_between_checkpoints(monkeypatch: pytest.MonkeyPatch) -> None:
     """Checkpoints of a thousand busy partitions blocked the event loop every five seconds."""
-    cluster = CalmCluster(8, replace(calm(), partitions=_PARTITIONS))
+    cluster = ScriptedCluster(8, replace(fault_free_shape(), partitions=_PARTITIONS))
 
     async def script() -> None:
         await cluster.ready()

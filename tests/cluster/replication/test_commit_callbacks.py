@@ -13,13 +13,13 @@ from streambus_broker.partitions.append import append
 from streambus_broker.partitions.node import when_committed
 from streambus_client import AsyncAdmin, AsyncProducer
 from streambus_protocol import encode_batch
-from tests.cluster.calm import CalmCluster
+from tests.cluster.calm import ScriptedCluster
 
 ACKS_ALL = -1
 
 
 def test_a_log_begins_where_a_commit_callback_has_cut_it() -> None:
-    cluster = CalmCluster(3)
+    cluster = ScriptedCluster(3)
 
     async def script() -> None:
         await cluster.ready()
@@ -33,7 +33,7 @@ def test_a_log_begins_where_a_commit_callback_has_cut_it() -> None:
         log = node.logs["t", 0]
         replica = node.replicas[log.partition_id]
         append(node, replica, encode_batch([b"second"], base_timestamp_ms=1), ACKS_ALL)
-        when_committed(node, replica, 2, lambda _: node.store.cut_head(log, 2))
+        when_committed(node, replica, 2, lambda _: node.store.advance_log_start(log, 2))
         await cluster.until(lambda: log.high_watermark == 2, "the commit")
         assert log.log_start_offset == 2
 

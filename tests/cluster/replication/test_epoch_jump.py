@@ -6,11 +6,11 @@ from dataclasses import replace
 
 from streambus_broker.controller.election import with_leader
 from streambus_client import AsyncAdmin
-from tests.cluster.calm import CalmCluster
+from tests.cluster.calm import ScriptedCluster
 
 
 def test_a_leader_that_was_elected_again_leads_in_the_new_epoch() -> None:
-    cluster = CalmCluster(1)
+    cluster = ScriptedCluster(1)
 
     async def script() -> None:
         await cluster.ready()
@@ -26,7 +26,7 @@ def test_a_leader_that_was_elected_again_leads_in_the_new_epoch() -> None:
 
         again = with_leader(with_leader(record, record.replicas[-1]), record.leader)
         node.state.topics["t"] = replace(topic, partitions=(again,))
-        node.adopt_all()
+        node.apply_all_metadata()
 
         assert replica.leading not in (None, former)
         assert replica.stored.log.leader_epoch == record.leader_epoch + 2

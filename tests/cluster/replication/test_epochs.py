@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from streambus_broker.partitions.epochs import NO_EPOCH, NOWHERE, EpochEnd, LeaderEpochs
+from streambus_broker.partitions.epochs import NO_EPOCH, UNDEFINED_EPOCH_END, EpochEnd, LeaderEpochs
 
 
 def epochs_of(log: list[int]) -> LeaderEpochs:
@@ -23,7 +23,7 @@ logs = st.lists(st.integers(0, 8), max_size=20).map(sorted)
 def test_an_empty_log_has_no_epoch() -> None:
     known = LeaderEpochs()
     assert known.latest == NO_EPOCH
-    assert known.end_of(5, 0) == NOWHERE
+    assert known.end_offset_for(5, 0) == UNDEFINED_EPOCH_END
     assert known.divergence(0, NO_EPOCH, 0) is None
 
 
@@ -36,9 +36,9 @@ def test_an_epoch_that_wrote_nothing_leaves_no_trace() -> None:
 
 @given(logs, st.integers(0, 9))
 def test_the_end_of_an_epoch_is_that_of_the_records(log: list[int], epoch: int) -> None:
-    end = epochs_of(log).end_of(epoch, len(log))
+    end = epochs_of(log).end_offset_for(epoch, len(log))
     before = [each for each in log if each <= epoch]
-    assert end == (EpochEnd(before[-1], len(before)) if before else NOWHERE)
+    assert end == (EpochEnd(before[-1], len(before)) if before else UNDEFINED_EPOCH_END)
 
 
 @given(logs, st.integers(0, 20))
@@ -62,8 +62,8 @@ def test_follower_ends_with_a_prefix_of_the_leaders_log(
         diverging = leader_epochs.divergence(end, mine.epoch_before(end), len(leader))
         if diverging is None:
             break
-        assert diverging is not NOWHERE or not common
-        end = 0 if diverging.end_offset < 0 else mine.common_end(diverging, end)
+        assert diverging is not UNDEFINED_EPOCH_END or not common
+        end = 0 if diverging.end_offset < 0 else mine.truncation_offset(diverging, end)
         mine.cut(end)
     else:
         pytest.fail("it does not come to an end")
@@ -75,7 +75,7 @@ def test_follower_ends_with_a_prefix_of_the_leaders_log(
 def test_deleting_the_head_keeps_the_remainder(log: list[int], offset: int) -> None:
     offset = min(offset, len(log))
     known = epochs_of(log)
-    known.delete_before(offset)
+    known.truncate_from_start(offset)
     for after in range(offset + 1, len(log) + 1):
         assert known.epoch_before(after) == log[after - 1]
     assert LeaderEpochs.decode(known.encode()).starts == known.starts

@@ -7,7 +7,7 @@ from random import Random
 from typing import TYPE_CHECKING, Any
 
 from streambus_client import AsyncAdmin, AsyncProducer
-from tests.cluster.calm import CalmCluster
+from tests.cluster.calm import ScriptedCluster
 
 if TYPE_CHECKING:
     from tests.cluster.hosts import Host
@@ -15,14 +15,14 @@ if TYPE_CHECKING:
 _LONG_S = 15.0
 
 
-def _leader_of(cluster: CalmCluster, topic: str) -> Host:
+def _leader_of(cluster: ScriptedCluster, topic: str) -> Host:
     node = cluster.controller().node
     assert node is not None
     return cluster.hosts.hosts[node.state.topics[topic].partitions[0].leader]
 
 
 def test_fetcher_idles_without_partitions() -> None:
-    cluster = CalmCluster(2)
+    cluster = ScriptedCluster(2)
     bootstrap = cluster.hosts.bootstrap
 
     async def script() -> None:
@@ -48,7 +48,7 @@ def test_fetcher_idles_without_partitions() -> None:
 
 
 def test_dead_leader_is_not_retried_forever() -> None:
-    cluster = CalmCluster(3)
+    cluster = ScriptedCluster(3)
     bootstrap = cluster.hosts.bootstrap
 
     async def script() -> None:
@@ -77,7 +77,7 @@ def test_dead_leader_is_not_retried_forever() -> None:
 
 def test_unexpected_error_does_not_stop_the_fetcher() -> None:
     """Found by reading: the task ended without a word, and its partitions stayed behind."""
-    cluster = CalmCluster(4)
+    cluster = ScriptedCluster(4)
     bootstrap = cluster.hosts.bootstrap
 
     async def script() -> None:

@@ -9,8 +9,8 @@ from streambus_broker.partitions.follower import (
     RETRY_S,
     Append,
     FollowerFetchSession,
-    StartOver,
     Truncate,
+    TruncateFully,
 )
 from streambus_protocol import ErrorCode, ReplicaData
 
@@ -39,8 +39,8 @@ def test_first_request_is_full_and_later_ones_are_incremental() -> None:
     assert [tuple(each) for each in named] == [(1, 3, 10, 2, 8), (2, 3, 0, -1, 0)]
     assert forgotten == ()
     assert session.request(0.0) == ((), ())
-    session.positioned(2, 4, 3)
-    session.forget(1)
+    session.update_position(2, 4, 3)
+    session.remove_partition(1)
     named, forgotten = session.request(0.0)
     assert [each.partition_id for each in named] == [2]
     assert forgotten == (1,)
@@ -71,7 +71,7 @@ def test_response_to_a_request_before_the_log_moved_is_dropped() -> None:
     Simulated seed 8100655.
     """
     session = session_of(1, 2)
-    session.forget(1)
+    session.remove_partition(1)
     session.follow(1, 3, 0, -1, 0)
     assert [each.partition_id for each in session.request(0.0)[0]] == [1]
     for late in (
@@ -82,7 +82,7 @@ def test_response_to_a_request_before_the_log_moved_is_dropped() -> None:
         copied = copy.deepcopy(session)
         other = data_of(2, batches=b"2")
         assert copied.received((late, other), 0.0) == [Append(2, b"2", 0, 0)]
-        assert not copied.in_step(1, 0.0, 1.0)
+        assert not copied.has_leader_contact(1, 0.0, 1.0)
         assert copied.received((data_of(1, batches=b"new"),), 0.0) == [Append(1, b"new", 0, 0)]
 
 
@@ -96,7 +96,7 @@ def test_requests_are_counted_by_connection() -> None:
 
 def test_response_is_dropped_if_the_log_moves_meanwhile() -> None:
     session = session_of(1)
-    session.positioned(1, 5, 2)
+    session.update_position(1, 5, 2)
     assert session.received((data_of(1, batches=b"..."),), 0.0) == []
 
 
@@ -104,10 +104,10 @@ def test_divergence_truncates_and_takes_durability_back() -> None:
     session = session_of(1)
     answer = data_of(1, diverging_epoch=1, diverging_end=6)
     assert session.received((answer,), 0.0) == [Truncate(1, EpochEnd(1, 6))]
-    session.positioned(1, 6, 1)
+    session.update_position(1, 6, 1)
     assert session.partitions[1].durable == 6
     assert not session.synced(1, 3, 6)
-    session.positioned(1, 9, 3)
+    session.update_position(1, 9, 3)
     assert session.partitions[1].durable == 6, "what replaced it is not synced"
     assert session.synced(1, 3, 9)
 
@@ -121,7 +121,7 @@ def test_a_sync_of_an_earlier_epoch_does_not_count() -> None:
 
 def test_out_of_range_starts_over() -> None:
     answer = data_of(1, error=ErrorCode.OFFSET_OUT_OF_RANGE, log_start_offset=50)
-    assert session_of(1).received((answer,), 0.0) == [StartOver(1, 50)]
+    assert session_of(1).received((answer,), 0.0) == [TruncateFully(1, 50)]
 
 
 def test_error_is_retried_after_a_pause() -> None:
@@ -135,8 +135,8 @@ def test_error_is_retried_after_a_pause() -> None:
 def test_failed_action_is_retried_after_a_pause() -> None:
     session = session_of(1)
     answer = data_of(1, error=ErrorCode.OFFSET_OUT_OF_RANGE, log_start_offset=20)
-    assert session.received((answer,), 5.0) == [StartOver(1, 20)]
-    session.positioned(1, 10, 2)
+    assert session.received((answer,), 5.0) == [TruncateFully(1, 20)]
+    session.update_position(1, 10, 2)
     session.back_off(1, 5.0)
     assert session.request(5.0) == ((), ())
     assert session.received((answer,), 5.1) == []

@@ -17,7 +17,7 @@ from streambus_client import Admin, Producer
 from streambus_client.errors import ClientError
 from streambus_protocol import ErrorCode, FetchPartition, FetchRequest
 from tests.broker.raw import RawClient
-from tests.client.both import Shell, ready, run_on
+from tests.client.both import ClientFactory, maybe_await, run_on
 from tests.client.cli.test_command_line import streambus
 from tests.support.waiting import wait_until
 
@@ -119,7 +119,7 @@ class Reading:
         ends_s = time.monotonic() + WAIT_S_MAX
         while self.count < count:
             assert time.monotonic() < ends_s, f"{self.count} of {count} read"
-            for record in await ready(self.consumer.poll(max_records=50, timeout=1.0)):
+            for record in await maybe_await(self.consumer.poll(max_records=50, timeout=1.0)):
                 assert (record.offset, record.value) == (self.count, b"%d" % self.count)
                 self.count += 1
 
@@ -137,7 +137,7 @@ def test_a_follower_serves_and_its_death_costs_no_record(shell: str, racked: Rac
     topic = f"death-{shell}"
     leader, follower = racked.make_topic(topic)
 
-    async def scenario(shell: Shell) -> None:
+    async def scenario(shell: ClientFactory) -> None:
         with Producer(racked.address) as producer:
             produce(producer, topic, 0, 300)
             async with shell.consumer(
@@ -192,7 +192,7 @@ def test_records_reach_a_consumer_at_the_end_of_the_log_soon(racked: RackedClust
     leader, follower = racked.make_topic("soon")
     del leader
 
-    async def scenario(shell: Shell) -> None:
+    async def scenario(shell: ClientFactory) -> None:
         with Producer(racked.address) as producer:
             produce(producer, "soon", 0, 10)
             async with shell.consumer(
@@ -224,7 +224,7 @@ def test_followers_serve_only_fetches_that_state_their_position(racked: RackedCl
         produce(producer, "plain", 0, 10)
     sent_on = racked.metric(leader, "preferred_read_replica_answers_total")
 
-    async def scenario(shell: Shell) -> None:
+    async def scenario(shell: ClientFactory) -> None:
         async with shell.consumer(racked.address, "plain", start="earliest") as consumer:
             await Reading(consumer).read_to(10)
 

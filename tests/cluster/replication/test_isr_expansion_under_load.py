@@ -12,20 +12,20 @@ import asyncio
 
 import pytest
 
-from tests.cluster.calm import CalmCluster
-from tests.support.clients import Writing
+from tests.cluster.calm import ScriptedCluster
+from tests.support.clients import ProducerProfile
 
 
 @pytest.mark.parametrize("seed", range(4))
 def test_in_sync_replicas_always_have_all_committed_records(seed: int) -> None:
-    cluster = CalmCluster(seed)
+    cluster = ScriptedCluster(seed)
     joined = 0
 
     async def script() -> None:
         nonlocal joined
         await cluster.ready()
         await cluster.clients.create_topic(replication_factor=3)
-        writing = asyncio.create_task(cluster.clients.produce(0, Writing("all", 2000)))
+        writing = asyncio.create_task(cluster.clients.produce(0, ProducerProfile("all", 2000)))
         for _ in range(6):
             await cluster.until(lambda: look() == 3, "somebody leads, with all in sync")
             leader, follower = roles()
@@ -69,12 +69,12 @@ def test_in_sync_replicas_always_have_all_committed_records(seed: int) -> None:
 
 
 def test_unrelated_change_does_not_complete_a_pending_request() -> None:
-    cluster = CalmCluster(1)
+    cluster = ScriptedCluster(1)
 
     async def script() -> None:
         await cluster.ready()
         await cluster.clients.create_topic(replication_factor=3)
-        writing = asyncio.create_task(cluster.clients.produce(0, Writing("all", 50)))
+        writing = asyncio.create_task(cluster.clients.produce(0, ProducerProfile("all", 50)))
         await asyncio.sleep(1.0)
         host, replica = next(
             (host, replica)
@@ -83,13 +83,13 @@ def test_unrelated_change_does_not_complete_a_pending_request() -> None:
         )  # fmt: skip
         assert host.node is not None
         assert replica.leading is not None
-        replica.leading.asked((1, 2, 3, 99))  # replica 99 has reported no progress yet
-        host.node.adopt_all()
+        replica.leading.set_pending_isr((1, 2, 3, 99))  # replica 99 has reported no progress yet
+        host.node.apply_all_metadata()
         watermark = replica.leading.high_watermark
         await asyncio.sleep(0.5)
         assert replica.leading.high_watermark == watermark
         assert replica.stored.log.next_offset > watermark
-        replica.leading.refused()
+        replica.leading.clear_pending_isr()
         cluster.clients.stopping = True
         await writing
 

@@ -28,100 +28,100 @@ def leader_of(
 
 def test_commit_waits_for_fsync_on_all_in_sync_replicas() -> None:
     leader = leader_of()
-    leader.appended(5)
+    leader.record_append(5)
     assert leader.synced(5) == 0
-    assert leader.fetched(2, 5, 0, 1.0) == 0
-    assert leader.fetched(3, 5, 5, 1.0) == 0
-    assert leader.progressed(2, 4, 1.1) == 4
-    assert leader.progressed(2, 5, 1.2) == 5
+    assert leader.record_fetch(2, 5, 0, 1.0) == 0
+    assert leader.record_fetch(3, 5, 5, 1.0) == 0
+    assert leader.record_follower_sync(2, 4, 1.1) == 4
+    assert leader.record_follower_sync(2, 5, 1.2) == 5
 
 
 def test_the_leaders_own_sync_counts_too() -> None:
     leader = leader_of()
-    leader.appended(5)
-    leader.fetched(2, 5, 5, 1.0)
-    assert leader.fetched(3, 5, 5, 1.0) == 0
+    leader.record_append(5)
+    leader.record_fetch(2, 5, 5, 1.0)
+    assert leader.record_fetch(3, 5, 5, 1.0) == 0
     assert leader.synced(3) == 3
 
 
 def test_below_the_minimum_nothing_is_committed() -> None:
     leader = leader_of(in_sync=(1,))
-    leader.appended(5)
+    leader.record_append(5)
     assert leader.synced(5) == 0
-    leader.fetched(2, 5, 5, 1.0)
-    assert leader.use_in_sync((1, 2)) == 5
+    leader.record_fetch(2, 5, 5, 1.0)
+    assert leader.update_isr((1, 2)) == 5
 
 
 def test_a_requested_member_counts_until_the_controller_has_responded() -> None:
     leader = leader_of(in_sync=(1, 2))
-    leader.appended(5)
-    leader.fetched(2, 5, 5, 1.0)
-    leader.fetched(3, 3, 3, 1.0)
-    leader.asked((1, 2, 3))
+    leader.record_append(5)
+    leader.record_fetch(2, 5, 5, 1.0)
+    leader.record_fetch(3, 3, 3, 1.0)
+    leader.set_pending_isr((1, 2, 3))
     assert leader.synced(5) == 3
-    leader.refused()
+    leader.clear_pending_isr()
     assert leader.synced(5) == 5
 
 
 def test_a_follower_joins_when_it_has_everything_committed_and_the_epochs_beginning() -> None:
     leader = leader_of(in_sync=(1, 2), log_end=10)
-    leader.fetched(2, 10, 8, 0.5)
-    leader.fetched(3, 9, 9, 1.0)
+    leader.record_fetch(2, 10, 8, 0.5)
+    leader.record_fetch(3, 9, 9, 1.0)
     assert leader.high_watermark == 8
-    assert leader.wanted_in_sync(1.0, ALL) is None
-    leader.fetched(3, 10, 10, 1.0)
-    assert leader.wanted_in_sync(1.0, ALL) == (1, 2, 3)
+    assert leader.desired_isr(1.0, ALL) is None
+    leader.record_fetch(3, 10, 10, 1.0)
+    assert leader.desired_isr(1.0, ALL) == (1, 2, 3)
 
 
 def test_a_follower_that_lags_leaves_by_time() -> None:
     leader = leader_of()
-    leader.appended(10)
-    leader.fetched(2, 10, 10, 8.0)
-    leader.fetched(3, 5, 5, 8.0)
-    assert leader.wanted_in_sync(9.0, ALL) is None
-    assert leader.wanted_in_sync(10.5, ALL) == (1, 2)
-    leader.asked((1, 2))
-    assert leader.wanted_in_sync(11.0, ALL) is None
+    leader.record_append(10)
+    leader.record_fetch(2, 10, 10, 8.0)
+    leader.record_fetch(3, 5, 5, 8.0)
+    assert leader.desired_isr(9.0, ALL) is None
+    assert leader.desired_isr(10.5, ALL) == (1, 2)
+    leader.set_pending_isr((1, 2))
+    assert leader.desired_isr(11.0, ALL) is None
 
 
 def test_dead_member_leaves_once_it_is_replaced() -> None:
     """It stayed for the minimum's sake, and nothing is committed while it counts."""
     leader = leader_of(in_sync=(1, 2))
     living = {1, 3}
-    assert leader.wanted_in_sync(1.0, living) == (1,), "below the minimum: not to be asked for"
-    leader.fetched(3, 0, 0, 1.0)
-    assert leader.wanted_in_sync(1.0, living) == (1, 3)
+    assert leader.desired_isr(1.0, living) == (1,), "below the minimum: not to be asked for"
+    leader.record_fetch(3, 0, 0, 1.0)
+    assert leader.desired_isr(1.0, living) == (1, 3)
 
 
 def test_a_follower_that_keeps_up_under_load_stays() -> None:
     leader = leader_of()
     for step in range(1, 200):
-        leader.appended(step * 10)
-        leader.fetched(2, step * 10, step * 10, step * 1.0)
-        leader.fetched(3, step * 10 - 5, step * 10 - 5, step * 1.0)  # always a little behind
-        assert leader.wanted_in_sync(step * 1.0, ALL) is None
+        leader.record_append(step * 10)
+        leader.record_fetch(2, step * 10, step * 10, step * 1.0)
+        leader.record_fetch(3, step * 10 - 5, step * 10 - 5, step * 1.0)  # always a little behind
+        assert leader.desired_isr(step * 1.0, ALL) is None
 
 
 def test_a_lost_session_counts_for_nothing_until_it_fetches_again() -> None:
     leader = leader_of()
-    leader.appended(5)
+    leader.record_append(5)
     leader.synced(5)
     for follower in (2, 3):
-        leader.fetched(follower, 5, 5, 1.0)
+        leader.record_fetch(follower, 5, 5, 1.0)
     leader.lost(3)
-    leader.appended(6)
+    leader.record_append(6)
     leader.synced(6)
-    leader.fetched(2, 6, 6, 1.0)
-    assert leader.progressed(3, 6, 1.0) == 5
-    assert leader.fetched(3, 0, 0, 1.0) == 5, "never back"
+    leader.record_fetch(2, 6, 6, 1.0)
+    assert leader.record_follower_sync(3, 6, 1.0) == 5
+    assert leader.record_fetch(3, 0, 0, 1.0) == 5, "never back"
 
 
 def test_unknown_replica_changes_nothing() -> None:
     leader = leader_of()
-    leader.appended(5)
+    leader.record_append(5)
     leader.synced(5)
-    assert leader.fetched(9, 5, 5, 1.0) == 0
-    assert leader.progressed(9, 5, 1.0) == 0
+    assert leader.record_fetch(9, 5, 5, 1.0) == 0
+    assert leader.record_follower_sync(9, 5, 1.0) == 0
 
 
 @given(
@@ -147,27 +147,27 @@ def test_watermark_is_monotonic_and_bounded_by_isr(
     for what, value in steps:
         grown = False
         if what == "append":
-            leader.appended(leader.log_end + value)
+            leader.record_append(leader.log_end + value)
         elif what == "sync":
             held[1] = max(held[1], min(value, leader.log_end))
             leader.synced(min(value, leader.log_end))
         elif what.startswith("fetch"):
             follower, position = int(what[-1]), min(value, leader.log_end)
             held[follower] = max(held[follower], position)
-            leader.fetched(follower, position, position, 0.0)
+            leader.record_fetch(follower, position, position, 0.0)
         elif what.startswith("progress"):
             follower, position = int(what[-1]), min(value, leader.log_end)
             held[follower] = max(held[follower], position)
-            leader.progressed(follower, position, 0.0)
+            leader.record_follower_sync(follower, position, 0.0)
         elif what.startswith("lost"):
             leader.lost(int(what[-1]))
         elif what == "in_sync":
-            leader.use_in_sync(sets[value])
+            leader.update_isr(sets[value])
             grown = True
         elif what == "asked":
-            leader.asked(sets[value])
+            leader.set_pending_isr(sets[value])
         else:
-            leader.refused()
+            leader.clear_pending_isr()
         assert leader.high_watermark >= seen
         if leader.high_watermark > seen and not grown:
             assert len(leader.in_sync) >= 2

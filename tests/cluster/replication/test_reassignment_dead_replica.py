@@ -9,7 +9,7 @@ import pytest
 from streambus_broker.controller import commands as c
 from streambus_client import AsyncAdmin, AsyncProducer, TopicPartition
 from streambus_protocol import ErrorCode
-from tests.cluster.calm import CalmCluster, calm
+from tests.cluster.calm import ScriptedCluster, fault_free_shape
 from tests.cluster.controller.test_state import (
     apply,
     cluster,
@@ -27,7 +27,7 @@ DEAD = 4
 @pytest.mark.parametrize("factor", [1, 2, None])
 def test_a_broker_dies_just_before(factor: int | None, power_loss: bool) -> None:
     """The controller has not fenced the broker yet. Without a factor, the operator names it."""
-    world = CalmCluster(1, calm(voters=3, joined=1))
+    world = ScriptedCluster(1, fault_free_shape(voters=3, joined=1))
     hosts, where, replicas = world.hosts, TopicPartition("t", 0), (DEAD, 2, 3)
 
     async def script() -> None:

@@ -4,7 +4,7 @@ So `cluster check` found no problem, and `cluster restart` stopped a second repl
 """
 
 from streambus_broker.controller import commands as c
-from streambus_broker.controller.describe import troubles
+from streambus_broker.controller.describe import partition_problems
 from tests.cluster.controller.test_state import apply, cluster, fence, part, register, topic_of
 
 
@@ -13,11 +13,13 @@ def test_a_moving_partition_is_under_replicated_without_one_of_its_former_replic
     apply(state, register(4))
     first, second, _ = part(state).replicas
     apply(state, c.Reassign((("t", 0, (first, second, 4)),)))
-    assert [each.problem for each in troubles(state)] == ["reassigning"]
+    assert [each.problem for each in partition_problems(state)] == ["reassigning"]
     fence(state, second)
-    assert [each.problem for each in troubles(state)] == ["under_replicated"]
+    assert [each.problem for each in partition_problems(state)] == ["under_replicated"]
     apply(state, register(second))  # it is back, and has not caught up
-    assert [(each.problem, each.adding) for each in troubles(state)] == [("under_replicated", (4,))]
+    assert [(each.problem, each.adding) for each in partition_problems(state)] == [
+        ("under_replicated", (4,))
+    ]
 
 
 def test_moves_come_last_in_the_truncated_problem_list() -> None:
@@ -27,4 +29,7 @@ def test_moves_come_last_in_the_truncated_problem_list() -> None:
     apply(state, c.Reassign((("t", 0, (1, 2, 4)),)))
     apply(state, topic_of("u", factor=5))
     fence(state, 5)
-    assert [each.problem for each in troubles(state)] == ["under_replicated", "reassigning"]
+    assert [each.problem for each in partition_problems(state)] == [
+        "under_replicated",
+        "reassigning",
+    ]

@@ -11,12 +11,12 @@ from dataclasses import replace
 from random import Random
 
 from streambus_client import AsyncAdmin, AsyncProducer, TopicPartition
-from tests.cluster.calm import CalmCluster, calm
+from tests.cluster.calm import ScriptedCluster, fault_free_shape
 from tests.cluster.hosts import PORT
 
 
 def test_replica_is_in_sync_only_after_it_sees_both_moves() -> None:
-    cluster = CalmCluster(3, replace(calm(), session_ms=3000))
+    cluster = ScriptedCluster(3, replace(fault_free_shape(), session_ms=3000))
     network, where = cluster.simulation.network, TopicPartition("t", 0)
 
     async def script() -> None:

@@ -11,7 +11,7 @@ from random import Random
 from typing import TYPE_CHECKING, Any
 
 from streambus_client import AsyncProducer
-from tests.cluster.calm import CalmCluster
+from tests.cluster.calm import ScriptedCluster
 from tests.support.clients import TOPIC
 
 if TYPE_CHECKING:
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 def test_rejected_isr_change_commits_replicated_records() -> None:
-    cluster = CalmCluster(1)
+    cluster = ScriptedCluster(1)
     hosts = cluster.hosts
 
     async def script() -> None:

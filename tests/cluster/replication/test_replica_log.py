@@ -30,12 +30,14 @@ def replica(tmp_path: Path) -> Iterator[ReplicaLog]:
 
 def follow(replica: ReplicaLog, offsets: range, leader_epoch: int) -> None:
     for offset in offsets:
-        replica.follow(batch_of(b"%d" % offset, base_offset=offset, leader_epoch=leader_epoch))
+        replica.append_as_follower(
+            batch_of(b"%d" % offset, base_offset=offset, leader_epoch=leader_epoch)
+        )
 
 
 def test_write_is_durable_once_synced(replica: ReplicaLog) -> None:
     follow(replica, range(10), 1)
-    written = replica.written()
+    written = replica.write_position()
     follow(replica, range(10, 15), 1)
     assert replica.synced(written)
     assert replica.durable == 10
@@ -46,20 +48,20 @@ def test_earlier_sync_does_not_cover_records_written_after_truncation(
 ) -> None:
     """It was under way when a new leader had the follower go back, and sent others at once."""
     follow(replica, range(10), 1)
-    before = replica.written()
+    before = replica.write_position()
     replica.truncate(6)
     follow(replica, range(6, 12), 2)
     assert not replica.synced(before)
     assert replica.durable == 0
-    after = replica.written()
+    after = replica.write_position()
     assert replica.synced(after)
     assert replica.durable == 12
 
 
 def test_earlier_sync_does_not_cover_records_written_after_a_reset(replica: ReplicaLog) -> None:
     follow(replica, range(10), 1)
-    before = replica.written()
-    replica.start_over(8)
+    before = replica.write_position()
+    replica.truncate_fully(8)
     follow(replica, range(8, 12), 1)
     assert not replica.synced(before)
     assert replica.durable == 0
@@ -79,7 +81,7 @@ def test_failed_truncation_keeps_its_epochs(starts_over: bool) -> None:
         disk.fail("append", times=None, error=errno.ENOSPC)
         with pytest.raises(StorageError):
             if starts_over:
-                replica.start_over(9)
+                replica.truncate_fully(9)
             else:
                 replica.truncate(3)
         assert (replica.epochs.encode(), log.next_offset) == (before, 8)
@@ -108,32 +110,32 @@ def test_producers_that_cannot_be_read_after_a_truncation_are_learnt_later() -> 
             log = PartitionLog("t", 0, 1, TopicSettings(), leads=False)
             replica = ReplicaLog(log, LogStore(tree, "/data", 0))
             for sequence in range(6):
-                replica.follow(by_producer(sequence, sequence))
+                replica.append_as_follower(by_producer(sequence, sequence))
             tree.flush()
             fault = disk.fail("read", nth, times=None)
             try:
                 replica.truncate(4)
             except StorageError:
                 refused += 1
-                assert (log.next_offset, replica.knows_producers) == (6, True)
+                assert (log.next_offset, replica.has_producer_state) == (6, True)
                 assert replica.producers.last_offset == 5
                 continue
             if not fault.hits:
                 break
             dropped += 1
-            assert (log.next_offset, replica.knows_producers) == (4, False)
-            replica.checkpoint_if_moved()
+            assert (log.next_offset, replica.has_producer_state) == (4, False)
+            replica.checkpoint_if_dirty()
             with pytest.raises(StorageError):
-                replica.follow(by_producer(4, 4, leader_epoch=2))
+                replica.append_as_follower(by_producer(4, 4, leader_epoch=2))
             with pytest.raises(StorageError):
-                replica.learn_producers()
+                replica.rebuild_producer_state()
             assert (log.next_offset, replica.epochs.latest) == (4, 1)
             disk.heal()
             again = ReplicaLog(PartitionLog("t", 0, 1, TopicSettings(), leads=False), replica.store)
             again.recover()  # as after a restart
             assert again.producers.last_offset == 3
-            replica.follow(by_producer(4, 4, leader_epoch=2))
-            assert replica.knows_producers
+            replica.append_as_follower(by_producer(4, 4, leader_epoch=2))
+            assert replica.has_producer_state
             for sequence in range(5):
                 known = replica.producers.check(header_at(by_producer(sequence, 0)))
                 assert known is not None, "a retry is recognised"
@@ -149,21 +151,21 @@ def test_records_before_the_producer_snapshot_are_not_reread(
 ) -> None:
     """A log has gigabytes, and the event loop waits while it is read."""
     for sequence in range(marked):
-        replica.follow(by_producer(sequence, sequence))
+        replica.append_as_follower(by_producer(sequence, sequence))
     replica.checkpoint()
     for sequence in range(marked, 50):
-        replica.follow(by_producer(sequence, sequence))
+        replica.append_as_follower(by_producer(sequence, sequence))
     seen = _headers_read(replica)
     assert replica.truncate(cut) == cut
     assert len(seen) == read
     assert replica.producers.last_offset == cut - 1
-    replica.checkpoint_if_moved()
+    replica.checkpoint_if_dirty()
     again = ReplicaLog(PartitionLog("t", 0, 1, TopicSettings(), leads=False), replica.store)
     again.recover()
     assert again.producers.encode(0) == replica.producers.encode(0)
     assert len(seen) == read
-    replica.start_over(80)
-    replica.follow(by_producer(0, 80, leader_epoch=2))
+    replica.truncate_fully(80)
+    replica.append_as_follower(by_producer(0, 80, leader_epoch=2))
     assert replica.producers.last_offset == 80
 
 

@@ -75,7 +75,7 @@ def test_chosen_replica_is_serving_caught_up_and_closer(
 
 
 def in_step(session: FollowerFetchSession, now_s: float = 0.0) -> bool:
-    return session.in_step(1, now_s, silence_s_max=2.0)
+    return session.has_leader_contact(1, now_s, silence_s_max=2.0)
 
 
 def test_follower_is_current_once_it_learns_the_commit_offset() -> None:
@@ -85,7 +85,7 @@ def test_follower_is_current_once_it_learns_the_commit_offset() -> None:
     session.request(0.0)
     session.received((data_of(1, high_watermark=7),), 0.0)
     assert in_step(session)
-    assert not session.in_step(2, 0.0, 2.0)
+    assert not session.has_leader_contact(2, 0.0, 2.0)
 
 
 def told(*partitions: int, now_s: float = 0.0) -> FollowerFetchSession:
@@ -114,7 +114,7 @@ def test_refused_or_divergent_position_is_not_current() -> None:
     session = told(1)
     session.received((data_of(1, diverging_epoch=1, diverging_end=6),), 0.0)
     assert not in_step(session)
-    session.positioned(1, 6, 1)
+    session.update_position(1, 6, 1)
     session.request(0.1)
     assert not in_step(session, 0.1)
     session.received((data_of(1, batches=b"..."),), 0.2)
@@ -142,6 +142,6 @@ def test_new_leader_epoch_or_connection_resets_the_state() -> None:
 
 def test_error_after_the_log_moved_makes_the_follower_stale() -> None:
     session = told(1)
-    session.positioned(1, 5, 2)
+    session.update_position(1, 5, 2)
     session.received((data_of(1, error=ErrorCode.NOT_LEADER),), 0.0)
     assert not in_step(session)

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from streambus_client import AsyncAdmin, AsyncProducer
-from tests.cluster.calm import CalmCluster, calm
+from tests.cluster.calm import ScriptedCluster, fault_free_shape
 from tests.cluster.invariants import SENT_WHAT_DOES_NOT_FIT
 from tests.support.clients import TOPIC
 
@@ -25,7 +25,7 @@ def test_in_flight_batches_are_not_resent(seed: int) -> None:
     # Two partitions of each leader: a request for one finds that the other has grown, too, since
     # its last records were sent.
     random = Random(seed)
-    cluster = CalmCluster(seed, replace(calm(), partitions=6))
+    cluster = ScriptedCluster(seed, replace(fault_free_shape(), partitions=6))
     events: list[str] = []
 
     def heard(_host: Host, _operation: str, event: str) -> None:

@@ -7,12 +7,12 @@ from random import Random
 import pytest
 
 from streambus_client import AsyncAdmin, AsyncProducer
-from tests.cluster.calm import CalmCluster
+from tests.cluster.calm import ScriptedCluster
 
 
 @pytest.mark.parametrize("config", [{}, {"min_insync_replicas": 2}])
 def test_a_topic_takes_writes_while_its_new_replicas_copy(config: dict[str, int]) -> None:
-    cluster = CalmCluster(5)
+    cluster = ScriptedCluster(5)
     bootstrap = cluster.hosts.bootstrap
 
     async def script() -> None:

@@ -13,14 +13,14 @@ from random import Random
 
 from streambus_client import AsyncAdmin, AsyncProducer
 from streambus_client.errors import ClientError
-from tests.cluster.calm import CalmCluster
+from tests.cluster.calm import ScriptedCluster
 
 TOPIC = "t"
 _SILENCE_S = 2.0  # the last response to the dead connection has been sent
 
 
 def test_follower_with_new_disk_joins_isr_only_when_caught_up() -> None:
-    cluster = CalmCluster(21)
+    cluster = ScriptedCluster(21)
     hosts, network = cluster.hosts, cluster.simulation.network
 
     async def script() -> None:

@@ -7,7 +7,7 @@ from random import Random
 from typing import TYPE_CHECKING, Any
 
 from streambus_client import AsyncAdmin, AsyncProducer
-from tests.cluster.calm import CalmCluster
+from tests.cluster.calm import ScriptedCluster
 
 if TYPE_CHECKING:
     from streambus_broker.partitions.fetch_sessions import FetchSessions
@@ -21,19 +21,19 @@ _LOOKS_PER_S_MAX = 20  # ten, plus a margin for long polls
 def _counted(sessions: FetchSessions) -> list[None]:
     """Count each check of a follower's due partitions."""
     looks: list[None] = []
-    gather = sessions._gather
+    gather = sessions._read_partitions
 
     def counting(session: Any) -> Any:
         looks.append(None)
         return gather(session)
 
-    sessions._gather = counting  # type: ignore[method-assign]  # of this one broker
+    sessions._read_partitions = counting  # type: ignore[method-assign]  # of this one broker
     return looks
 
 
 def test_throttle_checks_do_not_grow_with_writes() -> None:
     """Found by reading: each append began to look ten times a second, for as long as it takes."""
-    cluster = CalmCluster(5)
+    cluster = ScriptedCluster(5)
     hosts = cluster.hosts
 
     async def script() -> None:
@@ -70,7 +70,7 @@ def test_throttle_checks_do_not_grow_with_writes() -> None:
 
 
 def test_a_partition_below_its_minimum_is_copied_without_the_limit() -> None:
-    cluster = CalmCluster(5)
+    cluster = ScriptedCluster(5)
     hosts = cluster.hosts
 
     async def script() -> None:

@@ -60,8 +60,8 @@ class Container:
                 self._start()
             return False, False
         self._alive_s = time.monotonic()
-        self._started = self._started or self.passes("startupProbe")
-        return True, self._started and self.passes("readinessProbe")
+        self._started = self._started or self.probe("startupProbe")
+        return True, self._started and self.probe("readinessProbe")
 
     def stop(self) -> bool:
         """Run the preStop hook, then send SIGTERM; tell whether the process has ended."""
@@ -80,7 +80,7 @@ class Container:
             process.wait()
         subprocess.run(["ip", "netns", "delete", self._network], check=True)
 
-    def passes(self, probe: str) -> bool:
+    def probe(self, probe: str) -> bool:
         """Send one of the container's probes; a probe that it lacks passes."""
         if probe not in self._spec:
             return True

@@ -63,7 +63,7 @@ class Nodes:
                     if "deletionTimestamp" in pod["metadata"]:
                         self._stop(name, pod)
                     elif "nodeName" in pod["spec"]:
-                        self._keep(name, pod)
+                        self._sync_pod(name, pod)
             except OSError as error:  # an object has changed meanwhile
                 print(error)
 
@@ -106,7 +106,7 @@ class Nodes:
         options = {"gracePeriodSeconds": 0, "preconditions": {"uid": pod["metadata"]["uid"]}}
         self._plane.call("DELETE", f"{CORE}/pods/{name}", options)
 
-    def _keep(self, name: str, pod: Any) -> None:
+    def _sync_pod(self, name: str, pod: Any) -> None:
         (spec,) = pod["spec"]["containers"]
         if spec["image"] == MISSING_IMAGE:
             return

@@ -44,7 +44,7 @@ def test_the_chart_runs_a_cluster(plane: ControlPlane, nodes: Nodes, tmp_path: P
         with pytest.raises(OSError, match="disruption budget"):
             evict("streambus-1")
         plane.run(f"kubectl uncordon a b c; {ROLLED_OUT}")
-        loads.move_on()
+        loads.wait_for_progress()
     loads.check()
     with Admin(SERVICE, security=security) as admin:
         admin.create_topic("later")

@@ -110,7 +110,7 @@ def admin(site: Site) -> Iterator[Admin]:
         with background_load.Loads(SERVICE, 2, security, pause_s=0.2) as loads:
             yield admin
             for _ in range(10):
-                loads.move_on()
+                loads.wait_for_progress()
         loads.check()
         admin.delete_topic(background_load.TOPIC)
 
@@ -134,7 +134,7 @@ def test_the_api_server_refuses_a_wrong_spec(site: Site, spec: Any, problem: str
 
 
 def test_the_operator_passes_its_liveness_probe(site: Site) -> None:
-    eventually(lambda: site.operator.passes("livenessProbe"), "the probe")
+    eventually(lambda: site.operator.probe("livenessProbe"), "the probe")
 
 
 def test_a_topic_is_deleted_only_by_its_policy(site: Site, admin: Admin) -> None:

@@ -8,14 +8,14 @@ from typing import TYPE_CHECKING
 import pytest
 
 from streambus_broker.embedded import EmbeddedBroker
-from tests.migrate.cluster import Move
+from tests.migrate.cluster import MigrationRunner
 from tests.support.kafka import (
     OLD_VERSION,
     VERSION,
     KafkaBroker,
     KafkaMissingError,
-    are_wanted,
     jars,
+    kafka_tests_enabled,
 )
 
 if TYPE_CHECKING:
@@ -32,7 +32,7 @@ log.cleaner.dedupe.buffer.size=4000000
 
 @pytest.fixture(scope="package", params=[VERSION, OLD_VERSION])
 def version(request: pytest.FixtureRequest) -> str:
-    if not are_wanted():
+    if not kafka_tests_enabled():
         pytest.skip("hatch run kafka:test starts a Kafka")
     try:
         jars(request.param)
@@ -59,5 +59,5 @@ def topic() -> str:
 
 
 @pytest.fixture
-def move(tmp_path: Path, kafka: KafkaBroker, target: EmbeddedBroker, topic: str) -> Move:
-    return Move(tmp_path, kafka.address, target.address, "--topic", f"{topic}*")
+def move(tmp_path: Path, kafka: KafkaBroker, target: EmbeddedBroker, topic: str) -> MigrationRunner:
+    return MigrationRunner(tmp_path, kafka.address, target.address, "--topic", f"{topic}*")

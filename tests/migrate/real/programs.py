@@ -17,7 +17,7 @@ HEADERS = [("a", b"1"), ("b", b""), ("a", None)]
 WAIT_S_MAX = 120
 
 
-class Read(NamedTuple):
+class ConsumedRecord(NamedTuple):
     """A record as a consumer sees it; ``timestamp`` is its type and its milliseconds."""
 
     offset: int
@@ -43,7 +43,7 @@ def consumer_of(address: str, group: str, **settings: Any) -> Any:
     return confluent.Consumer(_settings(address, given))
 
 
-def administer(address: str, method: str, items: list[Any]) -> None:
+def call_admin(address: str, method: str, items: list[Any]) -> None:
     """Call a method of the admin client, and wait for all of its results."""
     admin = confluent_admin.AdminClient(_settings(address, {}))
     for future in getattr(admin, method)(items).values():
@@ -60,7 +60,7 @@ def create(address: str, *topics: str, partitions: int = 1, **settings: object) 
     """Create topics, and wait until the broker knows them."""
     config = {name.replace("_", "."): str(value) for name, value in settings.items()}
     wanted = [confluent_admin.NewTopic(name, partitions, config=config) for name in topics]
-    administer(address, "create_topics", wanted)
+    call_admin(address, "create_topics", wanted)
     wait_until(lambda: partitions_of(address, topics[-1]))
 
 
@@ -75,7 +75,7 @@ def produce(address: str, topic: str, values: Iterable[bytes], **settings: Any) 
     assert not any(errors), errors
 
 
-def read_all(address: str, topic: str, partition: int = 0) -> list[Read]:
+def read_all(address: str, topic: str, partition: int = 0) -> list[ConsumedRecord]:
     """Read the committed records of a partition, to its end."""
     consumer = consumer_of(
         address,
@@ -89,6 +89,8 @@ def read_all(address: str, topic: str, partition: int = 0) -> list[Read]:
         consumer.assign([confluent.TopicPartition(topic, partition, confluent.OFFSET_BEGINNING)])
         found = []
         while (one := consumer.poll(WAIT_S_MAX)).error() is None:
-            found.append(Read(one.offset(), one.timestamp(), one.key(), one.value(), one.headers()))
+            found.append(
+                ConsumedRecord(one.offset(), one.timestamp(), one.key(), one.value(), one.headers())
+            )
         assert one.error().name() == "_PARTITION_EOF", one.error()
     return found

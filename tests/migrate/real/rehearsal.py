@@ -114,7 +114,7 @@ def _count(values: dict[tuple[str, int], list[bytes]]) -> int:
     return sum(map(len, values.values()))
 
 
-def _type(line: str) -> None:
+def _run_command(line: str) -> None:
     print(f"$ streambus migrate {line}", flush=True)
     subprocess.run([*_MIGRATE, *line.split()], stderr=subprocess.STDOUT, check=True)
 
@@ -143,17 +143,19 @@ def rehearse(kafka: str, lines: list[bytes], writing_s: float) -> None:
     programs.create(kafka, *GROUPS, partitions=PARTITIONS, retention_ms=30 * 86_400_000)
     with EmbeddedBroker(data_dir=str(Path("target").resolve()), kafka=True) as target:
         with load.running(kafka):
-            _type(f"plan --from {kafka} -b {target.address} -t logs -t orders --output plan.toml")
-            _type("topics plan.toml")
+            _run_command(
+                f"plan --from {kafka} -b {target.address} -t logs -t orders --output plan.toml"
+            )
+            _run_command("topics plan.toml")
             for _ in range(3):
                 _kill_copier(target.address)
-            _type("copy plan.toml --until-caught-up")
-            _type("status plan.toml")
-            _type("verify plan.toml --report proof.json")
-        _type("cutover plan.toml")
+            _run_command("copy plan.toml --until-caught-up")
+            _run_command("status plan.toml")
+            _run_command("verify plan.toml --report proof.json")
+        _run_command("cutover plan.toml")
         with load.running(target.kafka_address or ""):
             time.sleep(writing_s)
-        _type("rollback plan.toml")
+        _run_command("rollback plan.toml")
         for where, values in load.written.items():
             there = programs.read_all(kafka, *where)
             here = programs.read_all(target.kafka_address or "", *where)

@@ -18,7 +18,7 @@ _DELAY_S = 0.05
 
 
 @contextmanager
-def distant(port: int, server_port: int) -> Iterator[None]:
+def delaying_proxy(port: int, server_port: int) -> Iterator[None]:
     """Forward connections from one port to another, with a delay in each direction."""
 
     async def forward(client: SocketStream) -> None:

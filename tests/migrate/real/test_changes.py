@@ -20,7 +20,7 @@ from streambus_protocol.kafka.messages.alter_partition_reassignments import (
 )
 from tests.migrate.real.programs import (
     WAIT_S_MAX,
-    administer,
+    call_admin,
     confluent,
     confluent_admin,
     consumer_of,
@@ -34,18 +34,18 @@ from tests.support.ports import free_ports
 from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
-    from tests.migrate.cluster import Move
+    from tests.migrate.cluster import MigrationRunner
 
 pytestmark = pytest.mark.timeout(900)
 
 
-def end_of(move: Move, topic: str) -> int:
+def end_of(move: MigrationRunner, topic: str) -> int:
     with Admin(move.target) as admin:
         return admin.offsets(topic)[0].latest
 
 
 def test_copier_survives_restart_and_stops_topic_that_lost_records(
-    kafka: KafkaBroker, move: Move, topic: str
+    kafka: KafkaBroker, move: MigrationRunner, topic: str
 ) -> None:
     cut = f"{topic}-cut"
     create(move.source, topic, cut)
@@ -72,7 +72,7 @@ def test_copier_survives_restart_and_stops_topic_that_lost_records(
 
 
 def test_a_copier_follows_a_partition_to_a_new_broker_and_back(
-    kafka: KafkaBroker, version: str, move: Move, topic: str, tmp_path: Path
+    kafka: KafkaBroker, version: str, move: MigrationRunner, topic: str, tmp_path: Path
 ) -> None:
     create(move.source, topic)
     move.move()
@@ -97,15 +97,15 @@ def test_a_copier_follows_a_partition_to_a_new_broker_and_back(
     move.run("cutover", "--quiet", "0")  # while Kafka may still list the dead broker
 
 
-def test_changed_topics_stop_while_the_others_are_copied(move: Move, topic: str) -> None:
+def test_changed_topics_stop_while_the_others_are_copied(move: MigrationRunner, topic: str) -> None:
     grown, again = f"{topic}-grown", f"{topic}-again"
     create(move.source, topic, grown, again)
     move.move()
     with move.running("copy") as said:
         produce(move.source, again, [b"old"])
         wait_until(lambda: end_of(move, again) == 1)
-        administer(move.source, "create_partitions", [confluent_admin.NewPartitions(grown, 2)])
-        administer(move.source, "delete_topics", [again])
+        call_admin(move.source, "create_partitions", [confluent_admin.NewPartitions(grown, 2)])
+        call_admin(move.source, "delete_topics", [again])
         create(move.source, again)
         produce(move.source, again, [b"new"] * 3)
         wait_until(lambda: f"{grown} is stopped: it now has 2 partitions" in said())
@@ -115,7 +115,9 @@ def test_changed_topics_stop_while_the_others_are_copied(move: Move, topic: str)
     assert end_of(move, again) == 1
 
 
-def test_a_group_is_followed_forwards_only_and_not_beyond_the_end(move: Move, topic: str) -> None:
+def test_a_group_is_followed_forwards_only_and_not_beyond_the_end(
+    move: MigrationRunner, topic: str
+) -> None:
     create(move.source, topic, partitions=2)
     produce(move.source, topic, [b"v"] * 10)
     with closing(consumer_of(move.source, topic)) as consumer, Admin(move.target) as admin:
@@ -135,7 +137,7 @@ def test_a_group_is_followed_forwards_only_and_not_beyond_the_end(move: Move, to
 
 
 def test_full_target_pauses_copy_until_space_is_free(
-    move: Move, topic: str, tmp_path: Path
+    move: MigrationRunner, topic: str, tmp_path: Path
 ) -> None:
     if (
         not shutil.which("unshare")

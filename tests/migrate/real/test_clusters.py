@@ -15,17 +15,17 @@ from streambus_protocol.kafka.messages.alter_client_quotas import (
     OpData,
     RequestEntryData,
 )
-from tests.migrate.cluster import Move
+from tests.migrate.cluster import MigrationRunner
 from tests.migrate.real.programs import (
     WAIT_S_MAX,
-    administer,
+    call_admin,
     confluent_admin,
     create,
     produce,
     producer_of,
 )
 from tests.migrate.real.rehearsal import rehearse
-from tests.migrate.real.slow_link import distant
+from tests.migrate.real.slow_link import delaying_proxy
 from tests.support.kafka import KafkaBroker
 from tests.support.kafka_client import KafkaClient
 from tests.support.ports import free_ports
@@ -72,7 +72,7 @@ def test_kafka_under_load_migrates_and_rolls_back(
 def set_password(address: str, password: bytes) -> None:
     how = confluent_admin.ScramCredentialInfo(confluent_admin.ScramMechanism.SCRAM_SHA_512, 4096)
     change = confluent_admin.UserScramCredentialUpsertion("mover", how, password)
-    administer(address, "alter_user_scram_credentials", [change])
+    call_admin(address, "alter_user_scram_credentials", [change])
 
 
 def test_remote_tls_sasl_source_migrates_until_password_expires(
@@ -85,17 +85,19 @@ def test_remote_tls_sasl_source_migrates_until_password_expires(
     (tmp_path / "broker.pem").write_bytes(pem)
     near, far = free_ports(2)
     client = tmp_path / "client.properties"
-    move = Move(tmp_path, f"127.0.0.1:{far}", target.address, "--source-config", str(client))
+    move = MigrationRunner(
+        tmp_path, f"127.0.0.1:{far}", target.address, "--source-config", str(client)
+    )
     with (
         KafkaBroker(tmp_path, _SECURED.format(near=near, far=far), version) as kafka,
-        distant(far, near),
+        delaying_proxy(far, near),
     ):
         set_password(kafka.address, b"secret")
         rules = [
             confluent_admin.AclBinding("TOPIC", "t", "LITERAL", f"User:{user}", "*", "READ", kind)
             for user, kind in (("shop", "ALLOW"), ("eve", "DENY"))
         ]
-        administer(kafka.address, "create_acls", rules)
+        call_admin(kafka.address, "create_acls", rules)
         create(kafka.address, "t")
         for mechanism in ("PLAIN", "SCRAM-SHA-512"):
             client.write_text(_CLIENT.format(folder=tmp_path, mechanism=mechanism))
@@ -121,12 +123,12 @@ def test_thousand_topics_migrate(version: str, target: EmbeddedBroker, tmp_path:
         for name in names:
             producer.produce(name, name)
         assert producer.flush(WAIT_S_MAX) == 0
-        move = Move(tmp_path, kafka.address, target.address)
+        move = MigrationRunner(tmp_path, kafka.address, target.address)
         move.move()
         assert move.run("cutover", "--quiet", "1").count(": 1 records are the same") == 1000
 
 
-def test_plan_lists_quotas_with_equivalents(move: Move) -> None:
+def test_plan_lists_quotas_with_equivalents(move: MigrationRunner) -> None:
     limited = RequestEntryData(
         (EntityData("user", "shop"),),
         (OpData("producer_byte_rate", 1e6), OpData("request_percentage", 20)),

@@ -19,13 +19,13 @@ from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
     from streambus_broker.embedded import EmbeddedBroker
-    from tests.migrate.cluster import Move
+    from tests.migrate.cluster import MigrationRunner
 
 pytestmark = pytest.mark.timeout(900)
 
 
 def test_each_topic_of_request_gets_its_own_response(
-    move: Move, target: EmbeddedBroker, topic: str
+    move: MigrationRunner, target: EmbeddedBroker, topic: str
 ) -> None:
     """Java's producer names many topics in a request, and Kafka answers in another order."""
     names = [f"{topic}-{number}" for number in range(8)]
@@ -46,7 +46,7 @@ def test_each_topic_of_request_gets_its_own_response(
 
 
 def test_both_clusters_get_each_record_before_and_after_the_cutover(
-    move: Move, target: EmbeddedBroker, topic: str
+    move: MigrationRunner, target: EmbeddedBroker, topic: str
 ) -> None:
     here = target.kafka_address or ""
     create(move.source, topic)

@@ -25,13 +25,13 @@ from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
     from streambus_broker.embedded import EmbeddedBroker
-    from tests.migrate.cluster import Move
+    from tests.migrate.cluster import MigrationRunner
     from tests.support.kafka import KafkaBroker
 
 pytestmark = pytest.mark.timeout(900)
 
 
-def moved(move: Move, target: EmbeddedBroker, topic: str) -> list[bytes | None]:
+def moved(move: MigrationRunner, target: EmbeddedBroker, topic: str) -> list[bytes | None]:
     """Move a topic, compare both sides by `verify` and by a consumer, and give its values."""
     move.move()
     report, records = move.verify(), read_all(move.source, topic)
@@ -41,7 +41,7 @@ def moved(move: Move, target: EmbeddedBroker, topic: str) -> list[bytes | None]:
 
 
 def test_only_committed_transactions_are_copied_and_open_one_blocks_cutover(
-    move: Move, target: EmbeddedBroker, topic: str
+    move: MigrationRunner, target: EmbeddedBroker, topic: str
 ) -> None:
     create(move.source, topic)
     producer = producer_of(move.source, transactional_id=topic, transaction_timeout_ms=900_000)
@@ -63,7 +63,7 @@ def test_only_committed_transactions_are_copied_and_open_one_blocks_cutover(
 
 
 def test_every_codec_and_10_mb_under_a_name_of_249_characters(
-    move: Move, target: EmbeddedBroker, topic: str
+    move: MigrationRunner, target: EmbeddedBroker, topic: str
 ) -> None:
     topic = f"{topic}.a_b-".ljust(249, "c")
     create(move.source, topic, max_message_bytes=12_000_000)
@@ -76,7 +76,7 @@ def test_every_codec_and_10_mb_under_a_name_of_249_characters(
 
 @pytest.mark.parametrize("kind", ["CreateTime", "LogAppendTime"])
 def test_timestamps_of_the_past_and_the_future_stay(
-    move: Move, target: EmbeddedBroker, topic: str, kind: str
+    move: MigrationRunner, target: EmbeddedBroker, topic: str, kind: str
 ) -> None:
     create(
         move.source, topic, message_timestamp_type=kind, message_timestamp_after_max_ms=2**63 - 1
@@ -91,7 +91,7 @@ def test_timestamps_of_the_past_and_the_future_stay(
 
 
 def test_compacted_topic_migrates_with_gaps_during_compaction(
-    move: Move, target: EmbeddedBroker, topic: str
+    move: MigrationRunner, target: EmbeddedBroker, topic: str
 ) -> None:
     create(move.source, topic, cleanup_policy="compact", segment_ms=1, min_cleanable_dirty_ratio=0)
 
@@ -111,7 +111,7 @@ def test_compacted_topic_migrates_with_gaps_during_compaction(
 
 
 def test_magic_0_and_1_segments_migrate_and_are_not_copied_back(
-    kafka: KafkaBroker, move: Move, target: EmbeddedBroker, topic: str
+    kafka: KafkaBroker, move: MigrationRunner, target: EmbeddedBroker, topic: str
 ) -> None:
     create(move.source, topic)
     read_all(move.source, topic)  # the partition has its folder now
@@ -142,7 +142,7 @@ def test_magic_0_and_1_segments_migrate_and_are_not_copied_back(
 
 
 def test_a_rollback_that_is_killed_brings_each_record_back_once(
-    move: Move, target: EmbeddedBroker, topic: str
+    move: MigrationRunner, target: EmbeddedBroker, topic: str
 ) -> None:
     create(move.source, topic, max_message_bytes=20_000)
     move.move()
@@ -164,7 +164,7 @@ def test_a_rollback_that_is_killed_brings_each_record_back_once(
 
 
 def test_a_rollback_names_a_timestamp_that_kafka_refuses(
-    move: Move, target: EmbeddedBroker, topic: str
+    move: MigrationRunner, target: EmbeddedBroker, topic: str
 ) -> None:
     create(move.source, topic, message_timestamp_after_max_ms=3_600_000)  # Kafka 4's default
     move.move()

@@ -15,10 +15,10 @@ from streambus_protocol import kafka
 from tests.protocol.kafka.random_messages import kinds, random_message
 from tests.protocol.kafka.reference_codecs import (
     Sample,
-    ask_java,
-    ask_kafka_python,
-    ask_kio,
     differences,
+    run_java,
+    run_kafka_python,
+    run_kio,
 )
 
 GOLDEN = Path(__file__).with_name("golden.json")
@@ -35,10 +35,10 @@ def samples(seed: int) -> list[Sample]:
     return found
 
 
-def complaints(made: list[Sample]) -> list[str]:
+def find_mismatches(made: list[Sample]) -> list[str]:
     """Describe where a reference codec decodes or encodes differently from ours."""
     found = []
-    for ask in (ask_java, ask_kio, ask_kafka_python):
+    for ask in (run_java, run_kio, run_kafka_python):
         for sample, body, fields in ask(made):
             if body != sample.body:
                 found.append(f"{ask.__name__}: {sample.name} is {body.hex()}, {sample}")
@@ -51,7 +51,7 @@ def complaints(made: list[Sample]) -> list[str]:
 def main() -> int:
     """Write the file where all agree."""
     made = samples(SEED)
-    found = complaints(made)
+    found = find_mismatches(made)
     if found:
         print("\n".join(found), file=sys.stderr)
         return 1

@@ -48,7 +48,7 @@ class Sample(NamedTuple):
         return type(self.message) is self.api.request
 
 
-class Verdict(NamedTuple):
+class CodecResult(NamedTuple):
     """A reference codec's result: the encoded body, and the fields if it reports them."""
 
     sample: Sample
@@ -56,7 +56,7 @@ class Verdict(NamedTuple):
     fields: dict[str, Any] | None
 
 
-def ask_java(samples: Iterable[Sample]) -> Iterator[Verdict]:
+def run_java(samples: Iterable[Sample]) -> Iterator[CodecResult]:
     """Ask Kafka's own classes, in one process for all samples.
 
     Raises:
@@ -78,10 +78,10 @@ def ask_java(samples: Iterable[Sample]) -> Iterator[Verdict]:
     assert done.returncode == 0, done.stderr[-2000:]
     for sample, answer in zip(samples, done.stdout.splitlines(), strict=True):
         body, _, fields = answer.partition(" ")
-        yield Verdict(sample, bytes.fromhex(body), json.loads(fields))
+        yield CodecResult(sample, bytes.fromhex(body), json.loads(fields))
 
 
-def ask_kio(samples: Iterable[Sample]) -> Iterator[Verdict]:
+def run_kio(samples: Iterable[Sample]) -> Iterator[CodecResult]:
     """Run the samples through kio, skipping APIs and versions that it does not support."""
     index, serial = import_module("kio.index"), import_module("kio.serial")
     for sample in samples:
@@ -93,10 +93,10 @@ def ask_kio(samples: Iterable[Sample]) -> Iterator[Verdict]:
         value, _ = serial.entity_reader(schema)(sample.body, 0)
         out = BytesIO()
         serial.entity_writer(schema)(out, value)
-        yield Verdict(sample, out.getvalue(), None)
+        yield CodecResult(sample, out.getvalue(), None)
 
 
-def ask_kafka_python(samples: Iterable[Sample]) -> Iterator[Verdict]:
+def run_kafka_python(samples: Iterable[Sample]) -> Iterator[CodecResult]:
     """Run the samples through kafka-python, skipping those that it does not support."""
     modules = [
         import_module(f"kafka.protocol.{name}")
@@ -111,7 +111,7 @@ def ask_kafka_python(samples: Iterable[Sample]) -> Iterator[Verdict]:
             continue  # kafka-python decodes every error response as version 0
         value = known.decode(sample.body, version=sample.version)
         value._header = None
-        yield Verdict(sample, value.encode(version=sample.version), None)
+        yield CodecResult(sample, value.encode(version=sample.version), None)
 
 
 def differences(message: tuple[Any, ...], fields: dict[str, Any], version: int) -> Iterator[str]:

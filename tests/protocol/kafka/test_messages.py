@@ -34,9 +34,9 @@ from streambus_protocol.kafka.messages.produce import (
     ProduceRequest,
     TopicProduceData,
 )
-from tests.protocol.kafka.golden import GOLDEN, SEED, complaints, samples
+from tests.protocol.kafka.golden import GOLDEN, SEED, find_mismatches, samples
 from tests.protocol.kafka.random_messages import kinds, random_message
-from tests.support.kafka import KafkaMissingError, are_wanted
+from tests.support.kafka import KafkaMissingError, kafka_tests_enabled
 
 
 def test_every_api_version_matches_three_reference_codecs() -> None:
@@ -48,19 +48,21 @@ def test_every_api_version_matches_three_reference_codecs() -> None:
         assert read == sample.message
 
 
-@pytest.mark.skipif(not are_wanted(), reason="hatch run kafka:test asks the foreign codecs")
+@pytest.mark.skipif(
+    not kafka_tests_enabled(), reason="hatch run kafka:test asks the foreign codecs"
+)
 @pytest.mark.filterwarnings("ignore:(open|read)_text is deprecated")  # kafka-python
 def test_reference_codecs_agree_on_random_messages() -> None:
     seed = random.SystemRandom().randrange(1 << 32)
     print(f"seed {seed}")
-    assert complaints(samples(seed)) == []
+    assert find_mismatches(samples(seed)) == []
 
 
 def test_declarations_match_schemas() -> None:
     from tools.kafka_messages import PACKAGE, render
 
     try:
-        files = render(with_errors=are_wanted())
+        files = render(with_errors=kafka_tests_enabled())
     except KafkaMissingError as missing:
         pytest.skip(str(missing))
     committed = {

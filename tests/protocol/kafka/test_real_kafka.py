@@ -11,13 +11,15 @@ import pytest
 from streambus_protocol import Codec, flatten_headers, kafka
 from streambus_protocol.kafka.messages.api_versions import ApiVersionsRequest, ApiVersionsResponse
 from streambus_protocol.kafka.messages.metadata import MetadataRequest
-from tests.support.kafka import KafkaMissingError, are_wanted, jars, running_kafka
+from tests.support.kafka import KafkaMissingError, jars, kafka_tests_enabled, running_kafka
 from tests.support.kafka_client import KafkaClient
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-pytestmark = pytest.mark.skipif(not are_wanted(), reason="hatch run kafka:test starts a Kafka")
+pytestmark = pytest.mark.skipif(
+    not kafka_tests_enabled(), reason="hatch run kafka:test starts a Kafka"
+)
 
 
 @pytest.fixture(scope="module")

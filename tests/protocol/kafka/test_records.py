@@ -23,7 +23,7 @@ from streambus_protocol.errors import (
     UnsupportedCodecError,
 )
 from streambus_protocol.kafka._compression import compress_records
-from streambus_protocol.kafka._record_batch import CHECKED_FROM
+from streambus_protocol.kafka._record_batch import CHECKSUMMED_FROM
 
 crc32c = pytest.importorskip("crc32c", reason="the extra 'kafka' is not installed").crc32c
 
@@ -162,7 +162,7 @@ def test_corrupt_records_with_valid_checksum_raise_typed_errors(codec: Codec) ->
 
 def test_corruption_is_detected_by_checksum() -> None:
     data = kafka.encode_record_batch([b"value"], base_timestamp_ms=0)
-    for at in range(CHECKED_FROM, len(data)):
+    for at in range(CHECKSUMMED_FROM, len(data)):
         broken = bytearray(data)
         broken[at] ^= 1
         with pytest.raises(BatchError):

@@ -7,8 +7,8 @@ import random
 import pytest
 
 from streambus_protocol.errors import CorruptBatchError
-from streambus_protocol.kafka._records import decode_any, encode_records
-from streambus_protocol.kafka._validation import _walk, check_records
+from streambus_protocol.kafka._records import decode_records_slow, encode_records
+from streambus_protocol.kafka._validation import _check_fast, check_records
 
 
 def test_record_with_a_wrong_offset_is_refused() -> None:
@@ -33,7 +33,7 @@ def test_corrupt_records_get_same_verdict(seed: int) -> None:
                 rng.choices([0, -1, 70, 1 << 40], k=2), rng.choices(headers, k=2),
             )
         )  # fmt: skip
-        assert _walk(bytes(section), 2) is not None  # without the slow decoder
+        assert _check_fast(bytes(section), 2) is not None  # without the slow decoder
         section[rng.randrange(-3, 14)] = rng.choice([0, 1, 2, 3, 127, 128, 255])
         assert _is_accepted(bytes(section), 2) == _is_good(bytes(section), 2)
 
@@ -46,7 +46,7 @@ def test_corruption_within_run_of_equal_records_gets_same_verdict(seed: int) -> 
         values = [value for value, length in runs for _ in range(length + 1)]
         count, key, step = len(values), rng.choice([None, b"k"]), rng.choice([0, 1, -1])
         good = encode_records(values, [key] * count, [step * each for each in range(count)])
-        assert _walk(good, count) is not None
+        assert _check_fast(good, count) is not None
         assert not _is_accepted(good, count - 1)
         for _ in range(20):
             section = bytearray(good)
@@ -65,7 +65,7 @@ def test_the_largest_timestamp_delta_is_found(seed: int) -> None:
             signs = rng.choice([[1], [-1], [1, -1]])
             values += [bytes(rng.choice([1, 70, 9000]))] * count
             deltas += [rng.choice(signs) * rng.randint(far // 4, far) for _ in range(count)]
-        assert _walk(encode_records(values, None, deltas), len(values)) == max(deltas)
+        assert _check_fast(encode_records(values, None, deltas), len(values)) == max(deltas)
 
 
 @pytest.mark.parametrize("seed", range(3))
@@ -74,7 +74,7 @@ def test_corruption_of_repeated_and_varying_headers_gets_same_verdict(seed: int)
     kinds = [None, ["h", b"v"], ["", None, "i", b""], ["h" * 64, bytes(70)], ["h", None] * 64]
     for _ in range(100):
         good = encode_records([b"a"] * 4, None, None, rng.choices(kinds, [3, 9, 9, 1, 1], k=4))
-        assert _walk(good, 4) is not None
+        assert _check_fast(good, 4) is not None
         for _ in range(20):
             section = bytearray(good)
             section[rng.randrange(len(good))] = rng.choice([0, 1, 2, 3, 4, 127, 128, 255])
@@ -88,7 +88,7 @@ def test_offsets_wrapping_at_varint_boundary_are_rejected() -> None:
 
 def _is_good(section: bytes, count: int) -> bool:
     try:
-        return decode_any(section, count).offset_deltas is None
+        return decode_records_slow(section, count).offset_deltas is None
     except (IndexError, CorruptBatchError):
         return False
 

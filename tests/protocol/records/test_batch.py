@@ -28,7 +28,7 @@ from streambus_protocol import (
     set_append_time,
     stamp_batch,
 )
-from streambus_protocol._records.header import CHECKED_HEADER, PREFIX
+from streambus_protocol._records.header import CHECKSUMMED_HEADER, PREFIX
 from streambus_protocol.errors import (
     BatchError,
     BatchTooLargeError,
@@ -132,7 +132,7 @@ def forge(columns: Any, **fields: int) -> bytes:
         "base_timestamp_ms": 0, "max_timestamp_ms": 0, "producer_id": -1, "base_sequence": -1,
         "producer_epoch": -1, "reserved": 0,
     } | fields  # fmt: skip
-    checked = CHECKED_HEADER.pack(*header.values()) + payload
+    checked = CHECKSUMMED_HEADER.pack(*header.values()) + payload
     return PREFIX.pack(0, 0, xxh3_64_intdigest(checked)) + checked
 
 

@@ -14,7 +14,7 @@ from streambus_protocol import (
     read_lone_record,
     stamp_batch,
 )
-from streambus_protocol._records.header import CHECKED_FROM, PREFIX
+from streambus_protocol._records.header import CHECKSUMMED_FROM, PREFIX
 from streambus_protocol.errors import BatchError
 
 short = st.binary(max_size=255)
@@ -67,7 +67,7 @@ def test_mutated_batch_matches_general_decoder(
     for _ in range(data.draw(st.integers(1, 3))):
         changed[data.draw(st.integers(12, len(batch) - 1))] = data.draw(st.integers(0, 255))
     if fix_checksum:
-        digest = xxh3_64_intdigest(bytes(changed[CHECKED_FROM:]))
+        digest = xxh3_64_intdigest(bytes(changed[CHECKSUMMED_FROM:]))
         PREFIX.pack_into(changed, 0, 0, -1, digest)
     record = read_lone_record(bytes(changed))
     if record is None:

@@ -31,7 +31,7 @@ from streambus_raft import (
     new_membership,
 )
 from streambus_raft.errors import ConfigError, MessageMisdirectedError, RaftError
-from tests.raft.cluster import Box, Cluster
+from tests.raft.cluster import Cluster, NodeHarness
 
 
 def anything(random: Random, to: int) -> Message:
@@ -116,7 +116,7 @@ def test_implausibly_high_term_is_ignored() -> None:
 
 
 def test_conflict_with_committed_entry_stops_node() -> None:
-    box: Box = Cluster()[2]
+    box: NodeHarness = Cluster()[2]
     first = [Entry(index, Term(1), EntryKind.COMMAND, b"x") for index in (1, 2)]
     box.step(AppendRequest(NodeId(1), NodeId(2), Term(1), 1, 0, Term(0), 2, first))
     other = [Entry(index, Term(2), EntryKind.COMMAND, b"y") for index in (1, 2, 3)]

@@ -20,7 +20,7 @@ from streambus_raft import (
     new_membership,
 )
 from streambus_raft.errors import MembershipError, MembershipPendingError, NotLeaderError
-from tests.raft.cluster import Box, Cluster
+from tests.raft.cluster import Cluster, NodeHarness
 
 VOTER, LEARNER, REMOVE = ChangeKind.VOTER, ChangeKind.LEARNER, ChangeKind.REMOVE
 
@@ -29,7 +29,7 @@ def change(kind: ChangeKind, node: int) -> Change:
     return Change(kind, NodeId(node))
 
 
-def configurations(box: Box) -> list[Membership]:
+def configurations(box: NodeHarness) -> list[Membership]:
     """Those in a node's log, in order."""
     last = box.core.status().last
     return [

@@ -20,7 +20,7 @@ from streambus_raft import (
     VoteRequest,
     new_membership,
 )
-from tests.raft.cluster import Box, Cluster
+from tests.raft.cluster import Cluster, NodeHarness
 
 
 def vote_request(
@@ -161,9 +161,9 @@ def test_10_stale_leader_learns_current_term() -> None:
     assert cluster[1].role == Role.FOLLOWER
 
 
-def _grow(box: Box, hard_term: int, log_term: int, length: int) -> None:
+def _grow(box: NodeHarness, hard_term: int, log_term: int, length: int) -> None:
     """Give a node a term and a log, as if it had lived."""
-    box.live_through([log_term] * length, hard_term)
+    box.restart_with_log([log_term] * length, hard_term)
 
 
 @pytest.mark.parametrize(("pre_vote", "priority"), [(True, 100), (False, 100), (True, 50)])

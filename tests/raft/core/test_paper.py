@@ -23,7 +23,7 @@ from streambus_raft import (
     VoteRequest,
     Write,
 )
-from tests.raft.cluster import Box, Cluster
+from tests.raft.cluster import Cluster, NodeHarness
 
 
 def entries(*terms: int) -> list[Entry]:
@@ -32,7 +32,7 @@ def entries(*terms: int) -> list[Entry]:
     ]
 
 
-def with_log(box: Box, term: int, *terms: int) -> Box:
+def with_log(box: NodeHarness, term: int, *terms: int) -> NodeHarness:
     """Restart a node with a log of these terms."""
     box.disk.write(Write(1, HardState(Term(term), NodeId(0), 0), (), None, entries(*terms), True))
     box.disk.sync()

@@ -18,7 +18,7 @@ from streambus_raft import (
     Term,
 )
 from streambus_raft.errors import BusyError, NotLeaderError, ProposalTooLargeError
-from tests.raft.cluster import Box, Cluster
+from tests.raft.cluster import Cluster, NodeHarness
 
 
 def entry(index: int, term: int, data: bytes = b"x") -> Entry:
@@ -62,7 +62,7 @@ def test_02_old_term_entry_commits_only_with_current_term_entry() -> None:
     assert leader.commands == [b"old"]
 
 
-def _session(leader: Box, node: int) -> int:
+def _session(leader: NodeHarness, node: int) -> int:
     """The leader's session with a member, as its next heartbeat names it."""
     for _ in range(3):
         leader.core.tick(0.0)
@@ -322,7 +322,7 @@ def test_divergent_logs_converge_in_few_appends(
     """Each append skips a whole term on both sides; etcd has such cases (paper, 5.3)."""
     cluster = Cluster([1, 2, 3])
     for node, runs in ((1, leader), (2, follower), (3, leader)):
-        cluster[node].live_through([term for term, count in runs for _ in range(count)], 9)
+        cluster[node].restart_with_log([term for term, count in runs for _ in range(count)], 9)
     cluster.isolate(2)
     last = cluster.tick_until_leader(among=(1, 3)).core.status().last
     cluster.heal()

@@ -15,10 +15,10 @@ from streambus_raft import (
     Term,
 )
 from streambus_raft.errors import MembershipError
-from tests.raft.cluster import Box, Cluster
+from tests.raft.cluster import Cluster, NodeHarness
 
 
-def compact(box: Box, data: bytes = b"state " * 20, keep: int = 0) -> None:
+def compact(box: NodeHarness, data: bytes = b"state " * 20, keep: int = 0) -> None:
     """Make a snapshot of everything applied, and drop the log before it."""
     index = box.core.status().applied
     box.disk.save_snapshot(index, box.core.membership_at(index), data)
@@ -26,7 +26,7 @@ def compact(box: Box, data: bytes = b"state " * 20, keep: int = 0) -> None:
     box.core.compacted()
 
 
-def lagging(cluster: Cluster, behind: int = 3) -> Box:
+def lagging(cluster: Cluster, behind: int = 3) -> NodeHarness:
     """A leader 1 with a compacted log that node ``behind`` has nothing of."""
     leader = cluster.elect(1)
     cluster.isolate(behind)

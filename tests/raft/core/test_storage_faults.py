@@ -23,13 +23,15 @@ from streambus_raft import (
 )
 from streambus_raft.errors import NotLeaderError, QuarantinedError
 from streambus_raft.testing import SimulatedDisk
-from tests.raft.cluster import Box, Cluster
+from tests.raft.cluster import Cluster, NodeHarness
 
 
-def replace_disk(cluster: Cluster, node: int, storage_id: int = 900) -> Box:
+def replace_disk(cluster: Cluster, node: int, storage_id: int = 900) -> NodeHarness:
     """The node comes back with an empty disk and the settings it was first started with."""
     first = bootstrap_snapshot(cluster[node].core.membership_at(0))
-    box = cluster.boxes[node] = Box(node, SimulatedDisk(storage_id, first), **cluster.settings)
+    box = cluster.boxes[node] = NodeHarness(
+        node, SimulatedDisk(storage_id, first), **cluster.settings
+    )
     return box
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.raft import simulate
-from tests.raft.power_cuts import MORE_ACKNOWLEDGED, Trial, agree, play
+from tests.raft.power_cuts import MORE_ACKNOWLEDGED, Trial, check_agreement, run_trial
 from tests.raft.power_cuts import simulate as simulate_power_cuts
 from tests.raft.servers import run, running
 
@@ -14,7 +14,7 @@ def test_power_cuts_lose_nothing_that_was_acknowledged() -> None:
     """With real threads and real time, on one seed; the others are played faster than that."""
 
     async def test() -> None:
-        trial = await play(0, seconds=1.5, virtual=False)
+        trial = await run_trial(0, seconds=1.5, virtual=False)
         assert trial.cuts > 1
         assert len(trial.acknowledged) >= MORE_ACKNOWLEDGED
 
@@ -50,7 +50,7 @@ def test_checker_detects_duplicate_command() -> None:
             for _ in range(2):
                 await server.propose(b"twice")  # without a session
             with pytest.raises(AssertionError, match="applied twice"):
-                await agree(cluster, trial)
+                await check_agreement(cluster, trial)
 
     run(test)
 
@@ -62,6 +62,6 @@ def test_checker_detects_lost_command() -> None:
             await cluster.start(1, (1,))
             trial.acknowledged.append(b"never proposed")
             with pytest.raises(AssertionError, match="acknowledged and gone"):
-                await agree(cluster, trial)
+                await check_agreement(cluster, trial)
 
     run(test)

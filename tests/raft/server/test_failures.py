@@ -174,9 +174,9 @@ def test_wiped_node_does_not_count_until_readded(tmp_path: Path) -> None:
             cluster.make_storage = storage
             for node in (1, 2, 3):
                 await cluster.start(node)
-            await cluster.by_leader(lambda leader: leader.propose(put("a", 1)))
+            await cluster.run_on_leader(lambda leader: leader.propose(put("a", 1)))
             await until(lambda: len(cluster.servers[1].metrics().status.membership.storages) == 3)
-            await cluster.by_leader(lambda leader: leader.propose(put("a", 2)))
+            await cluster.run_on_leader(lambda leader: leader.propose(put("a", 2)))
             leader = await cluster.leader()
             lost, third = (node for node in (1, 2, 3) if node != leader.node_id)
             await cluster.stop(lost)
@@ -192,12 +192,12 @@ def test_wiped_node_does_not_count_until_readded(tmp_path: Path) -> None:
                 await leader.propose(put("a", 3))
             assert cluster.machines[leader.node_id].values["a"] == 2
             await cluster.start(third)
-            await cluster.by_leader(lambda leader: leader.propose(put("a", 4)))
-            await cluster.by_leader(lambda leader: leader.add_learner(lost))  # demoted, and
-            await cluster.by_leader(lambda leader: leader.promote(lost))  # with its new disk
+            await cluster.run_on_leader(lambda leader: leader.propose(put("a", 4)))
+            await cluster.run_on_leader(lambda leader: leader.add_learner(lost))  # demoted, and
+            await cluster.run_on_leader(lambda leader: leader.promote(lost))  # with its new disk
             await until(lambda: cluster.machines[lost].values.get("a") == 4)
             await cluster.stop(third)
-            assert (await cluster.by_leader(lambda leader: leader.propose(put("a", 5))))[1] in (
+            assert (await cluster.run_on_leader(lambda leader: leader.propose(put("a", 5))))[1] in (
                 4,
                 5,
             )
@@ -229,7 +229,7 @@ def test_state_survives_full_cluster_restart(tmp_path: Path) -> None:
                     answer = await session.propose(put(f"k{number}", life))
                     assert answer == [life * 50 + number, life - 1 if life else None]
                 if life == 1:
-                    await cluster.by_leader(lambda leader: leader.take_snapshot())
+                    await cluster.run_on_leader(lambda leader: leader.take_snapshot())
 
     run(test)
 
@@ -372,7 +372,7 @@ def one(session: int, sequence: int, below: int) -> Envelope:
 def test_a_snapshot_carries_the_sessions() -> None:
     replica, session = replica_with_session()
     first = replica.apply(2, one(session, 1, 1))
-    data = b"".join(replica.capture())
+    data = b"".join(replica.take_snapshot())
     other = Replica(Register())
     other.restore(2, [data[:3], data[3:10], data[10:]])
     assert other.apply(3, one(session, 1, 1)) == first

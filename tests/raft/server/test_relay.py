@@ -11,7 +11,7 @@ from streambus_raft._core.ready import Standing
 from streambus_raft._model.envelope import decode_envelope
 from streambus_raft._model.forwarding import BUSY, NOT_LEADER
 from streambus_raft._server.proposals import Proposals
-from streambus_raft._server.relay import Relay
+from streambus_raft._server.relay import ProposalRouter
 from streambus_raft._types import Role, Term
 from streambus_raft.errors import (
     BusyError,
@@ -55,7 +55,7 @@ class Follower:
         self.sent: list[PeerMessage] = []
         self.proposals = Proposals(1, 100, 1 << 20)
         core = cluster[1].core
-        self.relay = Relay(
+        self.relay = ProposalRouter(
             core, self, self.proposals, forward=True, patience_ticks=10, bytes_max=10_000
         )
 
@@ -77,7 +77,7 @@ class Follower:
         message = self.sent[-1]
         assert isinstance(message, Forward)
         ticket = decode_envelope(message.data).ticket
-        self.relay.take_refusal(ForwardRefused(message.to, NodeId(1), ticket, reason, 0))
+        self.relay.handle_refusal(ForwardRefused(message.to, NodeId(1), ticket, reason, 0))
 
 
 REQUEST = SessionRequest(5, 1, 1)
@@ -90,16 +90,16 @@ def test_rejected_proposal_is_definitely_not_proposed() -> None:
     assert isinstance(caller.told, BusyError)
     caller = follower.propose()
     follower.refuse(NOT_LEADER)
-    follower.relay.pass_time(10)
+    follower.relay.on_tick(10)
     assert isinstance(caller.told, NotLeaderError)
 
 
 def test_timed_out_proposal_has_unknown_outcome() -> None:
     follower = Follower()
     caller = follower.propose()
-    follower.relay.pass_time(9)
+    follower.relay.on_tick(9)
     assert not caller.done()
-    follower.relay.pass_time(10)
+    follower.relay.on_tick(10)
     assert isinstance(caller.told, ProposalUnknownError)
 
 
@@ -108,11 +108,11 @@ def test_proposal_not_rejected_by_former_leader_stays_unknown(reason: int) -> No
     """A session's request goes to the next leader too; the first one may have appended it."""
     follower = Follower()
     caller = follower.propose(REQUEST)
-    assert follower.relay.follow(Standing(Role.FOLLOWER, Term(2), NodeId(3)))
+    assert follower.relay.on_leader_change(Standing(Role.FOLLOWER, Term(2), NodeId(3)))
     follower.relay.propose()
     assert len(follower.sent) == 2
     follower.refuse(reason)
-    follower.relay.pass_time(10)
+    follower.relay.on_tick(10)
     assert isinstance(caller.told, ProposalUnknownError)
 
 
@@ -121,7 +121,7 @@ def test_shutdown_distinguishes_sent_from_unsent_proposals() -> None:
     callers = [follower.propose(), follower.propose(REQUEST)]
     follower.refuse(NOT_LEADER)  # the second; the first is still with the leader
     callers.append(follower.propose(SessionRequest(5, 2, 1)))
-    assert follower.relay.follow(Standing(Role.FOLLOWER, Term(2), NodeId(3)))
+    assert follower.relay.on_leader_change(Standing(Role.FOLLOWER, Term(2), NodeId(3)))
     follower.relay.release(lambda: StoppedError("it was stopped"))
     told = [type(caller.told) for caller in callers]
     assert told == [type(None), StoppedError, ProposalUnknownError]

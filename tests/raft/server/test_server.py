@@ -16,7 +16,7 @@ from streambus_raft import (
     NodeId,
     RaftServer,
 )
-from streambus_raft._server.proposals import Collector, Proposals, Slot
+from streambus_raft._server.proposals import Proposals, ResultCollector, ResultSlot
 from streambus_raft.errors import (
     BusyError,
     ConfigError,
@@ -313,7 +313,7 @@ def test_limit_errors_are_typed_and_transient() -> None:
                     await anyio.sleep(0)
             assert busy
             cluster.network.heal()
-            assert await cluster.by_leader(lambda leader: leader.propose(put("b", 1)))
+            assert await cluster.run_on_leader(lambda leader: leader.propose(put("b", 1)))
 
     run(test)
 
@@ -434,9 +434,9 @@ def test_restart_with_same_seed_uses_new_tickets() -> None:
 
 def test_entry_from_before_restart_completes_no_new_proposal() -> None:
     proposals = Proposals(1, 100, 1 << 20)
-    proposals.add(b"command", None, Slot(Collector(Nobody(), 1), 0))
+    proposals.add(b"command", None, ResultSlot(ResultCollector(Nobody(), 1), 0))
     (group,) = proposals.take_groups()
-    proposals.appended(group, index=7, term=3)
+    proposals.mark_appended(group, index=7, term=3)
     assert proposals.applied(group.ticket, index=5, term=3) is None
     assert proposals.applied(group.ticket, index=7, term=2) is None
     assert proposals.applied(group.ticket, index=7, term=3) is group

@@ -116,7 +116,7 @@ def test_failed_writes_report_reason(
                 raise OSError(5, "I/O error")
 
             sequence = await tree.put(b"a", b"1")
-            file = tree.tree._store.target[0].file
+            file = tree.tree._store.write_target[0].file
             monkeypatch.setattr(type(file), "sync", fail)
             with pytest.raises(TreeFailedError):
                 await tree.wait_durable(sequence)
@@ -157,7 +157,7 @@ def test_sync_finishing_after_loop_closes_is_harmless(run: Callable[[Program], N
         bells.append(ThreadSafeEvent())
 
     run(program)
-    bells[0].ring()
+    bells[0].set()
 
 
 @loops

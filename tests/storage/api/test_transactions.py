@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from streambus_storage import ClosedError, ConflictError, LSMTree, Options, ReadOnlyError
-from tests.storage.scenarios.disk import contents, cut, new_world, open_tree
+from tests.storage.scenarios.disk import after_power_cut, contents, new_world, open_tree
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -196,7 +196,7 @@ def test_transactions_are_serializable() -> None:
         assert conflicts > 20
         for own, _, _ in running:
             own.abort()
-        left_by_cut = contents(cut(world, "random", seed))
+        left_by_cut = contents(after_power_cut(world, "random", seed))
         assert sum(map(int, left_by_cut.values())) in {800, *range(0, 800, 100)}
         tree.close()
 

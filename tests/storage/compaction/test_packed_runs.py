@@ -31,10 +31,10 @@ KEYS: dict[str, Callable[[Random, int], bytes]] = {
 
 def job_of(tree: LSMTree) -> FlushJob:
     """Return the job of the active memtable, whose flush does not begin."""
-    memtable = tree._store.present().active
+    memtable = tree._store.current_state().active
     tree._flusher.worker.stop()
     tree._writer.rotate(force=True)
-    job = tree._flusher._job(memtable)
+    job = tree._flusher._make_job(memtable)
     assert job is not None
     return job
 

@@ -10,16 +10,16 @@ from hypothesis import strategies as st
 from streambus_storage import Options
 from streambus_storage._compaction.jobs import MergeJob
 from streambus_storage._compaction.picker import (
-    DEEPEST,
+    BOTTOM_LEVEL,
     Drop,
     Merge,
     Move,
-    choose,
-    closure,
-    depth,
-    place,
-    targets,
-    whole_range,
+    expand_inputs,
+    level_targets,
+    max_overlap,
+    pick_compaction,
+    pick_flush_level,
+    pick_manual_compaction,
 )
 from streambus_storage._manifest.version import TableMeta, Version, VersionEdit
 
@@ -36,19 +36,19 @@ def version(*added: tuple[int, TableMeta]) -> Version:
 
 def test_choose_reads_none_of_a_thousand_disjoint_tables_of_level_0() -> None:
     rows = [(0, table(n, 2 * n, 2 * n + 1)) for n in range(1, 1001)]
-    assert choose(version(*rows[:15]), OPTIONS) is None
+    assert pick_compaction(version(*rows[:15]), OPTIONS) is None
     many = version(*rows)
-    assert depth(many.levels[0])[0] == 1
-    plan = choose(many, OPTIONS)
+    assert max_overlap(many.levels[0])[0] == 1
+    plan = pick_compaction(many, OPTIONS)
     assert isinstance(plan, Move)
-    assert (len(plan.tables), plan.level) == (1000, DEEPEST)
+    assert (len(plan.tables), plan.level) == (1000, BOTTOM_LEVEL)
 
 
 def test_choose_moves_only_non_overlapping_tables() -> None:
     rows = [(0, table(n, 10 * n, 10 * n + 5)) for n in range(1, 20)]
     overlapped = (0, table(30, 12, 13))
-    below = (DEEPEST, table(31, 21, 22))
-    plan = choose(version(*rows, overlapped, below), OPTIONS)
+    below = (BOTTOM_LEVEL, table(31, 21, 22))
+    plan = pick_compaction(version(*rows, overlapped, below), OPTIONS)
     assert isinstance(plan, Move)
     assert sorted(t.number for t in plan.tables) == list(range(3, 20))
 
@@ -56,21 +56,21 @@ def test_choose_moves_only_non_overlapping_tables() -> None:
 def test_choose_merges_only_overlapping_level_0_tables() -> None:
     deep = [(0, table(n, 100, 200)) for n in (1, 2, 3)]
     apart = [(0, table(n, 1000 * n, 1000 * n + 1)) for n in (4, 5)]
-    plan = choose(version(*deep, *apart), OPTIONS)
+    plan = pick_compaction(version(*deep, *apart), OPTIONS)
     assert isinstance(plan, Merge)
     assert [t.number for _, t in plan.inputs] == [3, 2, 1]
-    assert plan.level == DEEPEST
+    assert plan.level == BOTTOM_LEVEL
 
 
 def test_choose_includes_tables_overlapping_level_0_inputs() -> None:
-    plan = choose(
+    plan = pick_compaction(
         version(
             (0, table(3, 100, 200)),
             (0, table(2, 100, 250)),
             (0, table(1, 150, 220)),
             (0, table(4, 240, 300)),
-            (DEEPEST, table(9, 290, 400)),
-            (DEEPEST, table(10, 500, 600)),
+            (BOTTOM_LEVEL, table(9, 290, 400)),
+            (BOTTOM_LEVEL, table(10, 500, 600)),
         ),
         OPTIONS,
     )
@@ -79,45 +79,48 @@ def test_choose_includes_tables_overlapping_level_0_inputs() -> None:
 
 
 def test_choose_drops_covered_tables_first() -> None:
-    before = version((DEEPEST, table(1, 10, 20)), (DEEPEST, table(2, 20, 30)))
+    before = version((BOTTOM_LEVEL, table(1, 10, 20)), (BOTTOM_LEVEL, table(2, 20, 30)))
     after = before.apply(VersionEdit(deleted=[(b"0010", b"0020")], sequence=5))
-    plan = choose(after, OPTIONS)
+    plan = pick_compaction(after, OPTIONS)
     assert plan == Drop((table(1, 10, 20),))
 
 
 def test_choose_moves_a_table_that_overlaps_nothing_below() -> None:
     full = version(
-        (DEEPEST - 1, table(1, 0, 10, size=5000)), (DEEPEST, table(2, 50, 60, size=5000))
+        (BOTTOM_LEVEL - 1, table(1, 0, 10, size=5000)), (BOTTOM_LEVEL, table(2, 50, 60, size=5000))
     )
-    assert choose(full, OPTIONS) == Move((table(1, 0, 10, size=5000),), DEEPEST)
+    assert pick_compaction(full, OPTIONS) == Move((table(1, 0, 10, size=5000),), BOTTOM_LEVEL)
 
 
 def test_choose_rewrites_table_with_many_deleted_ranges() -> None:
     holes = [(b"%04d" % at, b"%04d" % (at + 1)) for at in (11, 13, 15)]
-    before = version((DEEPEST, table(1, 10, 20)))
-    plan = choose(before.apply(VersionEdit(deleted=holes, sequence=5)), OPTIONS)
+    before = version((BOTTOM_LEVEL, table(1, 10, 20)))
+    plan = pick_compaction(before.apply(VersionEdit(deleted=holes, sequence=5)), OPTIONS)
     assert isinstance(plan, Merge)
-    assert plan.level == DEEPEST
+    assert plan.level == BOTTOM_LEVEL
 
 
 def test_placement_is_deepest_level_only_without_overlap() -> None:
-    present = version((DEEPEST, table(1, 10, 20)))
-    assert place(present, table(2, 20, 30), None) == DEEPEST
-    assert place(present, table(2, 19, 30), None) == 0
-    assert place(present, table(2, 20, 30), (b"0025", b"0026")) == 0
+    present = version((BOTTOM_LEVEL, table(1, 10, 20)))
+    assert pick_flush_level(present, table(2, 20, 30), None) == BOTTOM_LEVEL
+    assert pick_flush_level(present, table(2, 19, 30), None) == 0
+    assert pick_flush_level(present, table(2, 20, 30), (b"0025", b"0026")) == 0
 
 
 def test_targets_skip_unneeded_levels() -> None:
-    assert targets(version(), OPTIONS).base == DEEPEST
-    large = version((DEEPEST, table(1, 0, 9, size=10_000)))
-    assert targets(large, OPTIONS).base == 1
-    assert targets(version((DEEPEST, table(1, 0, 9, size=3000))), OPTIONS).base == DEEPEST - 2
+    assert level_targets(version(), OPTIONS).base == BOTTOM_LEVEL
+    large = version((BOTTOM_LEVEL, table(1, 0, 9, size=10_000)))
+    assert level_targets(large, OPTIONS).base == 1
+    assert (
+        level_targets(version((BOTTOM_LEVEL, table(1, 0, 9, size=3000))), OPTIONS).base
+        == BOTTOM_LEVEL - 2
+    )
 
 
 def test_clean_range_in_one_level_needs_no_compaction() -> None:
-    present = version((DEEPEST, table(1, 10, 20)), (DEEPEST, table(2, 20, 30)))
-    assert whole_range(present, b"", b"9", force=False) is None
-    forced = whole_range(present, b"0010", b"0015", force=True)
+    present = version((BOTTOM_LEVEL, table(1, 10, 20)), (BOTTOM_LEVEL, table(2, 20, 30)))
+    assert pick_manual_compaction(present, b"", b"9", force=False) is None
+    forced = pick_manual_compaction(present, b"0010", b"0015", force=True)
     assert forced is not None
     assert [t.number for _, t in forced.inputs] == [1]
 
@@ -137,13 +140,13 @@ def test_every_plan_can_be_carried_out_and_planning_ends(
         number = sequence
         if kind == "flush":
             new = table(number, lower, lower + width, size, clean=sequence)
-            added = [(place(present, new, None), new)]
+            added = [(pick_flush_level(present, new, None), new)]
             present = present.apply(VersionEdit(added=added, sequence=sequence))
         else:
             gone = [(b"%04d" % lower, b"%04d" % (lower + width))]
             present = present.apply(VersionEdit(deleted=gone, sequence=sequence))
     for _ in range(200):
-        plan = choose(present, OPTIONS)
+        plan = pick_compaction(present, OPTIONS)
         if plan is None:
             break
         if isinstance(plan, Drop):
@@ -180,7 +183,7 @@ def test_closure_leaves_no_overlap_behind(
 ) -> None:
     rows = [(0, table(n, low, low + wide)) for n, (low, wide, _) in enumerate(flushed, 1)]
     present = version(*rows)
-    taken = closure(present, b"%04d" % lower, b"%04d" % (lower + width), range(1))
+    taken = expand_inputs(present, b"%04d" % lower, b"%04d" % (lower + width), range(1))
     numbers = {t.number for _, t in taken}
     for left in present.levels[0]:
         if left.number not in numbers:
@@ -190,13 +193,13 @@ def test_closure_leaves_no_overlap_behind(
 def test_merge_job_carries_only_needed_version_state() -> None:
     upper = [(1, table(n, 100 * n, 100 * n + 50)) for n in range(1, 4)]
     middle = [(2, table(n, 100 * n, 100 * n + 50)) for n in range(11, 14)]
-    deepest = [(DEEPEST, table(n, 100 * (n - 20), 100 * (n - 20) + 50)) for n in range(21, 24)]
+    deepest = [(BOTTOM_LEVEL, table(n, 100 * (n - 20), 100 * (n - 20) + 50)) for n in range(21, 24)]
     whole = version(*upper, *middle, *deepest)
     plan = Merge((upper[1],), 2, upper[1][1].lower, upper[1][1].upper, "asked for")
-    job = MergeJob.of("/t", OPTIONS, plan, whole)
+    job = MergeJob.from_plan("/t", OPTIONS, plan, whole)
     assert list(job.version.tables()) == [upper[1]]
-    assert job.clean == whole.sequence
+    assert job.applied_sequence == whole.sequence
     deletes = replace(upper[1][1], tombstones=1)
     plan = plan._replace(inputs=((1, deletes),))
-    job = MergeJob.of("/t", OPTIONS, plan, whole)
+    job = MergeJob.from_plan("/t", OPTIONS, plan, whole)
     assert list(job.version.tables()) == [(1, deletes), deepest[1]]

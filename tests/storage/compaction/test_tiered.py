@@ -9,14 +9,14 @@ import pytest
 from xxhash import xxh3_64_intdigest
 
 from streambus_storage import CorruptionError, InvalidArgumentError, LSMTree, Options
-from streambus_storage._compaction.write_stall import Pressure, measure
+from streambus_storage._compaction.write_stall import Pressure, compute_write_limit
 from streambus_storage._manifest.extents import Extents
 from streambus_storage._manifest.sublevels import Sublevels
 from streambus_storage._manifest.version import TableMeta
 from streambus_storage._tiered.builder import minor_partitions
 from tests.storage.model import Model, Shape, apply_to_tree, random_part
 from tests.storage.option_sets import first_byte
-from tests.storage.scenarios.disk import PATH, cut, new_world, tables
+from tests.storage.scenarios.disk import PATH, after_power_cut, new_world, tables
 
 TIERED = {
     "compaction_style": "tiered",
@@ -104,7 +104,7 @@ def test_deleted_entry_leaves_the_files_of_a_quiet_tree(count, delete, seconds, 
     expected = dict(tree.scan())
     assert is_on_disk(world, value(2, 1))
     if restarts:
-        world, seconds = cut(world), 4
+        world, seconds = after_power_cut(world), 4
         tree.close()
         tree = open_tree(world)
     with tree:
@@ -222,11 +222,13 @@ def test_edited_sublevels_equal_rebuilt_ones(seed):
         table = TableMeta(number, 1, 1, 0, rows[0][0], rows[-1][1], 0, extents=Extents.of(rows))
         removed = [each for each in present if draw.random() < 0.1]
         present = {n: t for n, t in present.items() if n not in removed} | {number: table}
-        sublevels = sublevels.changed(removed, [(0, table)])
+        sublevels = sublevels.with_edit(removed, [(0, table)])
         assert sublevels.heights == Sublevels.of((0, t) for t in present.values()).heights
         probe = bytes([draw.randrange(240)])
         holders = [n for n, t in present.items() if t.extents.overlapping(probe, probe + b"\0")]
-        assert [t.number for t in sublevels.holding(probe)] == sorted(holders, reverse=True)
+        assert [t.number for t in sublevels.tables_containing(probe)] == sorted(
+            holders, reverse=True
+        )
 
 
 def test_only_far_smaller_partitions_are_minor():
@@ -248,7 +250,7 @@ def test_unmerged_extents_throttle_writers_but_never_stop_them():
         append(tree, range(1, 31), range(10))
         state = tree._store.state
         found = [
-            measure(state, Options(**TIERED, extents_max=limit), prepared=True).pressure
+            compute_write_limit(state, Options(**TIERED, extents_max=limit), prepared=True).pressure
             for limit in (200, 100, 1)
         ]
         assert found == [Pressure.NONE, Pressure.SLOW, Pressure.SLOW]

@@ -15,10 +15,10 @@ from streambus_storage._compaction.write_stall import (
     SLEEP_SECONDS_MIN,
     STOPPED,
     WAIT_SECONDS_MAX,
-    WRITE_BYTES,
-    Pace,
+    WRITE_OVERHEAD_BYTES,
+    WriteLimit,
     WriteThrottle,
-    measure,
+    compute_write_limit,
 )
 from tests.storage.scenarios.disk import new_world, open_tree
 
@@ -57,15 +57,15 @@ def test_rate_halves_from_slow_to_stop() -> None:
             deepen(tree, 1)
             assert pressure(tree) is Pressure.SLOW
             store = tree._store
-            pace = measure(store.state, store.options, prepared=True)
-            assert pace == store.pace
+            pace = compute_write_limit(store.state, store.options, prepared=True)
+            assert pace == store.write_limit
             rates.append(pace.bytes_per_second)
         deepen(tree, 1)
         assert pressure(tree) is Pressure.STOP
         tree.resume_compaction()
         tree.compact()
         assert pressure(tree) is Pressure.NONE
-        assert tree._store.pace.bytes_per_second == math.inf
+        assert tree._store.write_limit.bytes_per_second == math.inf
     assert rates[0] == BYTES_PER_SECOND_MAX
     steps = len(rates)
     for faster, slower in itertools.pairwise(rates):
@@ -73,14 +73,14 @@ def test_rate_halves_from_slow_to_stop() -> None:
 
 
 def test_throttle_delays_are_batched_and_match_rate() -> None:
-    pace, now, waited = Pace(Pressure.SLOW, 1e6), 100.0, 0.0
+    pace, now, waited = WriteLimit(Pressure.SLOW, 1e6), 100.0, 0.0
     throttle = WriteThrottle()
     for _ in range(1_000):
         seconds = throttle.seconds(now)
         assert seconds == 0.0 or SLEEP_SECONDS_MIN <= seconds <= WAIT_SECONDS_MAX
         now += seconds
         waited += seconds
-        throttle.add(1_000 - WRITE_BYTES, pace, now)
+        throttle.add(1_000 - WRITE_OVERHEAD_BYTES, pace, now)
     assert math.isclose(waited, 1.0, abs_tol=0.01)  # a megabyte at a megabyte a second
     throttle.add(1 << 30, pace, now)
     assert throttle.seconds(now) == WAIT_SECONDS_MAX
@@ -98,7 +98,9 @@ def test_load_at_full_speed_is_slowed_down_and_never_refused() -> None:
         stats = tree.stats()
         assert pressure(tree) is Pressure.SLOW
         taken = world.clock.now() - begin
-        expected = 29 * (3 + len(value) + WRITE_BYTES) / tree._store.pace.bytes_per_second
+        expected = (
+            29 * (3 + len(value) + WRITE_OVERHEAD_BYTES) / tree._store.write_limit.bytes_per_second
+        )
         assert math.isclose(taken, expected, rel_tol=0.01)
         assert math.isclose(stats.slowdown_seconds, taken, rel_tol=0.01)
         assert stats.slowdowns > 0
@@ -142,9 +144,9 @@ def test_oversized_memtable_is_frozen_by_next_write() -> None:
         while not store.is_overfull():
             tree.put(b"%06d" % number, b"v" * 100)
             number += 1
-        assert (pressure(tree), store.rotations, store.prepared) == (Pressure.NONE, 0, None)
-        assert store.gate
-        store.prepared = store.create_segment()  # as the housekeeper does
+        assert (pressure(tree), store.rotations, store.prepared_segment) == (Pressure.NONE, 0, None)
+        assert store.needs_slow_path
+        store.prepared_segment = store.create_segment()  # as the housekeeper does
         tree.put(b"one more", b"v")
         assert store.rotations == 1
         assert not store.is_overfull()
@@ -154,7 +156,7 @@ def test_oversized_memtable_is_frozen_by_next_write() -> None:
 def test_writer_proceeds_if_cached_pressure_is_stale() -> None:
     world = new_world()
     with behind(world, 5) as tree:
-        tree._store.pace = STOPPED  # stale: from before another thread's merge ended
+        tree._store.write_limit = STOPPED  # stale: from before another thread's merge ended
         begin = world.clock.now()
         tree.put(b"k", b"v")
         assert world.clock.now() == begin
@@ -162,4 +164,6 @@ def test_writer_proceeds_if_cached_pressure_is_stale() -> None:
 
 
 def test_closed_tree_does_not_slow_down() -> None:
-    assert measure(None, Options(), prepared=False) == Pace(Pressure.NONE, math.inf)
+    assert compute_write_limit(None, Options(), prepared=False) == WriteLimit(
+        Pressure.NONE, math.inf
+    )

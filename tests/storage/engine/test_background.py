@@ -20,7 +20,7 @@ from streambus_storage import (
 from streambus_storage._compaction.write_stall import STOPPED
 from streambus_storage.testing import SimulatedWorld
 from streambus_storage.testing._disk import SimulatedAppendFile
-from tests.storage.scenarios.disk import contents, new_world, open_tree, rebuilt, tables
+from tests.storage.scenarios.disk import after_kill, contents, new_world, open_tree, tables
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -119,11 +119,11 @@ def test_compaction_keeps_to_its_rate_unless_writers_wait() -> None:
         tree.compact()
         merged_bytes = 200 * (3 + 60)
         assert world.clock.now() - begin >= merged_bytes / rate
-        tree._store.pace = STOPPED  # as if writers stood still
+        tree._store.write_limit = STOPPED  # as if writers stood still
         begin = world.clock.now()
         runs(tree, 1, keys=200)
         tree.delete(b"000")
-        tree._store.pace = STOPPED
+        tree._store.write_limit = STOPPED
         tree.compact()
         assert dict(tree.scan()).keys() == {b"%03d" % number for number in range(1, 200)}
 
@@ -165,7 +165,7 @@ def test_flush_that_ends_after_the_tree_failed_installs_nothing() -> None:
     with pytest.raises(TreeFailedError):
         tree.flush()
     assert dict(tree.scan()) == {b"k": b"v"}
-    assert contents(rebuilt(world)) == {b"k": b"v"}
+    assert contents(after_kill(world)) == {b"k": b"v"}
     tree.close()
     assert contents(world) == {b"k": b"v"}
 
@@ -236,7 +236,7 @@ def test_failed_flush_cleanup_is_deferred_to_next_open() -> None:
     with pytest.raises(StorageError):
         tree.flush()
     assert tables(world.disk), "nothing was left behind"
-    killed = rebuilt(world)
+    killed = after_kill(world)
     with open_tree(killed) as again:
         assert dict(again.scan()) == expected
         assert any(name.endswith(".sst") for name in again.recovery.removed)

@@ -25,12 +25,12 @@ from streambus_storage._engine.flush import Flusher
 from streambus_storage.testing import SimulatedWorld
 from tests.storage.scenarios.disk import (
     PATH,
+    after_kill,
+    after_power_cut,
     contents,
-    cut,
     logs,
     new_world,
     open_tree,
-    rebuilt,
     record_cuts,
     tables,
 )
@@ -112,7 +112,7 @@ def test_power_cut_during_sweep_leaves_valid_state() -> None:
         after = {key: value for key, value in before.items() if key >= b"b"}
         for disk in disks:
             assert contents(SimulatedWorld(disk=disk)) in (before, after)
-        assert contents(cut(world)) == after
+        assert contents(after_power_cut(world)) == after
         tree.close()
 
 
@@ -149,7 +149,7 @@ def test_full_disk_reclaims_space_using_reserve() -> None:
     assert dict(tree.scan()) == {**kept, b"c": b"v"}
     world.disk.capacity_bytes = None
     tree.flush()
-    assert contents(cut(world)) == {**kept, b"c": b"v"}
+    assert contents(after_power_cut(world)) == {**kept, b"c": b"v"}
     tree.close()
 
 
@@ -213,7 +213,7 @@ def test_opening_on_a_full_disk_uses_the_reserve() -> None:
 
 def without_reserve(world: SimulatedWorld) -> SimulatedWorld:
     """The same world after its process was killed and the reserve file was removed."""
-    other = rebuilt(world)
+    other = after_kill(world)
     before = other.disk.used_bytes
     other.disk.unlink(f"{PATH}/RESERVE")
     other.disk.capacity_bytes = other.disk.used_bytes

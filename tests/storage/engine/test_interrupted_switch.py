@@ -10,7 +10,7 @@ import pytest
 
 from streambus_storage import LSMTree, Options, TreeFailedError, repair
 from tests.storage.engine.test_interruptions import Interrupted, interrupted_at
-from tests.storage.scenarios.disk import PATH, SMALL, contents, new_world, open_tree, rebuilt
+from tests.storage.scenarios.disk import PATH, SMALL, after_kill, contents, new_world, open_tree
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -53,7 +53,7 @@ def test_interrupted_repair_loses_nothing() -> None:
     with open_tree(before) as tree:
         tree.put(b"in the log", b"1")
     for nth in count(1):
-        world, report = rebuilt(before), None
+        world, report = after_kill(before), None
         interrupt_call(world, nth)
         with contextlib.suppress(Interrupted):
             report = repair(PATH, world.options(**SMALL))

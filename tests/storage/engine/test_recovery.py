@@ -14,11 +14,11 @@ from streambus_storage.testing import SimulatedFileSystem, SimulatedWorld
 from tests.storage.scenarios.disk import (
     PATH,
     SMALL,
+    after_kill,
     contents,
     manifests,
     new_world,
     open_tree,
-    rebuilt,
     written_log,
 )
 
@@ -33,7 +33,7 @@ def written(*, flush: bool) -> SimulatedWorld:
     tree.put(b"b", b"2", sync=True)
     if flush:
         tree.flush()
-    return rebuilt(world)
+    return after_kill(world)
 
 
 def store_file(disk: SimulatedFileSystem, path: str, data: bytes) -> None:

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from streambus_storage import LSMTree, Options, StorageIOError, TreeFailedError, WriteBatch
-from tests.storage.scenarios.disk import contents, new_world, open_tree, rebuilt
+from tests.storage.scenarios.disk import after_kill, contents, new_world, open_tree
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -134,7 +134,7 @@ def test_interrupted_writes_are_atomic_and_isolated(tmp_path: Path, memtable_byt
 @contextlib.contextmanager
 def interrupted_after_append(tree: LSMTree, times: int) -> Iterator[None]:
     """Raise as soon as the record is in the log, and when the write is then finished."""
-    segment, active = tree._store.target
+    segment, active = tree._store.write_target
     left = [times]
 
     def raising(self: object, method: Callable[..., None], *arguments: object) -> None:
@@ -147,7 +147,7 @@ def interrupted_after_append(tree: LSMTree, times: int) -> Iterator[None]:
         for name in ("put", "put_columns"):
             patch.setattr(type(active), name, partialmethod(raising, getattr(type(active), name)))
         yield
-    assert tree._store.target[0] is segment
+    assert tree._store.write_target[0] is segment
 
 
 @pytest.mark.parametrize("write", ["put", "batch", "batch with a range"])
@@ -174,7 +174,7 @@ def test_write_whose_record_is_in_the_log_is_finished(write: str) -> None:
             "batch with a range": {b"b": b"2", b"c": b"3", b"d": b"4"},
         }[write]
         assert dict(tree.scan()) == expected
-        assert contents(rebuilt(world)) == expected
+        assert contents(after_kill(world)) == expected
 
 
 def test_unfinishable_write_fails_tree_but_keeps_log() -> None:
@@ -194,7 +194,7 @@ def test_failure_that_comes_during_an_interrupted_write_is_not_forgotten() -> No
     world = new_world()
     tree = open_tree(world)
     store = tree._store
-    memtable = type(store.target[1])
+    memtable = type(store.write_target[1])
     put = memtable.put
 
     def failing(self: object, *arguments: object) -> None:

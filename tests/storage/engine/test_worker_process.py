@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from streambus_storage import KeyPartitioner
-    from streambus_storage._engine.worker_process import Helper
+    from streambus_storage._engine.worker_process import HelperProcess
 
 COUNT = 1_500
 
@@ -42,7 +42,7 @@ def _every_job_counts(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(worker_process, "LEAST_ENTRIES", 100)
 
 
-def helpers(tree: LSMTree) -> list[Helper]:
+def helpers(tree: LSMTree) -> list[HelperProcess]:
     return [tree._flusher._helper, tree._compactor._helper]
 
 
@@ -95,7 +95,7 @@ def test_worker_writes_tables_that_thread_would_write(
             assert len(running(tree)) in ((1, 2) if helper_processes else (0,))
             assert dict(tree.scan()) == expected
             assert tree.verify()
-            version = tree._store.present().tables.version
+            version = tree._store.current_state().tables.version
             found.append([(lv, t.size, t.lower, t.upper) for lv, t in version.tables()])
         assert not running(tree)
     assert found[0] == found[1]
@@ -128,7 +128,7 @@ def test_worker_starts_next_flush_early(tmp_path: Path, meanwhile: str) -> None:
             tree._writer.rotate(force=True)
         assert flusher._step()
         [process] = running(tree)
-        assert flusher._helper._begun is not None
+        assert flusher._helper._submitted is not None
         assert len(list((tmp_path / "tree").glob("*.sst"))) == 1
         if meanwhile == "range delete":
             tree.delete_range(b"00100", None)
@@ -137,7 +137,7 @@ def test_worker_starts_next_flush_early(tmp_path: Path, meanwhile: str) -> None:
             process.kill()
         if meanwhile != "close":
             assert flusher._step()
-            assert tree._store.present().tables.level0[0].meta.entries == len(expected)
+            assert tree._store.current_state().tables.level0[0].meta.entries == len(expected)
             assert (running(tree) == [process]) == (meanwhile == "nothing")
     assert process.returncode is not None
     with LSMTree.open(tmp_path / "tree") as tree:
@@ -238,7 +238,7 @@ def test_corrupt_segment_is_flushed_from_memory(tmp_path: Path) -> None:
     with LSMTree.open(str(tmp_path / "tree")) as tree:
         for number in range(COUNT):
             tree.put(b"%05d" % number, b"v" * 50)
-        path = tree._store.target[0].file.path
+        path = tree._store.write_target[0].file.path
         with open(path, "r+b") as file:
             file.seek(5_000)
             file.write(b"damage")
@@ -273,7 +273,7 @@ def test_closing_does_not_wait_for_worker_that_hangs(
         for number in range(COUNT):
             tree.put(b"%05d" % number, b"w")
         store = tree._store
-        job = jobs.FlushJob(str(path), worker_process.portable(store.options), 1, 0, 1, 1)
+        job = jobs.FlushJob(str(path), worker_process.picklable_options(store.options), 1, 0, 1, 1)
         with pytest.raises(Cancelled):
             helpers(tree)[0].run(job, lambda: True)
         assert not running(tree)
@@ -388,7 +388,7 @@ def test_worker_reports_errors(tmp_path: Path, in_threads: None) -> None:
         for turn in range(2):
             for number in range(COUNT):
                 tree.put(b"%05d" % number, b"%d" % turn * 50)
-            path = tree._store.target[0].file.path
+            path = tree._store.write_target[0].file.path
             with open(path, "r+b") as file:
                 file.seek(5_000)
                 file.write(b"damage")
@@ -405,9 +405,11 @@ def test_worker_exits_if_tree_disappears_mid_job(tmp_path: Path, in_threads: Non
                 tree.put(b"%05d" % number, b"v")
             store = tree._store
             assert store.segment_length(1) is None, "it is still written to"
-            length = store.target[0].file.size
-            job = jobs.FlushJob(path, worker_process.portable(store.options), 1, length, 1, COUNT)
-            helper = worker_process.Helper(store)  # one of the test's own: no worker has it
+            length = store.write_target[0].file.size
+            job = jobs.FlushJob(
+                path, worker_process.picklable_options(store.options), 1, length, 1, COUNT
+            )
+            helper = worker_process.HelperProcess(store)  # one of the test's own: no worker has it
             requests, responses = helper._start()
             if after != "nothing":
                 worker_process_main.send(requests, pickle.dumps(job))
@@ -423,7 +425,7 @@ def test_worker_is_not_requested_segment_that_may_still_grow(tmp_path: Path) -> 
     with LSMTree.open(str(tmp_path / "tree")) as tree:
         for number in range(COUNT):
             tree.put(b"%05d" % number, b"v")
-        assert tree._flusher._job(tree._store.present().active) is None
+        assert tree._flusher._make_job(tree._store.current_state().active) is None
         tree.flush()
         assert len(list(tree.scan())) == COUNT
 

@@ -25,11 +25,11 @@ from streambus_storage import (
 from tests.storage.scenarios.disk import (
     PATH,
     SMALL,
+    after_kill,
+    after_power_cut,
     contents,
-    cut,
     new_world,
     open_tree,
-    rebuilt,
     tables,
 )
 
@@ -105,7 +105,7 @@ def test_failed_ingest_has_no_effect(kind: str, nth: int) -> None:
         assert dict(tree.scan()) == {**before, **dict(items)}
     world.disk.heal()
     now = dict(tree.scan())
-    for after in (cut(world), rebuilt(world)):
+    for after in (after_power_cut(world), after_kill(world)):
         assert contents(after) in (before, {**before, **dict(items)}, now)
         with open_tree(after) as again:
             assert len(tables(after.disk)) == again.stats().tables
@@ -124,7 +124,7 @@ def test_ingest_must_be_sorted_and_may_be_empty() -> None:
         assert sequence == tree.last_sequence == tree.durable_sequence
         assert tree.get(b"000") == b"loaded"
         tree.put(b"000", b"newer", sync=True)
-    assert contents(cut(world))[b"000"] == b"newer"
+    assert contents(after_power_cut(world))[b"000"] == b"newer"
 
 
 def test_ingest_between_sync_marks_replays_without_gap() -> None:
@@ -136,8 +136,8 @@ def test_ingest_between_sync_marks_replays_without_gap() -> None:
         tree.ingest([(b"load/%d" % turn, b"x")])
         tree.sync()
         tree.put(b"b", b"%d" % turn, sync=True)
-        assert contents(rebuilt(world)) == dict(tree.scan())
-        assert contents(cut(world)) == dict(tree.scan())
+        assert contents(after_kill(world)) == dict(tree.scan())
+        assert contents(after_power_cut(world)) == dict(tree.scan())
     tree.close()
 
 

@@ -25,10 +25,10 @@ from streambus_storage.testing import SimulatedWorld
 from tests.storage.scenarios.disk import (
     PATH,
     SMALL,
+    after_kill,
     contents,
     new_world,
     open_tree,
-    rebuilt,
     record_cuts,
     written_log,
 )
@@ -44,7 +44,7 @@ History = dict[bytes, list[bytes | None]]
 def written(seed: int) -> tuple[SimulatedWorld, dict[bytes, bytes], History]:
     """A tree with several levels and a log, its contents, and each key's past values."""
     world, expected, history = _written(seed)
-    return rebuilt(world), expected, history
+    return after_kill(world), expected, history
 
 
 @functools.cache
@@ -139,7 +139,7 @@ def test_records_after_corrupt_record_are_recovered() -> None:
         for number in range(10):
             tree.put(b"%d" % number, b"v" * 50)
         tree.sync()
-        world = rebuilt(world)
+        world = after_kill(world)
     log = written_log(world.disk)
     place = world.disk.content(log).index(b"4" + b"v" * 50)
     world.disk.flip_bit(log, place + 5)

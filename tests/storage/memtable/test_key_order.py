@@ -17,7 +17,7 @@ END = b"\xff" * 9
 
 def add(order: KeyOrder, key: bytes) -> None:
     order._entries[key] = b""
-    if len(order._entries) - order.ordered >= RUN_KEYS:
+    if len(order._entries) - order.sorted_count >= RUN_KEYS:
         order.seal()
 
 
@@ -63,14 +63,14 @@ def test_readers_see_stable_keys_during_inserts(
         for key in keys[len(added) : len(added) + source.choice((1, 20, 3_000))]:
             add(order, key)
             added.add(key)
-        moment = order.moment()
+        moment = order.snapshot()
         low, high = sorted(source.sample(keys, 2))
         for reverse in (False, True):
             expected = sorted((k for k in added if low <= k < high), reverse=reverse)
             assert read(order, moment, low, high, reverse=reverse) == expected
         if source.random() < 0.1:
             held.append((moment, set(added)))
-    for moment, known in [*held, (order.moment(), added)]:
+    for moment, known in [*held, (order.snapshot(), added)]:
         for reverse in (False, True):
             found = read(order, moment, reverse=reverse)
             assert found == sorted(found, reverse=reverse)
@@ -83,12 +83,12 @@ def test_paused_readers_continue_after_rebuild() -> None:
     for key in keys[1::2]:
         add(order, key)
     readers = [
-        order.slices(order.moment(), b"", END, 16, reverse=reverse) for reverse in (False, True)
+        order.slices(order.snapshot(), b"", END, 16, reverse=reverse) for reverse in (False, True)
     ]
     found = [set(next(reader)) for reader in readers]
     for key in keys[::2]:
         add(order, key)
-    assert read(order, order.moment()) == keys
+    assert read(order, order.snapshot()) == keys
     for reader, seen in zip(readers, found, strict=True):
         for part in reader:
             assert seen.isdisjoint(part)
@@ -102,8 +102,8 @@ def test_short_reads_merge_few_keys(make: Callable[[random.Random, int], list[by
     for added, key in enumerate(make(random.Random(5), 100_000)):
         add(order, key)
         if added % 10_000 == 0:
-            assert order.some(order.moment(), key, END, 9)[0] == key
-    order.some(order.moment(), key, END, 9)
+            assert order.keys_in_range(order.snapshot(), key, END, 9)[0] == key
+    order.keys_in_range(order.snapshot(), key, END, 9)
     merged = [len(keys) for keys, _ in order._spans.merged]
     assert max(merged) < 8 * SPAN_KEYS
 
@@ -113,7 +113,7 @@ def test_keys_at_the_ends_are_found() -> None:
     for key in (b"", b"\0", b"\xff" * 8):
         add(order, key)
     order.seal()
-    assert read(order, order.moment()) == [b"", b"\0", b"\xff" * 8]
-    assert read(order, order.moment(), b"", b"\0") == [b""]
-    assert read(order, order.moment(), b"\0", b"\0") == []
-    assert read(KeyOrder({}), KeyOrder({}).moment(), reverse=True) == []
+    assert read(order, order.snapshot()) == [b"", b"\0", b"\xff" * 8]
+    assert read(order, order.snapshot(), b"", b"\0") == [b""]
+    assert read(order, order.snapshot(), b"\0", b"\0") == []
+    assert read(KeyOrder({}), KeyOrder({}).snapshot(), reverse=True) == []

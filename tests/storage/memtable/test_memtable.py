@@ -38,10 +38,10 @@ def test_memtable_isolates_snapshots(
     for kind, first, second in steps:
         newest = moments[-1][0] if moments else -1
         if kind == "snapshot":
-            table.is_numbered = True  # as a `View` does
-            moments.append((sequence, table.intervals, dict(present)))
+            table.tracks_sequences = True  # as a `View` does
+            moments.append((sequence, table.range_tombstones, dict(present)))
         elif kind == "order":
-            table.order.moment()
+            table.order.snapshot()
         elif kind == "range":
             assert first is not None
             assert second is not None
@@ -53,8 +53,8 @@ def test_memtable_isolates_snapshots(
             sequence += 1
             table.put(sequence, first, second, newest)
             present[first] = second
-    moments.append((sequence, table.intervals, dict(present)))
-    order = table.order.moment()
+    moments.append((sequence, table.range_tombstones, dict(present)))
+    order = table.order.snapshot()
     for moment, intervals, expected in moments:
         for key in expected:
             known, value = table.at(key, moment, intervals)
@@ -71,7 +71,7 @@ def test_memtable_isolates_snapshots(
 
 def test_memtable_drops_versions_that_no_snapshot_can_see() -> None:
     table = MemTable(1, 1)
-    table.is_numbered = True
+    table.tracks_sequences = True
     for sequence in range(1, 100):
         table.put(sequence, b"k", b"%d" % sequence, 50)
     versions = 0
@@ -89,13 +89,13 @@ def test_memtable_drops_versions_that_no_snapshot_can_see() -> None:
 @pytest.mark.parametrize("middle", [b"2", b"", None])
 def test_memtable_columns_equal_single_puts(is_numbered: bool, middle: bytes | None) -> None:
     one, many = MemTable(1, 1), MemTable(1, 1)
-    one.is_numbered = many.is_numbered = is_numbered
+    one.tracks_sequences = many.tracks_sequences = is_numbered
     columns = [b"b", b"a", b"c"], [b"1", middle, b"3"]
     for repeat in range(2):  # the second time all keys are there already
-        many.put_columns(1 + 3 * repeat, *columns, 5 + len(middle or b""), -1)
+        many.put_batch(1 + 3 * repeat, *columns, 5 + len(middle or b""), -1)
         for at, (key, value) in enumerate(zip(*columns, strict=True)):
             one.put(1 + 3 * repeat + at, key, value, -1)
-        assert [*map(one.newest, columns[0])] == [*map(many.newest, columns[0])]
+        assert [*map(one.get_latest, columns[0])] == [*map(many.get_latest, columns[0])]
         assert one.user_bytes == many.user_bytes == (1 + repeat) * (5 + len(middle or b""))
     assert one.entries == many.entries
     assert one.last_sequence == many.last_sequence == 6
@@ -104,7 +104,7 @@ def test_memtable_columns_equal_single_puts(is_numbered: bool, middle: bytes | N
 @pytest.mark.parametrize("is_numbered", [False, True])
 def test_memtable_size_approximates_memory_use(is_numbered: bool) -> None:
     table = MemTable(1, 1)
-    table.is_numbered = is_numbered
+    table.tracks_sequences = is_numbered
     tracemalloc.start()
     try:
         for sequence in range(1, 18_000):

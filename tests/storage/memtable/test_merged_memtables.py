@@ -7,7 +7,7 @@ from functools import partial
 
 import pytest
 
-from streambus_storage._memtable.memtable import MemTable, MemView, merged
+from streambus_storage._memtable.memtable import MemTable, MemView, merge_memtables
 from streambus_storage._merge import Slice, Source, merge
 
 
@@ -30,8 +30,10 @@ def test_combined_memtable_read_matches_merge(few: int) -> None:
         snapshot = moments[-1][1] if moments else -1
         tables[0].put(sequence, b"%03d" % source.randrange(1_000), value, snapshot)
         if source.random() < 0.02:
-            tables[0].is_numbered = True  # as a `View` does
-            views = [MemView(table, table.intervals, table.order.moment()) for table in tables]
+            tables[0].tracks_sequences = True  # as a `View` does
+            views = [
+                MemView(table, table.range_tombstones, table.order.snapshot()) for table in tables
+            ]
             moments.append((views, sequence))
     for views, sequence in moments:
         low, high = sorted(b"%03d" % source.randrange(1_000) for _ in range(2))
@@ -43,7 +45,7 @@ def test_combined_memtable_read_matches_merge(few: int) -> None:
                 for view in views
             ]
             sources = [Source(low, high, partial(iter, slices)) for slices in each]
-            together = merged(views, sequence, low, high, few, reverse=reverse)
+            together = merge_memtables(views, sequence, low, high, few, reverse=reverse)
             assert flat([*together], reverse=reverse) == flat(
                 [*merge(sources, reverse=reverse)], reverse=reverse
             )

@@ -9,11 +9,11 @@ from hypothesis import strategies as st
 
 from streambus_storage._memtable.range_tombstones import (
     RangeTombstones,
+    contains_key,
     covers,
     flatten,
-    inside,
+    subtract_ranges,
     union,
-    visible,
 )
 
 KEYS = [bytes((letter,)) for letter in range(20)]
@@ -47,7 +47,7 @@ def test_tombstones_track_newest_delete_per_key(deletes: list[tuple[bytes, bytes
     assert_sound(intervals)
     assert {key: intervals.at(key) for key in KEYS} == {k: expected.get(k, -1) for k in KEYS}
     flat = flatten(intervals)
-    assert all(inside(flat, key) == (key in expected) for key in KEYS)
+    assert all(contains_key(flat, key) == (key in expected) for key in KEYS)
     assert all(left[1] < right[0] for left, right in itertools.pairwise(flat))
 
 
@@ -56,7 +56,7 @@ def test_tombstone_overlay_matches_incremental_adds(
     older: list[tuple[bytes, bytes]], newer: list[tuple[bytes, bytes]]
 ) -> None:
     joined = flatten(built(newer))
-    overlaid = built(older).overlay(joined, 100)
+    overlaid = built(older).add_ranges(joined, 100)
     assert_sound(overlaid)
     expected = model(older) | dict.fromkeys(model(newer), 100)
     assert {key: overlaid.at(key) for key in KEYS} == {k: expected.get(k, -1) for k in KEYS}
@@ -66,9 +66,9 @@ def test_tombstone_overlay_matches_incremental_adds(
 def test_tombstones_above_sequence_are_clipped_to_range(
     deletes: list[tuple[bytes, bytes]], sequence: int, within: tuple[bytes, bytes]
 ) -> None:
-    found = built(deletes).above(sequence, *within)
+    found = built(deletes).deleted_after(sequence, *within)
     expected = {k for k, s in model(deletes).items() if s > sequence and within[0] <= k < within[1]}
-    assert {key for key in KEYS if inside(found, key)} == expected
+    assert {key for key in KEYS if contains_key(found, key)} == expected
 
 
 @given(st.lists(ranges, max_size=8), st.lists(ranges, max_size=8), ranges)
@@ -77,9 +77,9 @@ def test_union_and_visible_agree_with_sets(
 ) -> None:
     joined = union(flatten(built(left)), flatten(built(right)))
     gone = set(model(left)) | set(model(right))
-    assert {key for key in KEYS if inside(joined, key)} == gone
-    shown = visible(*whole, joined)
-    assert {k for k in KEYS if inside(shown, k)} == {
+    assert {key for key in KEYS if contains_key(joined, key)} == gone
+    shown = subtract_ranges(*whole, joined)
+    assert {k for k in KEYS if contains_key(shown, k)} == {
         k for k in KEYS if whole[0] <= k < whole[1] and k not in gone
     }
     if whole[0] < whole[1]:

@@ -35,7 +35,7 @@ def open_tree(world: SimulatedWorld, **options: Any) -> LSMTree:
     return LSMTree.open(PATH, world.options(**{**SMALL, **options}))
 
 
-def cut(world: SimulatedWorld, mode: CutMode = "drop", seed: int = 0) -> SimulatedWorld:
+def after_power_cut(world: SimulatedWorld, mode: CutMode = "drop", seed: int = 0) -> SimulatedWorld:
     """The world after a power cut."""
     return world.power_cut(mode, seed=seed)
 
@@ -52,7 +52,7 @@ def record_cuts(world: SimulatedWorld, mode: CutMode = "random") -> list[Simulat
     return kept
 
 
-def rebuilt(world: SimulatedWorld) -> SimulatedWorld:
+def after_kill(world: SimulatedWorld) -> SimulatedWorld:
     """The same world after its process was killed, with a disk of its own: one for each damage."""
     disk = world.disk.process_kill()
     return SimulatedWorld(world.seed, disk=disk, eagerness=world.scheduler.eagerness)

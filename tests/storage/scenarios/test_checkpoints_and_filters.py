@@ -10,12 +10,12 @@ from streambus_storage import FilterVerdict, LSMTree, StorageError, WriteBatch
 from tests.storage.scenarios.disk import (
     PATH,
     SMALL,
+    after_kill,
+    after_power_cut,
     contents,
-    cut,
     logs,
     new_world,
     open_tree,
-    rebuilt,
     record_cuts,
     tables,
 )
@@ -102,7 +102,7 @@ def test_17_batch_larger_than_the_memtable_is_atomic_and_snapshots_are_stable() 
     tree.close()
     for disk in disks:
         assert contents(type(world)(0, disk=disk)) in (before, new)
-    assert contents(cut(world)) == new
+    assert contents(after_power_cut(world)) == new
 
 
 def test_17_ingest_over_a_memtable_with_a_snapshot_in_the_middle_is_atomic_under_a_crash() -> None:
@@ -142,7 +142,7 @@ def test_17_ingest_over_a_memtable_with_a_snapshot_in_the_middle_is_atomic_under
     between = {**before, b"055": b"between"}
     for disk in disks:
         assert contents(type(world)(0, disk=disk)) in (before, between, after)
-    assert contents(cut(world)) == {**after, b"055": b"newest"}
+    assert contents(after_power_cut(world)) == {**after, b"055": b"newest"}
 
 
 @pytest.mark.parametrize("deep", [1, 3])
@@ -155,7 +155,7 @@ def test_new_tree_and_checkpoint_sync_every_directory_that_they_make(deep: int) 
             tree.put(b"k", b"v", sync=True)
             if target == "copy":
                 tree.checkpoint(path)
-        after = cut(world)
+        after = after_power_cut(world)
         with LSMTree.open(path, after.options(**SMALL), create=False) as found:
             assert found.get(b"k") == b"v"
 
@@ -169,12 +169,12 @@ def test_18_checkpoint_holds_every_prior_write_and_outlives_its_source() -> None
         expected[key] = b"%d" % number * 10
         tree.put(key, expected[key])
     tree.checkpoint(COPY)
-    after = cut(world, "drop")
+    after = after_power_cut(world, "drop")
     for number in range(200):
         tree.put(b"%03d" % (number % 70), b"later")
     tree.compact()
     tree.close()
-    for where in (after, cut(world, "drop"), world):
+    for where in (after, after_power_cut(world, "drop"), world):
         names = [path for path in where.disk.files() if path.startswith(PATH)]
         for path in names:
             where.disk.unlink(path)
@@ -312,7 +312,7 @@ def test_18_checkpoint_shares_tables_and_copies_no_log_that_is_still_written() -
     assert world.disk.used_bytes - used < 2_000, "tables were copied, not linked"
     tree.put(b"later", b"1", sync=True)
     tree.close()
-    kept = rebuilt(world)
+    kept = after_kill(world)
     with LSMTree.open(COPY, kept.options(**SMALL)) as copy:
         assert len(list(copy.scan())) == 100
     assert contents(kept)[b"later"] == b"1"

@@ -19,12 +19,12 @@ from streambus_storage import (
 from tests.storage.scenarios.disk import (
     PATH,
     SMALL,
+    after_kill,
+    after_power_cut,
     contents,
-    cut,
     manifests,
     new_world,
     open_tree,
-    rebuilt,
     tables,
 )
 
@@ -60,7 +60,7 @@ def test_07_failed_sync_is_final_and_nothing_is_acknowledged_after_it(effect: st
     assert tree.get(b"before") == b"1", "reads go on"
     syncs = world.disk.calls["sync"]
     tree.close()
-    after = contents(cut(world))
+    after = contents(after_power_cut(world))
     assert after[b"before"] == b"1"
     assert b"after" not in after
     assert world.disk.calls["sync"] >= syncs
@@ -96,7 +96,7 @@ def test_08_manifest_fails_and_the_inputs_are_kept(kind: str, effect: str, durin
     assert fault.hits == 1
     assert dict(tree.scan()) == expected, "reads go on"
     for mode in ("drop", "keep", "random"):
-        after = cut(world, mode)
+        after = after_power_cut(world, mode)
         assert contents(after) == expected
         with open_tree(after) as again:
             assert again.verify()
@@ -126,10 +126,10 @@ def test_11_full_disk_in_log_allows_reads_and_writes_resume_later() -> None:
     assert dict(tree.scan()) == accepted
     with pytest.raises(DiskFullError):
         tree.put(b"again", b"v" * 100)
-    killed = rebuilt(world)
+    killed = after_kill(world)
     killed.disk.capacity_bytes = killed.disk.used_bytes
     # Opening for writing needs room for a segment and a manifest: the reserve has it.
-    with open_tree(rebuilt(killed)) as opened:
+    with open_tree(after_kill(killed)) as opened:
         assert dict(opened.scan()) == accepted
         opened.delete_range(b"", b"9")
         assert list(opened.scan()) == []
@@ -139,7 +139,7 @@ def test_11_full_disk_in_log_allows_reads_and_writes_resume_later() -> None:
     assert contents(killed) == accepted
     world.disk.capacity_bytes = None
     tree.put(b"room", b"again", sync=True)
-    assert contents(cut(world)) == {**accepted, b"room": b"again"}
+    assert contents(after_power_cut(world)) == {**accepted, b"room": b"again"}
     tree.close()
     assert contents(world) == {**accepted, b"room": b"again"}
 
@@ -163,7 +163,7 @@ def test_11_full_disk_in_flush_and_compaction_loses_nothing_and_leaves_no_orphan
     with pytest.raises(DiskFullError):
         tree.flush() if work == "flush" else tree.compact()
     assert dict(tree.scan()) == expected
-    assert contents(cut(world)) == expected
+    assert contents(after_power_cut(world)) == expected
     world.disk.capacity_bytes = None
     tree.flush()
     tree.compact()
@@ -194,7 +194,7 @@ def compactable() -> tuple[SimulatedWorld, dict[bytes, bytes]]:
 def test_19_read_error_in_a_compaction_keeps_its_inputs() -> None:
     world, expected = compactable()
     for nth in range(1, 12):
-        trial = rebuilt(world)
+        trial = after_kill(world)
         tree = open_tree(trial, automatic_compaction=False, cache_bytes=0)
         before = set(tables(trial.disk))
         fault = trial.disk.fail("read", nth, path=".sst")
@@ -216,7 +216,7 @@ def test_19_corrupt_block_is_error_not_end_of_range() -> None:
     world, expected = compactable()
     for path in tables(world.disk):
         for at in range(0, world.disk.files()[path], 13):
-            harmed = rebuilt(world)
+            harmed = after_kill(world)
             harmed.disk.flip_bit(path, at, at % 8)
             try:
                 with open_tree(harmed, automatic_compaction=False) as tree:
@@ -243,7 +243,7 @@ def test_19_corrupt_manifest_byte_is_error_or_torn_tail() -> None:
     world, expected = compactable()
     for path in manifests(world.disk):
         for at in range(world.disk.files()[path]):
-            harmed = rebuilt(world)
+            harmed = after_kill(world)
             harmed.disk.flip_bit(path, at, at % 8)
             try:
                 assert contents(harmed) == expected, (path, at)
@@ -263,12 +263,12 @@ def test_torture_each_call_that_can_fail_fails_once() -> None:
         if not fault.hits:
             return
         world.disk.heal()
-        found = contents(rebuilt(world))
+        found = contents(after_kill(world))
         for key, value in acknowledged.items():
             assert found.get(key) == value, (number, key)
         for key, value in found.items():
             assert written.get(key) == value, (number, key)
-        durable = contents(cut(world))
+        durable = contents(after_power_cut(world))
         for key, value in acknowledged.items():
             assert durable.get(key) == value, (number, key)
     raise AssertionError("the work never ended without a failure")

@@ -8,7 +8,14 @@ import pytest
 
 from streambus_storage import CorruptionError, DiskFullError, WriteBatch
 from streambus_storage.testing import CUT_MODES
-from tests.storage.scenarios.disk import contents, logs, new_world, open_tree, rebuilt, written_log
+from tests.storage.scenarios.disk import (
+    after_kill,
+    contents,
+    logs,
+    new_world,
+    open_tree,
+    written_log,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -32,7 +39,7 @@ def crashed_after_a_batch() -> tuple[SimulatedWorld, str, int, int]:
         batch.put(key, value)
     tree.write(batch)
     end = world.disk.files()[path]
-    return rebuilt(world), path, start, end
+    return after_kill(world), path, start, end
 
 
 def shorten(world: SimulatedWorld, path: str, at: int, end: int) -> None:
@@ -59,7 +66,7 @@ def test_02_corrupt_last_record_loses_only_its_batch(
     original = world.disk.content(path)
     assert end - start > 60
     for at in range(start, end):
-        harmed = rebuilt(world)
+        harmed = after_kill(world)
         harm(harmed, path, at, end)
         if harmed.disk.content(path) == original:
             continue  # zeros over zeros: not harmed
@@ -74,7 +81,7 @@ def test_02_corrupt_last_record_loses_only_its_batch(
 def test_02_garbage_or_zeros_after_the_last_record_are_dropped() -> None:
     world, path, _, end = crashed_after_a_batch()
     for tail in (b"\x00" * 4096, b"garbage", b"\xff" * 100, bytes(range(256)) * 4):
-        harmed = rebuilt(world)
+        harmed = after_kill(world)
         harmed.disk.damage(path, end, tail)
         assert contents(harmed) == {**BEFORE, **LAST}
 
@@ -86,11 +93,11 @@ def test_03_bit_flip_in_synced_data_is_error_with_location() -> None:
         tree.put(b"%d" % number, b"v" * 20, sync=True)
     path = written_log(world.disk)
     end = world.disk.files()[path]
-    killed = rebuilt(world)
+    killed = after_kill(world)
     tree.close()
     survived = 0
     for at in range(end):
-        harmed = rebuilt(killed)
+        harmed = after_kill(killed)
         harmed.disk.flip_bit(path, at, at % 8)
         try:
             found = contents(harmed)
@@ -110,7 +117,7 @@ def test_03_open_after_corruption_changes_nothing_on_disk() -> None:
     tree = open_tree(world)
     for number in range(4):
         tree.put(b"%d" % number, b"v", sync=True)
-    killed = rebuilt(world)
+    killed = after_kill(world)
     tree.close()
     path = written_log(killed.disk)
     killed.disk.flip_bit(path, killed.disk.files()[path] // 2)
@@ -135,19 +142,19 @@ def two_logs(*, synced: bool) -> tuple[SimulatedWorld, list[str]]:
     tree.put(b"end", b"v")
     if synced:
         tree.sync()
-    return rebuilt(world), logs(world.disk)
+    return after_kill(world), logs(world.disk)
 
 
 @pytest.mark.parametrize("segment", [0, 1])
 @pytest.mark.parametrize("synced", [False, True])
 def test_04_corrupt_tail_of_older_log_leaves_no_gap(segment: int, synced: bool) -> None:
     world, segments = two_logs(synced=synced)
-    whole = contents(rebuilt(world))
+    whole = contents(after_kill(world))
     path = segments[segment]
     size = world.disk.files()[path]
     for at in range(size - 60, size, 7):
         for harm in (shorten, zero, flip):
-            harmed = rebuilt(world)
+            harmed = after_kill(world)
             harm(harmed, path, at, size)
             try:
                 found = contents(harmed)
@@ -163,11 +170,11 @@ def test_04_corrupt_tail_of_older_log_leaves_no_gap(segment: int, synced: bool) 
 @pytest.mark.parametrize("segment", [0, 1])
 def test_05_older_log_deleted_or_shortened_fails_the_open(segment: int) -> None:
     world, segments = two_logs(synced=True)
-    missing = rebuilt(world)
+    missing = after_kill(world)
     missing.disk.unlink(segments[segment])
     with pytest.raises(CorruptionError):
         open_tree(missing)
-    shorter = rebuilt(world)
+    shorter = after_kill(world)
     shorter.disk.shorten(segments[segment], shorter.disk.files()[segments[segment]] // 2)
     with pytest.raises(CorruptionError):
         open_tree(shorter)
@@ -187,7 +194,7 @@ def test_04_garbage_of_a_failed_append_before_a_rotation_is_no_hole() -> None:
     assert tree._writer.rotate(force=True) is not None
     tree.put(b"second", b"2")
     expected = {b"first": b"1", b"second": b"2"}
-    assert contents(rebuilt(world)) == expected
+    assert contents(after_kill(world)) == expected
     tree.sync()
     for mode in CUT_MODES:
         assert contents(world.power_cut(mode, seed=1)) == expected
@@ -207,7 +214,7 @@ def test_02_value_that_holds_copy_of_log_is_no_evidence_of_corruption() -> None:
     tree.put(b"before", b"1", sync=True)
     start = world.disk.files()[written_log(world.disk)]
     tree.put(b"backup", copy)
-    killed = rebuilt(world)
+    killed = after_kill(world)
     tree.close()
     killed.disk.shorten(written_log(killed.disk), start + len(copy))
     assert contents(killed) == {b"before": b"1"}

@@ -25,11 +25,11 @@ from streambus_storage.testing import random_source
 from tests.storage.model import Model, Shape, apply_to_tree, random_operation
 from tests.storage.option_sets import random_options
 from tests.storage.scenarios.disk import (
+    after_kill,
     contents,
     manifests,
     new_world,
     open_tree,
-    rebuilt,
     tables,
     written_log,
 )
@@ -117,7 +117,7 @@ def test_25_unknown_format_version_is_refused_and_nothing_is_touched(kind: str) 
     world = new_world()
     tree = open_tree(world)
     tree.put(b"k", b"v", sync=True)
-    killed = rebuilt(world)
+    killed = after_kill(world)
     tree.close()
     path = written_log(killed.disk) if kind == "log" else manifests(killed.disk)[-1]
     killed.disk.damage(path, 0, with_version(killed.disk.content(path), 99, 32))
@@ -150,7 +150,7 @@ def test_25_read_only_open_after_crash_changes_no_byte() -> None:
     tree.put(b"table", b"1")
     tree.flush()
     tree.put(b"log", b"2", sync=True)
-    killed = rebuilt(world)
+    killed = after_kill(world)
     tree.close()
     before = {name: killed.disk.content(name) for name in killed.disk.files()}
     from tests.storage.scenarios.disk import PATH, SMALL

@@ -13,12 +13,12 @@ from tests.storage.power_cuts import Run
 from tests.storage.scenarios.disk import (
     PATH,
     SMALL,
+    after_kill,
+    after_power_cut,
     contents,
-    cut,
     logs,
     new_world,
     open_tree,
-    rebuilt,
     record_cuts,
     tables,
 )
@@ -145,12 +145,12 @@ def test_09_killed_process_leaves_its_logs_to_be_replayed_once() -> None:
     world = new_world()
     tree = open_tree(world)
     tree.put(b"k", b"v")
-    killed = rebuilt(world)
+    killed = after_kill(world)
     tree.close()
     assert contents(killed) == {b"k": b"v"}
     assert contents(killed) == {b"k": b"v"}
     assert len(logs(killed.disk)) <= 2
-    assert contents(cut(killed, "drop")) == {b"k": b"v"}
+    assert contents(after_power_cut(killed, "drop")) == {b"k": b"v"}
     assert killed.disk.exists(PATH)
 
 
@@ -159,7 +159,7 @@ def test_06_tree_in_directories_that_did_not_exist_survives_a_cut() -> None:
     options = world.options(**SMALL)
     tree = LSMTree.open("/one/two/three/tree", options)
     tree.put(b"k", b"v", sync=True)
-    after = cut(world, "drop")
+    after = after_power_cut(world, "drop")
     with LSMTree.open("/one/two/three/tree", after.options(**SMALL), create=False) as again:
         assert dict(again.scan()) == {b"k": b"v"}
     tree.close()

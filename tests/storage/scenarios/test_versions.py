@@ -17,8 +17,8 @@ from tests.storage.model import (
     random_operation,
 )
 from tests.storage.scenarios.disk import (
+    after_power_cut,
     contents,
-    cut,
     logs,
     new_world,
     open_tree,
@@ -42,11 +42,11 @@ def test_10_log_is_kept_until_fully_flushed() -> None:
                 world.scheduler.run_one()
             if number % 7 == 0:
                 tree.sync()
-                assert contents(cut(world, "drop", number)) == expected
+                assert contents(after_power_cut(world, "drop", number)) == expected
         tree.sync()
         oldest = logs(world.disk)[0]
         for step in range(500):
-            after = cut(world, "random", step)
+            after = after_power_cut(world, "random", step)
             assert contents(after) == expected
             assert logs(world.disk)[0] >= oldest, "the mark went back"
             oldest = logs(world.disk)[0]
@@ -208,7 +208,7 @@ def test_15_rewritten_suffix_shows_only_new_values(steps: tuple[bool, ...]) -> N
     assert dict(tree.scan()) == new
     assert tree.last(b"p") == (key(29), b"new29")
     tree.close()
-    assert contents(cut(world)) == new
+    assert contents(after_power_cut(world)) == new
     for disk in disks:
         found = contents(type(world)(0, disk=disk))
         values = [found[k] for k in sorted(found)]

@@ -16,7 +16,7 @@ from streambus_storage import (
     TreeFailedError,
     WriteBatch,
 )
-from tests.storage.scenarios.disk import cut, new_world, open_tree
+from tests.storage.scenarios.disk import after_power_cut, new_world, open_tree
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -108,7 +108,7 @@ def test_23_callback_fires_once_with_correct_result_on_close() -> None:
         else:
             tree.close()
             assert answers == [None]
-            assert dict(open_tree(cut(world, "drop")).scan()) == {b"k": b"v"}
+            assert dict(open_tree(after_power_cut(world, "drop")).scan()) == {b"k": b"v"}
         tree.close()
         assert len(answers) == 1
 
@@ -123,7 +123,7 @@ def test_23_batch_that_is_left_by_an_exception_writes_nothing() -> None:
         assert tree.last_sequence == sequence
         assert tree.get(b"half") is None
         tree.put(b"whole", b"1", sync=True)
-    with open_tree(cut(world)) as tree:
+    with open_tree(after_power_cut(world)) as tree:
         assert dict(tree.scan()) == {b"whole": b"1"}
 
 

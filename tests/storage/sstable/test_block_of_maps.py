@@ -7,7 +7,7 @@ import pytest
 
 from streambus_storage import CorruptionError
 from streambus_storage._sstable.block import unpack
-from streambus_storage._sstable.data_block import Packed, encode_entries
+from streambus_storage._sstable.data_block import PackedBlock, encode_entries
 
 MAP_OF_MAPS = b"\x81\x80\xc0"  # {{}: nil}
 
@@ -20,8 +20,8 @@ def test_arbitrary_block_payload_raises_typed_error(payload: bytes) -> None:
         unpack(payload, "1.sst", 5)
     assert (caught.value.path, caught.value.offset) == ("1.sst", 5)
     with pytest.raises(CorruptionError):
-        Packed(payload, len(payload), "1.sst", 5)
+        PackedBlock(payload, len(payload), "1.sst", 5)
     whole = encode_entries([b""], [b""], b"\0", [len(payload)])
     forged = payload + whole[whole.index(b"\0\0") :] if payload else whole[4:]
     with pytest.raises(CorruptionError):
-        Packed(forged, len(forged), "1.sst", 5).rows(0, 1)
+        PackedBlock(forged, len(forged), "1.sst", 5).rows(0, 1)

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from streambus_storage import LSMTree, Options
-from streambus_storage._sstable.cache import MISSES_TO_ENTER
+from streambus_storage._sstable.cache import MISSES_TO_ADMIT
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -54,5 +54,5 @@ def test_full_cache_adapts_to_new_working_set(
 ) -> None:
     misses(tree, read, range(100))
     others = range(100, 100 + CACHED_BLOCKS - 1)
-    rounds = [misses(tree, read, others) for _ in range(MISSES_TO_ENTER + 1)]
-    assert rounds == [len(others)] * MISSES_TO_ENTER + [0]
+    rounds = [misses(tree, read, others) for _ in range(MISSES_TO_ADMIT + 1)]
+    assert rounds == [len(others)] * MISSES_TO_ADMIT + [0]

@@ -16,13 +16,13 @@ from streambus_storage import CorruptionError
 from streambus_storage._sstable.bloom import hash_key
 from streambus_storage._sstable.data_block import (
     MISSING,
-    Packed,
+    PackedBlock,
     RawValue,
     encode_entries,
-    marks_of,
-    short_ends,
+    key_fingerprints,
+    short_entry_ends,
 )
-from streambus_storage._sstable.writer import longest, running_totals
+from streambus_storage._sstable.writer import max_length, running_totals
 
 keys = st.binary(max_size=3) | st.sampled_from([b"k" * size for size in (255, 256, 65_535)])
 stored = st.one_of(
@@ -36,11 +36,11 @@ stored = st.one_of(
 
 
 def marks(ordered: list[bytes]) -> bytes:
-    return marks_of(array("Q", map(hash_key, ordered)))
+    return key_fingerprints(array("Q", map(hash_key, ordered)))
 
 
-def packed_block(payload: bytes) -> Packed:
-    return Packed(payload + b"trailer", len(payload), "x.sst", 7)
+def packed_block(payload: bytes) -> PackedBlock:
+    return PackedBlock(payload + b"trailer", len(payload), "x.sst", 7)
 
 
 @given(st.dictionaries(keys, stored, min_size=1, max_size=40), st.lists(keys, max_size=5))
@@ -70,9 +70,9 @@ def test_short_entry_end_offsets_match_computed_offsets() -> None:
     for begin, end in ((0, 300), (100, 107), (299, 300)):
         block = ordered[begin:end], values[begin:end], marks(ordered[begin:end])
         before = lengths[begin - 1] if begin else 0
-        assert encode_entries(*block, short_ends(lengths[begin:end], before)) == encode_entries(
-            *block
-        )
+        assert encode_entries(
+            *block, short_entry_ends(lengths[begin:end], before)
+        ) == encode_entries(*block)
 
 
 @pytest.mark.parametrize("value_bytes", [0, 100, 255])
@@ -82,7 +82,7 @@ def test_fixed_width_end_offsets_match_computed_offsets(value_bytes: int) -> Non
     assert isinstance(lengths, range)
     for begin, end in ((0, 300), (100, 107), (299, 300)):
         block = ordered[begin:end], values[begin:end], marks(ordered[begin:end])
-        ends = short_ends(lengths[begin:end], lengths[begin - 1] if begin else 0)
+        ends = short_entry_ends(lengths[begin:end], lengths[begin - 1] if begin else 0)
         assert encode_entries(*block, ends) == encode_entries(*block)
 
 
@@ -90,7 +90,7 @@ def test_fixed_width_end_offsets_match_computed_offsets(value_bytes: int) -> Non
 def test_running_totals_are_sums_whether_widths_differ_or_not(rows: list[tuple[int, int]]) -> None:
     key_sizes, value_sizes = map(list, zip(*rows, strict=True))
     assert list(running_totals(key_sizes, value_sizes)) == list(accumulate(map(sum, rows)))
-    assert longest(key_sizes) == max(key_sizes)
+    assert max_length(key_sizes) == max(key_sizes)
 
 
 @pytest.mark.parametrize(

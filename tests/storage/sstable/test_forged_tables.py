@@ -12,7 +12,7 @@ from streambus_storage._env.filenames import table_path
 from streambus_storage._manifest.format import ManifestEdit, ManifestState
 from streambus_storage._manifest.manifest import Manifest
 from streambus_storage._manifest.version import VersionEdit
-from streambus_storage._sstable.writer import Piece, TableWriter
+from streambus_storage._sstable.writer import EntryChunk, TableWriter
 from tests.storage.scenarios.disk import SMALL, new_world, open_tree, tables
 
 if TYPE_CHECKING:
@@ -35,7 +35,7 @@ def forged(
     directory.mkdir()
     fs = RealFileSystem()
     writer = TableWriter(fs, table_path(str(directory), 1), SMALL_BLOCKS, lambda _: None)
-    writer.extend(Piece(keys, [b"value" if key[-1] % 2 else None for key in keys]))
+    writer.extend(EntryChunk(keys, [b"value" if key[-1] % 2 else None for key in keys]))
     forge(writer)
     meta = forge_meta(writer.finish(1, 0))
     state = ManifestState(next_table=2)

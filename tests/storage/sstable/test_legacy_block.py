@@ -11,8 +11,8 @@ from streambus_storage import CorruptionError, LSMTree, Options, RealFileSystem,
 from streambus_storage._manifest.format import ManifestEdit, ManifestState
 from streambus_storage._manifest.manifest import Manifest
 from streambus_storage._manifest.version import TableMeta, VersionEdit
-from streambus_storage._sstable.block import CODECS, seal
-from streambus_storage._sstable.data_block import Packed
+from streambus_storage._sstable.block import CODECS, encode_block
+from streambus_storage._sstable.data_block import PackedBlock
 from streambus_storage._sstable.format import Footer, encode_footer
 from streambus_storage._sstable.legacy_block import columns_to_rows
 
@@ -34,10 +34,12 @@ def column_table(entries, compression, block_entries):
     for begin in range(0, len(keys), block_entries):
         part = keys[begin : begin + block_entries]
         payload = msgpack.packb([part, [entries[key] for key in part]])
-        block = seal(payload, len(data), CODECS[compression])
+        block = encode_block(payload, len(data), CODECS[compression])
         index.append((part[-1], len(data), len(block), len(part)))
         data += block
-    block = seal(msgpack.packb(list(zip(*index, strict=True))), len(data), CODECS[compression])
+    block = encode_block(
+        msgpack.packb(list(zip(*index, strict=True))), len(data), CODECS[compression]
+    )
     deleted = list(entries.values()).count(None)
     return data + block + encode_footer(Footer(len(data), len(block), 0, 0, len(keys), deleted), 1)
 
@@ -89,7 +91,7 @@ def test_column_blocks_of_any_size_are_read(tmp_path, compression, block_entries
 def test_malformed_column_block_is_corruption(columns):
     def read():
         rows = columns_to_rows(msgpack.packb(columns), "1.sst", 0)
-        Packed(rows, len(rows), "1.sst", 0).rows(0, 1)
+        PackedBlock(rows, len(rows), "1.sst", 0).rows(0, 1)
 
     with pytest.raises(CorruptionError):
         read()

@@ -10,8 +10,8 @@ from streambus_storage._wal.format import (
     WalRecord,
     decode_record,
     encode_delete,
-    encode_mark,
     encode_put,
+    encode_sync_marker,
     encode_wal_header,
     wal_seed,
 )
@@ -37,7 +37,7 @@ def log_of(steps: list[tuple[str, bytes]]) -> tuple[bytes, list[tuple[bytes, byt
             parts.append(encode_delete(SEED, sequence, sequence // 2, key))
             expected.append((key, None))
         else:
-            parts.append(encode_mark(SEED, sequence, sequence - 1))
+            parts.append(encode_sync_marker(SEED, sequence, sequence - 1))
             continue
         sequence += 1
     return b"".join(parts), expected

@@ -22,25 +22,25 @@ from streambus_broker.config.advertised import check_advertised
 from streambus_broker.controller.commands import DeleteTopic
 from streambus_broker.controller.state import ClusterState
 from streambus_broker.coordinators.add_partitions import AddPartitionsManager
-from streambus_broker.coordinators.end_offsets import ASK_S, Ends
+from streambus_broker.coordinators.end_offsets import LAG_REFRESH_INTERVAL_S, LagTracker
 from streambus_broker.coordinators.service import CHECK_INTERVAL_S as COORDINATE_S
-from streambus_broker.coordinators.service import EXPIRE_S, Coordinators
+from streambus_broker.coordinators.service import EXPIRE_S, CoordinatorService
 from streambus_broker.coordinators.txn.hanging import CHECK_S as HANGING_S
 from streambus_broker.coordinators.txn.hanging import HangingTransactions
-from streambus_broker.coordinators.txn.markers import Markers
+from streambus_broker.coordinators.txn.markers import MarkerSender
 from streambus_broker.data_directory import DataDirectory
 from streambus_broker.environment import Environment, steady_clock_s
 from streambus_broker.errors import DataDirectoryError, RefusedError, StoredStateError
 from streambus_broker.http.history import History
 from streambus_broker.jobs import Jobs
-from streambus_broker.liveness.control import Control
+from streambus_broker.liveness.control import ControllerService
 from streambus_broker.liveness.defaults_reporter import REPORT_S, DefaultsReporter
 from streambus_broker.liveness.level_2 import stamp_periodically
 from streambus_broker.liveness.log_comparison import CHECK_INTERVAL_S as COMPARE_S
 from streambus_broker.liveness.log_comparison import LogComparison
-from streambus_broker.liveness.losses import note_clean_stop
+from streambus_broker.liveness.losses import write_clean_shutdown
 from streambus_broker.liveness.outage import CHECK_INTERVAL_S as OUTAGE_CHECK_S
-from streambus_broker.liveness.outage import Outage, why_apart
+from streambus_broker.liveness.outage import OutageLogger, outage_reason
 from streambus_broker.liveness.registration import IncompatibleReleaseError, Registration
 from streambus_broker.liveness.storage_watch import CHECK_INTERVAL_S, StorageWatch
 from streambus_broker.log.store import LogStore
@@ -50,31 +50,31 @@ from streambus_broker.partitions.compaction_scheduler import Compactor
 from streambus_broker.partitions.fetch_sessions import FetchSessions
 from streambus_broker.partitions.fetcher import Fetchers
 from streambus_broker.partitions.housekeeping import CHECKPOINT_S, Housekeeping
-from streambus_broker.partitions.isr_shrink_expand import CHECK_S, InSyncRequests
+from streambus_broker.partitions.isr_shrink_expand import CHECK_S, IsrUpdater
 from streambus_broker.partitions.node import Node
 from streambus_broker.partitions.stamps import CHECK_INTERVAL_S as STAMP_S
 from streambus_broker.partitions.throttle import Throttle
-from streambus_broker.quorum.bootstrap import find_origin
+from streambus_broker.quorum.bootstrap import discover_quorum
 from streambus_broker.quorum.directory_check import identify, inspect
-from streambus_broker.quorum.identity import keep_group, note_damage, note_repair
-from streambus_broker.quorum.join import be_taken_in, seeds, withdraw
+from streambus_broker.quorum.identity import mark_corrupt, record_repair, store_identity
+from streambus_broker.quorum.join import join_quorum, leave_quorum, seed_addresses
 from streambus_broker.quorum.metadata import MetadataQuorum
 from streambus_broker.quorum.raft_log import LogGapError
 from streambus_broker.requests.links import LinksApi
-from streambus_broker.requests.logins import Logins
+from streambus_broker.requests.logins import Authenticator
 from streambus_broker.requests.pipeline import Pipeline
-from streambus_broker.requests.security_setup import problems, set_rules, start_maintenance
-from streambus_broker.requests.table import Handlers, link_rows, make_handlers, make_table
+from streambus_broker.requests.security_setup import install_authorizer, problems, start_maintenance
+from streambus_broker.requests.table import Handlers, build_api_table, link_rows, make_handlers
 from streambus_broker.requests.tracing import trace_requests
 from streambus_broker.schemas.registry import Registry
 from streambus_broker.scrubbing.scrubber import Scrubber, scrub
 from streambus_broker.security.loader import load_credentials
 from streambus_broker.status.reporter import StatusReporter
 from streambus_broker.status.stalls import CHECK_INTERVAL_S as STALLS_S
-from streambus_broker.status.stalls import Stalls
+from streambus_broker.status.stalls import StallDetector
 from streambus_broker.system import require_supported_system
 from streambus_broker.telemetry import check_tracing
-from streambus_broker.telemetry.health import Facts, evaluate
+from streambus_broker.telemetry.health import HealthInputs, evaluate_health
 from streambus_broker.telemetry.lag import LoopLag
 from streambus_broker.telemetry.logs import Logger, LogSink
 from streambus_raft.errors import QuarantinedError, RaftError, StoppedError, StorageFullError
@@ -96,7 +96,7 @@ _HTTP_DELAY_S = 0.25
 _SHUTDOWN_GRACE_S = 0.05
 
 
-async def _until(holds: Callable[[], bool]) -> None:
+async def _poll_until(holds: Callable[[], bool]) -> None:
     """Poll until ``holds()`` returns true; for one-time waits that do not justify an event."""
     while not holds():  # noqa: ASYNC110 - an event would cost every request
         await asyncio.sleep(_POLL_S)
@@ -143,12 +143,12 @@ class Broker(BrokerAliases):
     node: Node
     quorum: MetadataQuorum
     registration: Registration
-    control: Control
+    control: ControllerService
     pipeline: Pipeline
     handlers: Handlers
-    coordinators: Coordinators
-    ends: Ends
-    logins: Logins
+    coordinators: CoordinatorService
+    ends: LagTracker
+    logins: Authenticator
     schemas: Registry
     conductor: BackupCoordinator
     links: LinksApi
@@ -199,7 +199,7 @@ class Broker(BrokerAliases):
         if kind is GeneratorExit:  # the event loop closed first
             return None
         with anyio.CancelScope(shield=True):
-            await self._hand_over()
+            await self._transfer_leaderships()
             await self._drain()
         if error is None or isinstance(error, asyncio.CancelledError):
             return await self._stack.__aexit__(kind, error, trace)
@@ -226,9 +226,9 @@ class Broker(BrokerAliases):
             server.audit = audit = self._directory.open_audit(self.logger("broker"))
             stack.callback(audit.close)
         if self._environment.scheduler is None:  # busy waiting is useless under virtual time
-            server.stay_awake()
-        with self._directory.errors(), self._group_errors():
-            await self._make_parts(server)
+            server.enable_busy_poll()
+        with self._directory.errors(), self._translate_raft_errors():
+            await self._create_components(server)
         stack.callback(self.schemas.close)
         self.started_s = time.monotonic()
         self.address = await server.listen()
@@ -241,15 +241,15 @@ class Broker(BrokerAliases):
         if config.kafka_listen not in ("", OFF):
             await self._listen_for_kafka(server)
         await stack.enter_async_context(self.jobs)
-        self.node.wake_all = self.jobs.wake_all
+        self.node.wake_jobs = self.jobs.wake_all
         self.serving = True
-        with self._group_errors():
+        with self._translate_raft_errors():
             await stack.enter_async_context(self.quorum.running())
         stack.push_async_callback(self.node.fetchers.stop)
         with self._directory.errors():  # the scrubber reads tables that nothing has read before
-            self._begin_work()
-        if self.quorum.is_alone:  # no other broker is needed, so wait until ready
-            await self.jobs.until(self._is_settled)
+            self._start_jobs()
+        if self.quorum.is_sole_voter:  # no other broker is needed, so wait until ready
+            await self.jobs.until(self._is_startup_done)
             if isinstance(self.failure, DataDirectoryError):  # replay found corruption
                 raise self.failure
         self._logger.info(
@@ -262,9 +262,9 @@ class Broker(BrokerAliases):
             took_ms=round((time.perf_counter() - began_s) * 1000, 1),
         )
         if self.kafka_address is not None:
-            from streambus_broker.kafka.growth import announce_growth  # imported only if used
+            from streambus_broker.kafka.growth import disconnect_on_growth  # imported only if used
 
-            self.jobs.keep("announce_growth", lambda: announce_growth(self.node))
+            self.jobs.keep("announce_growth", lambda: disconnect_on_growth(self.node))
         if listener is not None:
             self.history = History(self, self.jobs)
             self.jobs.keep("http", lambda: self._serve_http(listener))
@@ -304,20 +304,20 @@ class Broker(BrokerAliases):
         )
         node.kafka_advertised = split_address(config.kafka_advertise or self.kafka_address)
 
-    async def _make_parts(self, server: DataServer) -> None:
+    async def _create_components(self, server: DataServer) -> None:
         """Create the broker's stateful components, and the request pipeline that calls them."""
         config, random = self.config, self._environment.random
         identity = identify(
             self.meta_tree, self.data_tree, self._directory, config, random, self._logger
         )
-        origin = await find_origin(config, identity, random, server.credentials, self._logger)
-        keep_group(self.meta_tree, self.data_tree, identity, origin.group, origin.founders)
+        origin = await discover_quorum(config, identity, random, server.credentials, self._logger)
+        store_identity(self.meta_tree, self.data_tree, identity, origin.group, origin.founders)
         scrubbed_ms = max(1, self._environment.clock_ms() - max(0, config.scrub_interval_ms))
-        note_repair(self.meta_tree, self.data_tree, self._directory.damaged_files(), scrubbed_ms)
+        record_repair(self.meta_tree, self.data_tree, self._directory.damaged_files(), scrubbed_ms)
         state = ClusterState()
         store = LogStore(self.data_tree, config.data_dir, config.tail_cache_bytes)
         self.node = node = Node(
-            config, state, store, server, self._environment, self.logger, self._met_damage
+            config, state, store, server, self._environment, self.logger, self._on_corruption
         )
         server.steady_s = node.steady_s
         node.fetch_sessions = FetchSessions(node, Throttle(config.replication_throttle_bytes_per_s))
@@ -330,33 +330,35 @@ class Broker(BrokerAliases):
             random=random,
             logger=node.cluster_logger,
             steady_s=node.steady_s,
-            gone=lambda broker_id: self.control.process_gone(broker_id),
+            gone=lambda broker_id: self.control.on_broker_down(broker_id),
             credentials=server.credentials,
         )
-        quorum.use_node(node)
-        server.admission.peers = quorum.transport.reached_at
-        quorum.machine.broken = self._metadata_failed
-        quorum.transport.superseded = lambda error: self._fail(self._directory.superseded(error))
-        self.control = control = Control(node, quorum)
+        quorum.attach_node(node)
+        server.admission.peers = quorum.transport.peer_ips
+        quorum.machine.broken = self._on_metadata_failure
+        quorum.transport.on_superseded = lambda error: self._fail(self._directory.superseded(error))
+        self.control = control = ControllerService(node, quorum)
         self.registration = Registration(node, quorum, control, identity.storage_id)
-        quorum.another_votes = self.registration.another_votes
-        quorum.transport.awake = self.registration.send_if_due
+        quorum.before_add_voter = self.registration.before_second_voter
+        quorum.transport.on_activity = self.registration.send_if_due
         self.handlers = make_handlers(node)
-        self.coordinators = Coordinators(node, Markers(node, quorum.transport))
+        self.coordinators = CoordinatorService(node, MarkerSender(node, quorum.transport))
         partition_adder = AddPartitionsManager(node, self.coordinators, quorum.transport)
         node.add_to_transaction, node.release_offsets = (
             partition_adder.add_to_transaction,
             self.coordinators.release,
         )
-        self.ends = Ends(node, self.coordinators, quorum.transport)
-        self.logins = Logins(node, self.logger("network"))
+        self.ends = LagTracker(node, self.coordinators, quorum.transport)
+        self.logins = Authenticator(node, self.logger("network"))
         self.schemas = Registry(node, quorum)
         self.conductor = BackupCoordinator(
-            node, quorum, self.coordinators.commits, self._environment.object_store
+            node, quorum, self.coordinators.commit_gate, self._environment.object_store
         )
         self.links = LinksApi(node, quorum, self.coordinators, self.schemas, self._environment)
-        self.status = StatusReporter(node, quorum, Stalls(node, self.coordinators), self.health)
-        table = make_table(
+        self.status = StatusReporter(
+            node, quorum, StallDetector(node, self.coordinators), self.health
+        )
+        table = build_api_table(
             self.handlers,
             node,
             quorum,
@@ -369,26 +371,26 @@ class Broker(BrokerAliases):
             self.status,
         )
         self.pipeline = Pipeline(server, (*table, *link_rows(self.links, node)))
-        set_rules(node, quorum, self.pipeline, self.logins)
+        install_authorizer(node, quorum, self.pipeline, self.logins)
 
-    def _begin_work(self) -> None:
+    def _start_jobs(self) -> None:
         """Start the background jobs."""
         node, quorum, control = self.node, self.quorum, self.control
         jobs = self.jobs
         housekeeping = Housekeeping(node, self.logger("retention"), quorum.server.take_snapshot)
         compactor = Compactor(node, self.logger("retention"))
-        in_sync = InSyncRequests(node)
+        in_sync = IsrUpdater(node)
         storage = StorageWatch(node, quorum, self.data_tree, self.meta_tree)
         self.scrubber = scrub(
             jobs, node, quorum, self.meta_tree, self._environment.aside, self.logger
         )
-        quorum.follow_addresses()
-        if seeds(self.config, quorum.name):
-            joining = be_taken_in(self.node, self.quorum, self.registration.own_record)
-            jobs.begin(self._take_part(joining))
-        jobs.begin(self._take_part(self.registration.run()))
-        jobs.begin(self._watch_group())
-        jobs.keep("watch_connections", node.server.watch)
+        quorum.update_peer_addresses()
+        if seed_addresses(self.config, quorum.name):
+            joining = join_quorum(self.node, self.quorum, self.registration.own_record)
+            jobs.begin(self._run_membership_task(joining))
+        jobs.begin(self._run_membership_task(self.registration.run()))
+        jobs.begin(self._watch_metadata_log())
+        jobs.keep("watch_connections", node.server.enforce_timeouts)
         jobs.keep(
             "watch_loop", lambda: self.lag.watch(lambda: node.server.bytes_in, self._sink.tick)
         )
@@ -399,47 +401,51 @@ class Broker(BrokerAliases):
         hanging = HangingTransactions(node, self.coordinators, quorum.transport)
         jobs.every(HANGING_S, "hanging_transactions", hanging.check)
         jobs.every(EXPIRE_S, "expire_groups", self.coordinators.expire)
-        jobs.every(ASK_S, "group_lag", self.ends.ask)
+        jobs.every(LAG_REFRESH_INTERVAL_S, "group_lag", self.ends.ask)
         jobs.every(CHECK_INTERVAL_S, "watch_storage", storage.check)
         jobs.every(STALLS_S, "watch_stalls", self.status.stalls.check)
         jobs.every(STAMP_S, "stamp_directory", node.stamps.check)
         jobs.every(COMPARE_S, "compare_logs", LogComparison(node, quorum).check)
         jobs.begin(stamp_periodically(node, quorum))
         jobs.every(REPORT_S, "topic_defaults", DefaultsReporter(node, quorum).check)
-        outage = Outage(self._cluster_problem, node.cluster_logger, node.steady_s)
+        outage = OutageLogger(self._cluster_problem, node.cluster_logger, node.steady_s)
         jobs.every(OUTAGE_CHECK_S, "watch_outage", outage.check)
         jobs.every(CHECKPOINT_S, "checkpoints", housekeeping.checkpoint)
-        jobs.every(CHECKPOINT_S, "addresses", quorum.follow_addresses)
+        jobs.every(CHECKPOINT_S, "addresses", quorum.update_peer_addresses)
         start_maintenance(jobs, node, quorum, self._logger)
         self.conductor.begin(jobs)
         self.links.begin(jobs)
-        jobs.every(self.config.retention_check_ms / 1000, "retention", housekeeping.retain)
+        jobs.every(self.config.retention_check_ms / 1000, "retention", housekeeping.apply_retention)
         jobs.every(self.config.retention_check_ms / 1000, "compaction", compactor.compact)
 
-    def _is_settled(self) -> bool:
+    def _is_startup_done(self) -> bool:
         """Whether a single-broker cluster can stop waiting for its startup to finish.
 
         True once the broker has registered, has failed, or has no space for its metadata log.
         """
-        return self.node.me is not None or self.failed.is_set() or self.quorum.full is not None
+        return (
+            self.node.registration is not None
+            or self.failed.is_set()
+            or self.quorum.full is not None
+        )
 
-    async def _take_part(self, work: Coroutine[Any, Any, None]) -> None:
+    async def _run_membership_task(self, work: Coroutine[Any, Any, None]) -> None:
         """Run a cluster membership task; fail the broker if its software version is rejected."""
         try:
             await work
         except IncompatibleReleaseError as error:
             if self.config.node_id not in self.node.state.brokers:
-                await withdraw(self.quorum)
+                await leave_quorum(self.quorum)
             self._fail(error)
 
     # --- the end -------------------------------------------------------------------------------
 
-    async def _hand_over(self) -> None:
+    async def _transfer_leaderships(self) -> None:
         """Hand over the controller role and the leaderships before shutting down."""
         if self.failed.is_set():
             return
         if self.quorum.is_controller:
-            await self._hand_over_control()
+            await self._transfer_controller_role()
         if len(self.node.state.live_brokers) > 1:
             await self.registration.leave()
             # Clients learn the new leaders from this broker while it still responds.
@@ -447,7 +453,7 @@ class Broker(BrokerAliases):
         self.node.fetch_sessions.close()
         await self.node.fetchers.stop()
 
-    async def _hand_over_control(self) -> None:
+    async def _transfer_controller_role(self) -> None:
         for node_id in self.quorum.membership.voters:
             if node_id != self.config.node_id and self.quorum.transport.is_connected(node_id):
                 with contextlib.suppress(RaftError, RefusedError):
@@ -462,20 +468,20 @@ class Broker(BrokerAliases):
         self.serving = False
         server.stop_listening()
         self.coordinators.close()
-        node.server.due.extend(node.waits.everything())
-        server.response_due()
+        node.server.due.extend(node.waits.pop_all())
+        server.complete_ready_fetches()
         with anyio.move_on_after(self.config.shutdown_timeout_ms / 1000):
             # Do not wait for followers' long polls: new ones would keep coming.
-            await _until(lambda: server.pending <= node.fetch_sessions.waiting_count)
+            await _poll_until(lambda: server.pending <= node.fetch_sessions.waiting_count)
             server.close_connections()
-            await _until(lambda: not server.connections)
+            await _poll_until(lambda: not server.connections)
         for connection in list(server.connections):
             connection.abort()
         with contextlib.suppress(StorageError):
             for replica in node.replicas.values():
-                replica.stored.checkpoint_if_moved()
+                replica.stored.checkpoint_if_dirty()
             if not self.failed.is_set():
-                note_clean_stop(node)
+                write_clean_shutdown(node)
             self.data_tree.sync()
         self._logger.info("stop", "broker stopped")
 
@@ -494,7 +500,7 @@ class Broker(BrokerAliases):
     # --- what ends a broker --------------------------------------------------------------------
 
     @contextlib.contextmanager
-    def _group_errors(self) -> Iterator[None]:
+    def _translate_raft_errors(self) -> Iterator[None]:
         """Translate errors of the metadata log into errors of the data directory."""
         path = self.config.data_dir
         try:
@@ -512,31 +518,31 @@ class Broker(BrokerAliases):
         except RaftStorageError as exc:
             raise self._directory.damage(exc) from exc
 
-    async def _watch_group(self) -> None:
+    async def _watch_metadata_log(self) -> None:
         """Stop the broker if its metadata log fails."""
-        self._metadata_failed(await self.quorum.server.wait_failed())
+        self._on_metadata_failure(await self.quorum.server.wait_failed())
 
-    def _metadata_failed(self, error: Exception) -> None:
+    def _on_metadata_failure(self, error: Exception) -> None:
         # Applying a command found corrupt data, or the log lost acknowledged entries.
         damage = error.__cause__ if isinstance(error.__cause__, CorruptionError) else error
         if isinstance(damage, CorruptionError | QuarantinedError):
-            self._damaged(damage)
+            self._fail_on_corruption(damage)
             if not self.failed.is_set():  # even the only broker cannot serve without metadata
                 self._fail(self._directory.damage(damage))
         elif not isinstance(error, StoppedError):  # else this broker is shutting down
             self._fail(error)
 
-    def _met_damage(self, error: StorageError) -> bool:
+    def _on_corruption(self, error: StorageError) -> bool:
         """Report corruption to the scrubber; return whether the scrubber will handle it.
 
-        If the scrubber will not handle the error, it is passed to `_damaged`.
+        If the scrubber will not handle the error, it is passed to `_fail_on_corruption`.
         """
-        is_taken = self.scrubber is not None and self.scrubber.takes(error)
-        if not is_taken:
-            self._damaged(error)
-        return is_taken
+        is_handled = self.scrubber is not None and self.scrubber.takes(error)
+        if not is_handled:
+            self._fail_on_corruption(error)
+        return is_handled
 
-    def _damaged(self, error: StorageError | QuarantinedError) -> None:
+    def _fail_on_corruption(self, error: StorageError | QuarantinedError) -> None:
         """Fail this broker: its stored data is corrupt.
 
         The broker must be rebuilt from its peers. A broker without peers keeps serving the readable
@@ -545,7 +551,7 @@ class Broker(BrokerAliases):
         # Truncated metadata may list no other broker while the Raft membership still does.
         if self.failed.is_set() or self.control.is_only_broker:
             return
-        note_damage(self.meta_tree, str(error))
+        mark_corrupt(self.meta_tree, str(error))
         self._fail(self._directory.damage(error))
 
     def _fail(self, error: Exception) -> None:
@@ -586,20 +592,20 @@ class Broker(BrokerAliases):
         """Assess this broker's health."""
         node = self.node
         error = node.storage.error or self.data_tree.background_error
-        return evaluate(
-            Facts(
+        return evaluate_health(
+            HealthInputs(
                 uptime_ms=int((time.monotonic() - self.started_s) * 1000),
                 serving=self.serving,
                 closing=node.closing,
                 storage_error=None if error is None else str(error),
                 storage_is_final=node.storage.is_final,
                 loop_lag_s=self.lag.recent_max_s,
-                loop_turned_s_ago=self.lag.since_turn_s(),
+                loop_turned_s_ago=self.lag.since_tick_s(),
                 connections=len(node.server.connections),
                 connections_max=node.server.admission.connections_max,
                 offline_partitions=node.state.offline_count,
                 cluster_problem=self._cluster_problem(),
-                untold=self.coordinators.untold(),
+                untold=self.coordinators.describe_overdue_marker(),
                 failing_jobs=self.jobs.failing,
                 security_problems=problems(node),
                 damage=None if self.scrubber is None else self.scrubber.problem,
@@ -612,4 +618,4 @@ class Broker(BrokerAliases):
         """Why this broker cannot participate in the cluster, or None."""
         if self.failure is not None:
             return str(self.failure)
-        return why_apart(self.node, self.quorum)
+        return outage_reason(self.node, self.quorum)

@@ -19,8 +19,8 @@ from typing import TYPE_CHECKING, Any, Self, TextIO
 
 from streambus_broker.broker import Broker
 from streambus_broker.config.addresses import OFF
-from streambus_broker.config.broker import BrokerConfig, LeftOpen
-from streambus_broker.environment import event_loop
+from streambus_broker.config.broker import BrokerConfig, DefaultString
+from streambus_broker.environment import new_event_loop
 from streambus_broker.errors import ServeTimeoutError
 from streambus_broker.system import require_supported_system
 
@@ -71,7 +71,7 @@ class EmbeddedBroker:
         self._settings: dict[str, Any] = settings
         if kafka:
             self._settings = {"kafka_listen": "127.0.0.1:0", "auto_create_topics": True} | settings
-        self._running: BrokerConfig
+        self._active_config: BrokerConfig
         self._log_stream = log_stream
         self._temporary: str | None = None
         self._thread: threading.Thread | None = None
@@ -98,17 +98,17 @@ class EmbeddedBroker:
             return
         require_supported_system()
         config = self._config or BrokerConfig(**self._settings)
-        places: dict[str, Any] = {}
-        if isinstance(config.listen, LeftOpen):
-            places["listen"] = "127.0.0.1:0"
-        if isinstance(config.http, LeftOpen):
-            places["http"] = OFF
-        if isinstance(config.data_dir, LeftOpen):
-            places["data_dir"] = self._temporary = tempfile.mkdtemp(prefix="streambus-")
-        self._begin(dataclasses.replace(config, **places))
+        overrides: dict[str, Any] = {}
+        if isinstance(config.listen, DefaultString):
+            overrides["listen"] = "127.0.0.1:0"
+        if isinstance(config.http, DefaultString):
+            overrides["http"] = OFF
+        if isinstance(config.data_dir, DefaultString):
+            overrides["data_dir"] = self._temporary = tempfile.mkdtemp(prefix="streambus-")
+        self._start_thread(dataclasses.replace(config, **overrides))
 
-    def _begin(self, config: BrokerConfig) -> None:
-        self._running, self._process = config, os.getpid()
+    def _start_thread(self, config: BrokerConfig) -> None:
+        self._active_config, self._process = config, os.getpid()
         started = threading.Event()
         self._error = None
         self._thread = threading.Thread(
@@ -146,15 +146,15 @@ class EmbeddedBroker:
     def restart(self) -> None:
         """Stop and start again with the same data, on the same ports."""
         config = dataclasses.replace(
-            self._running,
+            self._active_config,
             listen=self.address,
-            kafka_listen=self.kafka_address or self._running.kafka_listen,
-            http=self.http_address or self._running.http,
+            kafka_listen=self.kafka_address or self._active_config.kafka_listen,
+            http=self.http_address or self._active_config.http,
         )
         temporary, self._temporary = self._temporary, None
         self.stop()
         self._temporary = temporary
-        self._begin(config)
+        self._start_thread(config)
 
     def clear(self) -> None:
         """Delete every topic. Between tests, this is much faster than starting a new broker.
@@ -169,7 +169,7 @@ class EmbeddedBroker:
 
     def _run(self, config: BrokerConfig, started: threading.Event) -> None:
         try:
-            with asyncio.Runner(loop_factory=event_loop) as runner:
+            with asyncio.Runner(loop_factory=new_event_loop) as runner:
                 runner.run(self._serve(config, started))
         except BaseException as exc:  # noqa: BLE001 - raised again in the caller's thread
             self._error = exc

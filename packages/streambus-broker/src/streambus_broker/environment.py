@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from streambus_storage import FileSystem, Scheduler
 
 
-def event_loop() -> asyncio.AbstractEventLoop:
+def new_event_loop() -> asyncio.AbstractEventLoop:
     """Create an event loop, using uvloop if it is installed."""
     try:
         import uvloop

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 _PAUSE_S_MIN, _PAUSE_S_MAX = 0.1, 60.0
 
 
-async def set_or_later(event: asyncio.Event, timeout_s: float) -> None:
+async def wait_and_clear(event: asyncio.Event, timeout_s: float) -> None:
     """Wait until an event is set or the timeout expires, then clear the event.
 
     A timer sets the event at the deadline. This is several times cheaper than a timeout that
@@ -45,10 +45,10 @@ class Job:
         runs: The number of runs started.
         failures: The number of failed runs.
         problem: The last error; None after a successful run.
-        woken: Set to wake the job.
+        wakeup: Set to wake the job.
     """
 
-    __slots__ = ("failures", "interval_s", "name", "problem", "runs", "woken", "work")
+    __slots__ = ("failures", "interval_s", "name", "problem", "runs", "wakeup", "work")
 
     def __init__(self, name: str, interval_s: float, work: Callable[[], Any]) -> None:
         self.name = name
@@ -56,7 +56,7 @@ class Job:
         self.work = work
         self.runs = self.failures = 0
         self.problem: str | None = None
-        self.woken = asyncio.Event()
+        self.wakeup = asyncio.Event()
 
 
 class Jobs:
@@ -64,17 +64,18 @@ class Jobs:
 
     Args:
         logger: Logs failures.
-        broken: Called when a task started by `begin` fails: the broker cannot continue without it.
+        on_fatal_error: Called when a task started by `begin` fails: the broker cannot continue
+            without it.
 
     Attributes:
         jobs: Every job that has been started.
     """
 
-    def __init__(self, logger: Logger, broken: Callable[[Exception], None]) -> None:
+    def __init__(self, logger: Logger, on_fatal_error: Callable[[Exception], None]) -> None:
         self.jobs: list[Job] = []
-        self._broken = broken
+        self._on_fatal_error = on_fatal_error
         self._running: set[asyncio.Task[None]] = set()
-        self._woken = asyncio.Event()
+        self._wakeup = asyncio.Event()
         self._logger = logger
 
     def every(
@@ -91,35 +92,35 @@ class Jobs:
             work: Returns None, or the seconds until more work is due. The job runs again after that
                 time, or within ``interval_s`` of the next `wake_all`.
         """
-        self._begin(Job(name, interval_s, work))
+        self._start_job(Job(name, interval_s, work))
 
     def keep(self, name: str, work: Callable[[], Awaitable[None]]) -> None:
         """Run a long-lived task until it returns; restart it if it fails."""
-        self._begin(Job(name, 0.0, work))
+        self._start_job(Job(name, 0.0, work))
 
     def wake_all(self) -> None:
         """Wake all sleeping jobs: the metadata has changed, or a write has failed."""
-        self._woken.set()
+        self._wakeup.set()
         for job in self.jobs:
-            job.woken.set()
+            job.wakeup.set()
 
     async def until(self, holds: Callable[[], bool]) -> None:
         """Wait until a condition holds; check it after each `wake_all`, and periodically."""
         while not holds():
-            await set_or_later(self._woken, _PAUSE_S_MIN)
+            await wait_and_clear(self._wakeup, _PAUSE_S_MIN)
 
     def begin(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         """Run a one-off background task; the caller may cancel its task."""
         task = asyncio.get_running_loop().create_task(work)
         self._running.add(task)
-        task.add_done_callback(self._ended)
+        task.add_done_callback(self._on_task_done)
         return task
 
-    def _ended(self, task: asyncio.Task[None]) -> None:
+    def _on_task_done(self, task: asyncio.Task[None]) -> None:
         self._running.discard(task)
         error = None if task.cancelled() else task.exception()
         if isinstance(error, Exception):
-            self._broken(error)
+            self._on_fatal_error(error)
 
     async def __aenter__(self) -> Self:
         return self
@@ -135,7 +136,7 @@ class Jobs:
         """The error of each failing job, by name."""
         return {job.name: job.problem for job in self.jobs if job.problem is not None}
 
-    def _begin(self, job: Job) -> None:
+    def _start_job(self, job: Job) -> None:
         self.jobs.append(job)
         self.begin(self._run(job))
 
@@ -144,12 +145,12 @@ class Jobs:
         idle_s: float | None = None
         while True:
             if idle_s is not None and idle_s > job.interval_s:
-                await set_or_later(job.woken, idle_s - job.interval_s)
+                await wait_and_clear(job.wakeup, idle_s - job.interval_s)
             if job.interval_s:
                 await asyncio.sleep(job.interval_s)
             job.runs += 1
             idle_s = None
-            job.woken.clear()
+            job.wakeup.clear()
             try:
                 done = job.work()
                 idle_s = await done if inspect.isawaitable(done) else done

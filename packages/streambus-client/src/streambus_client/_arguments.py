@@ -34,7 +34,7 @@ HEADER_ITEM_BYTES = 5
 """The maximum number of bytes that encoding adds to a header's name or value."""
 
 
-def whole_number(argument: str, value: Any, low: int, high: int, advice: str = "") -> int:
+def validate_int(argument: str, value: Any, low: int, high: int, advice: str = "") -> int:
     """Validate a whole number of any type, and convert it to ``int``.
 
     Raises:
@@ -54,27 +54,27 @@ def whole_number(argument: str, value: Any, low: int, high: int, advice: str = "
     return number
 
 
-def timestamp_of(value: Any) -> int:
+def validate_timestamp(value: Any) -> int:
     """Validate a record timestamp.
 
     Raises:
         InvalidArgumentError: the value is not in whole milliseconds since 1970.
     """
-    return whole_number(
+    return validate_int(
         "timestamp_ms", value, 0, INT_64_MAX, "use int(time.time() * 1000), for example"
     )
 
 
-def partition_of(value: Any) -> int:
+def validate_partition(value: Any) -> int:
     """Validate a partition number; only the cluster knows whether it exists.
 
     Raises:
         InvalidArgumentError: the value is not a non-negative integer.
     """
-    return whole_number("partition", value, 0, INT_32_MAX)
+    return validate_int("partition", value, 0, INT_32_MAX)
 
 
-def duration(argument: str, value: Any, *, zero: bool = False) -> float:
+def validate_duration(argument: str, value: Any, *, zero: bool = False) -> float:
     """Validate a duration in any unit.
 
     Raises:
@@ -90,13 +90,13 @@ def duration(argument: str, value: Any, *, zero: bool = False) -> float:
     return float(value)
 
 
-def timeout_of(value: Any) -> float | None:
+def validate_timeout(value: Any) -> float | None:
     """Validate a timeout in seconds; None means no limit.
 
     Raises:
         InvalidArgumentError: the value is not a non-negative number.
     """
-    return None if value is None else duration("timeout", value, zero=True)
+    return None if value is None else validate_duration("timeout", value, zero=True)
 
 
 def check_topic(topic: Any) -> None:
@@ -105,11 +105,11 @@ def check_topic(topic: Any) -> None:
     Raises:
         InvalidArgumentError: not a str, or empty.
     """
-    if type(topic) is not str or not topic or not (topic.isascii() or _is_text(topic)):
+    if type(topic) is not str or not topic or not (topic.isascii() or _is_encodable(topic)):
         raise InvalidArgumentError("topic", f"is {topic!r}, not a name")
 
 
-def _is_text(value: str) -> bool:
+def _is_encodable(value: str) -> bool:
     """Whether a string can be encoded, which rules out lone surrogates."""
     try:
         value.encode()
@@ -118,18 +118,18 @@ def _is_text(value: str) -> bool:
     return True
 
 
-def text_of(argument: str, value: Any) -> str:
+def validate_str(argument: str, value: Any) -> str:
     """Validate a string; the broker validates its content.
 
     Raises:
         InvalidArgumentError: the value is not valid text.
     """
-    if not isinstance(value, str) or not _is_text(value):
+    if not isinstance(value, str) or not _is_encodable(value):
         raise InvalidArgumentError(argument, f"is {value!r}, not text")
     return str(value)
 
 
-def texts_of(argument: str, values: Any) -> tuple[str, ...]:
+def validate_strs(argument: str, values: Any) -> tuple[str, ...]:
     """Validate and copy a collection of strings.
 
     Raises:
@@ -137,10 +137,10 @@ def texts_of(argument: str, values: Any) -> tuple[str, ...]:
     """
     if isinstance(values, str) or not isinstance(values, Iterable):
         raise InvalidArgumentError(argument, f"is {values!r}; use a list, as [{str(values)!r}]")
-    return tuple(text_of(argument, value) for value in values)
+    return tuple(validate_str(argument, value) for value in values)
 
 
-def flag_of(argument: str, value: Any) -> bool:
+def validate_bool(argument: str, value: Any) -> bool:
     """Validate a boolean. Strings are rejected, because ``"false"`` would be truthy.
 
     Raises:
@@ -168,10 +168,10 @@ def check_function(argument: str, value: object, *, awaited: bool = False) -> No
     if inspect.isgeneratorfunction(value) or inspect.isasyncgenfunction(value):
         raise InvalidArgumentError(argument, "is a generator; use a function without `yield`")
     if not awaited and inspect.iscoroutinefunction(value):
-        raise not_awaited(argument)
+        raise not_awaited_error(argument)
 
 
-def not_awaited(argument: str) -> InvalidArgumentError:
+def not_awaited_error(argument: str) -> InvalidArgumentError:
     """The error for an async callback passed in place of a plain function."""
     return InvalidArgumentError(argument, "is async, and nothing awaits it; use a plain function")
 
@@ -193,7 +193,7 @@ def check_bytes(argument: str, value: Any) -> None:
     raise InvalidArgumentError(argument, f"is {type(value).__name__}, not bytes{advice}")
 
 
-def column_of(argument: str, column: Any) -> Sequence[bytes | None]:
+def validate_column(argument: str, column: Any) -> Sequence[bytes | None]:
     """Validate and copy a column of keys or values.
 
     Raises:
@@ -203,14 +203,14 @@ def column_of(argument: str, column: Any) -> Sequence[bytes | None]:
         raise InvalidArgumentError(
             argument, f"is {type(column).__name__}; use a list with one entry for each record"
         )
-    taken = tuple(column)
-    if not set(map(type, taken)) <= _BYTES_OR_NONE:
-        for index, value in enumerate(taken):
+    validated = tuple(column)
+    if not set(map(type, validated)) <= _BYTES_OR_NONE:
+        for index, value in enumerate(validated):
             check_bytes(f"{argument}[{index}]", value)
-    return taken
+    return validated
 
 
-def headers_of(headers: Headers) -> FlatHeaders:
+def validate_headers(headers: Headers) -> FlatHeaders:
     """Validate and flatten headers, given as pairs or as a mapping.
 
     Raises:
@@ -234,16 +234,16 @@ def header_bytes(flat: FlatHeaders) -> int:
     return HEADER_ITEM_BYTES * len(flat) + sum(map(len, filter(None, flat)))
 
 
-def node_of(value: Any) -> int:
+def validate_node_id(value: Any) -> int:
     """Validate a broker's node id.
 
     Raises:
         InvalidArgumentError: the value is not a non-negative integer.
     """
-    return whole_number("node_id", value, 0, INT_32_MAX)
+    return validate_int("node_id", value, 0, INT_32_MAX)
 
 
-def nodes_of(values: Any) -> tuple[int, ...]:
+def validate_node_ids(values: Any) -> tuple[int, ...]:
     """Validate and copy a list of replica node ids.
 
     Raises:
@@ -251,10 +251,10 @@ def nodes_of(values: Any) -> tuple[int, ...]:
     """
     if not isinstance(values, Iterable):
         raise InvalidArgumentError("replicas", f"is {values!r}; use node ids, as [1, 2, 3]")
-    return tuple(map(node_of, values))
+    return tuple(map(validate_node_id, values))
 
 
-def partitions_of(partitions: Any) -> tuple[TopicPartition, ...]:
+def validate_partitions(partitions: Any) -> tuple[TopicPartition, ...]:
     """Validate and copy (topic, partition) pairs.
 
     Raises:
@@ -262,16 +262,16 @@ def partitions_of(partitions: Any) -> tuple[TopicPartition, ...]:
     """
     if isinstance(partitions, str) or not isinstance(partitions, Iterable):
         raise InvalidArgumentError("partitions", f"is {partitions!r}; use pairs, as {_PAIR}")
-    taken = []
+    validated = []
     for each in partitions:
         if not isinstance(each, tuple | list) or len(each) != 2:
             raise InvalidArgumentError("partitions", f"has {each!r}; use pairs, as {_PAIR}")
         check_topic(each[0])
-        taken.append(TopicPartition(each[0], partition_of(each[1])))
-    return tuple(taken)
+        validated.append(TopicPartition(each[0], validate_partition(each[1])))
+    return tuple(validated)
 
 
-def settings_of(config: Any, argument: str = "config") -> Mapping[str, object]:
+def validate_settings(config: Any, argument: str = "config") -> Mapping[str, object]:
     """Validate a mapping of settings.
 
     Raises:

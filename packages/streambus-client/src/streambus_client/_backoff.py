@@ -48,7 +48,7 @@ class Backoff:
     Not thread-safe; one object for each operation that retries.
     """
 
-    __slots__ = ("_failures", "_policy", "_quick", "_quick_for_s", "_random", "_waited_s")
+    __slots__ = ("_failures", "_policy", "_quick_for_s", "_quick_retries", "_random", "_waited_s")
 
     def __init__(
         self,
@@ -61,7 +61,7 @@ class Backoff:
         self._quick_for_s = quick_for_s
         self._policy = policy or BackoffPolicy()
         self._failures = 0
-        self._quick = 0
+        self._quick_retries = 0
         self._waited_s = 0.0
 
     @property
@@ -72,18 +72,18 @@ class Backoff:
     def next_wait_s(self) -> float:
         """Count a failure and return how long to wait, in seconds, in ``(0, max_s]``."""
         policy = self._policy
-        growth = policy.factor ** min(self._failures - self._quick, 64)
+        growth = policy.factor ** min(self._failures - self._quick_retries, 64)
         nominal_s = min(policy.max_s, policy.first_s * growth)
         if nominal_s > QUICK_MAX_S >= policy.first_s and self._waited_s < self._quick_for_s:
             nominal_s = QUICK_MAX_S
-            self._quick += 1
+            self._quick_retries += 1
         self._waited_s += nominal_s
         self._failures += 1
         return nominal_s * (1.0 - policy.jitter * self._random.random())
 
-    def succeeded(self) -> None:
+    def reset(self) -> None:
         """Reset the backoff to its initial delay."""
-        self._failures = self._quick = 0
+        self._failures = self._quick_retries = 0
         self._waited_s = 0.0
 
 

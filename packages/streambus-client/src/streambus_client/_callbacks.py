@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 _log = logging.getLogger("streambus_client")
 
 
-def call_back(callbacks: Iterable[Callable[[], None]]) -> None:
+def run_callbacks(callbacks: Iterable[Callable[[], None]]) -> None:
     """Call callbacks; an exception is logged, and the remaining callbacks still run."""
     for callback in callbacks:
         try:

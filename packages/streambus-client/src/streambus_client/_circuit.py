@@ -34,26 +34,26 @@ class _Circuit:
         self.until = self.trial_until = 0.0
 
 
-class Circuits:
+class CircuitBreakers:
     """The circuit breakers of failing brokers; healthy brokers have no entry.
 
     Args:
         backoff: creates the backoff that sets how long a circuit stays open.
 
     Attributes:
-        troubled: the circuit of each failing broker.
+        failing: the circuit of each failing broker.
     """
 
     def __init__(self, backoff: Callable[[], Backoff]) -> None:
         self._backoff = backoff
-        self.troubled: dict[Address, _Circuit] = {}
+        self.failing: dict[Address, _Circuit] = {}
 
-    def refuses(self, address: Address, now: float) -> str | None:
+    def rejection_reason(self, address: Address, now: float) -> str | None:
         """Why a connection to this broker is not allowed now; None if it is allowed.
 
         If it is allowed, the caller must connect, and report the result to this object.
         """
-        circuit = self.troubled.get(address)
+        circuit = self.failing.get(address)
         if circuit is None or circuit.failures < FAILURES_MAX:
             return None
         if now >= circuit.until and now >= circuit.trial_until:
@@ -61,20 +61,20 @@ class Circuits:
             return None
         return f"{circuit.reason} ({circuit.failures} times in a row; circuit breaker open)"
 
-    def trial_cut_off(self, address: Address) -> None:
+    def cancel_trial(self, address: Address) -> None:
         """Allow a new trial connection for a half-open circuit.
 
         Call this if the previous trial was ended by an error unrelated to the broker.
         """
-        circuit = self.troubled.get(address)
+        circuit = self.failing.get(address)
         if circuit is not None:
             circuit.trial_until = 0.0
 
     def failed(self, address: Address, reason: str, now: float) -> None:
         """Record a failure to connect, or a disconnect while awaiting a response."""
-        circuit = self.troubled.get(address)
+        circuit = self.failing.get(address)
         if circuit is None:
-            circuit = self.troubled[address] = _Circuit(self._backoff())
+            circuit = self.failing[address] = _Circuit(self._backoff())
         circuit.failures += 1
         circuit.reason = reason
         circuit.trial_until = 0.0
@@ -83,11 +83,11 @@ class Circuits:
 
     def answered(self, address: Address) -> None:
         """Record a response from the broker, which closes its circuit."""
-        self.troubled.pop(address, None)
+        self.failing.pop(address, None)
 
     def state(self, address: Address, now: float) -> CircuitState:
         """The state of one broker's circuit."""
-        circuit = self.troubled.get(address)
+        circuit = self.failing.get(address)
         if circuit is None or circuit.failures < FAILURES_MAX:
             return "closed"
         return "open" if now < circuit.until else "half_open"
@@ -95,7 +95,7 @@ class Circuits:
     def states(self, now: float) -> tuple[BrokerCircuit, ...]:
         """The circuits of all failing brokers."""
         found = []
-        for address, circuit in sorted(self.troubled.items()):
+        for address, circuit in sorted(self.failing.items()):
             state = self.state(address, now)
             wait_s = max(circuit.until - now, 0.0)
             found.append(

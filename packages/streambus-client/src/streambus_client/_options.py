@@ -13,7 +13,13 @@ from random import Random
 from typing import Any, Literal, TypeAlias
 
 from streambus_client._addresses import Address, parse_addresses
-from streambus_client._arguments import INT_32_MAX, INT_64_MAX, duration, flag_of, whole_number
+from streambus_client._arguments import (
+    INT_32_MAX,
+    INT_64_MAX,
+    validate_bool,
+    validate_duration,
+    validate_int,
+)
 from streambus_client._backoff import BackoffPolicy
 from streambus_client._security import Security, TlsFiles
 from streambus_client._types import Timestamp
@@ -38,7 +44,7 @@ _ACKS: dict[object, int] = {0: ACKS_NONE, 1: ACKS_LEADER, "all": ACKS_ALL, -1: A
 
 EXIT_S = 10.0
 """How long an exiting process waits for its submitted records."""
-IN_FLIGHT_AGE_S_MAX = 1.0
+NO_ACKS_METADATA_AGE_S_MAX = 1.0
 """The maximum age of metadata with ``acks=0``.
 
 It is short because a former leader drops records sent with ``acks=0`` without notifying the
@@ -98,12 +104,14 @@ class ClientOptions:
         Raises:
             InvalidArgumentError: an argument is invalid.
         """
-        connect_timeout_ms = duration("connect_timeout_ms", connect_timeout_ms)
+        connect_timeout_ms = validate_duration("connect_timeout_ms", connect_timeout_ms)
         # Requests carry the timeout in 32 bits; a longer time, such as math.inf, means 24 days.
-        request_timeout_ms = min(duration("request_timeout_ms", request_timeout_ms), INT_32_MAX)
-        retry_backoff_ms = duration("retry_backoff_ms", retry_backoff_ms)
-        retry_backoff_ms_max = duration("retry_backoff_ms_max", retry_backoff_ms_max)
-        metadata_age_ms_max = duration("metadata_age_ms_max", metadata_age_ms_max)
+        request_timeout_ms = min(
+            validate_duration("request_timeout_ms", request_timeout_ms), INT_32_MAX
+        )
+        retry_backoff_ms = validate_duration("retry_backoff_ms", retry_backoff_ms)
+        retry_backoff_ms_max = validate_duration("retry_backoff_ms_max", retry_backoff_ms_max)
+        metadata_age_ms_max = validate_duration("metadata_age_ms_max", metadata_age_ms_max)
         if retry_backoff_ms_max < retry_backoff_ms:
             raise InvalidArgumentError("retry_backoff_ms_max", "is below retry_backoff_ms")
         if type(client_id) is not str:
@@ -195,18 +203,20 @@ class ProducerOptions:
             codec = Codec.parse("none" if compression is None else compression)
         except UnsupportedCodecError as error:
             raise InvalidArgumentError("compression", str(error)) from error
-        linger_ms = duration("linger_ms", linger_ms, zero=True)
-        delivery_timeout_ms = duration("delivery_timeout_ms", delivery_timeout_ms)
+        linger_ms = validate_duration("linger_ms", linger_ms, zero=True)
+        delivery_timeout_ms = validate_duration("delivery_timeout_ms", delivery_timeout_ms)
         batch_top = FRAME_BYTES_MAX - REQUEST_OVERHEAD_BYTES
-        batch_bytes_max = whole_number("batch_bytes_max", batch_bytes_max, 1, batch_top)
-        buffer_bytes_max = whole_number("buffer_bytes_max", buffer_bytes_max, 1, INT_64_MAX)
+        batch_bytes_max = validate_int("batch_bytes_max", batch_bytes_max, 1, batch_top)
+        buffer_bytes_max = validate_int("buffer_bytes_max", buffer_bytes_max, 1, INT_64_MAX)
         if buffer_bytes_max < batch_bytes_max:
             raise InvalidArgumentError("buffer_bytes_max", "is below batch_bytes_max")
         if retries_max is not None:
-            retries_max = whole_number("retries_max", retries_max, 0, INT_64_MAX, "or None")
+            retries_max = validate_int("retries_max", retries_max, 0, INT_64_MAX, "or None")
         if now_ms is not None and not callable(now_ms):
             raise InvalidArgumentError("now_ms", f"is {now_ms!r}; use a function")
-        idempotent = acks == "all" if idempotent is None else flag_of("idempotent", idempotent)
+        idempotent = (
+            acks == "all" if idempotent is None else validate_bool("idempotent", idempotent)
+        )
         if idempotent and acks != "all":
             raise InvalidArgumentError(
                 "idempotent",
@@ -222,7 +232,7 @@ class ProducerOptions:
             delivery_timeout_s=delivery_timeout_ms / 1000,
             retries_max=retries_max,
             idempotent=idempotent,
-            tracing=flag_of("tracing", tracing),
+            tracing=validate_bool("tracing", tracing),
             now_ms=now_ms or wall_clock_ms,
         )
 
@@ -278,13 +288,13 @@ class ConsumerOptions:
             raise InvalidArgumentError(
                 "out_of_range", f'is {out_of_range!r}; use "error", "earliest" or "latest"'
             )
-        fetch_wait_ms = whole_number("fetch_wait_ms", fetch_wait_ms, 0, INT_32_MAX)
-        fetch_bytes_min = whole_number("fetch_bytes_min", fetch_bytes_min, 1, INT_32_MAX)
-        fetch_bytes_max = whole_number("fetch_bytes_max", fetch_bytes_max, 1, FRAME_BYTES_MAX)
-        partition_bytes_max = whole_number(
+        fetch_wait_ms = validate_int("fetch_wait_ms", fetch_wait_ms, 0, INT_32_MAX)
+        fetch_bytes_min = validate_int("fetch_bytes_min", fetch_bytes_min, 1, INT_32_MAX)
+        fetch_bytes_max = validate_int("fetch_bytes_max", fetch_bytes_max, 1, FRAME_BYTES_MAX)
+        partition_bytes_max = validate_int(
             "partition_bytes_max", partition_bytes_max, 1, INT_32_MAX
         )
-        prefetch_bytes_max = whole_number("prefetch_bytes_max", prefetch_bytes_max, 0, INT_64_MAX)
+        prefetch_bytes_max = validate_int("prefetch_bytes_max", prefetch_bytes_max, 0, INT_64_MAX)
         if type(client_rack) is not str:
             raise InvalidArgumentError("client_rack", f"is {client_rack!r}; use the name of a rack")
         if isolation not in ("committed", "uncommitted"):
@@ -330,11 +340,11 @@ def check_start(start: Start) -> None:
         if start.tzinfo is None:
             raise InvalidArgumentError("start", f"{start!r} has no time zone; give it one")
     elif isinstance(start, Timestamp):
-        whole_number("start", start.ms, 0, INT_64_MAX, "use int(time.time() * 1000), for example")
+        validate_int("start", start.ms, 0, INT_64_MAX, "use int(time.time() * 1000), for example")
     elif isinstance(start, int) and not isinstance(start, bool):
         if start < 0:
             raise InvalidArgumentError("start", f"is offset {start}; offsets are 0 or more")
-        whole_number("start", start, 0, INT_64_MAX)
+        validate_int("start", start, 0, INT_64_MAX)
     elif start not in ("earliest", "latest"):
         raise InvalidArgumentError(
             "start",

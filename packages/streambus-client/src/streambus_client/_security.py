@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from streambus_client._arguments import check_function, text_of
+from streambus_client._arguments import check_function, validate_str
 from streambus_client.errors import ConnectionLostError, InputError, InvalidArgumentError
 from streambus_client.inputs.paths import expand_path
 from streambus_client.inputs.text import read_secret
@@ -60,7 +60,7 @@ class Security:
     token: str | os.PathLike[str] | Callable[[], str] = field(default="", repr=False)
 
     def __post_init__(self) -> None:
-        text_of("user", self.user)
+        validate_str("user", self.user)
         for name in ("authority", "certificate", "key", "password", "token"):
             value, is_secret = getattr(self, name), name in ("password", "token")
             if isinstance(value, os.PathLike) or (isinstance(value, str) and not is_secret):
@@ -183,7 +183,9 @@ class Security:
         if self.token:
             from streambus_protocol.sasl import OAUTHBEARER, write_bearer
 
-            token = _fetch(self.token) if callable(self.token) else _value(self.token)
+            token = (
+                _fetch_token(self.token) if callable(self.token) else _resolve_secret(self.token)
+            )
             response = yield AuthenticateRequest(OAUTHBEARER, write_bearer(token))
             return response.session_ms
         from streambus_protocol.sasl import PLUS, SCRAM_SHA_256, SaslError, ScramClient
@@ -196,7 +198,7 @@ class Security:
                 " Ed25519; use ECDSA or RSA"
             )
         mechanism, nonce = SCRAM_SHA_256 + PLUS, secrets.token_hex(_NONCE_BYTES)
-        client = ScramClient(mechanism, self.user, _value(self.password), nonce, end_point)
+        client = ScramClient(mechanism, self.user, _resolve_secret(self.password), nonce, end_point)
         response = yield AuthenticateRequest(mechanism, client.first())
         response = yield AuthenticateRequest(mechanism, client.final(response.data))
         client.check(response.data)
@@ -212,22 +214,22 @@ class TlsFiles:
 
     def __init__(self, security: Security) -> None:
         self._security = security
-        self._loaded = self._stamps(), security.context()  # one attribute: threads share it
+        self._loaded = self._file_versions(), security.context()  # one attribute: threads share it
 
     def context(self) -> ssl.SSLContext:
         """Return the TLS context for a new connection.
 
         The previous context is kept while the certificate and key files do not match.
         """
-        stamps = self._stamps()
-        if stamps != self._loaded[0]:
+        versions = self._file_versions()
+        if versions != self._loaded[0]:
             try:
-                self._loaded = stamps, self._security.context()
+                self._loaded = versions, self._security.context()
             except InvalidArgumentError as error:
                 _log.warning("keeping the previous certificates: %s", error)
         return self._loaded[1]
 
-    def _stamps(self) -> list[tuple[int, int, int]]:
+    def _file_versions(self) -> list[tuple[int, int, int]]:
         paths = (self._security.authority, self._security.certificate, self._security.key)
         try:
             found = [os.stat(path) for path in paths if path is not None]
@@ -239,12 +241,12 @@ class TlsFiles:
 def authorization_of(security: Security) -> str:
     """The ``Authorization`` header for the client's credentials; use only over HTTPS."""
     if token := security.token:
-        return f"Bearer {_fetch(token) if callable(token) else _value(token)}"
-    login = f"{security.user}:{_value(security.password)}"
+        return f"Bearer {_fetch_token(token) if callable(token) else _resolve_secret(token)}"
+    login = f"{security.user}:{_resolve_secret(security.password)}"
     return f"Basic {base64.b64encode(login.encode()).decode()}"
 
 
-def _fetch(function: Callable[[], object]) -> str:
+def _fetch_token(function: Callable[[], object]) -> str:
     """Call the token callback, whose identity provider may be briefly unavailable."""
     try:
         token = function()
@@ -255,7 +257,7 @@ def _fetch(function: Callable[[], object]) -> str:
     return token
 
 
-def _value(secret: str | os.PathLike[str]) -> str:
+def _resolve_secret(secret: str | os.PathLike[str]) -> str:
     """Return a secret, reading it from its file if given as a path."""
     return secret if isinstance(secret, str) else _read(Path(secret))
 

@@ -42,7 +42,7 @@ class Tracing:
         self._tracer = trace.get_tracer("streambus_client", __version__)
 
     @contextlib.contextmanager
-    def sending(self, topic: str, headers: Headers | None) -> Iterator[Headers | None]:
+    def send_span(self, topic: str, headers: Headers | None) -> Iterator[Headers | None]:
         """Open a span around a send; yield the headers with the span's context."""
         with self._tracer.start_as_current_span(
             f"send {topic}",
@@ -60,7 +60,7 @@ class Tracing:
             finally:
                 frame_context.reset(token)
 
-    def carrying(self, headers: Headers | None) -> Headers | None:
+    def inject_context(self, headers: Headers | None) -> Headers | None:
         """Return the headers with the context of the caller's span, if it has one."""
         return _with_context(headers, _context(self._trace.get_current_span()))
 

@@ -204,7 +204,7 @@ class ClientHealth:
         return not self.brokers and not self.waiting
 
 
-def joined_health(one: ClientHealth, other: ClientHealth) -> ClientHealth:
+def merge_health(one: ClientHealth, other: ClientHealth) -> ClientHealth:
     """Merge the health of two sets of connections, such as those of a transactional producer."""
     brokers = {each.address: each for each in (*other.brokers, *one.brokers)}
     waiting = sorted((*one.waiting, *other.waiting), key=lambda each: -each.since_s)

@@ -35,7 +35,7 @@ class _Wait:
         self.reason = ""
 
 
-class Waits:
+class WaitTracker:
     """Tracks and logs a client's long waits.
 
     Args:
@@ -52,7 +52,7 @@ class Waits:
         """Whether any wait is recorded."""
         return bool(self._waits)
 
-    def note(self, what: str, reason: object, began: float | None = None) -> None:
+    def record(self, what: str, reason: object, began: float | None = None) -> None:
         """Record a failed attempt or an overdue response for which the client keeps waiting.
 
         Args:
@@ -71,7 +71,7 @@ class Waits:
             wait.report_at = wait.began + lasted_s * _REPEAT_FACTOR
             self._warn(f"waiting for {what} for {lasted_s:.1f} s: {wait.reason}")
 
-    def over(self, what: str) -> None:
+    def finish(self, what: str) -> None:
         """Remove a wait that has completed or was abandoned."""
         self._waits.pop(what, None)
 

@@ -87,7 +87,7 @@ class Permissions(NamedTuple):
     undecided: list[tuple[Rule, str]]
 
 
-def grants_of(rules: Iterable[Rule]) -> Permissions:
+def convert_acls(rules: Iterable[Rule]) -> Permissions:
     """Convert all ACLs of a Kafka cluster to StreamBus grants."""
     rules = list(rules)
     denying = [rule for rule in rules if rule.permission == DENY]
@@ -103,7 +103,7 @@ def grants_of(rules: Iterable[Rule]) -> Permissions:
             reason = "it applies to all users: grant it to a role, and give users that role"
         elif principals[user] > 1:
             reason = f"another principal also maps to the user {user}"
-        elif not _can_be_named(rule):
+        elif not _is_expressible(rule):
             reason = "no grant can express this name; Kafka takes a * within a name literally"
         elif rule.host != "*":
             reason = "grants cannot be restricted to hosts"
@@ -121,11 +121,13 @@ def grants_of(rules: Iterable[Rule]) -> Permissions:
             pattern = rule.name + "*" * (rule.pattern == PREFIXED)
             allowed[user, rule.resource, pattern].append(rule)
     grants: dict[str, list[str]] = defaultdict(list)
-    for (user, resource, pattern), mine in allowed.items():
-        rights, left = _permissions(resource, {rule.operation for rule in mine})
+    for (user, resource, pattern), user_rules in allowed.items():
+        permissions, unmapped = _permissions(resource, {rule.operation for rule in user_rules})
         prefix = "" if resource == TOPIC else f"{_KINDS[resource]}:"
-        grants[user] += [f"{right} {prefix}{pattern}" for right in rights]
-        undecided += [(rule, left[rule.operation]) for rule in mine if rule.operation in left]
+        grants[user] += [f"{right} {prefix}{pattern}" for right in permissions]
+        undecided += [
+            (rule, unmapped[rule.operation]) for rule in user_rules if rule.operation in unmapped
+        ]
     return Permissions(
         {user: tuple(each) for user, each in sorted(grants.items()) if each}, undecided
     )
@@ -139,7 +141,7 @@ def user_of(principal: str) -> str:
     return name if kind == "User" and re.fullmatch(r"[A-Za-z0-9._-]{1,100}", name) else ""
 
 
-def _can_be_named(rule: Rule) -> bool:
+def _is_expressible(rule: Rule) -> bool:
     """Whether the ACL's resource name would match the same resources in a StreamBus grant."""
     if rule.name == "*":
         return rule.pattern != PREFIXED
@@ -152,25 +154,25 @@ def _permissions(resource: int, operations: set[int]) -> tuple[list[str], dict[i
         reason = "`monitor`, `operate` and `admin` allow more: review manually"
         return [], dict.fromkeys(operations - _NOT_NEEDED, reason)
     if ALL in operations:
-        rights = {TOPIC: ["read", "write", "manage"], GROUP: ["read", "manage"]}
-        return rights.get(resource, ["read", "write", "manage"]), {}
+        permissions = {TOPIC: ["read", "write", "manage"], GROUP: ["read", "manage"]}
+        return permissions.get(resource, ["read", "write", "manage"]), {}
     found = []
     if READ in operations and resource != TRANSACTION:
         found.append("read")
     if WRITE in operations and resource != GROUP:
         found.append("write")
     managing = operations & {*_MANAGING, _ALTER_CONFIGS}
-    left = {}
+    unmapped = {}
     if managing >= _MANAGING:
         found.append("manage")
     else:
-        left = dict.fromkeys(
+        unmapped = dict.fromkeys(
             managing, "`manage` allows create, alter and delete together: review manually"
         )
     if not found:
         reason = "there is no describe-only grant; `read` includes it"
-        left |= dict.fromkeys(operations & _IMPLIED, reason)
-    return found, left
+        unmapped |= dict.fromkeys(operations & _IMPLIED, reason)
+    return found, unmapped
 
 
 def _overlaps(rule: Rule, denying: Rule) -> bool:

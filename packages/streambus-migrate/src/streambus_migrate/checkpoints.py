@@ -52,11 +52,11 @@ class Checkpoint:
     sent_hash: str = ""
 
     @property
-    def shift(self) -> int:
+    def offset_delta(self) -> int:
         """The target's offset minus Kafka's offset, at ``position``."""
         return self.position - self.source_end
 
-    def arrived(self) -> Checkpoint:
+    def after_append(self) -> Checkpoint:
         """Return the checkpoint that applies once Kafka has appended the pending batch."""
         source_end = self.source_end + self.sent_count
         return Checkpoint(self.cut, self.sent_position, source_end, self.producer_id)

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from streambus_client import AsyncAdmin, AsyncImporter, AsyncProducer
 from streambus_migrate.checkpoints import Checkpoints
 from streambus_migrate.errors import StoppedError
-from streambus_migrate.source.access import read_access
+from streambus_migrate.source.access import read_security_config
 from streambus_migrate.source.cluster import KafkaCluster
 from streambus_migrate.target import target_security
 
@@ -37,12 +37,12 @@ async def open_clusters(plan: Plan) -> AsyncIterator[Clusters]:
     """
     security = target_security()
     async with (
-        KafkaCluster(plan.source, read_access(plan.source_config)) as source,
+        KafkaCluster(plan.source, read_security_config(plan.source_config)) as source,
         AsyncImporter(plan.target, security=security) as importer,
         AsyncAdmin(plan.target, security=security) as admin,
         AsyncProducer(plan.target, security=security) as producer,
     ):
-        await source.topics([topic.name for topic in plan.moving])
+        await source.topics([topic.name for topic in plan.included_topics])
         if source.cluster_id != plan.source_cluster:
             problem = f"the plan is for Kafka cluster {plan.source_cluster}, but the source is"
             raise StoppedError("everything", f"{problem} {source.cluster_id}")

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from streambus_protocol import BatchHeader, Columns
 
 DIFFERENCES_MAX = 10
-_SECTION_FROM = 78  # where Kafka's records start in a batch (docs/formats/batch.md)
+_RECORDS_OFFSET = 78  # where Kafka's records start in a batch (docs/formats/batch.md)
 _FIELDS = ("timestamp", "key", "value", "headers")
 
 
@@ -39,7 +39,7 @@ class Record(NamedTuple):
     headers: Any
 
 
-class Piece(NamedTuple):
+class ComparableBatch(NamedTuple):
     """One record batch from the source or the copy, prepared for comparison.
 
     Attributes:
@@ -56,35 +56,35 @@ class Piece(NamedTuple):
     open: Callable[[], Columns]
 
 
-def piece_of_kafka(batch: bytes | memoryview) -> Piece:
+def wrap_source_batch(batch: bytes | memoryview) -> ComparableBatch:
     """Wrap a magic 2 batch fetched from Kafka.
 
     Raises:
         BatchError: Its checksum is wrong.
     """
     header = kafka.check_record_batch(batch)
-    facts = (header.attributes & 15, *header[6:9], header.base_offset, header.record_count)
-    return Piece(
-        repr(facts).encode(),
+    fields = (header.attributes & 15, *header[6:9], header.base_offset, header.record_count)
+    return ComparableBatch(
+        repr(fields).encode(),
         memoryview(batch)[kafka.RECORD_BATCH_HEADER_BYTES :],
         header.record_count,
         lambda: kafka.decode_record_batch(batch, verify=False),
     )
 
 
-def piece_of_copy(header: BatchHeader, batch: memoryview) -> Piece:
+def wrap_target_batch(header: BatchHeader, batch: memoryview) -> ComparableBatch:
     """Wrap a StreamBus batch whose checksum is already verified."""
-    facts: tuple[int, ...] = (-1,)
+    fields: tuple[int, ...] = (-1,)
     section = batch[:0]
     if header.magic == KAFKA_MAGIC:
         attributes = int.from_bytes(batch[72:74], "big") & 15
-        section = batch[_SECTION_FROM:]
-        facts = (
+        section = batch[_RECORDS_OFFSET:]
+        fields = (
             attributes, header.last_offset_delta, header.base_timestamp_ms,
             header.max_timestamp_ms, header.base_offset, header.record_count,
         )  # fmt: skip
-    return Piece(
-        repr(facts).encode(),
+    return ComparableBatch(
+        repr(fields).encode(),
         section,
         header.record_count,
         lambda: decode_columns(batch, verify=False),
@@ -111,11 +111,11 @@ class _Side:
         self.problem = problem
         self.other_compacts = other_compacts
         self.unexplained: dict[bytes | None, int] = {}  # key → offset that only this side has
-        self.pieces: deque[Piece] = deque()
+        self.pieces: deque[ComparableBatch] = deque()
         self.records: deque[Record] = deque()
         self.hash = xxh3_128()
 
-    def open_next(self, stop: int) -> None:
+    def decode_next(self, stop: int) -> None:
         """Decode the next batch into records."""
         self.records.extend(
             record for record in records_of(self.pieces.popleft().open()) if record.offset < stop
@@ -154,16 +154,16 @@ class Comparison:
         """The rolling hashes of source and copy, which are equal if all records match."""
         return self._source.hash.hexdigest(), self._copy.hash.hexdigest()
 
-    def add(self, source: Iterable[Piece], copy: Iterable[Piece]) -> None:
+    def add(self, source: Iterable[ComparableBatch], copy: Iterable[ComparableBatch]) -> None:
         """Add batches from the source and the copy, and compare as far as both have records."""
         self._source.pieces.extend(source)
         self._copy.pieces.extend(copy)
         ours, theirs = self._source, self._copy
         while (ours.pieces or ours.records) and (theirs.pieces or theirs.records):
-            if ours.records or theirs.records or not self._same_piece():
+            if ours.records or theirs.records or not self._match_raw_batches():
                 for side in (ours, theirs):
                     if not side.records:
-                        side.open_next(self._stop)
+                        side.decode_next(self._stop)
                 self._compare_records()
 
     def drain(self) -> None:
@@ -171,9 +171,9 @@ class Comparison:
         for side in (self._source, self._copy):
             while side.pieces or side.records:
                 if side.records:
-                    self._alone(side)
+                    self._handle_unmatched(side)
                 else:
-                    side.open_next(self._stop)
+                    side.decode_next(self._stop)
 
     def check_compacted(self) -> None:
         """Report missing records that compaction cannot explain: no later record has their key.
@@ -183,14 +183,14 @@ class Comparison:
         for side in (self._source, self._copy):
             for offset in side.unexplained.values():
                 self.compacted_count -= 1
-                self._differs(offset, f"{side.problem}, and no later record has its key")
+                self._add_difference(offset, f"{side.problem}, and no later record has its key")
 
     @property
     def waiting(self) -> tuple[int, int]:
         """The numbers of source batches and of copy batches that are not compared yet."""
         return len(self._source.pieces), len(self._copy.pieces)
 
-    def _same_piece(self) -> bool:
+    def _match_raw_batches(self) -> bool:
         """Compare the next batches by their bytes; return whether they were the same."""
         one, other = self._source.pieces[0], self._copy.pieces[0]
         if one.facts != other.facts or self._source.unexplained or self._copy.unexplained:
@@ -210,9 +210,9 @@ class Comparison:
         while ours and theirs:
             one, other = ours[0], theirs[0]
             if one.offset < other.offset:
-                self._alone(self._source)
+                self._handle_unmatched(self._source)
             elif other.offset < one.offset:
-                self._alone(self._copy)
+                self._handle_unmatched(self._copy)
             else:
                 ours.popleft(), theirs.popleft()
                 self._source.unexplained.pop(one.key, None)
@@ -222,17 +222,19 @@ class Comparison:
                 if one == other:
                     self.record_count += 1
                     continue
-                unlike = [
+                differing = [
                     name for name, a, b in zip(_FIELDS, one[1:], other[1:], strict=True) if a != b
                 ]
-                self._differs(one.offset, f"has another {' and '.join(unlike)} in the copy")
+                self._add_difference(
+                    one.offset, f"has another {' and '.join(differing)} in the copy"
+                )
 
-    def _alone(self, side: _Side) -> None:
+    def _handle_unmatched(self, side: _Side) -> None:
         record = side.records.popleft()
         if record.offset < self._start:
             return
         if not side.other_compacts:
-            self._differs(record.offset, side.problem)
+            self._add_difference(record.offset, side.problem)
             side.hash.update(_packed(record))
             return
         self.compacted_count += 1
@@ -241,7 +243,7 @@ class Comparison:
         else:
             side.unexplained[record.key] = record.offset
 
-    def _differs(self, offset: int, problem: str) -> None:
+    def _add_difference(self, offset: int, problem: str) -> None:
         self.difference_count += 1
         if len(self.differences) < DIFFERENCES_MAX:
             self.differences.append(Difference(offset, problem))

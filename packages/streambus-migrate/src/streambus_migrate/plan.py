@@ -53,16 +53,16 @@ class PlannedTopic:
     settings: dict[str, Value] = field(default_factory=dict)
 
     @property
-    def places(self) -> list[TopicPartition]:
+    def topic_partitions(self) -> list[TopicPartition]:
         """The topic's partitions."""
         return [TopicPartition(self.name, number) for number in range(self.partitions)]
 
     @property
-    def compacts(self) -> bool:
+    def is_compacted(self) -> bool:
         """Whether the topic is compacted."""
         return "compact" in str(self.settings.get("cleanup_policy"))
 
-    def change(self, found: MetadataResponseTopic | None) -> str:
+    def describe_change(self, found: MetadataResponseTopic | None) -> str:
         """Describe how the Kafka topic has changed since planning; empty if it is unchanged."""
         if found is None:
             return "it was deleted in the source, or the caller may no longer see it"
@@ -99,7 +99,7 @@ class Plan:
     groups_staying: tuple[str, ...] = ()
 
     @property
-    def moving(self) -> tuple[PlannedTopic, ...]:
+    def included_topics(self) -> tuple[PlannedTopic, ...]:
         """The topics to migrate."""
         return tuple(topic for topic in self.topics if topic.moves)
 
@@ -107,17 +107,17 @@ class Plan:
         """Return the ``imported_from`` value, which identifies the Kafka topic behind a copy."""
         return f"kafka:{self.source_cluster}/{topic.id}"
 
-    def chosen(self, names: list[str]) -> tuple[PlannedTopic, ...]:
+    def select_topics(self, names: list[str]) -> tuple[PlannedTopic, ...]:
         """Return the named topics, or by default all topics to migrate.
 
         Raises:
             PlanError: A topic is not in the plan, or is excluded.
         """
-        moving = {topic.name: topic for topic in self.moving}
+        included = {topic.name: topic for topic in self.included_topics}
         for name in names:
-            if name not in moving:
+            if name not in included:
                 raise PlanError(f"topic {name!r} is not migrated by this plan")
-        return tuple(moving[name] for name in names) if names else self.moving
+        return tuple(included[name] for name in names) if names else self.included_topics
 
 
 def encode_plan(plan: Plan) -> str:
@@ -149,16 +149,16 @@ def decode_plan(path: str, content: str) -> Plan:
         PlanError: The text is not a valid plan, or is from a later version.
     """
     try:
-        given = parse_toml(content, path)
-        if given.pop("format", None) != FORMAT:
+        document = parse_toml(content, path)
+        if document.pop("format", None) != FORMAT:
             raise PlanError(f"{path}: is not a plan that this version can read; plan again")
-        _check_table(given, Plan, path)
-        for number, topic in enumerate(given.get("topics", ()), 1):
+        _check_table(document, Plan, path)
+        for number, topic in enumerate(document.get("topics", ()), 1):
             _check_table(topic, PlannedTopic, f"{path}: topic {topic.get('name', number)!r}")
-        topics = tuple(PlannedTopic(**topic) for topic in given.pop("topics", ()))
-        staying = tuple(given.pop("groups_staying", ()))
-        groups = tuple(group for group in given.pop("groups", ()) if group not in staying)
-        return Plan(topics=topics, groups=groups, groups_staying=staying, **given)
+        topics = tuple(PlannedTopic(**topic) for topic in document.pop("topics", ()))
+        staying = tuple(document.pop("groups_staying", ()))
+        groups = tuple(group for group in document.pop("groups", ()) if group not in staying)
+        return Plan(topics=topics, groups=groups, groups_staying=staying, **document)
     except InputError as error:
         raise PlanError(f"{path}: {error.problem}") from error
 

@@ -14,7 +14,12 @@ from streambus_migrate.config.topic_keys import MESSAGE_BYTES_MAX, TOPIC
 from streambus_migrate.errors import SourceRefusalError, SourceTooOldError
 from streambus_migrate.plan import Plan, PlannedTopic
 from streambus_migrate.source.groups import list_groups
-from streambus_migrate.source.inventory import LATEST, offsets_at, settings_of, sizes_of
+from streambus_migrate.source.inventory import (
+    LATEST,
+    fetch_partition_sizes,
+    fetch_topic_configs,
+    list_offsets,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -23,8 +28,8 @@ if TYPE_CHECKING:
     from streambus_migrate.source.cluster import KafkaCluster
     from streambus_protocol.kafka.messages.metadata import MetadataResponseTopic
 
-_OF_KAFKA = "is internal to Kafka; groups and transactions are migrated separately"
-_NOT_CHOSEN = "was not selected"
+_REASON_INTERNAL = "is internal to Kafka; groups and transactions are migrated separately"
+_REASON_NOT_SELECTED = "was not selected"
 
 
 async def make_plan(
@@ -33,7 +38,7 @@ async def make_plan(
     config: str,
     target: str,
     patterns: Sequence[str],
-    watch_s: float,
+    sample_s: float,
 ) -> Plan:
     """Plan a migration.
 
@@ -43,27 +48,27 @@ async def make_plan(
         config: The client properties file used to connect to Kafka; empty for none.
         target: Addresses of StreamBus.
         patterns: Topics to migrate, with the wildcards ``*`` and ``?``; empty for all topics.
-        watch_s: How long to measure the topics' write rates; 0 skips the measurement.
+        sample_s: How long to measure the topics' write rates; 0 skips the measurement.
 
     Raises:
         SourceError: The cluster does not respond, or rejects a request.
     """
     known = await source.topics()
-    settings = await settings_of(source, known)
+    settings = await fetch_topic_configs(source, known)
     try:
-        sizes = await sizes_of(source)
+        sizes = await fetch_partition_sizes(source)
     except (SourceRefusalError, SourceTooOldError):
         sizes = {}  # sizes are needed only for estimates
-    rates = await _rates(source, known, watch_s)
+    rates = await _measure_rates(source, known, sample_s)
     topics = []
     for name, found in sorted(known.items()):
         count = len(found.partitions)
-        converted, lost = planned_settings(name, settings[name])
-        moves, reason = True, "; ".join(lost)
+        converted, unsupported = convert_topic_settings(name, settings[name])
+        moves, reason = True, "; ".join(unsupported)
         if found.is_internal or name.startswith("__"):
-            moves, reason = False, _OF_KAFKA
+            moves, reason = False, _REASON_INTERNAL
         elif patterns and not any(fnmatch.fnmatchcase(name, each) for each in patterns):
-            moves, reason = False, _NOT_CHOSEN
+            moves, reason = False, _REASON_NOT_SELECTED
         size_bytes = sum(sizes.get((name, number), 0) for number in range(count))
         topics.append(
             PlannedTopic(
@@ -81,35 +86,39 @@ async def make_plan(
     return Plan(brokers, config, source.cluster_id, target, tuple(topics), groups)
 
 
-async def _rates(
-    source: KafkaCluster, topics: Mapping[str, MetadataResponseTopic], watch_s: float
+async def _measure_rates(
+    source: KafkaCluster, topics: Mapping[str, MetadataResponseTopic], sample_s: float
 ) -> dict[str, int]:
     """Each topic's records per second, rounded up; idle topics are omitted."""
-    places = [(name, one.partition_index) for name in topics for one in topics[name].partitions]
-    if not watch_s or not places:
+    partitions = [(name, one.partition_index) for name in topics for one in topics[name].partitions]
+    if not sample_s or not partitions:
         return {}
-    before = await offsets_at(source, places, LATEST)
-    await asyncio.sleep(watch_s)
-    grown: Counter[str] = Counter()
-    for (name, number), end in (await offsets_at(source, places, LATEST)).items():
-        grown[name] += end - before[name, number]
-    return {name: math.ceil(count / watch_s) for name, count in grown.items() if count > 0}
+    before = await list_offsets(source, partitions, LATEST)
+    await asyncio.sleep(sample_s)
+    appended: Counter[str] = Counter()
+    for (name, number), end in (await list_offsets(source, partitions, LATEST)).items():
+        appended[name] += end - before[name, number]
+    return {name: math.ceil(count / sample_s) for name, count in appended.items() if count > 0}
 
 
-def planned_settings(name: str, given: dict[str, str]) -> tuple[dict[str, Value], list[str]]:
+def convert_topic_settings(name: str, config: dict[str, str]) -> tuple[dict[str, Value], list[str]]:
     """Convert a topic's explicit settings; list those without a counterpart. Pure.
 
     Omitting a setting would apply the target's default. To avoid that, a retention or size limit
     beyond StreamBus's range is clamped to the nearest supported value.
     """
-    if given.get("cleanup.policy") == "":  # Kafka neither deletes nor compacts such a topic
-        given = given | {"cleanup.policy": "delete", "retention.ms": "-1", "retention.bytes": "-1"}
-    if given.get("retention.bytes", "").startswith("-"):
-        given = given | {"retention.bytes": "-1"}
-    entries = tuple(Entry(0, key, value) for key, value in sorted(given.items()))
+    if config.get("cleanup.policy") == "":  # Kafka neither deletes nor compacts such a topic
+        config = config | {
+            "cleanup.policy": "delete",
+            "retention.ms": "-1",
+            "retention.bytes": "-1",
+        }
+    if config.get("retention.bytes", "").startswith("-"):
+        config = config | {"retention.bytes": "-1"}
+    entries = tuple(Entry(0, key, value) for key, value in sorted(config.items()))
     conversion = convert(Section(name, "topic", entries), TOPIC)
-    lost = [f"{each.key}: {each.reason}" for each in conversion.findings if each.fate.lost]
+    unsupported = [f"{each.key}: {each.reason}" for each in conversion.findings if each.fate.lost]
     settings = dict(conversion.settings)
-    if int(given.get("max.message.bytes") or 0) > MESSAGE_BYTES_MAX:
+    if int(config.get("max.message.bytes") or 0) > MESSAGE_BYTES_MAX:
         settings["max_message_bytes"] = MESSAGE_BYTES_MAX
-    return settings, lost
+    return settings, unsupported

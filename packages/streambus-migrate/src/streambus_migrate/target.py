@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from streambus_protocol import BatchHeader
 
 
-class State(StrEnum):
+class MigrationState(StrEnum):
     """The migration state of a topic on the target, as recorded in the topic's settings."""
 
     MISSING = "not created"
@@ -28,28 +28,30 @@ class State(StrEnum):
     FOREIGN = "another topic"
 
     @property
-    def obstacle(self) -> str:
+    def blocker(self) -> str:
         """Why a topic in this state cannot import from Kafka; empty if it can."""
         return _BLOCKERS.get(self, "")
 
 
 _BLOCKERS = {
-    State.MISSING: "it is not on the target: `migrate topics` creates it",
-    State.SWITCHED: "it was cut over",
-    State.ROLLED_BACK: (
+    MigrationState.MISSING: "it is not on the target: `migrate topics` creates it",
+    MigrationState.SWITCHED: "it was cut over",
+    MigrationState.ROLLED_BACK: (
         "a rollback has left different offsets or timestamps in Kafka: let `migrate rollback` "
         "finish, and delete the topic on the target before it is copied again"
     ),
-    State.FOREIGN: "the target's topic of this name is not a copy of this Kafka topic",
+    MigrationState.FOREIGN: "the target's topic of this name is not a copy of this Kafka topic",
 }
 
 
-def rolled_back(provenance: str) -> str:
+def rollback_marker(provenance: str) -> str:
     """Return the ``imported_from`` value that marks a topic as rolled back."""
     return f"rollback:{provenance}"
 
 
-async def state_of(admin: AsyncAdmin, plan: Plan, topic: PlannedTopic) -> State:
+async def fetch_migration_state(
+    admin: AsyncAdmin, plan: Plan, topic: PlannedTopic
+) -> MigrationState:
     """Determine a target topic's migration state from the origin recorded in its settings.
 
     Raises:
@@ -58,15 +60,19 @@ async def state_of(admin: AsyncAdmin, plan: Plan, topic: PlannedTopic) -> State:
     try:
         config = (await admin.describe_topic(topic.name)).config
     except TopicNotFoundError:
-        return State.MISSING
+        return MigrationState.MISSING
     origin, planned = config.get("imported_from"), plan.provenance(topic)
     if origin != planned:
-        return State.ROLLED_BACK if origin == rolled_back(planned) else State.FOREIGN
-    return State.COPYING if config.get("importing") == "true" else State.SWITCHED
+        return (
+            MigrationState.ROLLED_BACK
+            if origin == rollback_marker(planned)
+            else MigrationState.FOREIGN
+        )
+    return MigrationState.COPYING if config.get("importing") == "true" else MigrationState.SWITCHED
 
 
 async def read_batches(
-    importer: AsyncImporter, where: TopicPartition, start: int, stop: int, bytes_max: int = 8 << 20
+    importer: AsyncImporter, tp: TopicPartition, start: int, stop: int, bytes_max: int = 8 << 20
 ) -> AsyncIterator[tuple[list[tuple[BatchHeader, memoryview]], int]]:
     """Read the committed batches between two offsets; yield (batches, next offset) per fetch.
 
@@ -77,7 +83,7 @@ async def read_batches(
         BatchError: A batch is corrupt.
     """
     while start < stop:
-        found = await importer.read(where, start, bytes_max=bytes_max)
+        found = await importer.read(tp, start, bytes_max=bytes_max)
         if found.next_offset <= start:
             return
         batches = []
@@ -100,7 +106,7 @@ def target_security() -> Security | None:
     return Security.chosen()
 
 
-async def create_copy(admin: AsyncAdmin, plan: Plan, topic: PlannedTopic) -> str:
+async def create_target_topic(admin: AsyncAdmin, plan: Plan, topic: PlannedTopic) -> str:
     """Create the target topic, or add partitions to match the source.
 
     Returns:
@@ -118,11 +124,11 @@ async def create_copy(admin: AsyncAdmin, plan: Plan, topic: PlannedTopic) -> str
         await admin.create_topic(topic.name, partitions=topic.partitions, config=config)
         return "created"
     known = found.config.get("imported_from", "")
-    if known == rolled_back(origin):
-        raise StoppedError(topic.name, State.ROLLED_BACK.obstacle)
+    if known == rollback_marker(origin):
+        raise StoppedError(topic.name, MigrationState.ROLLED_BACK.blocker)
     if known != origin:
-        whose = f"is a copy of {known}" if known else "was not made by a migration"
-        raise StoppedError(topic.name, f"the target has a topic of this name, which {whose}")
+        description = f"is a copy of {known}" if known else "was not made by a migration"
+        raise StoppedError(topic.name, f"the target has a topic of this name, which {description}")
     missing = topic.partitions - len(found.partitions)
     if missing > 0:
         await admin.alter_topic(topic.name, partitions=topic.partitions)

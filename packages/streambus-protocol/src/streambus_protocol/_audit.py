@@ -23,8 +23,8 @@ AUDIT_START = "0" * 64
 """The initial hash of the chain."""
 FORGOTTEN = "forgotten"
 """The audit event logged when old files are deleted; it names the oldest retained entry."""
-_SEAL = b',"hash":"'
-_SEAL_BYTES = len(_SEAL) + 64 + len(b'"}')
+_HASH_PREFIX = b',"hash":"'
+_HASH_FIELD_BYTES = len(_HASH_PREFIX) + 64 + len(b'"}')
 
 
 def seal_entry(entry: Mapping[str, Any], before: str) -> tuple[bytes, str]:
@@ -35,8 +35,8 @@ def seal_entry(entry: Mapping[str, Any], before: str) -> tuple[bytes, str]:
         before: The hash of the previous entry.
     """
     body = json.dumps(entry, separators=(",", ":"), default=repr).encode()[:-1]
-    seal = sha256(before.encode() + body).hexdigest()
-    return b'%b%b%b"}\n' % (body, _SEAL, seal.encode()), seal
+    digest = sha256(before.encode() + body).hexdigest()
+    return b'%b%b%b"}\n' % (body, _HASH_PREFIX, digest.encode()), digest
 
 
 class AuditReader:
@@ -52,54 +52,54 @@ class AuditReader:
         self.number = 0
         self.seal = ""
         self.problems: list[str] = []
-        self._kept_from = 1
+        self._first_retained = 1
         self._first = 0
-        self._seals: dict[int, str] = {}
-        self._heads: dict[int, str] = {}
+        self._found_hashes: dict[int, str] = {}
+        self._expected_hashes: dict[int, str] = {}
 
     def expect(self, head: AuditHead) -> None:
         """Register an entry number and hash that `finish` must find in the log."""
-        self._heads[head.number] = head.seal
+        self._expected_hashes[head.number] = head.seal
 
     def read(self, lines: bytes) -> Iterator[dict[str, Any]]:
         """Yield the entries of complete lines, ignoring an unterminated last line."""
         for line in lines.splitlines(keepends=True):
             if line.endswith(b"\n"):
-                entry = self._take(line[:-1])
+                entry = self._read_line(line[:-1])
                 if entry is not None:
                     yield entry
 
-    def _take(self, line: bytes) -> dict[str, Any] | None:
-        body, seal = line[:-_SEAL_BYTES], line[-_SEAL_BYTES:]
+    def _read_line(self, line: bytes) -> dict[str, Any] | None:
+        body, hash_field = line[:-_HASH_FIELD_BYTES], line[-_HASH_FIELD_BYTES:]
         try:
             entry = json.loads(line)
             number = int(entry["number"])
-            if not seal.startswith(_SEAL):
+            if not hash_field.startswith(_HASH_PREFIX):
                 raise ValueError("the line does not end with a hash")
         except (ValueError, KeyError, TypeError, OverflowError, RecursionError):
             self.problems.append(f"the line after entry {self.number} is not a valid entry")
             return None
-        found = seal[len(_SEAL) : -2].decode("ascii", "replace")
-        before = self.seal or str(entry.get("follows", ""))
-        self._check_place(number)
+        found = hash_field[len(_HASH_PREFIX) : -2].decode("ascii", "replace")
+        previous_hash = self.seal or str(entry.get("follows", ""))
+        self._check_sequence(number)
         in_order = number == self.number + 1 or not self.seal
-        if in_order and sha256(before.encode() + body).hexdigest() != found:
+        if in_order and sha256(previous_hash.encode() + body).hexdigest() != found:
             self.problems.append(f"entry {number} was changed, or the entry before it was")
         if not self._first:
             self._first = number
         if entry.get("event") == FORGOTTEN:
-            self._kept_from = max(self._kept_from, int(entry.get("kept_from", 1)))
+            self._first_retained = max(self._first_retained, int(entry.get("kept_from", 1)))
         if entry.get("event") == "missing" and not entry.get("new_directory"):
             self.problems.append(
                 f"the log was cut or replaced before entry {number}: the cluster recorded a "
                 f"different entry {entry.get('known')}"
             )
-        if number in self._heads:
-            self._seals[number] = found
+        if number in self._expected_hashes:
+            self._found_hashes[number] = found
         self.number, self.seal = number, found
         return dict(entry)
 
-    def _check_place(self, number: int) -> None:
+    def _check_sequence(self, number: int) -> None:
         if not self.seal or number == self.number + 1:
             return
         if number <= self.number:
@@ -110,13 +110,13 @@ class AuditReader:
     def finish(self) -> list[str]:
         """Return all problems, once all lines were read."""
         problems = list(self.problems)
-        if self._first > self._kept_from:
-            problems.append(f"entries {self._kept_from} to {self._first - 1} are missing")
-        for number, seal in sorted(self._heads.items()):
+        if self._first > self._first_retained:
+            problems.append(f"entries {self._first_retained} to {self._first - 1} are missing")
+        for number, digest in sorted(self._expected_hashes.items()):
             if number > self.number:
                 problems.append(
                     f"entries {self.number + 1} to {number} are missing: the cluster knows of them"
                 )
-            elif number >= self._first and self._seals.get(number) != seal:
+            elif number >= self._first and self._found_hashes.get(number) != digest:
                 problems.append(f"entry {number} differs from the entry that the cluster recorded")
         return problems

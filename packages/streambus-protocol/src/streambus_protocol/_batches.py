@@ -11,11 +11,11 @@ from typing import TYPE_CHECKING
 
 from xxhash import xxh3_64_intdigest
 
-from streambus_protocol._records.columns import Columns, decode_native_columns, fit_columns
+from streambus_protocol._records.columns import Columns, decode_native_columns, fits_native_format
 from streambus_protocol._records.compression import DECOMPRESSED_BYTES_MAX, compress
 from streambus_protocol._records.header import (
     BATCH_HEADER_BYTES,
-    CHECKED_HEADER,
+    CHECKSUMMED_HEADER,
     HEADER,
     KAFKA_MAGIC,
     LOG_APPEND_TIME,
@@ -55,9 +55,9 @@ def decode_columns(
     """
     header = check_batch(batch) if verify else read_batch_header(batch)
     if header.magic == KAFKA_MAGIC:
-        from streambus_protocol.kafka._stored import open_stored
+        from streambus_protocol.kafka._stored import decode_stored
 
-        return open_stored(header, batch, decompressed_bytes_max)
+        return decode_stored(header, batch, decompressed_bytes_max)
     return decode_native_columns(header, batch, decompressed_bytes_max)
 
 
@@ -89,22 +89,22 @@ def thin_batch(columns: Columns, kept: Sequence[bool]) -> bytes:
     if not header.flags & LOG_APPEND_TIME:
         largest_ms = header.base_timestamp_ms + (max(deltas) if deltas is not None else 0)
         max_timestamp_ms = max(-(2**63), min(largest_ms, 2**63 - 1))  # a producer may send any sum
-    if header.magic == KAFKA_MAGIC and not fit_columns(deltas, flat_headers):
-        from streambus_protocol.kafka._stored import store_columns
+    if header.magic == KAFKA_MAGIC and not fits_native_format(deltas, flat_headers):
+        from streambus_protocol.kafka._stored import encode_stored
 
-        left = header._replace(record_count=len(values), max_timestamp_ms=max_timestamp_ms)
-        return store_columns(Columns(left, values, keys, deltas, flat_headers, offset_deltas))
-    plain = pack_value([values, keys, deltas, flat_headers, offset_deltas])
-    payload = compress(header.codec, plain)
-    checked = (
-        CHECKED_HEADER.pack(
+        compacted = header._replace(record_count=len(values), max_timestamp_ms=max_timestamp_ms)
+        return encode_stored(Columns(compacted, values, keys, deltas, flat_headers, offset_deltas))
+    uncompressed = pack_value([values, keys, deltas, flat_headers, offset_deltas])
+    payload = compress(header.codec, uncompressed)
+    checksummed = (
+        CHECKSUMMED_HEADER.pack(
             BATCH_HEADER_BYTES + len(payload),
             MAGIC,  # also for Kafka's records: the remaining ones become columns
             header.codec,
             header.flags | THINNED,
             len(values),
             header.last_offset_delta,
-            len(plain),
+            len(uncompressed),
             header.base_timestamp_ms,
             max_timestamp_ms,
             header.producer_id,
@@ -114,8 +114,8 @@ def thin_batch(columns: Columns, kept: Sequence[bool]) -> bytes:
         )
         + payload
     )
-    digest = xxh3_64_intdigest(checked)
-    return PREFIX.pack(header.base_offset, header.leader_epoch, digest) + checked
+    digest = xxh3_64_intdigest(checksummed)
+    return PREFIX.pack(header.base_offset, header.leader_epoch, digest) + checksummed
 
 
 def set_append_time(data: bytes, timestamp_ms: int) -> bytes:
@@ -169,8 +169,8 @@ def detach_batch(data: bytes | memoryview, *, was_transactional: bool = False) -
 def _with_header(header: BatchHeader, payload: bytes | memoryview) -> bytes:
     """Put a changed header before its payload, and recompute the checksums."""
     if header.magic == KAFKA_MAGIC:
-        from streambus_protocol.kafka._stored import seal_again
+        from streambus_protocol.kafka._stored import update_kafka_crc
 
-        payload = seal_again(header, payload)
-    checked = CHECKED_HEADER.pack(*header[3:]) + payload
-    return PREFIX.pack(header[0], header[1], xxh3_64_intdigest(checked)) + checked
+        payload = update_kafka_crc(header, payload)
+    checksummed = CHECKSUMMED_HEADER.pack(*header[3:]) + payload
+    return PREFIX.pack(header[0], header[1], xxh3_64_intdigest(checksummed)) + checksummed

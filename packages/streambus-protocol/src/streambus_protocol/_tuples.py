@@ -23,9 +23,9 @@ def _template(count: int) -> Any:
 
 
 def _constructor(name: str, fields: tuple[str, ...], defaults: tuple[Any, ...]) -> FunctionType:
-    lent = _template(len(fields)).__new__
-    code = lent.__code__.replace(co_varnames=("_cls", *fields), co_qualname=f"{name}.__new__")
-    return FunctionType(code, lent.__globals__, "__new__", defaults or None)
+    template = _template(len(fields)).__new__
+    code = template.__code__.replace(co_varnames=("_cls", *fields), co_qualname=f"{name}.__new__")
+    return FunctionType(code, template.__globals__, "__new__", defaults or None)
 
 
 def _replace(self: Any, /, **changes: Any) -> Any:
@@ -41,14 +41,14 @@ def _asdict(self: Any) -> dict[str, Any]:
     return dict(zip(self._fields, self, strict=True))
 
 
-def _show(self: Any) -> str:
+def _repr(self: Any) -> str:
     values = ", ".join(f"{name}={value!r}" for name, value in _asdict(self).items())
     return f"{type(self).__name__}({values})"
 
 
-_SHARED = {
+_COMMON_MEMBERS = {
     "__slots__": (),
-    "__repr__": _show,
+    "__repr__": _repr,
     "__getnewargs__": _template(0).__getnewargs__,
     "__replace__": _replace,
     "_replace": _replace,
@@ -56,7 +56,7 @@ _SHARED = {
 }
 
 
-class _Declaring(type):
+class _NamedTupleMeta(type):
     """The metaclass that turns a `NamedTuple` declaration into a plain subclass of `tuple`."""
 
     def __new__(cls, name: str, bases: tuple[type, ...], body: dict[str, Any]) -> Any:
@@ -64,27 +64,27 @@ class _Declaring(type):
             return super().__new__(cls, name, bases, body)
         if len(bases) > 1 or "__new__" in body:
             raise TypeError(f"{name}: a NamedTuple may have neither other bases nor a constructor")
-        made: Any = type(name, (tuple,), _SHARED | body)
-        fields = tuple(made.__annotations__)
+        tuple_class: Any = type(name, (tuple,), _COMMON_MEMBERS | body)
+        fields = tuple(tuple_class.__annotations__)
         defaults = {field: body[field] for field in fields if field in body}
         if tuple(defaults) != fields[len(fields) - len(defaults) :]:
             raise TypeError(f"{name}: fields with a default must come last")
-        lent = vars(_template(len(fields)))
-        for field, getter in zip(fields, lent["_fields"], strict=True):
-            setattr(made, field, lent[getter])
-        made.__new__ = staticmethod(_constructor(name, fields, tuple(defaults.values())))
-        made._make = lent["_make"]
-        made._fields = fields
-        made.__match_args__ = fields  # type: ignore[misc]  # mypy takes it for a constant
-        made._field_defaults = defaults
-        return made
+        template = vars(_template(len(fields)))
+        for field, getter in zip(fields, template["_fields"], strict=True):
+            setattr(tuple_class, field, template[getter])
+        tuple_class.__new__ = staticmethod(_constructor(name, fields, tuple(defaults.values())))
+        tuple_class._make = template["_make"]
+        tuple_class._fields = fields
+        tuple_class.__match_args__ = fields  # type: ignore[misc]  # mypy takes it for a constant
+        tuple_class._field_defaults = defaults
+        return tuple_class
 
 
 if TYPE_CHECKING:
     from typing import NamedTuple
 else:
 
-    class NamedTuple(metaclass=_Declaring):
+    class NamedTuple(metaclass=_NamedTupleMeta):
         """The base of every message: `typing.NamedTuple` without generics, and quick to import.
 
         A subclass is a plain `tuple` with a named field for each annotation. It has `_fields`,

@@ -20,7 +20,7 @@ BytesLike: TypeAlias = bytes | bytearray | memoryview
 """The types that a command may have."""
 
 
-def take_command(command: object) -> bytes:
+def validate_command(command: object) -> bytes:
     """Return a command as ``bytes``; a buffer that the caller could change is copied.
 
     Raises:
@@ -33,15 +33,15 @@ def take_command(command: object) -> bytes:
     raise InvalidTypeError(f"a command must be bytes, not {kind}{hint}")
 
 
-def take_commands(commands: Iterable[object]) -> list[bytes]:
-    """Validate each command with :func:`take_command`, and return them as a new list."""
-    taken = list(commands)
-    if set(map(type, taken)) <= {bytes}:
-        return taken  # type: ignore[return-value]  # all of them are bytes
-    return list(map(take_command, taken))
+def validate_commands(commands: Iterable[object]) -> list[bytes]:
+    """Validate each command with :func:`validate_command`, and return them as a new list."""
+    items = list(commands)
+    if set(map(type, items)) <= {bytes}:
+        return items  # type: ignore[return-value]  # all of them are bytes
+    return list(map(validate_command, items))
 
 
-def take_number(name: str, value: object, low: int, high: int = NUMBER_MAX) -> int:
+def validate_int(name: str, value: object, low: int, high: int = NUMBER_MAX) -> int:
     """Return a whole number of any integer type as ``int``.
 
     Raises:
@@ -56,9 +56,9 @@ def take_number(name: str, value: object, low: int, high: int = NUMBER_MAX) -> i
     return number
 
 
-def take_node(value: object) -> NodeId:
-    """Validate and return a node id; raise the same errors as :func:`take_number`."""
-    return NodeId(take_number("a node id", value, 1))
+def validate_node_id(value: object) -> NodeId:
+    """Validate and return a node id; raise the same errors as :func:`validate_int`."""
+    return NodeId(validate_int("a node id", value, 1))
 
 
 def check_setting(name: str, value: object, low: int, high: int = NUMBER_MAX) -> None:
@@ -82,7 +82,7 @@ def check_text(name: str, value: object, characters_max: int) -> None:
         raise ConfigError(f"{name} is {value!r:.60}; it must be {limit}")
 
 
-def take_address(value: object) -> tuple[str, int]:
+def validate_address(value: object) -> tuple[str, int]:
     """Return a pair of host and port.
 
     Raises:
@@ -95,7 +95,7 @@ def take_address(value: object) -> tuple[str, int]:
     raise ConfigError(f"address must be (host, port), e.g. ('10.0.0.1', 9000), not {value!r:.60}")
 
 
-def check_part(name: str, part: object, protocol: type) -> None:
+def check_implements(name: str, part: object, protocol: type) -> None:
     """Check that an application object implements every method of its protocol.
 
     Without this check, a missing method would make the first command fail on all nodes at once.

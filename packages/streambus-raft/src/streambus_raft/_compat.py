@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 _Tuple = TypeVar("_Tuple", bound=type[tuple[Any, ...]])
 
 
-def also_dataclass(kind: _Tuple) -> _Tuple:
+def dataclass_compatible(kind: _Tuple) -> _Tuple:
     """Let ``dataclasses.asdict``, ``astuple``, ``fields`` and ``replace`` accept a named tuple."""
     fields = list(kind.__annotations__.items())
     model = dataclasses.make_dataclass(kind.__name__, fields, init=False, repr=False, eq=False)
@@ -17,7 +17,7 @@ def also_dataclass(kind: _Tuple) -> _Tuple:
     return kind
 
 
-def without_entries_unreadable(kind: Any) -> None:
+def default_entries_unreadable(kind: Any) -> None:
     """Make the ``entries_unreadable`` field of `ServerMetrics` optional, with a default of 0."""
     name, build = "entries_unreadable", kind.__new__
     position = kind._fields.index(name)

@@ -89,12 +89,12 @@ async def run_blocking(call: Callable[..., T], *args: Any) -> T:
     """
     loop = _asyncio_loop()
     if loop is not None and _ANYIO_ON_ASYNCIO not in sys.modules:
-        return await _to_its_end(loop.run_in_executor(None, call, *args))
+        return await _await_shielded(loop.run_in_executor(None, call, *args))
     with anyio.CancelScope(shield=True):  # blocks anyio cancellation, but not ``Task.cancel``
         if loop is None:
             result = await anyio.to_thread.run_sync(call, *args)
         else:
-            result = await _to_its_end(loop.run_in_executor(None, call, *args))
+            result = await _await_shielded(loop.run_in_executor(None, call, *args))
     return result
 
 
@@ -105,7 +105,7 @@ def _asyncio_loop() -> asyncio.AbstractEventLoop | None:
         return None
 
 
-async def _to_its_end(future: asyncio.Future[T]) -> T:
+async def _await_shielded(future: asyncio.Future[T]) -> T:
     """Await a future, and defer cancellation until the future completes."""
     cancelled: asyncio.CancelledError | None = None
     while not future.done():
@@ -121,7 +121,7 @@ async def _to_its_end(future: asyncio.Future[T]) -> T:
 class _AsyncioTasks(asyncio.TaskGroup):
     def __init__(self) -> None:
         super().__init__()
-        self._begun: set[asyncio.Task[None]] = set()
+        self._started_tasks: set[asyncio.Task[None]] = set()
         self._is_cancelled = False
 
     async def __aexit__(self, kind: Any, error: Any, trace: Any) -> None:
@@ -130,14 +130,14 @@ class _AsyncioTasks(asyncio.TaskGroup):
 
     def start_soon(self, work: Callable[..., Coroutine[Any, Any, None]], *args: Any) -> None:
         task = self.create_task(work(*args))
-        self._begun.add(task)
-        task.add_done_callback(self._begun.discard)
+        self._started_tasks.add(task)
+        task.add_done_callback(self._started_tasks.discard)
         if self._is_cancelled:
             task.cancel()
 
     def cancel(self) -> None:
         self._is_cancelled = True
-        for task in self._begun:
+        for task in self._started_tasks:
             task.cancel()
 
 

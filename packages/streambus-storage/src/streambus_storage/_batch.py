@@ -114,11 +114,11 @@ class WriteBatch(Prefixable["WriteBatch"]):
         """
         if not isinstance(other, WriteBatch):
             raise InvalidTypeError(f"a batch must be a WriteBatch, not {type(other).__name__}")
-        before, own = len(self), self._prefix
-        keys, values = [prefixed_key(own, key) for key in other.keys], list(other.values)
+        before, prefix = len(self), self._prefix
+        keys, values = [prefixed_key(prefix, key) for key in other.keys], list(other.values)
         ranges = [
-            (before + place, *prefixed_bounds(own, start, stop, None))
-            for place, start, stop in other.ranges
+            (before + position, *prefixed_bounds(prefix, start, stop, None))
+            for position, start, stop in other.ranges
         ]
         self.keys += keys
         self.values += values

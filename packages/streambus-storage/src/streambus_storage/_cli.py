@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 OK, FAILED, NOT_FOUND, CHECK_FAILED, INTERRUPTED = 0, 1, 5, 8, 130
 
-ALONE = "python -m streambus_storage"
+STANDALONE_PROGRAM = "python -m streambus_storage"
 
 
 class _Parser(argparse.ArgumentParser):
@@ -35,7 +35,7 @@ class _Parser(argparse.ArgumentParser):
         return super().format_help().replace("usage: ", "Usage: ", 1)
 
 
-def build_parser(program: str = ALONE) -> argparse.ArgumentParser:
+def build_parser(program: str = STANDALONE_PROGRAM) -> argparse.ArgumentParser:
     """Build the argument parser; ``program`` is the command name shown in the help."""
     parser = _Parser(prog=program, description="Inspect a tree without modifying it, or repair it.")
     actions = parser.add_subparsers(
@@ -78,10 +78,10 @@ def _count(text: str) -> int:
     return int(text)
 
 
-def main(arguments: Sequence[str] | None = None, *, program: str = ALONE) -> int:
+def main(arguments: Sequence[str] | None = None, *, program: str = STANDALONE_PROGRAM) -> int:
     """Run the command line; return the exit code."""
-    given = build_parser(program).parse_args(arguments)
-    return _run(**vars(given))
+    parsed = build_parser(program).parse_args(arguments)
+    return _run(**vars(parsed))
 
 
 def run_arguments(arguments: Sequence[str]) -> int:
@@ -123,7 +123,7 @@ def _verify(tree: LSMTree, output: str) -> int:
     torn = [tail._asdict() for tail in tree.recovery.torn]
     problems = [problem._asdict() for problem in report.problems]
     if output != "table":
-        shown = {
+        document = {
             "tables": report.tables,
             "blocks": report.blocks,
             "entries": report.entries,
@@ -132,7 +132,7 @@ def _verify(tree: LSMTree, output: str) -> int:
             "torn": torn,
             "problems": problems,
         }
-        print(json.dumps(shown))
+        print(json.dumps(document))
     else:
         print(
             f"{report.tables} tables, {report.blocks} blocks, {report.entries} entries, "
@@ -152,17 +152,17 @@ def _verify(tree: LSMTree, output: str) -> int:
 def _dump(
     tree: LSMTree, output: str, *, prefix: str, limit: int | None, reverse: bool, keys: bool
 ) -> int:
-    wanted = prefix.encode("utf-8", "surrogateescape")
-    rows = _rows(tree, output, wanted, limit, reverse=reverse, keys=keys)
+    prefix_bytes = prefix.encode("utf-8", "surrogateescape")
+    rows = _rows(tree, output, prefix_bytes, limit, reverse=reverse, keys=keys)
     if output != "json":
         for row in rows:
             print(row)
         return OK
-    before = "["
+    separator = "["
     for row in rows:  # one at a time: a tree may be larger than the memory
-        print(f"{before}\n {row}", end="")
-        before = ","
-    print("[]" if before == "[" else "\n]")
+        print(f"{separator}\n {row}", end="")
+        separator = ","
+    print("[]" if separator == "[" else "\n]")
     return OK
 
 
@@ -171,16 +171,16 @@ def _rows(
 ) -> Iterator[str]:
     if keys:
         for key in tree.keys(prefix=prefix, reverse=reverse, limit=limit):
-            yield _shown(key) if output == "table" else json.dumps({"key": key.hex()})
+            yield _escape(key) if output == "table" else json.dumps({"key": key.hex()})
         return
     for key, value in tree.scan(prefix=prefix, reverse=reverse, limit=limit):
         if output == "table":
-            yield f"{_shown(key)}\t{_shown(value)}"
+            yield f"{_escape(key)}\t{_escape(value)}"
         else:
             yield json.dumps({"key": key.hex(), "value": value.hex()})
 
 
-def _shown(data: bytes) -> str:
+def _escape(data: bytes) -> str:
     """Return bytes as text with escapes, as in a Python literal without its quotes."""
     return repr(data)[2:-1]
 
@@ -217,8 +217,8 @@ def _repair(directory: str, output: str) -> int:
         print("the manifest was lost: table order was guessed, and range deletes were lost")
     for loss in report.lost:
         entries = "entries" if loss.entries is None else f"{loss.entries} entries"
-        keys = f" from {_shown(loss.lower)}" if loss.lower is not None else ""
-        keys += f" to {_shown(loss.upper)}" if loss.upper is not None else ""
+        keys = f" from {_escape(loss.lower)}" if loss.lower is not None else ""
+        keys += f" to {_escape(loss.upper)}" if loss.upper is not None else ""
         print(f"lost: {entries}{keys}: {loss.path} at byte {loss.offset}: {loss.reason}")
     for name in report.damaged:
         print(f"kept for inspection: {name}")

@@ -40,7 +40,7 @@ class Source(NamedTuple):
     begin: Callable[[], Iterator[Slice]]
 
 
-class _Head:
+class _SourceCursor:
     """An open source and its current slice, of which [low, high) is unconsumed."""
 
     __slots__ = ("high", "keys", "low", "rank", "slices", "values")
@@ -53,10 +53,10 @@ class _Head:
     def fill(self) -> bool:
         """Fetch the next slice if the current one is exhausted; False if there is none."""
         while self.low >= self.high:
-            following = next(self.slices, None)
-            if following is None:
+            next_slice = next(self.slices, None)
+            if next_slice is None:
                 return False
-            self.keys, self.values = following
+            self.keys, self.values = next_slice
             self.low, self.high = 0, len(self.keys)
         return True
 
@@ -78,29 +78,29 @@ def merge(sources: Sequence[Source], *, reverse: bool = False) -> Iterator[Slice
     step = _step_back if reverse else _step_forward
     waiting = [*enumerate(sources)]  # unopened sources; the last is opened next
     waiting.sort(key=_upper if reverse else _lower, reverse=not reverse)
-    heads: list[_Head] = []
-    while waiting or heads:
-        edge = _edge(heads, reverse=reverse)
+    cursors: list[_SourceCursor] = []
+    while waiting or cursors:
+        bound = _merge_bound(cursors, reverse=reverse)
         while waiting:
             rank, source = waiting[-1]
-            if edge is not None and (source.upper <= edge if reverse else source.lower > edge):
+            if bound is not None and (source.upper <= bound if reverse else source.lower > bound):
                 break
             del waiting[-1]
-            head = _Head(rank, source.begin())
-            if head.fill():
-                heads.append(head)
-                own = head.keys[0 if reverse else -1]
-                if edge is None or (own > edge if reverse else own < edge):
-                    edge = own
-        if edge is None:
+            cursor = _SourceCursor(rank, source.begin())
+            if cursor.fill():
+                cursors.append(cursor)
+                source_bound = cursor.keys[0 if reverse else -1]
+                if bound is None or (source_bound > bound if reverse else source_bound < bound):
+                    bound = source_bound
+        if bound is None:
             return
-        if len(heads) == 1 and not waiting:
-            head = heads[0]
-            yield head.take(head.low, head.high)
-            yield from head.slices
+        if len(cursors) == 1 and not waiting:
+            cursor = cursors[0]
+            yield cursor.take(cursor.low, cursor.high)
+            yield from cursor.slices
             return
-        yield _join(step(heads, edge))
-        heads = [head for head in heads if head.low < head.high or head.fill()]
+        yield _merge_slices(step(cursors, bound))
+        cursors = [cursor for cursor in cursors if cursor.low < cursor.high or cursor.fill()]
 
 
 def _lower(ranked: tuple[int, Source]) -> bytes:
@@ -111,39 +111,39 @@ def _upper(ranked: tuple[int, Source]) -> bytes:
     return ranked[1].upper
 
 
-def _edge(heads: list[_Head], *, reverse: bool) -> bytes | None:
+def _merge_bound(cursors: list[_SourceCursor], *, reverse: bool) -> bytes | None:
     """Return the key up to which the current slices can be merged: their smallest last key.
 
     In reverse, return their greatest first key. Return None if no source is open.
     """
     if reverse:
-        return max([head.keys[head.low] for head in heads], default=None)
-    return min([head.keys[head.high - 1] for head in heads], default=None)
+        return max([cursor.keys[cursor.low] for cursor in cursors], default=None)
+    return min([cursor.keys[cursor.high - 1] for cursor in cursors], default=None)
 
 
-def _step_forward(heads: list[_Head], edge: bytes) -> list[tuple[int, Slice]]:
-    """Consume the entries with keys up to ``edge`` from every open source."""
+def _step_forward(cursors: list[_SourceCursor], bound: bytes) -> list[tuple[int, Slice]]:
+    """Consume the entries with keys up to ``bound`` from every open source."""
     parts: list[tuple[int, Slice]] = []
-    for head in heads:
-        cut = bisect_right(head.keys, edge, head.low, head.high)
-        if cut > head.low:
-            parts.append((head.rank, head.take(head.low, cut)))
-            head.low = cut
+    for cursor in cursors:
+        split = bisect_right(cursor.keys, bound, cursor.low, cursor.high)
+        if split > cursor.low:
+            parts.append((cursor.rank, cursor.take(cursor.low, split)))
+            cursor.low = split
     return parts
 
 
-def _step_back(heads: list[_Head], edge: bytes) -> list[tuple[int, Slice]]:
-    """Consume the entries with keys at or after ``edge`` from every open source."""
+def _step_back(cursors: list[_SourceCursor], bound: bytes) -> list[tuple[int, Slice]]:
+    """Consume the entries with keys at or after ``bound`` from every open source."""
     parts: list[tuple[int, Slice]] = []
-    for head in heads:
-        cut = bisect_left(head.keys, edge, head.low, head.high)
-        if cut < head.high:
-            parts.append((head.rank, head.take(cut, head.high)))
-            head.high = cut
+    for cursor in cursors:
+        split = bisect_left(cursor.keys, bound, cursor.low, cursor.high)
+        if split < cursor.high:
+            parts.append((cursor.rank, cursor.take(split, cursor.high)))
+            cursor.high = split
     return parts
 
 
-def _join(parts: list[tuple[int, Slice]]) -> Slice:
+def _merge_slices(parts: list[tuple[int, Slice]]) -> Slice:
     """Merge several sources' entries for one key range into a sorted slice.
 
     For a duplicate key, the newest source (the one with the lowest rank) wins.

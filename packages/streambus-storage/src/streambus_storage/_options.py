@@ -42,7 +42,7 @@ MIB = 1 << 20
 TIERED = "tiered"
 
 
-_LEAST = {
+_MINIMUMS = {
     "memtable_bytes": 1024,
     "memtables_max": 1,
     "block_bytes": 64,
@@ -182,13 +182,13 @@ class Options:
                 callable.
             InvalidArgumentError: A value is out of the range that its description gives.
         """
-        for name, least in _LEAST.items():
+        for name, minimum in _MINIMUMS.items():
             value = getattr(self, name)
             kind = (int, float) if name.endswith(("_seconds", "_seconds_max")) else int
             if not isinstance(value, kind) or isinstance(value, bool):
                 raise InvalidTypeError(f"{name} must be a number, not {value!r}")
-            if not value >= least:  # so that NaN is refused, too
-                raise InvalidArgumentError(f"{name} must be at least {least}, not {value!r}")
+            if not value >= minimum:  # so that NaN is refused, too
+                raise InvalidArgumentError(f"{name} must be at least {minimum}, not {value!r}")
         for name in ("automatic_compaction", "helper_processes", "raw_values_in_log"):
             if not isinstance(getattr(self, name), bool):
                 raise InvalidTypeError(f"{name} must be True or False, not {getattr(self, name)!r}")

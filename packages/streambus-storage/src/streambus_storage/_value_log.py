@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 MISSING_SEGMENT = "a value log segment is missing"
 
 
-class LogPart(NamedTuple):
+class ValueLogMeta(NamedTuple):
     """Describes the values of a table that are stored in a WAL segment instead of the table file.
 
     Attributes:
@@ -44,7 +44,7 @@ class LogPart(NamedTuple):
     bytes: int
 
 
-class InLog:
+class ValueLogRef:
     """A value that a new table refers to in the log instead of copying it.
 
     Attributes:
@@ -55,7 +55,7 @@ class InLog:
 
     __slots__ = ("data", "offset", "part")
 
-    def __init__(self, data: bytes, offset: int, part: LogPart) -> None:
+    def __init__(self, data: bytes, offset: int, part: ValueLogMeta) -> None:
         self.data = data
         self.offset = offset
         self.part = part
@@ -71,21 +71,21 @@ class ValueLogSegment:
         self,
         file_system: FileSystem,
         path: str,
-        part: LogPart,
-        unwanted: deque[str],
+        part: ValueLogMeta,
+        obsolete_files: deque[str],
         open_files: OpenFiles,
     ) -> None:
         self.number = part.segment
         self.path = path
         self._file_system = file_system
-        self._unwanted = unwanted
+        self._obsolete_files = obsolete_files
         self._open_files = open_files
         self._lock = threading.Lock()
         self._file: ReadFile | None = None
-        self._held = False  # True: keep the handle, because the file may be unlinked
+        self._pinned = False  # True: keep the handle, because the file may be unlinked
         self._is_obsolete = False
 
-    def renew_in_child(self, open_files: OpenFiles) -> None:
+    def reset_after_fork(self, open_files: OpenFiles) -> None:
         """Renew the lock in a forked child: the thread that held it does not exist there."""
         self._open_files = open_files
         self._lock = threading.Lock()
@@ -99,21 +99,21 @@ class ValueLogSegment:
         if file is not None:
             file.close()
         if getattr(self, "_is_obsolete", False):
-            self._unwanted.append(self.path)
+            self._obsolete_files.append(self.path)
 
     def hold(self) -> None:
         """Open the file now, so that it stays readable after being unlinked. Raises as `file`."""
-        self._held = True
+        self._pinned = True
         self.file()
 
-    def check_name(self) -> None:
+    def check_exists(self) -> None:
         """Raise `CorruptionError` if the file was deleted, even if an open handle still works."""
-        if not self._held and not self._file_system.exists(self.path):
+        if not self._pinned and not self._file_system.exists(self.path):
             raise CorruptionError(self.path, 0, MISSING_SEGMENT)
 
     def evict_handle(self) -> None:
         """Release the file handle, unless `hold` pinned it. Reads in progress still finish."""
-        if not self._held:
+        if not self._pinned:
             self._file = None
 
     def file(self) -> ReadFile:

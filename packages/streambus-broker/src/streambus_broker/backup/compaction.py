@@ -19,7 +19,7 @@ import threading
 from typing import TYPE_CHECKING
 
 from streambus_broker.log.compaction import NO_MARK, is_control, read_mark
-from streambus_broker.log.compaction_filter import thinned
+from streambus_broker.log.compaction_filter import encode_retained
 from streambus_broker.log.transactions import TRANSACTIONAL, PartitionTransactions, is_marker
 from streambus_protocol import decode_columns, iterate_batches
 
@@ -72,7 +72,7 @@ class KeyIndex:
             self._database.close()
 
 
-class SavedLog:
+class LogCompactor:
     """Compacts one partition's backup. Each method raises `BatchError` for a corrupt batch.
 
     Args:
@@ -103,13 +103,13 @@ class SavedLog:
             if is_marker(header):
                 if header.producer_id in self._transactions.open:
                     self._needed_markers.add(header.base_offset)
-                self._transactions.ended(header, header.base_offset)
+                self._transactions.record_marker(header, header.base_offset)
             elif is_control(header):
                 self._mark = found[0] if (found := read_mark(batch)) else self._mark
             elif header.flags & TRANSACTIONAL:
-                self._transactions.wrote(header.producer_id, header.base_offset)
+                self._transactions.record_batch(header.producer_id, header.base_offset)
 
-    def find_keys(self, batches: memoryview) -> None:
+    def index_keys(self, batches: memoryview) -> None:
         """Index the keys of the committed records in the next saved batches."""
         for header, batch in iterate_batches(batches):
             if header.next_offset > self.clean_to:
@@ -120,28 +120,28 @@ class SavedLog:
                     records = zip(columns.keys, columns.offsets, strict=True)
                     self._index.add(self._partition_id, records)
 
-    def compacted(self, batches: memoryview) -> bytes:
+    def compact(self, batches: memoryview) -> bytes:
         """Return the batches without the records that compaction removes."""
-        return b"".join(self._compacted(*each) for each in iterate_batches(batches))
+        return b"".join(self._compact_batch(*each) for each in iterate_batches(batches))
 
-    def _compacted(self, header: BatchHeader, batch: memoryview) -> bytes | memoryview:
+    def _compact_batch(self, header: BatchHeader, batch: memoryview) -> bytes | memoryview:
         if header.next_offset > self.clean_to or header.base_offset in self._needed_markers:
             return batch
         if is_control(header) or self._is_aborted(header):
             return b""
         columns = decode_columns(batch)
-        kept = list(map(self._stays, columns.keys or (), columns.values, columns.offsets))
+        kept = list(map(self._should_retain, columns.keys or (), columns.values, columns.offsets))
         if all(kept):
             return batch
         plain = header._replace(flags=header.flags & ~TRANSACTIONAL)
-        return thinned(columns._replace(header=plain), kept) or b""
+        return encode_retained(columns._replace(header=plain), kept) or b""
 
-    def _stays(self, key: bytes | None, value: object, offset: int) -> bool:
+    def _should_retain(self, key: bytes | None, value: object, offset: int) -> bool:
         if key is None:
             return True
         first, last = self._index.offsets(self._partition_id, key)
-        is_spent = value is None and offset == first and offset < self._mark.forget_to
-        return offset == last and not is_spent
+        is_expired_tombstone = value is None and offset == first and offset < self._mark.forget_to
+        return offset == last and not is_expired_tombstone
 
     def _is_aborted(self, header: BatchHeader) -> bool:
         return bool(header.flags & TRANSACTIONAL) and self._transactions.is_aborted(

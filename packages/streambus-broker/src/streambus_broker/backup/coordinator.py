@@ -9,8 +9,8 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Any
 
-from streambus_broker.backup.expiry import Expiry
-from streambus_broker.backup.fencing import Writer
+from streambus_broker.backup.expiry import BackupExpirer
+from streambus_broker.backup.fencing import WriterFence
 from streambus_broker.backup.format import (
     HORIZONS,
     OWNER,
@@ -19,13 +19,17 @@ from streambus_broker.backup.format import (
     DamagedObjectError,
     manifest_name,
 )
-from streambus_broker.backup.ledger import Leader, Ledger
+from streambus_broker.backup.ledger import BackupState, Leader
 from streambus_broker.backup.repository import opener
-from streambus_broker.backup.restore_test import CHECK_INTERVAL_S, RestoreTests, clear
-from streambus_broker.backup.retention import fold
+from streambus_broker.backup.restore_test import (
+    CHECK_INTERVAL_S,
+    RestoreTester,
+    delete_scratch_folder,
+)
+from streambus_broker.backup.retention import merge_into_volumes
 from streambus_broker.backup.upload import Uploader
 from streambus_broker.errors import BackupError
-from streambus_broker.network.calls import Turn
+from streambus_broker.network.calls import TimeSlice
 from streambus_broker.network.peers import PeerError
 from streambus_protocol import (
     COORDINATION_TOPIC,
@@ -45,7 +49,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
     from streambus_broker.backup.repository import Repository
-    from streambus_broker.coordinators.commit_pause import Commits
+    from streambus_broker.coordinators.commit_pause import CommitGate
     from streambus_broker.environment import ObjectStore
     from streambus_broker.jobs import Jobs
     from streambus_broker.partitions.node import Node
@@ -59,17 +63,17 @@ OBJECT_BYTES_MAX = 8 * 1024 * 1024
 _REQUEST_TIMEOUT_S = 0.8
 _PAUSE_MS = 500
 """The longest time that transaction commits are paused for a restore point."""
-_EXACT_S = 3.0
+_INEXACT_GRACE_S = 3.0
 """How long restore points that may contain partial transactions are skipped.
 
 After this time they are recorded anyway, and flagged as inexact.
 """
-_ENDS_AT_ONCE = 200
-_STORE_S = 60.0
-_FULL = 0
+_END_OFFSETS_PER_STEP = 200
+_STORE_TIMEOUT_S = 60.0
+_FULL_REPORT_TOKEN = 0
 """The token that makes a leader report all end offsets, instead of only the changed ones."""
-_VERIFY = "`streambus backup verify` lists all damaged objects"
-_SAMPLE = 2
+_VERIFY_HINT = "`streambus backup verify` lists all damaged objects"
+_SAMPLE_SIZE = 2
 """How many of the newest backup objects are read back and verified in each check."""
 
 
@@ -83,8 +87,8 @@ class BackupCoordinator:
         open_store: Opens a folder or bucket; None for the default implementation.
 
     Attributes:
-        open_place: Opens the backup at a URL.
-        saving: Uploads the partitions that this broker leads.
+        open_repository: Opens the backup at a URL.
+        uploader: Uploads the partitions that this broker leads.
         ledger: The state of the backup; None until loaded, or if this broker is not the controller.
         last_ms: The latest restore point known to this broker; -1 for none.
         exact_ms: The time of the latest restore point without partial transactions, or of the first
@@ -96,31 +100,31 @@ class BackupCoordinator:
         self,
         node: Node,
         quorum: MetadataQuorum,
-        commits: Commits,
+        commits: CommitGate,
         open_store: Callable[[str], ObjectStore] | None = None,
     ) -> None:
-        self.ledger: Ledger | None = None
+        self.ledger: BackupState | None = None
         self._problem: str | None = None
         self.last_ms = self.exact_ms = self.verified_ms = -1
         self._node = node
         self._quorum = quorum
-        self.open_place = opener(node.config.backup_key, open_store)
-        self.saving = Uploader(node, commits, self.open_place)
-        self._writer = Writer(node, quorum)
-        self._place: Repository | None = None
+        self.open_repository = opener(node.config.backup_key, open_store)
+        self.uploader = Uploader(node, commits, self.open_repository)
+        self._writer = WriterFence(node, quorum)
+        self._repository: Repository | None = None
         self._tokens: dict[int, int] = {}
         self._leaders: dict[int, Leader] = {}
         self._state = b""
         self._index = -1
-        self._inexact_s: float | None = None  # since when restore points have been inexact
+        self._inexact_since_s: float | None = None  # since when restore points have been inexact
         self._url = ""
         self._unchecked: list[SavedObject] = []
         self._failed: dict[SavedObject, str] = {}  # checked again until they pass
         self._unreadable: str | None = None
         self._is_started = False  # an operator has started the backup since the last round
-        self._restore_tests = RestoreTests(node, "")
+        self._restore_tests = RestoreTester(node, "")
         self._is_real = open_store is None  # no other process can open a simulated store
-        self._expiry = Expiry(node, lambda: quorum.is_controller, is_real=self._is_real)
+        self._expiry = BackupExpirer(node, lambda: quorum.is_controller, is_real=self._is_real)
 
     @property
     def problem(self) -> str | None:
@@ -139,75 +143,77 @@ class BackupCoordinator:
         """Whether this broker is the controller of a cluster with a backup."""
         backup = self._node.state.backup
         if backup is None or not self._quorum.is_controller:
-            self._forget()
+            self._reset()
             self._problem, self._url = None, self._url if backup else ""
             return False
         if self._url != backup.url:
-            self._forget()
+            self._reset()
             self._problem = None
             self._url = backup.url
-            self._forget_checks()
+            self._reset_checks()
         return True
 
-    def _forget_checks(self) -> None:
+    def _reset_checks(self) -> None:
         """Reset the timestamps and check results of a discontinued backup."""
         self._unchecked, self._failed, self._unreadable = [], {}, None
         self.last_ms = self.exact_ms = self.verified_ms = -1
-        self._restore_tests = RestoreTests(self._node, self._url)
+        self._restore_tests = RestoreTester(self._node, self._url)
 
     def started(self) -> None:
         """Record that an operator started the backup, so it may resume after a lost manifest."""
         self._is_started = True
 
-    def _forget(self) -> None:
+    def _reset(self) -> None:
         """Drop the backup's state: the next step reloads it from the bucket."""
-        self.ledger = self._place = None
+        self.ledger = self._repository = None
         self._tokens.clear()
-        self._index, self._inexact_s = -1, None
+        self._index, self._inexact_since_s = -1, None
 
     def begin(self, jobs: Jobs) -> None:
         """Schedule the backup jobs."""
-        jobs.every(NOTE_S, "backup_moments", self.note)
+        jobs.every(NOTE_S, "backup_moments", self.take_restore_point)
         jobs.every(SAVE_S, "backup", self.save)
         jobs.every(CHECK_S, "backup_check", self.check)
-        jobs.every(RETENTION_INTERVAL_S, "backup_tidy", self.tidy)
+        jobs.every(RETENTION_INTERVAL_S, "backup_tidy", self.merge_manifests)
         jobs.every(RETENTION_INTERVAL_S, "backup_expiry", self.expire)
         self._expiry.clear()
         interval_ms = self._node.config.backup_rehearsal_ms
         if self._is_real:
-            jobs.begin(clear(self._node))
+            jobs.begin(delete_scratch_folder(self._node))
         if self._is_real and interval_ms >= 0:
-            jobs.every(min(CHECK_INTERVAL_S, interval_ms / 1000), "backup_rehearsal", self.rehearse)
+            jobs.every(
+                min(CHECK_INTERVAL_S, interval_ms / 1000), "backup_rehearsal", self.run_restore_test
+            )
 
     # --- restore points --------------------------------------------------------------------------
 
-    async def note(self) -> None:
+    async def take_restore_point(self) -> None:
         """Pause commits, collect end offsets, and record a restore point; runs every second."""
         ledger, loop = self.ledger, self._node.loop
         if not self._is_active() or ledger is None:
             return
         # A leader that did not respond last time must not make commits wait again.
-        has_heard = self._refresh_leaders() <= self._tokens.keys()
-        is_known = has_heard and ledger.knows_commits(self._leaders)
-        if not (is_known or await self._fetch_all_ends(ledger)):
+        all_responded = self._refresh_leaders() <= self._tokens.keys()
+        is_known = all_responded and ledger.has_reliable_watermarks(self._leaders)
+        if not (is_known or await self._fetch_all_end_offsets(ledger)):
             return
         # Only a broker that knew of its election before the pause has paused all its coordinators.
-        leaders, ends_s = self._leaders, loop.time() + _PAUSE_MS / 1000
-        is_exact = ledger.knows_commits(leaders)
+        leaders, deadline_s = self._leaders, loop.time() + _PAUSE_MS / 1000
+        is_exact = ledger.has_reliable_watermarks(leaders)
         paused = self._coordinators() if is_exact else set()
         is_exact = await self._pause(paused, _PAUSE_MS) and is_exact
-        if await self._fetch_all_ends(ledger) and self.ledger is ledger:
-            is_exact = is_exact and loop.time() < ends_s and self._leads_as(leaders)
-            self._note(ledger, is_exact=is_exact)
+        if await self._fetch_all_end_offsets(ledger) and self.ledger is ledger:
+            is_exact = is_exact and loop.time() < deadline_s and self._leaders_unchanged(leaders)
+            self._record_restore_point(ledger, is_exact=is_exact)
         await self._pause(paused, 0)
 
-    def _leads_as(self, leaders: Mapping[int, Leader]) -> bool:
+    def _leaders_unchanged(self, leaders: Mapping[int, Leader]) -> bool:
         """Whether ``leaders`` is still current: no leader changed and no coordinator was added."""
         topic = self._node.state.topics.get(COORDINATION_TOPIC)
         has_all = topic is None or all(each.partition_id in leaders for each in topic.partitions)
         return has_all and all(leaders.get(key, now) == now for key, now in self._leaders.items())
 
-    def _note(self, ledger: Ledger, *, is_exact: bool) -> None:
+    def _record_restore_point(self, ledger: BackupState, *, is_exact: bool) -> None:
         """Record the end offsets as a restore point.
 
         A point that may contain partial transactions is skipped if a consistent point may follow
@@ -215,14 +221,16 @@ class BackupCoordinator:
         """
         now_s, now_ms = self._node.loop.time(), self._node.retention_now_ms()
         if is_exact:
-            self._inexact_s = None
-        elif self._inexact_s is None:
-            self._inexact_s = now_s
-        may_pass = self._inexact_s is not None and now_s < self._inexact_s + _EXACT_S
+            self._inexact_since_s = None
+        elif self._inexact_since_s is None:
+            self._inexact_since_s = now_s
+        in_grace_period = (
+            self._inexact_since_s is not None and now_s < self._inexact_since_s + _INEXACT_GRACE_S
+        )
         is_offline = any(each.broker_id < 0 for each in self._leaders.values())
-        if now_ms is None or (may_pass and not is_offline):
+        if now_ms is None or (in_grace_period and not is_offline):
             return
-        if not ledger.note(now_ms, self._state, self._leaders, is_exact=is_exact):
+        if not ledger.add_restore_point(now_ms, self._state, self._leaders, is_exact=is_exact):
             self._tokens.clear()
 
     def _refresh_leaders(self) -> set[int]:
@@ -249,24 +257,30 @@ class BackupCoordinator:
         async def ask(broker_id: int) -> bool:
             try:
                 return not (
-                    await self._ask(broker_id, request, BackupPauseResponse, _REQUEST_TIMEOUT_S)
+                    await self._send_request(
+                        broker_id, request, BackupPauseResponse, _REQUEST_TIMEOUT_S
+                    )
                 ).error
             except (PeerError, TimeoutError):
                 return False
 
         return all(await asyncio.gather(*map(ask, brokers)))
 
-    async def _fetch_all_ends(self, ledger: Ledger) -> bool:
+    async def _fetch_all_end_offsets(self, ledger: BackupState) -> bool:
         """Request end offsets from every leader; return whether all responded."""
         brokers = self._refresh_leaders()
-        return all(await asyncio.gather(*(self._fetch_ends(ledger, each) for each in brokers)))
+        return all(
+            await asyncio.gather(*(self._fetch_end_offsets(ledger, each) for each in brokers))
+        )
 
-    async def _fetch_ends(self, ledger: Ledger, broker_id: int) -> bool:
+    async def _fetch_end_offsets(self, ledger: BackupState, broker_id: int) -> bool:
         """Request end offsets from one leader; return whether it responded."""
-        turn = Turn(self._node.server, self._node.steady_s)
-        request = BackupEndsRequest(self._node.config.node_id, self._tokens.pop(broker_id, _FULL))
+        turn = TimeSlice(self._node.server, self._node.steady_s)
+        request = BackupEndsRequest(
+            self._node.config.node_id, self._tokens.pop(broker_id, _FULL_REPORT_TOKEN)
+        )
         try:
-            response: BackupEndsResponse = await self._ask(
+            response: BackupEndsResponse = await self._send_request(
                 broker_id, request, BackupEndsResponse, _REQUEST_TIMEOUT_S
             )
         except (PeerError, TimeoutError):
@@ -274,16 +288,18 @@ class BackupCoordinator:
         if response.error or self.ledger is not ledger:
             return False
         self._tokens[broker_id] = response.token
-        for start in range(0, len(response.ends), _ENDS_AT_ONCE):
+        for start in range(0, len(response.ends), _END_OFFSETS_PER_STEP):
             if start:
-                await turn.wait_if_over()
-            ledger.observe(response.ends[start : start + _ENDS_AT_ONCE])
+                await turn.yield_if_expired()
+            ledger.observe(response.ends[start : start + _END_OFFSETS_PER_STEP])
         for topic in self._node.state.topics.values():
             for drop in topic.copy.all_drops if topic.copy else ():
-                ledger.note_drop(topic.partitions[drop.partition].partition_id, drop.first_epoch)
+                ledger.handle_dropped_records(
+                    topic.partitions[drop.partition].partition_id, drop.first_epoch
+                )
         return True
 
-    async def _ask(
+    async def _send_request(
         self, broker_id: int, request: Any, response: type[Any], timeout_s: float
     ) -> Any:
         """Send a request to a broker, possibly the local one.
@@ -294,12 +310,12 @@ class BackupCoordinator:
         """
         if broker_id == self._node.config.node_id:
             if isinstance(request, BackupEndsRequest):
-                return await self.saving.ends(request)
+                return await self.uploader.report_end_offsets(request)
             if isinstance(request, BackupPauseRequest):
-                return await self.saving.pause(request)
+                return await self.uploader.pause(request)
             if isinstance(request, BackupSaveRequest):
-                return await self.saving.save(request)
-            return await self.saving.check(request)
+                return await self.uploader.save(request)
+            return await self.uploader.check(request)
         link = self._quorum.transport.link(broker_id)
         if link is None:
             raise PeerError(f"broker {broker_id} cannot be reached")
@@ -314,41 +330,41 @@ class BackupCoordinator:
             BackupError: The backup is blocked; the next run retries.
         """
         try:
-            while self._is_active() and await self._save_some():
+            while self._is_active() and await self._upload_round():
                 pass
         except BackupError as error:
             self._problem = str(error)
-            self._forget()
+            self._reset()
             raise
         except DamagedObjectError as error:
-            self._forget()
+            self._reset()
             backup = self._node.state.backup
             self._problem = f"{error}; run `streambus backup start` with a new URL"
             raise BackupError(
                 backup.url if backup else "", str(error), "start a new backup"
             ) from error
         except OSError as error:
-            repository = self._place
-            self._forget()
+            repository = self._repository
+            self._reset()
             self._problem = str(error) if repository is None else str(repository.failed(error))
             raise
 
-    async def _save_some(self) -> bool:
+    async def _upload_round(self) -> bool:
         """Upload at most one object per leader; return whether unsaved records remain."""
         backup = self._node.state.backup
         assert backup is not None
         is_started, self._is_started = self._is_started, False
         if self.ledger is None:
-            self._place = self.open_place(backup.url)
-            await self._place.check_owner(self._node.state.cluster.cluster_id)
-            found = await read_ledger(self._place)
-            await self._writer.check(backup.url, found)
-            if found.last_ms < self.last_ms:  # the store has lost the objects that were checked
-                self._forget_checks()
-            self.ledger = found
-            self._keep_times(found)
+            self._repository = self.open_repository(backup.url)
+            await self._repository.check_owner(self._node.state.cluster.cluster_id)
+            loaded = await read_ledger(self._repository)
+            await self._writer.check(backup.url, loaded)
+            if loaded.last_ms < self.last_ms:  # the store has lost the objects that were checked
+                self._reset_checks()
+            self.ledger = loaded
+            self._cache_timestamps(loaded)
             return False  # the next run will have the partitions' end offsets
-        ledger, repository = self.ledger, self._place
+        ledger, repository = self.ledger, self._repository
         assert repository is not None
         loop = asyncio.get_running_loop()
         began_s, bytes_max = loop.time(), OBJECT_BYTES_MAX
@@ -357,7 +373,7 @@ class BackupCoordinator:
         if backup.throttle_bytes_per_s >= 0:
             bytes_max = min(bytes_max, int(backup.throttle_bytes_per_s * SAVE_S))
         spans: dict[int, list[BackupSpan]] = {}
-        for partition_id, span in ledger.missing().items():
+        for partition_id, span in ledger.unsaved_ranges().items():
             leader = self._leaders.get(partition_id)
             if leader is not None and leader.broker_id >= 0:
                 spans.setdefault(leader.broker_id, []).append(BackupSpan(partition_id, *span))
@@ -369,28 +385,28 @@ class BackupCoordinator:
         if self.ledger is not ledger:
             return False
         objects = tuple(saved for response in responses if response for saved in response.objects)
-        manifest = ledger.draft(objects)
+        manifest = ledger.build_manifest(objects)
         if manifest is not None:
             manifest = manifest._replace(writer=await self._writer.id_for(backup.url, ledger))
             try:
                 digest = await repository.create_manifest(manifest)
             except FileExistsError:  # written by another controller, or by an unanswered attempt
-                self._forget()
+                self._reset()
                 return False
             if self.ledger is ledger:
-                ledger.created(manifest, digest)
-                self._keep_times(ledger)
-                self._unchecked = [*self._unchecked, *objects][-_SAMPLE:]
+                ledger.on_manifest_stored(manifest, digest)
+                self._cache_timestamps(ledger)
+                self._unchecked = [*self._unchecked, *objects][-_SAMPLE_SIZE:]
         problems = [response.detail for response in responses if response and response.error]
         self._problem = problems[0] if problems else None
-        is_behind = bool(objects) and bool(ledger.missing())
+        is_behind = bool(objects) and bool(ledger.unsaved_ranges())
         if is_behind and backup.throttle_bytes_per_s > 0:
             due_s = max(each.size_bytes for each in objects) / backup.throttle_bytes_per_s
             await asyncio.sleep(began_s + min(due_s, SAVE_S) - loop.time())
         return is_behind
 
     async def _can_continue(
-        self, repository: Repository, ledger: Ledger, *, is_started: bool
+        self, repository: Repository, ledger: BackupState, *, is_started: bool
     ) -> bool:
         """Whether the store still has the last manifest: nothing after a gap can be restored.
 
@@ -406,7 +422,7 @@ class BackupCoordinator:
         except FileNotFoundError:
             await repository.check_owner(self._node.state.cluster.cluster_id)
             if is_started:
-                self._forget()
+                self._reset()
             else:
                 self._problem = (
                     f"{repository.url} has lost {name}, so nothing is saved; put it"
@@ -416,7 +432,7 @@ class BackupCoordinator:
             return False
         return self.ledger is ledger
 
-    def _keep_times(self, ledger: Ledger) -> None:
+    def _cache_timestamps(self, ledger: BackupState) -> None:
         """Cache the restore point timestamps, so metrics have them while the backup is blocked."""
         self.last_ms = ledger.last_ms
         self.exact_ms = ledger.exact_ms if ledger.exact_ms >= 0 else ledger.first_ms
@@ -426,21 +442,21 @@ class BackupCoordinator:
     ) -> BackupSaveResponse | None:
         request = BackupSaveRequest(self._node.config.node_id, url, tuple(spans), bytes_max)
         try:
-            found: BackupSaveResponse = await self._ask(
-                broker_id, request, BackupSaveResponse, _STORE_S
+            response: BackupSaveResponse = await self._send_request(
+                broker_id, request, BackupSaveResponse, _STORE_TIMEOUT_S
             )
         except (PeerError, TimeoutError):
             return None  # no manifest will list an object that the broker has stored
-        return found
+        return response
 
-    async def tidy(self) -> None:
+    async def merge_manifests(self) -> None:
         """Periodically merge individual manifests into larger objects (volumes).
 
         Raises:
             BrokerError, OSError: The merge failed; the next run retries.
         """
-        if self._is_active() and self._place is not None and self.ledger is not None:
-            await fold(self._place)
+        if self._is_active() and self._repository is not None and self.ledger is not None:
+            await merge_into_volumes(self._repository)
 
     async def expire(self) -> None:
         """Periodically remove the data that is past its retention.
@@ -448,7 +464,7 @@ class BackupCoordinator:
         Raises:
             BrokerError, OSError: The cleanup failed; the next run retries.
         """
-        backup, repository, ledger = self._node.state.backup, self._place, self.ledger
+        backup, repository, ledger = self._node.state.backup, self._repository, self.ledger
         if not self._is_active() or backup is None or repository is None or ledger is None:
             return
         now_ms = self._node.retention_now_ms()
@@ -459,7 +475,7 @@ class BackupCoordinator:
 
     # --- testing -------------------------------------------------------------------------------
 
-    async def rehearse(self) -> None:
+    async def run_restore_test(self) -> None:
         """Run a restore test if one is due.
 
         Raises:
@@ -474,10 +490,10 @@ class BackupCoordinator:
         Raises:
             BackupError: A saved object is missing, or differs from the log.
         """
-        ledger, repository, backup = self.ledger, self._place, self._node.state.backup
+        ledger, repository, backup = self.ledger, self._repository, self._node.state.backup
         if not self._is_active() or ledger is None or repository is None or backup is None:
             return
-        await self._check_ends(repository, ledger)
+        await self._check_readable(repository, ledger)
         if not self._unchecked:
             return
         last_ms, failed = ledger.last_ms, self._failed
@@ -487,18 +503,18 @@ class BackupCoordinator:
                 assert leader is not None
                 request = BackupCheckRequest(self._node.config.node_id, backup.url, saved)
                 try:
-                    response = await self._ask(
-                        leader.broker_id, request, BackupCheckResponse, _STORE_S
+                    response = await self._send_request(
+                        leader.broker_id, request, BackupCheckResponse, _STORE_TIMEOUT_S
                     )
                 except (PeerError, TimeoutError):
                     return  # retry in the next round
                 if response.error:
                     failed[saved] = str(response.detail)
-                    raise BackupError(backup.url, failed[saved], _VERIFY)
+                    raise BackupError(backup.url, failed[saved], _VERIFY_HINT)
             failed.pop(saved, None)
         self.verified_ms = last_ms
 
-    async def _check_ends(self, repository: Repository, ledger: Ledger) -> None:
+    async def _check_readable(self, repository: Repository, ledger: BackupState) -> None:
         """Check that the newest manifest and the oldest data object are readable.
 
         A bucket's lifecycle rule would delete the oldest object first.
@@ -511,21 +527,24 @@ class BackupCoordinator:
             if ledger.number:
                 await repository.read_manifest(ledger.number - 1)
         except (DamagedObjectError, OSError) as error:
-            is_gone = isinstance(error, FileNotFoundError)
-            self._unreadable = f"{error}{': does the store expire objects?' if is_gone else ''}"
-            raise BackupError(repository.url, self._unreadable, _VERIFY) from error
+            is_missing = isinstance(error, FileNotFoundError)
+            self._unreadable = f"{error}{': does the store expire objects?' if is_missing else ''}"
+            raise BackupError(repository.url, self._unreadable, _VERIFY_HINT) from error
         self._unreadable = None
 
 
-async def read_ledger(repository: Repository) -> Ledger:
+async def read_ledger(repository: Repository) -> BackupState:
     """Load a backup's state, starting at the last checkpoint.
 
     Raises:
         DamagedObjectError: A manifest is corrupt or missing.
         OSError: The store fails.
     """
-    ledger = Ledger()
-    volumes, horizons = await repository.marks(VOLUMES), await repository.marks(HORIZONS)
+    ledger = BackupState()
+    volumes, horizons = (
+        await repository.list_latest(VOLUMES),
+        await repository.list_latest(HORIZONS),
+    )
     numbers = await repository.manifest_numbers(volumes[-1].number if volumes else 0)
     count = numbers[-1] + 1 if numbers else 0
     first = (count - 1) // STANDING_EVERY * STANDING_EVERY if count else 0
@@ -539,7 +558,7 @@ async def read_ledger(repository: Repository) -> Ledger:
     return ledger
 
 
-def behind(ledger: Ledger, partitions: Mapping[int, str]) -> dict[str, int]:
+def lag_by_topic(ledger: BackupState, partitions: Mapping[int, str]) -> dict[str, int]:
     """Count the committed records of each topic that are not saved yet.
 
     A topic's count is -1 until the leaders of all its partitions have reported their end offsets.
@@ -548,9 +567,9 @@ def behind(ledger: Ledger, partitions: Mapping[int, str]) -> dict[str, int]:
         ledger: The state of the backup.
         partitions: The topic of each partition, by its id.
     """
-    found = dict.fromkeys(partitions.values(), 0)
-    for partition_id, (start, end) in ledger.missing().items():
+    lags = dict.fromkeys(partitions.values(), 0)
+    for partition_id, (start, end) in ledger.unsaved_ranges().items():
         if partition_id in partitions:
-            found[partitions[partition_id]] += end - start
+            lags[partitions[partition_id]] += end - start
     unknown = {topic for each, topic in partitions.items() if each not in ledger.ends}
-    return found | dict.fromkeys(unknown, -1)
+    return lags | dict.fromkeys(unknown, -1)

@@ -7,8 +7,8 @@ import contextlib
 import os
 from typing import TYPE_CHECKING
 
-from streambus_broker.backup.format import PASSES, Mark
-from streambus_broker.backup.retention import delete_superseded, let_go
+from streambus_broker.backup.format import PASSES, ManifestPosition
+from streambus_broker.backup.retention import delete_expired, delete_superseded
 from streambus_broker.errors import BackupError
 
 if TYPE_CHECKING:
@@ -22,7 +22,7 @@ class _StoppedError(Exception):
     """This broker is no longer the controller, or the backup's settings have changed."""
 
 
-class Expiry:
+class BackupExpirer:
     """Deletes and repacks the objects of a backup that has a retention period.
 
     Args:
@@ -35,7 +35,7 @@ class Expiry:
         self._node = node
         self._is_controller = is_controller
         self._scratch = os.path.join(node.config.data_dir, "backup-keys") if is_real else None
-        self._swept = 0
+        self._last_scanned = 0
 
     def clear(self) -> None:
         """Delete the scratch file; called after repacking, and at startup in case of a crash."""
@@ -45,7 +45,9 @@ class Expiry:
 
     async def delete(self, repository: Repository, before_ms: int) -> int:
         """Delete expired objects; return the time of the oldest retained restore point, or -1."""
-        self._swept, first_ms = await let_go(repository, before_ms, self._swept)
+        self._last_scanned, first_ms = await delete_expired(
+            repository, before_ms, self._last_scanned
+        )
         return first_ms
 
     async def repack_if_due(self, repository: Repository, now_ms: int) -> None:
@@ -79,7 +81,7 @@ class Expiry:
             return
         finally:
             self.clear()
-        ended = Mark(horizon.number, now_ms + int((node.steady_s() - began_s) * 1000))
+        ended = ManifestPosition(horizon.number, now_ms + int((node.steady_s() - began_s) * 1000))
         await repository.create(ended.name(PASSES), b"")
         if repacker.damage:
             name, problem = min(repacker.damage.items())

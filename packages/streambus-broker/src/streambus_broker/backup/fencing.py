@@ -23,16 +23,16 @@ from streambus_broker.controller.commands import AddBackupWriter
 from streambus_broker.errors import BackupError, RefusedError, UncertainError
 
 if TYPE_CHECKING:
-    from streambus_broker.backup.ledger import Ledger
+    from streambus_broker.backup.ledger import BackupState
     from streambus_broker.partitions.node import Node
     from streambus_broker.quorum.metadata import MetadataQuorum
 
 _ID_BYTES = 8
 _CATCH_UP_S = 5.0
-_RESUMES = "the backup resumes automatically"
+_RESUME_HINT = "the backup resumes automatically"
 
 
-class Writer:
+class WriterFence:
     """Manages the writer ids that stop a cloned cluster from writing to the same backup.
 
     Args:
@@ -44,20 +44,20 @@ class Writer:
         self._node = node
         self._quorum = quorum
         self._id = b""
-        self._drawn_for: tuple[int, dict[int, int]] = (-1, {})  # a volume, and leader epochs
+        self._generated_for: tuple[int, dict[int, int]] = (-1, {})  # a volume, and leader epochs
 
-    async def check(self, url: str, ledger: Ledger) -> None:
+    async def check(self, url: str, ledger: BackupState) -> None:
         """Check that this cluster, and not a clone of it, wrote the last manifest.
 
         Raises:
             BackupError: A clone wrote the manifest, or this broker cannot currently determine the
                 writer.
         """
-        if not ledger.writer or self._knows(ledger.writer):
+        if not ledger.writer or self._is_own_id(ledger.writer):
             return
         if not await self._quorum.catch_up(_CATCH_UP_S):  # a new or deposed controller may lag
-            raise BackupError(url, "has to wait for the metadata quorum", _RESUMES)
-        if not self._knows(ledger.writer):
+            raise BackupError(url, "has to wait for the metadata quorum", _RESUME_HINT)
+        if not self._is_own_id(ledger.writer):
             problem = (
                 "was continued by another copy of this cluster, as from a copied or older data"
                 " directory; this cluster saves nothing, and the latest restore"
@@ -66,11 +66,11 @@ class Writer:
             remedy = "run `streambus backup start` with a new URL, or `streambus backup stop`"
             raise BackupError(url, problem, remedy)
 
-    def _knows(self, writer: bytes) -> bool:
+    def _is_own_id(self, writer: bytes) -> bool:
         """Whether this cluster generated the writer id; ignores the URL, as backups can move."""
         return any(writer in each for each in self._node.state.backup_writers.values())
 
-    async def id_for(self, url: str, ledger: Ledger) -> bytes:
+    async def id_for(self, url: str, ledger: BackupState) -> bytes:
         """Return the committed writer id for the manifest that the ledger has just drafted.
 
         Raises:
@@ -79,11 +79,11 @@ class Writer:
         epochs = {partition_id: end.leader_epoch for partition_id, end in ledger.ends.items()}
         wanted = (ledger.number // STANDING_EVERY, epochs)
         is_newest = self._node.state.backup_writers.get(url, ())[-1:] == (self._id,)
-        if not is_newest or wanted != self._drawn_for:
-            drawn = self._node.random.randbytes(_ID_BYTES)
+        if not is_newest or wanted != self._generated_for:
+            new_id = self._node.random.randbytes(_ID_BYTES)
             try:
-                await self._quorum.propose(AddBackupWriter(url, drawn, ledger.writer))
+                await self._quorum.propose(AddBackupWriter(url, new_id, ledger.writer))
             except (RefusedError, UncertainError) as error:
-                raise BackupError(url, f"has to wait: {error}", _RESUMES) from error
-            self._id, self._drawn_for = drawn, wanted
+                raise BackupError(url, f"has to wait: {error}", _RESUME_HINT) from error
+            self._id, self._generated_for = new_id, wanted
         return self._id

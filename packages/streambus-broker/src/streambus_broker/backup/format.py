@@ -29,7 +29,7 @@ HORIZONS = "horizons"
 PASSES = "passes"
 DATA = "data"
 REPACKED = "repacked"
-HEAD_BYTES = 24
+HEADER_BYTES = 24
 KEY_BYTES = 32
 _MAGIC = b"SBB1"
 _PLAIN, _ENCRYPTED = b"\0\0\0\0", b"\1\0\0\0"
@@ -50,7 +50,7 @@ class DamagedObjectError(BrokerError):
         super().__init__(f"{name} {problem}")
 
 
-class Sealing:
+class ObjectBuilder:
     """Builds an object incrementally: a header and the body, encrypted if a key is given.
 
     Each part is copied once, when it is added. Finishing a large object therefore takes little
@@ -69,7 +69,7 @@ class Sealing:
     def __init__(self, name: str, key: bytes | None) -> None:
         self.name = name
         self.size_bytes = 0
-        self._sealed = bytearray(HEAD_BYTES)
+        self._sealed = bytearray(HEADER_BYTES)
         self._hashed = xxh3_128()
         self._cipher = None
         if key is not None:
@@ -91,7 +91,7 @@ class Sealing:
         if self._cipher is not None:
             kind = _ENCRYPTED
             self._append(self._cipher.finalize() + self._cipher.tag)
-        self._sealed[:HEAD_BYTES] = _MAGIC + kind + self._hashed.digest()
+        self._sealed[:HEADER_BYTES] = _MAGIC + kind + self._hashed.digest()
         return memoryview(self._sealed).toreadonly()
 
     def _append(self, data: bytes) -> None:
@@ -101,10 +101,10 @@ class Sealing:
 
 def digest_of(sealed: bytes | memoryview) -> bytes:
     """The digest in an object's header."""
-    return bytes(sealed[8:HEAD_BYTES])
+    return bytes(sealed[8:HEADER_BYTES])
 
 
-def unseal(
+def decode_object(
     name: str, sealed: bytes | memoryview, key: bytes | None, digest: bytes = b""
 ) -> bytes | memoryview:
     """Verify and decrypt an object; return its body.
@@ -118,9 +118,9 @@ def unseal(
     Raises:
         DamagedObjectError: The object is corrupt, was replaced, or needs another key.
     """
-    if len(sealed) < HEAD_BYTES or sealed[:4] != _MAGIC:
+    if len(sealed) < HEADER_BYTES or sealed[:4] != _MAGIC:
         raise DamagedObjectError(name, f"is damaged: {len(sealed)} bytes without a valid header")
-    body = memoryview(sealed)[HEAD_BYTES:]
+    body = memoryview(sealed)[HEADER_BYTES:]
     kind, reported = sealed[4:8], digest_of(sealed)
     if xxh3_128_digest(body) != reported:
         raise DamagedObjectError(name, "is damaged: checksum mismatch")
@@ -147,7 +147,7 @@ def unseal(
 # --- manifests -----------------------------------------------------------------------------------
 
 
-class End(NamedTuple):
+class PartitionOffsets(NamedTuple):
     """A partition's leader epoch, start offset and end offset at a restore point."""
 
     leader_epoch: int
@@ -155,7 +155,7 @@ class End(NamedTuple):
     end_offset: int
 
 
-class Saved(NamedTuple):
+class SavedRange(NamedTuple):
     """A partition's latest contiguous saved offset range, and its last record's leader epoch."""
 
     start_offset: int
@@ -177,7 +177,7 @@ class RestorePoint(NamedTuple):
     """
 
     time_ms: int
-    ends: dict[int, End]
+    ends: dict[int, PartitionOffsets]
     state: bytes
     is_exact: bool = True
 
@@ -194,8 +194,8 @@ class Checkpoint(NamedTuple):
         exact_ms: The newest exact restore point; -1 for none.
     """
 
-    saved: dict[int, Saved]
-    ends: dict[int, End]
+    saved: dict[int, SavedRange]
+    ends: dict[int, PartitionOffsets]
     state: bytes
     first_ms: int
     last_ms: int
@@ -243,16 +243,16 @@ class PackedObjects:
         return len(self._rows)
 
     def __iter__(self) -> Iterator[SavedObject]:
-        return (_saved_object(*msgpack.unpackb(row)) for row in self._rows)
+        return (_object_from_row(*msgpack.unpackb(row)) for row in self._rows)
 
 
-_NOT_EXACT = 0
+_INEXACT_KEY = 0
 """An unused partition id that marks a restore point as inexact; earlier releases ignore it."""
 STANDING_EVERY = 128
 """The number of manifests merged into one volume object; reading each separately is too slow."""
 
 
-class Mark(NamedTuple):
+class ManifestPosition(NamedTuple):
     """A position in a backup's sequence of manifests, as encoded in object names.
 
     It names a volume (merged manifests) or a horizon (the start of the restorable history).
@@ -270,12 +270,12 @@ class Mark(NamedTuple):
         """Return the object name that encodes this position, within ``folder``."""
         return f"{folder}/{self.number:012}-{self.time_ms:014}"
 
-    def next_edition(self) -> Mark:
+    def next_version(self) -> ManifestPosition:
         """Return the position that names the next rewritten version of this manifest volume."""
-        return Mark(self.number, self.time_ms + 1)
+        return ManifestPosition(self.number, self.time_ms + 1)
 
     @classmethod
-    def of(cls, name: str) -> Mark:
+    def of(cls, name: str) -> ManifestPosition:
         """Parse an object name.
 
         Raises:
@@ -288,15 +288,15 @@ class Mark(NamedTuple):
         return cls(number, time_ms)
 
 
-def repacked_name(edition: Mark, unique: int) -> str:
+def repacked_name(version: ManifestPosition, unique: int) -> str:
     """Build the name of a repacked data object from the volume version that will list it."""
-    return f"{edition.name(REPACKED)}-{unique:016x}"
+    return f"{version.name(REPACKED)}-{unique:016x}"
 
 
-def edition_of(name: str) -> Mark | None:
+def parse_volume_version(name: str) -> ManifestPosition | None:
     """Parse the volume version from a repacked object's name; None for an unrelated file."""
     try:
-        return Mark.of(name.rpartition("-")[0])
+        return ManifestPosition.of(name.rpartition("-")[0])
     except DamagedObjectError:
         return None
 
@@ -308,13 +308,13 @@ def manifest_name(number: int) -> str:
 
 def encode_manifest(manifest: Manifest) -> bytes:
     """Encode a manifest as the body of a backup object."""
-    return zlib.compress(msgpack.packb(_row(manifest)), 1)
+    return zlib.compress(msgpack.packb(_manifest_to_row(manifest)), 1)
 
 
 def encode_volume(manifests: Sequence[tuple[Manifest, bytes]]) -> bytes:
     """Encode several manifests and their digests as the body of one backup object (a volume)."""
     packer = msgpack.Packer()  # one call for all rows would hold the interpreter lock for long
-    rows = [packer.pack([digest, *_row(manifest)]) for manifest, digest in manifests]
+    rows = [packer.pack([digest, *_manifest_to_row(manifest)]) for manifest, digest in manifests]
     return zlib.compress(packer.pack_array_header(len(rows)) + b"".join(rows), 1)
 
 
@@ -329,7 +329,7 @@ def decode_volume(name: str, body: bytes | memoryview) -> list[tuple[Manifest, b
         unpacker = msgpack.Unpacker(strict_map_key=False, max_buffer_size=len(packed))
         unpacker.feed(packed)
         rows = (unpacker.unpack() for _ in range(unpacker.read_array_header()))
-        return [(_manifest(name, row), digest) for digest, *row in rows]
+        return [(_manifest_from_row(name, row), digest) for digest, *row in rows]
     except (TypeError, ValueError, zlib.error, msgpack.UnpackException) as exc:
         raise DamagedObjectError(name, f"is not a valid volume: {exc}") from exc
 
@@ -341,67 +341,69 @@ def decode_manifest(name: str, body: bytes | memoryview) -> Manifest:
         DamagedObjectError: The body is malformed, or was written by a later release.
     """
     try:
-        return _manifest(name, msgpack.unpackb(zlib.decompress(body), strict_map_key=False))
+        return _manifest_from_row(
+            name, msgpack.unpackb(zlib.decompress(body), strict_map_key=False)
+        )
     except (TypeError, ValueError, zlib.error, msgpack.UnpackException) as exc:
         raise DamagedObjectError(name, f"is not a valid manifest: {exc}") from exc
 
 
-def _row(manifest: Manifest) -> list[Any]:
-    moments = [
-        (time_ms, ends if is_exact else {**ends, _NOT_EXACT: End(0, 0, 0)}, state)
+def _manifest_to_row(manifest: Manifest) -> list[Any]:
+    restore_points = [
+        (time_ms, ends if is_exact else {**ends, _INEXACT_KEY: PartitionOffsets(0, 0, 0)}, state)
         for time_ms, ends, state, is_exact in manifest.moments
     ]
-    number, before, restarted, objects, _, standing, writer = manifest
-    stored = None if standing is None else _standing_row(standing)
-    return [FORMAT_VERSION, number, before, restarted, objects, moments, stored, writer]
+    number, before, restarted, objects, _, checkpoint, writer = manifest
+    stored = None if checkpoint is None else _checkpoint_to_row(checkpoint)
+    return [FORMAT_VERSION, number, before, restarted, objects, restore_points, stored, writer]
 
 
-def _standing_row(standing: Checkpoint) -> list[Any]:
-    saved, ends, state, first_ms, last_ms, exact_ms = standing
+def _checkpoint_to_row(checkpoint: Checkpoint) -> list[Any]:
+    saved, ends, state, first_ms, last_ms, exact_ms = checkpoint
     if exact_ms != last_ms:
-        ends = {**ends, _NOT_EXACT: End(0, 0, exact_ms)}
+        ends = {**ends, _INEXACT_KEY: PartitionOffsets(0, 0, exact_ms)}
     return [saved, ends, state, first_ms, last_ms]
 
 
-def _moment(time_ms: int, ends: dict[int, list[int]], state: bytes) -> RestorePoint:
-    is_exact = ends.pop(_NOT_EXACT, None) is None
-    return RestorePoint(time_ms, _ends(ends), state, is_exact)
+def _restore_point_from_row(time_ms: int, ends: dict[int, list[int]], state: bytes) -> RestorePoint:
+    is_exact = ends.pop(_INEXACT_KEY, None) is None
+    return RestorePoint(time_ms, _offsets_from_rows(ends), state, is_exact)
 
 
-def _manifest(name: str, row: list[Any]) -> Manifest:
+def _manifest_from_row(name: str, row: list[Any]) -> Manifest:
     version, *fields = row
     if version != FORMAT_VERSION:
         raise DamagedObjectError(name, f"has format {version}: reading it needs a later release")
-    number, before, restarted, objects, moments, standing, *writer = fields
+    number, before, restarted, objects, restore_points, checkpoint, *writer = fields
     return Manifest(
         number,
         before,
         tuple(restarted),
-        tuple(_saved_object(*each) for each in objects),
-        tuple(_moment(*each) for each in moments),
-        None if standing is None else _standing(*standing),
+        tuple(_object_from_row(*each) for each in objects),
+        tuple(_restore_point_from_row(*each) for each in restore_points),
+        None if checkpoint is None else _checkpoint_from_row(*checkpoint),
         *writer,
     )
 
 
-def _saved_object(
+def _object_from_row(
     name: str, size_bytes: int, digest: bytes, pieces: list[list[int]]
 ) -> SavedObject:
     return SavedObject(name, size_bytes, digest, tuple(SavedPiece(*each) for each in pieces))
 
 
-def _ends(rows: dict[int, list[int]]) -> dict[int, End]:
-    return {partition_id: End(*each) for partition_id, each in rows.items()}
+def _offsets_from_rows(rows: dict[int, list[int]]) -> dict[int, PartitionOffsets]:
+    return {partition_id: PartitionOffsets(*each) for partition_id, each in rows.items()}
 
 
-def _standing(
+def _checkpoint_from_row(
     saved: dict[int, list[int]],
     ends: dict[int, list[int]],
     state: bytes,
     first_ms: int,
     last_ms: int,
 ) -> Checkpoint:
-    ranges = {partition_id: Saved(*each) for partition_id, each in saved.items()}
-    mark = ends.pop(_NOT_EXACT, None)
-    exact_ms = last_ms if mark is None else End(*mark).end_offset
-    return Checkpoint(ranges, _ends(ends), state, first_ms, last_ms, exact_ms)
+    ranges = {partition_id: SavedRange(*each) for partition_id, each in saved.items()}
+    mark = ends.pop(_INEXACT_KEY, None)
+    exact_ms = last_ms if mark is None else PartitionOffsets(*mark).end_offset
+    return Checkpoint(ranges, _offsets_from_rows(ends), state, first_ms, last_ms, exact_ms)

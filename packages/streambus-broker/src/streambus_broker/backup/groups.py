@@ -8,17 +8,17 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from streambus_broker.coordinators.corrections import batches_of, corrections
+from streambus_broker.coordinators.corrections import build_corrections, encode_batches
 from streambus_broker.coordinators.shard import Shard
 from streambus_protocol import decode_columns, iterate_batches
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
-    from streambus_broker.backup.plan import Part
+    from streambus_broker.backup.plan import PartitionPlan
 
 
-class GroupEnds:
+class OffsetCorrector:
     """Finds and corrects committed group offsets that exceed the restored log end offsets.
 
     Args:
@@ -29,12 +29,12 @@ class GroupEnds:
         shards: The coordination log's state at the restore point, by partition id.
     """
 
-    def __init__(self, parts: Mapping[int, Part], time_ms: int) -> None:
+    def __init__(self, parts: Mapping[int, PartitionPlan], time_ms: int) -> None:
         self._time_ms = time_ms
         self._parts = parts
         self.shards: dict[int, Shard] = {}
 
-    def play(self, partition_id: int, batches: bytes | memoryview) -> None:
+    def replay(self, partition_id: int, batches: bytes | memoryview) -> None:
         """Replay a part of the coordination log, up to its end at the restore point.
 
         Raises:
@@ -48,7 +48,7 @@ class GroupEnds:
             columns = decode_columns(view)
             keys = columns.keys or [None] * len(columns.values)
             for offset, key, value in zip(columns.offsets, keys, columns.values, strict=True):
-                shard.play(offset, key, value)
+                shard.replay(offset, key, value)
 
     def corrections(self) -> Iterator[tuple[int, bytes, int]]:
         """Yield the corrective batches to append to each coordination log partition, in order.
@@ -58,6 +58,6 @@ class GroupEnds:
         """
         ends = {partition_id: part.end.end_offset for partition_id, part in self._parts.items()}
         for partition_id, shard in self.shards.items():
-            entries = corrections(shard, ends, self._time_ms)
-            for batch, count in batches_of(entries, ends[partition_id], self._time_ms):
+            entries = build_corrections(shard, ends, self._time_ms)
+            for batch, count in encode_batches(entries, ends[partition_id], self._time_ms):
                 yield partition_id, batch, count

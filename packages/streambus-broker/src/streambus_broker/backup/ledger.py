@@ -22,10 +22,10 @@ from typing import TYPE_CHECKING
 from streambus_broker.backup.format import (
     STANDING_EVERY,
     Checkpoint,
-    End,
     Manifest,
+    PartitionOffsets,
     RestorePoint,
-    Saved,
+    SavedRange,
 )
 from streambus_broker.partitions.epochs import NO_EPOCH, LeaderEpochs
 from streambus_protocol import NamedTuple
@@ -42,8 +42,8 @@ PENDING_MAX = 120
 
 At the limit, new restore points are skipped, because the oldest will complete soonest.
 """
-_UNSAVED = Saved(0, 0, NO_EPOCH)
-_EMPTY = End(0, 0, 0)
+_UNSAVED = SavedRange(0, 0, NO_EPOCH)
+_EMPTY = PartitionOffsets(0, 0, 0)
 
 
 class Leader(NamedTuple):
@@ -53,7 +53,7 @@ class Leader(NamedTuple):
     leader_epoch: int
 
 
-class Ledger:
+class BackupState:
     """Tracks the progress of a backup, and drafts its manifests.
 
     Attributes:
@@ -70,14 +70,18 @@ class Ledger:
     def __init__(self) -> None:
         self.number = 0
         self.digest = self.writer = b""
-        self.saved: dict[int, Saved] = {}
-        self.ends: dict[int, End] = {}
+        self.saved: dict[int, SavedRange] = {}
+        self.ends: dict[int, PartitionOffsets] = {}
         self.first_ms = self.last_ms = self.exact_ms = -1
         self._epochs: dict[int, LeaderEpochs] = {}  # of the logs in `ends`
-        self._inherited: dict[int, int] = {}  # where each leader's log ended when it was elected
-        self._written: dict[int, End] = {}  # at the last restore point in a manifest
+        self._epoch_start_offsets: dict[
+            int, int
+        ] = {}  # where each leader's log ended when it was elected
+        self._written: dict[int, PartitionOffsets] = {}  # at the last restore point in a manifest
         self._written_state = b""
-        self._noted = RestorePoint(-1, {}, b"")  # the next restore point is a delta against this
+        self._delta_base = RestorePoint(
+            -1, {}, b""
+        )  # the next restore point is a delta against this
         self._pending: deque[RestorePoint] = deque()
         self._restarted: set[int] = set()
         self._drop_epochs: dict[int, int] = {}  # epoch of the last forced promotion, by partition
@@ -86,41 +90,41 @@ class Ledger:
 
     def take(self, manifest: Manifest, digest: bytes) -> None:
         """Apply the next manifest, or any manifest that carries a checkpoint."""
-        standing = manifest.standing
-        if manifest.number != self.number and standing is not None:
-            self.saved, self._written = dict(standing.saved), dict(standing.ends)
-            self._written_state = standing.state
-            self.first_ms, self.last_ms = standing.first_ms, standing.last_ms
-            self.exact_ms = standing.exact_ms
+        checkpoint = manifest.standing
+        if manifest.number != self.number and checkpoint is not None:
+            self.saved, self._written = dict(checkpoint.saved), dict(checkpoint.ends)
+            self._written_state = checkpoint.state
+            self.first_ms, self.last_ms = checkpoint.first_ms, checkpoint.last_ms
+            self.exact_ms = checkpoint.exact_ms
         for partition_id in manifest.anew:
             self._forget_saved(partition_id)
         self._add_objects(manifest.objects)
-        self._add_moments(manifest.moments)
-        self.created(manifest, digest)
+        self._add_restore_points(manifest.moments)
+        self.on_manifest_stored(manifest, digest)
 
     def _add_objects(self, objects: Iterable[SavedObject]) -> None:
         for piece in (piece for each in objects for piece in each.pieces):
             start, reached, _ = self.saved.get(piece.partition_id, _UNSAVED)
             if piece.base_offset > reached:
                 start = piece.base_offset
-            self.saved[piece.partition_id] = Saved(start, piece.next_offset, piece.last_epoch)
+            self.saved[piece.partition_id] = SavedRange(start, piece.next_offset, piece.last_epoch)
 
-    def _add_moments(self, moments: Iterable[RestorePoint]) -> None:
-        for moment in moments:
-            self._written.update(moment.ends)
-            self._written_state = moment.state or self._written_state
+    def _add_restore_points(self, moments: Iterable[RestorePoint]) -> None:
+        for restore_point in moments:
+            self._written.update(restore_point.ends)
+            self._written_state = restore_point.state or self._written_state
 
     def _forget_saved(self, partition_id: int) -> None:
         self.saved.pop(partition_id, None)
         self._written.pop(partition_id, None)
 
-    def _restorable(self, partition_id: int) -> tuple[int, int]:
+    def _restorable_range(self, partition_id: int) -> tuple[int, int]:
         """The range of a partition's offsets that is saved, and safe from backup retention."""
         start, end, _ = self.saved.get(partition_id, _UNSAVED)
         start = max(start, self._written.get(partition_id, _EMPTY).start_offset)
         return start, max(start, end)
 
-    def _first_unsaved(self, partition_id: int, end: End) -> int:
+    def _first_unsaved(self, partition_id: int, end: PartitionOffsets) -> int:
         return max(self.saved.get(partition_id, _UNSAVED).next_offset, end.start_offset)
 
     # --- reports from leaders --------------------------------------------------------------------
@@ -136,26 +140,28 @@ class Ledger:
             if reported.leader_epoch < self.ends.get(partition_id, _EMPTY).leader_epoch:
                 continue  # a deposed leader
             if reported.epochs is not None:
-                self._compare(reported)
+                self._handle_divergence(reported)
             elif partition_id not in self.ends:
-                continue  # `note` will trigger a full report
-            start, end = self._restorable(partition_id)
+                continue  # `add_restore_point` will trigger a full report
+            start, end = self._restorable_range(partition_id)
             # Before its first restore point, a partition's saved records are as compacted as its
             # log.
             if partition_id in self._written and reported.forgetting_to > end:
                 self._restart_partition(partition_id)
-                start, end = self._restorable(partition_id)
+                start, end = self._restorable_range(partition_id)
             if reported.log_start_offset > end:  # retention was faster than the backup
-                self._give_up(partition_id, reported.log_start_offset)
+                self._drop_pending_below(partition_id, reported.log_start_offset)
             end = max(end, reported.high_watermark, self.ends.get(partition_id, _EMPTY).end_offset)
-            self.ends[partition_id] = End(
+            self.ends[partition_id] = PartitionOffsets(
                 reported.leader_epoch, max(start, reported.log_start_offset), end
             )
             epochs = self._epochs[partition_id]
-            inherited = epochs.end_of(reported.leader_epoch - 1, reported.next_offset).end_offset
-            self._inherited[partition_id] = inherited
+            inherited = epochs.end_offset_for(
+                reported.leader_epoch - 1, reported.next_offset
+            ).end_offset
+            self._epoch_start_offsets[partition_id] = inherited
 
-    def note_drop(self, partition_id: int, first_epoch: int) -> None:
+    def handle_dropped_records(self, partition_id: int, first_epoch: int) -> None:
         """Restart a partition's backup if a forced link promotion may have dropped saved records.
 
         The dropped records belong to leader epochs before ``first_epoch``.
@@ -166,7 +172,7 @@ class Ledger:
             if self.saved.get(partition_id, _UNSAVED).last_epoch < first_epoch:
                 self._restart_partition(partition_id)
 
-    def knows_commits(self, leaders: Mapping[int, Leader]) -> bool:
+    def has_reliable_watermarks(self, leaders: Mapping[int, Leader]) -> bool:
         """Whether the end offsets reported by these leaders include every committed record.
 
         A new leader's high watermark may be lower than its predecessor's (KIP-207). It is reliable
@@ -176,11 +182,11 @@ class Ledger:
             broker_id >= 0
             and (end := self.ends.get(partition_id)) is not None
             and end.leader_epoch == epoch
-            and end.end_offset >= self._inherited[partition_id]
+            and end.end_offset >= self._epoch_start_offsets[partition_id]
             for partition_id, (broker_id, epoch) in leaders.items()
         )
 
-    def _compare(self, reported: PartitionEnds) -> None:
+    def _handle_divergence(self, reported: PartitionEnds) -> None:
         """Compare leader epochs, and stop tracking the records that the leader's log has lost.
 
         If any lost record is already in the backup, the partition is saved again from the start.
@@ -195,18 +201,18 @@ class Ledger:
         if partition_id in self.ends:
             end = self.ends[partition_id].end_offset
             if lacks(end, self._epochs[partition_id].epoch_before(end)):
-                self._lose(partition_id)
+                self._abandon_unsaved(partition_id)
         _, end, last_epoch = self.saved.get(partition_id, _UNSAVED)
-        if lacks(end, last_epoch) or self._restorable(partition_id)[0] > reported.next_offset:
+        if lacks(end, last_epoch) or self._restorable_range(partition_id)[0] > reported.next_offset:
             self._restart_partition(partition_id)
         self._epochs[partition_id] = epochs
 
     def _restart_partition(self, partition_id: int) -> None:
         self._restarted.add(partition_id)
         self._forget_saved(partition_id)
-        self._keep_pending(())
+        self._replace_pending(())
 
-    def note(
+    def add_restore_point(
         self, time_ms: int, state: bytes, leaders: Mapping[int, Leader], *, is_exact: bool = True
     ) -> bool:
         """Record a restore point, if all leaders have reported their end offsets.
@@ -225,50 +231,50 @@ class Ledger:
         """
         for partition_id in list(self.ends):
             if partition_id not in leaders or leaders[partition_id].broker_id < 0:
-                self._lose(partition_id)
+                self._abandon_unsaved(partition_id)
         if not self._pending:  # else a restore point may still need a deleted topic
             for partition_id in (self.saved.keys() | self._written.keys()) - leaders.keys():
                 self._forget_saved(partition_id)
         ends = dict(self.ends)
         for partition_id, (broker_id, epoch) in leaders.items():
             if broker_id < 0:
-                ends[partition_id] = End(epoch, *self._restorable(partition_id))
+                ends[partition_id] = PartitionOffsets(epoch, *self._restorable_range(partition_id))
             elif partition_id not in ends or ends[partition_id].leader_epoch != epoch:
                 return False
-        noted, newest_ms = self._noted, max(self._noted.time_ms, self.last_ms)
-        changed = {key: end for key, end in ends.items() if noted.ends.get(key) != end}
-        updates = state if state != noted.state else b""
-        is_new = bool(updates or changed) or is_exact > noted.is_exact
+        base, newest_ms = self._delta_base, max(self._delta_base.time_ms, self.last_ms)
+        changed = {key: end for key, end in ends.items() if base.ends.get(key) != end}
+        updates = state if state != base.state else b""
+        is_new = bool(updates or changed) or is_exact > base.is_exact
         is_due = is_new or time_ms >= newest_ms + QUIET_MS
         if len(self._pending) < PENDING_MAX and is_due:
             time_ms = max(time_ms, newest_ms + 1)  # the clock may have been set back
             self._pending.append(RestorePoint(time_ms, changed, updates, is_exact))
-            self._noted = RestorePoint(time_ms, ends, state, is_exact)
+            self._delta_base = RestorePoint(time_ms, ends, state, is_exact)
         return True
 
-    def _lose(self, partition_id: int) -> None:
+    def _abandon_unsaved(self, partition_id: int) -> None:
         """Stop waiting for a partition's unsaved records: no leader has them."""
-        del self._epochs[partition_id], self._inherited[partition_id]
-        self._give_up(partition_id, self.ends.pop(partition_id).end_offset)
+        del self._epochs[partition_id], self._epoch_start_offsets[partition_id]
+        self._drop_pending_below(partition_id, self.ends.pop(partition_id).end_offset)
 
-    def _give_up(self, partition_id: int, offset: int) -> None:
+    def _drop_pending_below(self, partition_id: int, offset: int) -> None:
         """Drop pending restore points that need a partition's unsaved records below ``offset``."""
 
-        def is_possible(moment: RestorePoint) -> bool:
-            end = moment.ends.get(partition_id, _EMPTY)
+        def is_possible(restore_point: RestorePoint) -> bool:
+            end = restore_point.ends.get(partition_id, _EMPTY)
             return self._first_unsaved(partition_id, end) >= min(end.end_offset, offset)
 
         if not all(map(is_possible, self._pending)):
-            self._keep_pending(takewhile(is_possible, self._pending))
+            self._replace_pending(takewhile(is_possible, self._pending))
 
-    def _keep_pending(self, moments: Iterable[RestorePoint]) -> None:
+    def _replace_pending(self, moments: Iterable[RestorePoint]) -> None:
         """Keep only these pending restore points; record the next in full instead of as a delta."""
         self._pending = deque(moments)
-        self._noted = RestorePoint(self._noted.time_ms, {}, b"")
+        self._delta_base = RestorePoint(self._delta_base.time_ms, {}, b"")
 
     # --- saving --------------------------------------------------------------------------------
 
-    def missing(self) -> dict[int, tuple[int, int]]:
+    def unsaved_ranges(self) -> dict[int, tuple[int, int]]:
         """The range of committed offsets that is not saved yet, by partition."""
         return {
             partition_id: (start, end.end_offset)
@@ -276,7 +282,7 @@ class Ledger:
             if (start := self._first_unsaved(partition_id, end)) < end.end_offset
         }
 
-    def _fits(self, piece: SavedPiece) -> bool:
+    def _is_appendable(self, piece: SavedPiece) -> bool:
         """Whether an uploaded range (a piece) matches the log and follows the saved records.
 
         Returns False if the log was truncated during the upload, or if retention deleted records
@@ -292,44 +298,47 @@ class Ledger:
             and piece.last_epoch == self._epochs[piece.partition_id].epoch_before(piece.next_offset)
         )
 
-    def draft(self, objects: tuple[SavedObject, ...]) -> Manifest | None:
+    def build_manifest(self, objects: tuple[SavedObject, ...]) -> Manifest | None:
         """Build the next manifest; None if it would be empty.
 
         The objects are counted as saved from now on. If the manifest cannot be created, the caller
         must discard this ledger.
         """
-        if not (objects or (self._pending and self._is_whole(self._pending[0]))):
+        if not (objects or (self._pending and self._is_complete(self._pending[0]))):
             return None
-        standing = None
+        checkpoint = None
         if self.number % STANDING_EVERY == 0:
-            standing = Checkpoint(
+            checkpoint = Checkpoint(
                 dict(self.saved), dict(self._written), self._written_state,
                 self.first_ms, self.last_ms, self.exact_ms,
             )  # fmt: skip
         objects = tuple(
-            each._replace(pieces=tuple(filter(self._fits, each.pieces))) for each in objects
+            each._replace(pieces=tuple(filter(self._is_appendable, each.pieces)))
+            for each in objects
         )
         self._add_objects(objects)
-        moments = []
-        while self._pending and self._is_whole(self._pending[0]):
-            moments.append(self._pending.popleft())
-        self._add_moments(moments)
+        restore_points = []
+        while self._pending and self._is_complete(self._pending[0]):
+            restore_points.append(self._pending.popleft())
+        self._add_restore_points(restore_points)
         restarted, self._restarted = tuple(sorted(self._restarted)), set()
-        return Manifest(self.number, self.digest, restarted, objects, tuple(moments), standing)
+        return Manifest(
+            self.number, self.digest, restarted, objects, tuple(restore_points), checkpoint
+        )
 
-    def created(self, manifest: Manifest, digest: bytes) -> None:
-        """Record that the manifest from `draft` is stored, so its restore points are usable."""
+    def on_manifest_stored(self, manifest: Manifest, digest: bytes) -> None:
+        """Record that the manifest from `build_manifest` is stored, so its restore points are usable."""
         self.number, self.digest, self.writer = manifest.number + 1, digest, manifest.writer
-        for moment in manifest.moments:
-            if moment.is_exact:
-                self.exact_ms = moment.time_ms
+        for restore_point in manifest.moments:
+            if restore_point.is_exact:
+                self.exact_ms = restore_point.time_ms
         if manifest.moments:
             self.last_ms = manifest.moments[-1].time_ms
             if self.first_ms < 0:
                 self.first_ms = manifest.moments[0].time_ms
 
-    def _is_whole(self, moment: RestorePoint) -> bool:
+    def _is_complete(self, restore_point: RestorePoint) -> bool:
         return all(
             self._first_unsaved(partition_id, end) >= end.end_offset
-            for partition_id, end in moment.ends.items()
+            for partition_id, end in restore_point.ends.items()
         )

@@ -16,12 +16,12 @@ from streambus_protocol import COORDINATION_TOPIC, NamedTuple
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from streambus_broker.backup.format import End, Manifest, Saved
+    from streambus_broker.backup.format import Manifest, PartitionOffsets, SavedRange
     from streambus_broker.controller.records import TopicRecord
 
 NEWEST_MS = 1 << 62
 """The time that selects the newest restore point."""
-STEP_BACK_MS = 5_000
+EXACT_LOOKBACK_MS = 5_000
 """How far back a restore looks by default for a restore point without partial transactions.
 
 This is half of the ten-second recovery point objective.
@@ -46,15 +46,15 @@ class MissingRecordsError(BrokerError):
     """A backup lacks records that its manifests list for a restore point."""
 
 
-class Part(NamedTuple):
+class PartitionPlan(NamedTuple):
     """A partition to restore, and its log's range at the restore point."""
 
     topic: str
     number: int
-    end: End
+    end: PartitionOffsets
 
 
-class Plan(NamedTuple):
+class RestorePlan(NamedTuple):
     """The saved data that a restore needs.
 
     Attributes:
@@ -70,13 +70,13 @@ class Plan(NamedTuple):
     time_ms: int
     metadata: bytes
     topics: tuple[TopicRecord, ...]
-    parts: dict[int, Part]
+    parts: dict[int, PartitionPlan]
     objects: PackedObjects
     size_bytes: int
     exact_ms: int
 
 
-class Planner:
+class RestorePlanner:
     """Builds the plan of a restore from the manifests.
 
     Args:
@@ -86,14 +86,14 @@ class Planner:
     def __init__(self, at_ms: int) -> None:
         self._at_ms = at_ms
         self._objects = PackedObjects()
-        self._void_before: dict[int, int] = {}  # objects before a truncation, by partition
-        self._ends: dict[int, End] = {}
+        self._invalid_before: dict[int, int] = {}  # objects before a truncation, by partition
+        self._ends: dict[int, PartitionOffsets] = {}
         self._metadata = b""
         self._first_ms = self._last_ms = self._exact_ms = -1
-        self._count = 0  # objects that the restore point may need
-        self._void_then: dict[int, int] = {}
-        self._passed = False
-        self._saved_before: dict[int, Saved] = {}  # as of the oldest restorable manifest
+        self._object_count = 0  # objects that the restore point may need
+        self._invalid_at_restore_point: dict[int, int] = {}
+        self._is_past_target = False
+        self._saved_before: dict[int, SavedRange] = {}  # as of the oldest restorable manifest
 
     def take(self, manifest: Manifest, *, counts: bool = True) -> bool:
         """Apply the next manifest; return whether later manifests may be needed.
@@ -102,27 +102,27 @@ class Planner:
             manifest: The manifest.
             counts: Whether its restore points are usable; otherwise only its objects are recorded.
         """
-        standing = manifest.standing
-        if counts and standing is not None and self._first_ms < 0:
-            self._ends = dict(standing.ends)
-            self._metadata, self._saved_before = standing.state, standing.saved
+        checkpoint = manifest.standing
+        if counts and checkpoint is not None and self._first_ms < 0:
+            self._ends = dict(checkpoint.ends)
+            self._metadata, self._saved_before = checkpoint.state, checkpoint.saved
         for partition_id in manifest.anew:
-            self._void_before[partition_id] = len(self._objects)
+            self._invalid_before[partition_id] = len(self._objects)
         for saved in manifest.objects:
             self._objects.append(saved)
-        for moment in manifest.moments if counts else ():
+        for restore_point in manifest.moments if counts else ():
             if self._first_ms < 0:
-                self._first_ms = moment.time_ms
-            if moment.time_ms > self._at_ms:
-                self._passed = True
+                self._first_ms = restore_point.time_ms
+            if restore_point.time_ms > self._at_ms:
+                self._is_past_target = True
                 return False
-            self._ends.update(moment.ends)
-            self._metadata = moment.state or self._metadata
-            self._last_ms = moment.time_ms
-            if moment.is_exact:
-                self._exact_ms = moment.time_ms
-            self._count = len(self._objects)
-            self._void_then = dict(self._void_before)
+            self._ends.update(restore_point.ends)
+            self._metadata = restore_point.state or self._metadata
+            self._last_ms = restore_point.time_ms
+            if restore_point.is_exact:
+                self._exact_ms = restore_point.time_ms
+            self._object_count = len(self._objects)
+            self._invalid_at_restore_point = dict(self._invalid_before)
         return self._last_ms < 0 or self._last_ms != self._at_ms
 
     @property
@@ -130,7 +130,7 @@ class Planner:
         """The latest restore point so far at or before the requested time; -1 for none."""
         return self._last_ms
 
-    def step_back_ms(self) -> int | None:
+    def exact_fallback_ms(self) -> int | None:
         """Return a slightly earlier restore point that contains no partial transactions.
 
         Returns None if there is none, or if the selected restore point is already consistent.
@@ -138,8 +138,8 @@ class Planner:
         Raises:
             NoRestorePointError: As for `plan`.
         """
-        self._state()
-        is_near = self._exact_ms >= 0 and 0 < self._last_ms - self._exact_ms <= STEP_BACK_MS
+        self._load_metadata()
+        is_near = self._exact_ms >= 0 and 0 < self._last_ms - self._exact_ms <= EXACT_LOOKBACK_MS
         return self._exact_ms if is_near else None
 
     def topic_names(self) -> list[str]:
@@ -148,11 +148,13 @@ class Planner:
         Raises:
             NoRestorePointError: As for `plan`.
         """
-        return list(self._state().topics)
+        return list(self._load_metadata().topics)
 
-    def _state(self) -> ClusterState:
+    def _load_metadata(self) -> ClusterState:
         """The metadata at the restore point."""
-        found = self._last_ms >= 0 and (self._passed or self._at_ms in (NEWEST_MS, self._last_ms))
+        found = self._last_ms >= 0 and (
+            self._is_past_target or self._at_ms in (NEWEST_MS, self._last_ms)
+        )
         if not found and self._first_ms < 0:
             raise NoRestorePointError("no complete restore point yet", -1, -1)
         if not found:
@@ -164,11 +166,13 @@ class Planner:
         state.load(self._metadata)
         return state
 
-    def plan(self, chosen: Iterable[str] | None = None, *, recent: bool = False) -> Plan:
+    def plan(
+        self, topic_names: Iterable[str] | None = None, *, recent: bool = False
+    ) -> RestorePlan:
         """Build the plan of the restore.
 
         Args:
-            chosen: Topic names; None for all, including internal topics.
+            topic_names: Topic names; None for all, including internal topics.
             recent: Whether to omit the records saved before the oldest manifest whose restore
                 points are usable.
 
@@ -177,32 +181,32 @@ class Planner:
                 one.
             MissingRecordsError: The backup lacks records of the restore point.
         """
-        state = self._state()
-        wanted = None if chosen is None else set(chosen)
+        state = self._load_metadata()
+        wanted = None if topic_names is None else set(topic_names)
         topics = tuple(
             each for each in state.topics.values() if wanted is None or each.name in wanted
         )
         parts = {
-            record.partition_id: Part(topic.name, number, self._ends[record.partition_id])
+            record.partition_id: PartitionPlan(topic.name, number, self._ends[record.partition_id])
             for topic in topics
             for number, record in enumerate(topic.partitions)
             if record.partition_id in self._ends
         }
         if recent:
-            parts = self._recent(parts)
-        objects, size_bytes = self._needed(parts)
-        return Plan(
+            parts = self._trim_to_recent(parts)
+        objects, size_bytes = self._select_objects(parts)
+        return RestorePlan(
             self._last_ms, self._metadata, topics, parts, objects, size_bytes, self._exact_ms
         )
 
-    def _recent(self, parts: dict[int, Part]) -> dict[int, Part]:
+    def _trim_to_recent(self, parts: dict[int, PartitionPlan]) -> dict[int, PartitionPlan]:
         """Restrict each partition to the records saved since the first restorable manifest.
 
         A partition of the coordination log is either kept whole or omitted.
         """
         found = {}
         for key, part in parts.items():
-            before = None if key in self._void_then else self._saved_before.get(key)
+            before = None if key in self._invalid_at_restore_point else self._saved_before.get(key)
             start = min(before.next_offset, part.end.end_offset) if before else 0
             if start <= part.end.start_offset:
                 found[key] = part
@@ -210,21 +214,23 @@ class Planner:
                 found[key] = part._replace(end=part.end._replace(start_offset=start))
         return found
 
-    def _needed(self, parts: dict[int, Part]) -> tuple[PackedObjects, int]:
+    def _select_objects(self, parts: dict[int, PartitionPlan]) -> tuple[PackedObjects, int]:
         """Return the contiguous saved ranges that restore these partitions, and their size."""
         reached = {partition_id: part.end.start_offset for partition_id, part in parts.items()}
         objects, size_bytes = PackedObjects(), 0
-        for number, each in enumerate(islice(self._objects, self._count)):
+        for number, each in enumerate(islice(self._objects, self._object_count)):
             pieces = []
             for piece in each.pieces:
                 part = parts.get(piece.partition_id)
-                if part is None or number < self._void_then.get(piece.partition_id, 0):
+                if part is None or number < self._invalid_at_restore_point.get(
+                    piece.partition_id, 0
+                ):
                     continue
                 position = reached[piece.partition_id]
                 if piece.next_offset <= position or position >= part.end.end_offset:
                     continue
                 if piece.base_offset > position:
-                    raise _missing(part, position, piece.base_offset)
+                    raise _missing_records_error(part, position, piece.base_offset)
                 reached[piece.partition_id] = piece.next_offset
                 pieces.append(piece)
                 size_bytes += piece.length
@@ -232,11 +238,11 @@ class Planner:
                 objects.append(each._replace(pieces=tuple(pieces)))
         for partition_id, part in parts.items():
             if reached[partition_id] < part.end.end_offset:
-                raise _missing(part, reached[partition_id], part.end.end_offset)
+                raise _missing_records_error(part, reached[partition_id], part.end.end_offset)
         return objects, size_bytes
 
 
-def _missing(part: Part, start: int, stop: int) -> MissingRecordsError:
+def _missing_records_error(part: PartitionPlan, start: int, stop: int) -> MissingRecordsError:
     where = f"{part.topic}[{part.number}]"
     return MissingRecordsError(
         f"the offsets {start} to {stop - 1} of {where} are missing from the backup"

@@ -22,7 +22,7 @@ import asyncio
 import contextlib
 from typing import TYPE_CHECKING
 
-from streambus_broker.backup.compaction import SavedLog
+from streambus_broker.backup.compaction import LogCompactor
 from streambus_broker.backup.format import VOLUMES, DamagedObjectError, repacked_name
 from streambus_broker.backup.retention import is_piece_needed
 from streambus_broker.controller.state import ClusterState
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from random import Random
 
     from streambus_broker.backup.compaction import KeyIndex
-    from streambus_broker.backup.format import Checkpoint, Manifest, Mark
+    from streambus_broker.backup.format import Checkpoint, Manifest, ManifestPosition
     from streambus_broker.backup.repository import Repository
     from streambus_broker.controller.records import TopicRecord
     from streambus_protocol import SavedPiece
@@ -63,13 +63,13 @@ class Repacker:
         self.damage: dict[str, str] = {}
         self._repository = repository
         self._random = random
-        self._pace = pace
-        self._standing: Checkpoint
-        self._void_before: dict[int, int] = {}  # manifest of each partition's last truncation
-        self._compacted: dict[int, SavedLog] = {}
+        self._throttle = pace
+        self._checkpoint: Checkpoint
+        self._invalid_before: dict[int, int] = {}  # manifest of each partition's last truncation
+        self._compactors: dict[int, LogCompactor] = {}
 
     async def run(
-        self, horizon: Mark, compacts: Callable[[TopicRecord], bool], index: KeyIndex
+        self, horizon: ManifestPosition, compacts: Callable[[TopicRecord], bool], index: KeyIndex
     ) -> None:
         """Rewrite each volume of manifests whose objects contain obsolete records.
 
@@ -77,124 +77,126 @@ class Repacker:
             DamagedObjectError: A volume or a new copy is corrupt.
             OSError: The store fails.
         """
-        standing = (await self._repository.read_volume(horizon))[0][0].standing
-        assert standing is not None, "a volume begins with a checkpoint"
-        self._standing = standing
-        volumes = [each for each in await self._repository.marks(VOLUMES) if each < horizon]
+        checkpoint = (await self._repository.read_volume(horizon))[0][0].standing
+        assert checkpoint is not None, "a volume begins with a checkpoint"
+        self._checkpoint = checkpoint
+        volumes = [each for each in await self._repository.list_latest(VOLUMES) if each < horizon]
         for volume in volumes:
             for manifest, _ in await self._repository.read_volume(volume):
-                self._void_before.update(dict.fromkeys(manifest.anew, manifest.number))
+                self._invalid_before.update(dict.fromkeys(manifest.anew, manifest.number))
         state = ClusterState()
-        state.load(standing.state)
-        unlisted = dict(standing.ends)
+        state.load(checkpoint.state)
+        unlisted = dict(checkpoint.ends)
         for topic in state.topics.values():
             is_compacted = compacts(topic)
             for key in (each.partition_id for each in topic.partitions):
                 if (end := unlisted.pop(key, None)) and is_compacted:
-                    self._compacted[key] = SavedLog(key, end.end_offset, index)
+                    self._compactors[key] = LogCompactor(key, end.end_offset, index)
         # The checkpoints of a backup that is never idle still name deleted partitions.
-        deleted = filter(state.cluster.gave_out, unlisted)
-        self._void_before.update(dict.fromkeys(deleted, horizon.number))
-        for visit in (SavedLog.find_marks, SavedLog.find_keys):
-            for volume in volumes if self._compacted else ():
+        deleted = filter(state.cluster.has_allocated, unlisted)
+        self._invalid_before.update(dict.fromkeys(deleted, horizon.number))
+        for visit in (LogCompactor.find_marks, LogCompactor.index_keys):
+            for volume in volumes if self._compactors else ():
                 await self._scan(volume, visit)
         for volume in volumes:
             await self._repack(volume)
 
-    def _needed(self, manifest: Manifest) -> Iterator[SavedObject]:
+    def _live_objects(self, manifest: Manifest) -> Iterator[SavedObject]:
         """Return a manifest's objects, reduced to the offset ranges that are still needed."""
         for saved in manifest.objects:
             pieces = tuple(
                 piece
                 for piece in saved.pieces
-                if manifest.number >= self._void_before.get(piece.partition_id, 0)
-                and is_piece_needed(piece, self._standing)
+                if manifest.number >= self._invalid_before.get(piece.partition_id, 0)
+                and is_piece_needed(piece, self._checkpoint)
             )
             if pieces:
                 yield saved._replace(pieces=pieces)
 
     async def _read(self, saved: SavedObject) -> list[tuple[SavedPiece, memoryview]]:
-        await self._pace(saved.size_bytes)
+        await self._throttle(saved.size_bytes)
         body = memoryview(await self._repository.read(saved.name, saved.digest))
         return [(each, body[each.position :][: each.length]) for each in saved.pieces]
 
     @contextlib.contextmanager
-    def _noting_damage(self, saved: SavedObject) -> Iterator[None]:
+    def _recording_corruption(self, saved: SavedObject) -> Iterator[None]:
         try:
             yield
         except (DamagedObjectError, FileNotFoundError, ProtocolError) as error:
             self.damage[saved.name] = str(error)
             for piece in saved.pieces:
-                self._compacted.pop(piece.partition_id, None)
+                self._compactors.pop(piece.partition_id, None)
 
-    async def _scan(self, volume: Mark, visit: Callable[[SavedLog, memoryview], None]) -> None:
+    async def _scan(
+        self, volume: ManifestPosition, visit: Callable[[LogCompactor, memoryview], None]
+    ) -> None:
         """Call ``visit`` for each saved range of a compacted partition in this volume."""
         for manifest, _ in await self._repository.read_volume(volume):
-            await self._pace(0)
-            for saved in filter(self._has_compacted, self._needed(manifest)):
-                with self._noting_damage(saved):
+            await self._throttle(0)
+            for saved in filter(self._has_compacted, self._live_objects(manifest)):
+                with self._recording_corruption(saved):
                     for piece, batches in await self._read(saved):
-                        if log := self._compacted.get(piece.partition_id):
+                        if log := self._compactors.get(piece.partition_id):
                             await asyncio.to_thread(visit, log, batches)
 
     def _has_compacted(self, saved: SavedObject) -> bool:
-        return any(each.length and each.partition_id in self._compacted for each in saved.pieces)
+        return any(each.length and each.partition_id in self._compactors for each in saved.pieces)
 
-    async def _repack(self, volume: Mark) -> None:
+    async def _repack(self, volume: ManifestPosition) -> None:
         manifests = await self._repository.read_volume(volume)
-        edition = _Edition(self._repository, volume.next_edition(), self._random)
+        builder = _VolumeBuilder(self._repository, volume.next_version(), self._random)
         for manifest, _ in manifests:
-            await self._pace(0)
-            for saved in self._needed(manifest):
+            await self._throttle(0)
+            for saved in self._live_objects(manifest):
                 contents = None
-                with self._noting_damage(saved):
-                    contents = await self._remainder(saved)
+                with self._recording_corruption(saved):
+                    contents = await self._read_live_batches(saved)
                 if contents is None:
-                    await edition.keep(saved)
+                    await builder.keep(saved)
                 for piece, batches in contents or ():
-                    is_compacted = piece.partition_id in self._compacted
-                    await edition.add(piece, batches, is_compacted=is_compacted)
-        await edition.finish(manifests)
+                    is_compacted = piece.partition_id in self._compactors
+                    await builder.add(piece, batches, is_compacted=is_compacted)
+        await builder.finish(manifests)
 
-    async def _remainder(self, saved: SavedObject) -> list[Content] | None:
+    async def _read_live_batches(self, saved: SavedObject) -> list[Content] | None:
         """Return the batches of an object that are still needed; None if it needs no rewrite."""
         is_mixed = sum(each.length for each in saved.pieces) < saved.size_bytes or (
-            len({each.partition_id in self._compacted for each in saved.pieces}) > 1
+            len({each.partition_id in self._compactors for each in saved.pieces}) > 1
         )
-        is_cut = any(each.base_offset < self._start_of(each) for each in saved.pieces)
-        if not (is_mixed or is_cut or self._has_compacted(saved)):
+        is_truncated = any(each.base_offset < self._log_start_offset(each) for each in saved.pieces)
+        if not (is_mixed or is_truncated or self._has_compacted(saved)):
             return None
         before = await self._read(saved)
-        after = await asyncio.to_thread(lambda: [self._reduced(*each) for each in before])
+        after = await asyncio.to_thread(lambda: [self._drop_obsolete(*each) for each in before])
         is_same = all(old[1].tobytes() == new[1] for old, new in zip(before, after, strict=True))
         return None if is_same and not is_mixed else after
 
-    def _start_of(self, piece: SavedPiece) -> int:
-        end = self._standing.ends.get(piece.partition_id)
+    def _log_start_offset(self, piece: SavedPiece) -> int:
+        end = self._checkpoint.ends.get(piece.partition_id)
         return 0 if end is None else end.start_offset
 
-    def _reduced(self, piece: SavedPiece, batches: memoryview) -> Content:
+    def _drop_obsolete(self, piece: SavedPiece, batches: memoryview) -> Content:
         """Remove the batches below the log's start, and the records that were compacted away."""
-        start, position = self._start_of(piece), 0
+        start, position = self._log_start_offset(piece), 0
         for header, batch in iterate_batches(batches):
             if header.next_offset > start:
                 break
             piece, position = piece._replace(base_offset=header.next_offset), position + len(batch)
-        log = self._compacted.get(piece.partition_id)
-        return piece, log.compacted(batches[position:]) if log else bytes(batches[position:])
+        log = self._compactors.get(piece.partition_id)
+        return piece, log.compact(batches[position:]) if log else bytes(batches[position:])
 
 
-class _Edition:
+class _VolumeBuilder:
     """Builds the next version of a manifest volume from unchanged objects and copied batches."""
 
-    def __init__(self, repository: Repository, mark: Mark, random: Random) -> None:
+    def __init__(self, repository: Repository, mark: ManifestPosition, random: Random) -> None:
         self._repository = repository
-        self._mark = mark
+        self._position = mark
         self._random = random
         self._objects: list[SavedObject] = []
         # The buffered offset ranges and their batches, by `is_compacted` and then by partition.
         self._waiting: dict[bool, dict[int, tuple[SavedPiece, bytearray]]] = {True: {}, False: {}}
-        self._waiting_bytes = 0
+        self._buffered_bytes = 0
 
     async def keep(self, saved: SavedObject) -> None:
         """Include an existing object in the new volume without rewriting it."""
@@ -206,14 +208,14 @@ class _Edition:
     async def add(self, piece: SavedPiece, batches: bytes, *, is_compacted: bool) -> None:
         """Copy a range of batches, merging it with the preceding range if possible."""
         key, pieces = piece.partition_id, self._waiting[is_compacted]
-        is_apart = key in pieces and pieces[key][0].next_offset != piece.base_offset
-        is_full = self._waiting_bytes >= _OBJECT_BYTES
-        if is_apart or is_full or key in self._waiting[not is_compacted]:
+        has_gap = key in pieces and pieces[key][0].next_offset != piece.base_offset
+        is_full = self._buffered_bytes >= _OBJECT_BYTES
+        if has_gap or is_full or key in self._waiting[not is_compacted]:
             await self._flush()
         first, joined = pieces.get(key, (piece, bytearray()))
         joined += batches
         pieces[key] = piece._replace(base_offset=first.base_offset), joined
-        self._waiting_bytes += len(batches)
+        self._buffered_bytes += len(batches)
 
     async def _flush(self) -> None:
         for pieces in filter(None, self._waiting.values()):
@@ -221,13 +223,13 @@ class _Edition:
             for piece, batches in pieces.values():
                 placed.append(piece._replace(position=size_bytes, length=len(batches)))
                 size_bytes += len(batches)
-            name = repacked_name(self._mark, self._random.getrandbits(64))
+            name = repacked_name(self._position, self._random.getrandbits(64))
             body = b"".join(batches for _, batches in pieces.values())
             pieces.clear()
             digest = await self._repository.create(name, body)
             await self._repository.read(name, digest)  # verify: the originals will be deleted
             self._objects.append(SavedObject(name, size_bytes, digest, tuple(placed)))
-        self._waiting_bytes = 0
+        self._buffered_bytes = 0
 
     async def finish(self, manifests: list[tuple[Manifest, bytes]]) -> None:
         """Store the new version of the volume, unless it is identical to ``manifests``.
@@ -239,7 +241,8 @@ class _Edition:
         if self._objects == [saved for each, _ in manifests for saved in each.objects]:
             return
         *rest, (last, digest) = (
-            (each._replace(objects=(), moments=()), its_digest) for each, its_digest in manifests
+            (each._replace(objects=(), moments=()), manifest_digest)
+            for each, manifest_digest in manifests
         )
         last = last._replace(objects=tuple(self._objects))
-        await self._repository.create_volume(self._mark, [*rest, (last, digest)])
+        await self._repository.create_volume(self._position, [*rest, (last, digest)])

@@ -15,15 +15,15 @@ from streambus_broker.backup.format import (
     VOLUMES,
     DamagedObjectError,
     Manifest,
-    Mark,
-    Sealing,
+    ManifestPosition,
+    ObjectBuilder,
     decode_manifest,
+    decode_object,
     decode_volume,
     digest_of,
     encode_manifest,
     encode_volume,
     manifest_name,
-    unseal,
 )
 from streambus_broker.errors import BackupError
 from streambus_client.inputs.text import read_text
@@ -142,11 +142,11 @@ class Repository:
 
     # --- objects -------------------------------------------------------------------------------
 
-    def begin(self, name: str) -> Sealing:
+    def begin(self, name: str) -> ObjectBuilder:
         """Begin an object that `finish` will store."""
-        return Sealing(name, self._key)
+        return ObjectBuilder(name, self._key)
 
-    async def finish(self, builder: Sealing) -> bytes:
+    async def finish(self, builder: ObjectBuilder) -> bytes:
         """Store an object built since `begin`; return its digest.
 
         Raises:
@@ -180,28 +180,28 @@ class Repository:
         """
         sealed = await self.store.read(name)
         if len(sealed) > _THREAD_BYTES:
-            return await asyncio.to_thread(unseal, name, sealed, self._key, digest)
-        return unseal(name, sealed, self._key, digest)
+            return await asyncio.to_thread(decode_object, name, sealed, self._key, digest)
+        return decode_object(name, sealed, self._key, digest)
 
     # --- manifests -----------------------------------------------------------------------------
 
-    async def marks(self, folder: str) -> list[Mark]:
+    async def list_latest(self, folder: str) -> list[ManifestPosition]:
         """List the latest version of each object in a folder, ordered by manifest number.
 
-        Raises the same errors as `editions`.
+        Raises the same errors as `list_versions`.
         """
-        return [each[-1] for each in (await self.editions(folder)).values()]
+        return [each[-1] for each in (await self.list_versions(folder)).values()]
 
-    async def editions(self, folder: str) -> dict[int, list[Mark]]:
+    async def list_versions(self, folder: str) -> dict[int, list[ManifestPosition]]:
         """List all versions of the objects in a folder, grouped and ordered by manifest number.
 
         Raises:
             DamagedObjectError: The folder contains an object that is not part of a backup.
             OSError: The store fails.
         """
-        found: dict[int, list[Mark]] = {}
-        for mark in map(Mark.of, await self.store.names(folder)):
-            found.setdefault(mark.number, []).append(mark)
+        found: dict[int, list[ManifestPosition]] = {}
+        for position in map(ManifestPosition.of, await self.store.names(folder)):
+            found.setdefault(position.number, []).append(position)
         return found
 
     async def manifest_numbers(self, first: int) -> list[int]:
@@ -216,24 +216,28 @@ class Repository:
         names = await self.store.names(MANIFESTS, after)
         return [int(found[1]) for name in names if (found := _MANIFEST.fullmatch(name))]
 
-    async def read_volume(self, mark: Mark) -> list[tuple[Manifest, bytes]]:
+    async def read_volume(self, position: ManifestPosition) -> list[tuple[Manifest, bytes]]:
         """Return the manifests of a volume, with their digests.
 
         Raises:
             DamagedObjectError: The volume is corrupt.
             OSError: The object is missing, or the store fails.
         """
-        name = mark.name(VOLUMES)
+        name = position.name(VOLUMES)
         return await asyncio.to_thread(decode_volume, name, await self.read(name))
 
-    async def create_volume(self, mark: Mark, manifests: Sequence[tuple[Manifest, bytes]]) -> None:
+    async def create_volume(
+        self, position: ManifestPosition, manifests: Sequence[tuple[Manifest, bytes]]
+    ) -> None:
         """Store a volume, unless an earlier attempt or another controller has stored it.
 
         Raises:
             OSError: The store fails.
         """
         with contextlib.suppress(FileExistsError):
-            await self.create(mark.name(VOLUMES), await asyncio.to_thread(encode_volume, manifests))
+            await self.create(
+                position.name(VOLUMES), await asyncio.to_thread(encode_volume, manifests)
+            )
 
     async def read_manifest(self, number: int) -> tuple[Manifest, bytes]:
         """Return a manifest and its digest.
@@ -244,7 +248,7 @@ class Repository:
         """
         name = manifest_name(number)
         sealed = await self.store.read(name)
-        manifest = decode_manifest(name, unseal(name, sealed, self._key))
+        manifest = decode_manifest(name, decode_object(name, sealed, self._key))
         if manifest.number != number:
             raise DamagedObjectError(name, f"is manifest {manifest.number}")
         return manifest, digest_of(sealed)

@@ -12,8 +12,8 @@ from contextlib import aclosing, asynccontextmanager
 from typing import TYPE_CHECKING
 
 from streambus_broker.backup.format import DamagedObjectError
-from streambus_broker.backup.groups import GroupEnds
-from streambus_broker.backup.read_committed import Settled
+from streambus_broker.backup.groups import OffsetCorrector
+from streambus_broker.backup.read_committed import CommittedBatchFilter
 from streambus_broker.backup.send_queues import REQUEST_BYTES_MAX, Chunk, SendQueues
 from streambus_broker.backup.transactions import OpenTransactions
 from streambus_client import TopicPartition
@@ -38,7 +38,7 @@ if TYPE_CHECKING:
         Iterator,
     )
 
-    from streambus_broker.backup.plan import Part, Plan
+    from streambus_broker.backup.plan import PartitionPlan, RestorePlan
     from streambus_broker.backup.repository import Repository
     from streambus_client import AsyncImporter
     from streambus_protocol import BatchHeader, SavedObject
@@ -47,7 +47,7 @@ if TYPE_CHECKING:
 
 _READS_MAX, _READ_BYTES_MAX = 32, 32 * 1024 * 1024
 """Read-ahead limits: the number of objects, and their total size."""
-_REQUEST_BATCH_MAX = 16
+_CONCURRENCY_MAX = 16
 
 
 class PartitionRestore:
@@ -61,18 +61,18 @@ class PartitionRestore:
     """
 
     def __init__(
-        self, importer: AsyncImporter, where: TopicPartition, part: Part, *, whole: bool
+        self, importer: AsyncImporter, where: TopicPartition, part: PartitionPlan, *, whole: bool
     ) -> None:
         self._importer = importer
-        self._where = where
+        self._partition = where
         self._end = part.end
-        self._whole = whole
-        self._committed = Settled()
+        self._is_full_restore = whole
+        self._committed = CommittedBatchFilter()
         self._position = -1  # the end of the log in the target
 
     async def begin(self) -> None:
         """Fetch the target's end offset, to resume an interrupted restore."""
-        self._position = (await self._importer.position(self._where)).next_offset
+        self._position = (await self._importer.position(self._partition)).next_offset
 
     def take(self, name: str, data: bytes | memoryview) -> Iterator[Chunk]:
         """Return the batches in ``data`` that the target partition does not have yet.
@@ -83,12 +83,12 @@ class PartitionRestore:
         try:
             yield from self._chunks(self._batches_to_import(data))
         except ProtocolError as exc:
-            where = f"{self._where.topic}[{self._where.partition}]"
+            where = f"{self._partition.topic}[{self._partition.partition}]"
             raise DamagedObjectError(name, f"has a damaged batch of {where}: {exc}") from exc
 
-    def take_remaining(self) -> Iterator[Chunk]:
+    def remaining_chunks(self) -> Iterator[Chunk]:
         """Return the batches still buffered behind open transactions, then the log's end offset."""
-        yield from self._chunks(_detached(self._committed.take_remaining()))
+        yield from self._chunks(_detach_batches(self._committed.flush()))
         yield Chunk(b"", self._end.end_offset)
 
     def _batches_to_import(self, data: bytes | memoryview) -> Iterator[Batch]:
@@ -96,11 +96,11 @@ class PartitionRestore:
         for header, batch in iterate_batches(data):
             if header.next_offset > self._end.end_offset:
                 return
-            if self._whole:
+            if self._is_full_restore:
                 yield header, batch  # the target checks it
             else:
                 check_batch(batch)  # a detached batch gets a new checksum
-                yield from _detached(self._committed.take(header, batch))
+                yield from _detach_batches(self._committed.take(header, batch))
 
     def _chunks(self, batches: Iterable[Batch]) -> Iterator[Chunk]:
         """Join batches up to the size of a request; skip those already imported."""
@@ -123,12 +123,12 @@ class PartitionRestore:
         if end <= self._position:
             return
         await self._importer.append(
-            self._where,
+            self._partition,
             batches,
             start=self._position,
             end=end,
             log_start=self._end.start_offset,
-            verbatim=self._whole,
+            verbatim=self._is_full_restore,
             sync=False,
         )
         self._position = end
@@ -138,12 +138,12 @@ class PartitionRestore:
         if end := self._position:
             start = self._end.start_offset
             await self._importer.append(
-                self._where, start=end, end=end, log_start=start, verbatim=self._whole
+                self._partition, start=end, end=end, log_start=start, verbatim=self._is_full_restore
             )
 
-    async def has_lost(self) -> bool:
+    async def has_lost_batches(self) -> bool:
         """Whether the target has lost batches that it accepted."""
-        return (await self._importer.position(self._where)).next_offset < self._position
+        return (await self._importer.position(self._partition)).next_offset < self._position
 
     async def add(self, batches: bytes, count: int) -> None:
         """Append ``count`` records after the restored batches, in their last leader epoch."""
@@ -155,17 +155,17 @@ class PartitionRestore:
             for header, batch in iterate_batches(batches)
         )
         await self._importer.append(
-            self._where, stamped, start=start, end=start + count, verbatim=True
+            self._partition, stamped, start=start, end=start + count, verbatim=True
         )
 
 
-def _detached(batches: Iterable[Batch]) -> Iterator[Batch]:
+def _detach_batches(batches: Iterable[Batch]) -> Iterator[Batch]:
     return ((header, detach_batch(batch)) for header, batch in batches)
 
 
 async def restore_records(
     repository: Repository,
-    plan: Plan,
+    plan: RestorePlan,
     importer: AsyncImporter,
     names: dict[str, str],
     *,
@@ -197,7 +197,7 @@ async def restore_records(
         try:
             await _import(repository, plan, partitions, whole=whole, on_progress=on_progress)
         except ImportConflictError:
-            if not any([await each.has_lost() for each in partitions.values()]):
+            if not any([await each.has_lost_batches() for each in partitions.values()]):
                 raise  # otherwise a target broker lost power: resume from its end offsets
         else:
             return
@@ -205,31 +205,31 @@ async def restore_records(
 
 async def _import(
     repository: Repository,
-    plan: Plan,
+    plan: RestorePlan,
     partitions: dict[int, PartitionRestore],
     *,
     whole: bool,
     on_progress: Callable[[int], None],
 ) -> None:
     """Import the records missing from the target's logs, and sync the logs."""
-    groups = GroupEnds(plan.parts, plan.time_ms)
+    groups = OffsetCorrector(plan.parts, plan.time_ms)
     transactions = OpenTransactions(plan.parts, plan.time_ms)
     await _for_each(partitions.values(), PartitionRestore.begin)
-    async with _task_group() as tasks, aclosing(_bodies(repository, plan.objects)) as bodies:
-        sending = SendQueues(tasks)
+    async with _task_group() as tasks, aclosing(_read_objects(repository, plan.objects)) as bodies:
+        queues = SendQueues(tasks)
         async for saved, body in bodies:
             for piece in saved.pieces:
                 partition = partitions[piece.partition_id]
                 data = memoryview(body)[piece.position : piece.position + piece.length]
                 for chunk in partition.take(saved.name, data):
-                    await sending.put(partition.append, chunk)
+                    await queues.put(partition.append, chunk)
                 if whole:
                     is_coordination = plan.parts[piece.partition_id].topic == COORDINATION_TOPIC
-                    (groups if is_coordination else transactions).play(piece.partition_id, data)
+                    (groups if is_coordination else transactions).replay(piece.partition_id, data)
             on_progress(sum(piece.length for piece in saved.pieces))
         for partition in partitions.values():
-            for chunk in partition.take_remaining():
-                await sending.put(partition.append, chunk)
+            for chunk in partition.remaining_chunks():
+                await queues.put(partition.append, chunk)
     await _for_each(partitions.values(), PartitionRestore.sync)
     for partition_id, batches, count in [
         *groups.corrections(),
@@ -239,21 +239,21 @@ async def _import(
 
 
 async def _for_each(
-    partitions: Iterable[PartitionRestore], ask: Callable[[PartitionRestore], Awaitable[None]]
+    partitions: Iterable[PartitionRestore], action: Callable[[PartitionRestore], Awaitable[None]]
 ) -> None:
-    """Run ``ask`` for each partition, with limited concurrency."""
+    """Run ``action`` for each partition, with limited concurrency."""
     waiting = iter(partitions)
 
     async def work() -> None:
         for each in waiting:
-            await ask(each)
+            await action(each)
 
     async with _task_group() as tasks:
-        for _ in range(_REQUEST_BATCH_MAX):
+        for _ in range(_CONCURRENCY_MAX):
             tasks.create_task(work())
 
 
-async def _bodies(
+async def _read_objects(
     repository: Repository, objects: Iterable[SavedObject]
 ) -> AsyncGenerator[tuple[SavedObject, bytes | memoryview], None]:
     """Read objects in order, with read-ahead."""

@@ -22,10 +22,10 @@ if TYPE_CHECKING:
 
 CHECK_INTERVAL_S = 60.0
 _RETRY_S_MIN, _RETRY_S_MAX = 15.0, 600.0
-_LIMIT_S = 6 * 3600.0
+_TIMEOUT_S = 6 * 3600.0
 _VOLUMES_MAX, _PIECES_MAX = 256, 500_000
 """Limits a restore test to about a day of history, because its whole plan is held in memory."""
-_START = """\
+_CHILD_SCRIPT = """\
 import sys
 sys.path[:] = sys.argv[2:]
 from streambus_broker.commands.rehearsal import main
@@ -44,7 +44,7 @@ def next_test_delay_s(interval_s: float, failures: int) -> float:
     return min(interval_s, _RETRY_S_MAX, _RETRY_S_MIN * (1 << min(failures - 1, 16)))
 
 
-class RestoreTests:
+class RestoreTester:
     """The restore tests of one backup by one controller.
 
     Args:
@@ -76,12 +76,12 @@ class RestoreTests:
             return
         partitions = sum(len(topic.partitions) for topic in self._node.state.topics.values())
         volumes = max(1, min(_VOLUMES_MAX, _PIECES_MAX // STANDING_EVERY // max(1, partitions)))
-        folder = _folder_of(self._node)
+        folder = _scratch_folder(self._node)
         task = [self._url, config.backup_key, folder, config.backup_rehearsal_bytes, volumes]
         try:
             response = await _run(json.dumps(task))
         finally:
-            await clear(self._node)
+            await delete_scratch_folder(self._node)
         interval_s = config.backup_rehearsal_ms / 1000
         self._failures = 0 if response.isdecimal() else self._failures + 1
         self._due_s = loop.time() + next_test_delay_s(interval_s, self._failures)
@@ -92,13 +92,13 @@ class RestoreTests:
         raise BackupError(self._url, self.problem, "`streambus backup verify` names any damage")
 
 
-def _folder_of(node: Node) -> str:
+def _scratch_folder(node: Node) -> str:
     return os.path.join(node.config.data_dir, "rehearsal")
 
 
-async def clear(node: Node) -> None:
+async def delete_scratch_folder(node: Node) -> None:
     """Delete the scratch broker's folder: after a test, and at startup in case of a crash."""
-    if os.path.isdir(folder := _folder_of(node)):  # noqa: ASYNC240 - cheaper than a thread
+    if os.path.isdir(folder := _scratch_folder(node)):  # noqa: ASYNC240 - cheaper than a thread
         import shutil  # loads the compression libraries, which a start does not need
 
         await asyncio.to_thread(shutil.rmtree, folder, ignore_errors=True)
@@ -107,16 +107,16 @@ async def clear(node: Node) -> None:
 async def _run(task: str) -> str:
     """Run the subprocess; return its output: the restore point's time, or an error message."""
     with subprocess.Popen(  # noqa: S603, ASYNC220 - this program's own modules; once an hour
-        [sys.executable, "-c", _START, task, *sys.path],
+        [sys.executable, "-c", _CHILD_SCRIPT, task, *sys.path],
         stdin=subprocess.PIPE,  # the child exits on EOF, even if the broker is killed
         stdout=subprocess.PIPE,
         stderr=subprocess.DEVNULL,
     ) as process:
         assert process.stdout is not None
-        late = asyncio.get_running_loop().call_later(_LIMIT_S, process.kill)
+        kill_timer = asyncio.get_running_loop().call_later(_TIMEOUT_S, process.kill)
         try:
             response: bytes = await asyncio.to_thread(process.stdout.read)
         finally:
-            late.cancel()
+            kill_timer.cancel()
             process.kill()
     return response.decode(errors="replace").strip() or "the process exited without a result"

@@ -49,10 +49,10 @@ def skip_ids(saved: ClusterState, newest: ClusterState, cluster_id: str, age_s: 
     saved.schemas.next_id = first + xxh3_64_intdigest(cluster_id.encode()) % room
 
 
-def returning_access(saved: ClusterState, newest: ClusterState) -> list[str]:
+def describe_reinstated_access(saved: ClusterState, newest: ClusterState) -> list[str]:
     """Describe the permissions and credentials that were revoked but a restore would reinstate."""
     return [
-        *sorted(_access(saved) - _access(newest)),
+        *sorted(_describe_access(saved) - _describe_access(newest)),
         *(
             f"the earlier password of user {user}"
             for user, keys in sorted(saved.users.passwords.items())
@@ -70,9 +70,9 @@ def returning_access(saved: ClusterState, newest: ClusterState) -> list[str]:
     ]
 
 
-def narrow_access(saved: ClusterState, newest: ClusterState) -> list[str]:
+def intersect_access(saved: ClusterState, newest: ClusterState) -> list[str]:
     """Keep only the access that both ``saved`` and ``newest`` allow; describe the differences."""
-    earlier, later = _access(saved), _access(newest)
+    earlier, later = _describe_access(saved), _describe_access(newest)
     passwords = {
         user: keys for user, keys in newest.users.passwords.items() if user in saved.users.passwords
     }
@@ -102,7 +102,7 @@ def narrow_access(saved: ClusterState, newest: ClusterState) -> list[str]:
     return notes + [f"in force, though it was added or removed later: {each}" for each in denying]
 
 
-def _access(state: ClusterState) -> set[str]:
+def _describe_access(state: ClusterState) -> set[str]:
     return {
         *(f"user {user}" for user in state.users.passwords),
         *(f"grant {holder} {each}" for holder, grants in state.grants.items() for each in grants),

@@ -25,9 +25,9 @@ from streambus_broker.backup.format import (
     STANDING_EVERY,
     VOLUMES,
     Checkpoint,
-    Mark,
-    edition_of,
+    ManifestPosition,
     manifest_name,
+    parse_volume_version,
 )
 from streambus_protocol import NamedTuple
 
@@ -37,54 +37,54 @@ if TYPE_CHECKING:
 
 GRACE_MS = 24 * 60 * 60 * 1000
 """How long a restore that is in progress has to finish before expired data is deleted."""
-_SINGLE_VOLUMES = 4
+_VOLUMES_WITH_MANIFESTS = 4
 """The number of recent volumes whose manifests are also kept as single objects."""
-_SWEPT = 50
+_VOLUMES_PER_ROUND = 50
 """The number of old volumes scanned per round."""
 
 
-def is_needed(saved: SavedObject, standing: Checkpoint) -> bool:
-    """Whether any restore point after the checkpoint ``standing`` needs data from this object."""
-    return any(is_piece_needed(piece, standing) for piece in saved.pieces)
+def is_needed(saved: SavedObject, checkpoint: Checkpoint) -> bool:
+    """Whether any restore point after the checkpoint ``checkpoint`` needs data from this object."""
+    return any(is_piece_needed(piece, checkpoint) for piece in saved.pieces)
 
 
-def is_piece_needed(piece: SavedPiece, standing: Checkpoint) -> bool:
-    """Whether any restore point after the checkpoint ``standing`` needs this offset range.
+def is_piece_needed(piece: SavedPiece, checkpoint: Checkpoint) -> bool:
+    """Whether any restore point after the checkpoint ``checkpoint`` needs this offset range.
 
     A new partition may have saved records before it appears in a restore point. All such records
     are needed.
     """
-    end = standing.ends.get(piece.partition_id)
+    end = checkpoint.ends.get(piece.partition_id)
     if end is None:
-        return piece.partition_id in standing.saved
+        return piece.partition_id in checkpoint.saved
     return piece.next_offset > end.start_offset
 
 
-async def fold(repository: Repository) -> None:
+async def merge_into_volumes(repository: Repository) -> None:
     """Merge manifests into volumes, and delete the single manifests of old volumes.
 
     Raises:
         DamagedObjectError: A manifest is corrupt.
         OSError: The store fails.
     """
-    volumes = await repository.marks(VOLUMES)
+    volumes = await repository.list_latest(VOLUMES)
     first = volumes[-1].number + STANDING_EVERY if volumes else 0
     numbers = await repository.manifest_numbers(first)
     while numbers and numbers[-1] >= first + STANDING_EVERY - 1:
         found = [await repository.read_manifest(first + each) for each in range(STANDING_EVERY)]
-        standing = found[0][0].standing
-        mark = Mark(first, max(0, standing.last_ms) if standing else 0)
+        checkpoint = found[0][0].standing
+        mark = ManifestPosition(first, max(0, checkpoint.last_ms) if checkpoint else 0)
         await repository.create_volume(mark, found)
         volumes.append(mark)
         first += STANDING_EVERY
-    if len(volumes) > _SINGLE_VOLUMES:
-        stop = volumes[-_SINGLE_VOLUMES].number
+    if len(volumes) > _VOLUMES_WITH_MANIFESTS:
+        stop = volumes[-_VOLUMES_WITH_MANIFESTS].number
         old = [each for each in await repository.manifest_numbers(0) if each < stop]
         await repository.store.delete([manifest_name(each) for each in old])
 
 
 class RetentionResult(NamedTuple):
-    """The result of one round of deleting expired backup objects (`let_go`).
+    """The result of one round of deleting expired backup objects (`delete_expired`).
 
     Attributes:
         swept: The last volume scanned, identified by its first manifest's number.
@@ -95,47 +95,51 @@ class RetentionResult(NamedTuple):
     first_ms: int
 
 
-async def let_go(repository: Repository, before_ms: int, swept: int = 0) -> RetentionResult:
+async def delete_expired(
+    repository: Repository, before_ms: int, last_scanned: int = 0
+) -> RetentionResult:
     """Delete the objects that no restore point from a given time on needs.
 
     Args:
         repository: The backup repository.
         before_ms: The cutoff time, before `GRACE_MS` is subtracted.
-        swept: `RetentionResult.swept` of the last round.
+        last_scanned: `RetentionResult.swept` of the last round.
 
     Raises:
         DamagedObjectError: A volume is corrupt.
         OSError: The store fails.
     """
-    editions = await repository.editions(VOLUMES)
-    volumes = [each[-1] for each in editions.values()]
+    versions = await repository.list_versions(VOLUMES)
+    volumes = [each[-1] for each in versions.values()]
     old = [each for each in volumes if 0 < each.time_ms <= before_ms - GRACE_MS]
     if not old:
         return RetentionResult(0, -1)
-    known = await repository.marks(HORIZONS)
+    known = await repository.list_latest(HORIZONS)
     horizon = max([old[-1], *known])  # the horizon stays even if retention is extended
     if not known or known[-1].number < horizon.number:
         with contextlib.suppress(FileExistsError):  # an earlier attempt created this marker
             await repository.create(horizon.name(HORIZONS), b"")
         await repository.store.delete([each.name(HORIZONS) for each in known])
     kept = [manifest for manifest, _ in await repository.read_volume(horizon)]
-    first_ms = next((moment.time_ms for each in kept for moment in each.moments), -1)
-    standing = kept[0].standing
-    assert standing is not None, "a volume begins with the partition's state"
-    behind = [each for each in volumes if each.number < horizon.number]
-    chosen = [each for each in behind if each.number > swept][:_SWEPT] or behind[:_SWEPT]
-    for volume in chosen:
+    first_ms = next((restore_point.time_ms for each in kept for restore_point in each.moments), -1)
+    checkpoint = kept[0].standing
+    assert checkpoint is not None, "a volume begins with the partition's state"
+    expired = [each for each in volumes if each.number < horizon.number]
+    to_scan = [each for each in expired if each.number > last_scanned][
+        :_VOLUMES_PER_ROUND
+    ] or expired[:_VOLUMES_PER_ROUND]
+    for volume in to_scan:
         manifests = [manifest for manifest, _ in await repository.read_volume(volume)]
         objects = [saved for each in manifests for saved in each.objects]
-        dead = [each.name for each in objects if not is_needed(each, standing)]
+        dead = [each.name for each in objects if not is_needed(each, checkpoint)]
         await repository.store.delete(dead)
-        voids = volume != volumes[0] and any(each.anew for each in manifests)
-        if len(dead) == len(objects) and not voids and editions[volume.number] == [volume]:
+        has_truncation = volume != volumes[0] and any(each.anew for each in manifests)
+        if len(dead) == len(objects) and not has_truncation and versions[volume.number] == [volume]:
             await repository.store.delete([volume.name(VOLUMES)])
-    return RetentionResult(chosen[-1].number if chosen else 0, first_ms)
+    return RetentionResult(to_scan[-1].number if to_scan else 0, first_ms)
 
 
-async def delete_superseded(repository: Repository, now_ms: int) -> Mark | None:
+async def delete_superseded(repository: Repository, now_ms: int) -> ManifestPosition | None:
     """Delete the manifest volumes and data objects that repacking replaced `GRACE_MS` ago.
 
     Returns:
@@ -147,37 +151,37 @@ async def delete_superseded(repository: Repository, now_ms: int) -> Mark | None:
         OSError: The store fails.
     """
     passes = await repository.store.names(PASSES)
-    if any(now_ms < Mark.of(each).time_ms + GRACE_MS for each in passes):
+    if any(now_ms < ManifestPosition.of(each).time_ms + GRACE_MS for each in passes):
         return None
     if passes:
-        copies: dict[int, dict[str, Mark]] = {}
+        copies: dict[int, dict[str, ManifestPosition]] = {}
         for name in await repository.store.names(REPACKED):
-            if edition := edition_of(name):
-                copies.setdefault(edition.number, {})[name] = edition
-        editions = await repository.editions(VOLUMES)
-        for number, its_editions in editions.items():
-            if len(its_editions) > 1 or number in copies:
-                await _delete_unlisted(repository, its_editions, copies.pop(number, {}))
+            if version := parse_volume_version(name):
+                copies.setdefault(version.number, {})[name] = version
+        versions = await repository.list_versions(VOLUMES)
+        for number, volume_versions in versions.items():
+            if len(volume_versions) > 1 or number in copies:
+                await _delete_unlisted(repository, volume_versions, copies.pop(number, {}))
         await repository.store.delete([name for each in copies.values() for name in each])
         await repository.store.delete(passes)
-    return max(await repository.marks(HORIZONS), default=None)
+    return max(await repository.list_latest(HORIZONS), default=None)
 
 
 async def _delete_unlisted(
-    repository: Repository, editions: list[Mark], copies: dict[str, Mark]
+    repository: Repository, versions: list[ManifestPosition], copies: dict[str, ManifestPosition]
 ) -> None:
     """Delete a manifest volume's old versions, and the objects that its newest does not list.
 
     This includes objects left behind by an interrupted rewrite.
     """
 
-    async def names_in(edition: Mark) -> set[str]:
-        manifests = await repository.read_volume(edition)
+    async def names_in(version: ManifestPosition) -> set[str]:
+        manifests = await repository.read_volume(version)
         return {saved.name for each, _ in manifests for saved in each.objects}
 
-    *old, newest = editions
-    names = {name for name, edition in copies.items() if edition <= newest}
-    for edition in old:
-        names |= await names_in(edition)
+    *old, newest = versions
+    names = {name for name, version in copies.items() if version <= newest}
+    for version in old:
+        names |= await names_in(version)
     await repository.store.delete(sorted(names - await names_in(newest)))
     await repository.store.delete([each.name(VOLUMES) for each in old])

@@ -11,18 +11,18 @@ from streambus_protocol import COORDINATION_TOPIC
 if TYPE_CHECKING:
     from random import Random
 
-    from streambus_broker.backup.plan import Part, Plan
+    from streambus_broker.backup.plan import PartitionPlan, RestorePlan
 
 
-def sampled(plan: Plan, bytes_max: int, random: Random) -> Plan:
+def sample_plan(plan: RestorePlan, bytes_max: int, random: Random) -> RestorePlan:
     """Reduce a restore plan to all metadata and about ``bytes_max`` of randomly chosen partitions.
 
     For the first partition that exceeds the limit, a random range of its log is restored. The
     remaining partitions stay empty. Both ends of the range are extended to the boundaries of
     uploaded ranges, so the result may exceed the limit.
     """
-    windows = _windows(plan, bytes_max, random)
-    parts: dict[int, Part] = {}
+    windows = _choose_byte_ranges(plan, bytes_max, random)
+    parts: dict[int, PartitionPlan] = {}
     objects, size_bytes = PackedObjects(), 0
     passed: Counter[int] = Counter()
     for saved in plan.objects:
@@ -46,7 +46,9 @@ def sampled(plan: Plan, bytes_max: int, random: Random) -> Plan:
     return plan._replace(parts=parts, objects=objects, size_bytes=size_bytes)
 
 
-def _windows(plan: Plan, bytes_max: int, random: Random) -> dict[int, tuple[int, int]]:
+def _choose_byte_ranges(
+    plan: RestorePlan, bytes_max: int, random: Random
+) -> dict[int, tuple[int, int]]:
     """Choose which byte range of each partition's backup to restore as a sample."""
     sizes: Counter[int] = Counter()
     for saved in plan.objects:
@@ -58,8 +60,8 @@ def _windows(plan: Plan, bytes_max: int, random: Random) -> dict[int, tuple[int,
         if not taken:
             continue
         # Entries of the coordination log build on the earlier ones.
-        is_chain = plan.parts[key].topic == COORDINATION_TOPIC
-        first = 0 if is_chain else random.randint(0, sizes[key] - taken)
+        needs_prefix = plan.parts[key].topic == COORDINATION_TOPIC
+        first = 0 if needs_prefix else random.randint(0, sizes[key] - taken)
         windows[key] = (first, first + taken)
         left -= taken
     return windows

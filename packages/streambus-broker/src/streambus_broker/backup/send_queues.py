@@ -60,14 +60,14 @@ class SendQueues:
         queue = self._queues[append]
         while queue:
             async with self._requests:
-                batches, end = _merged(queue)
+                batches, end = _merge_chunks(queue)
                 await append(batches, end)
             self._queued_bytes -= len(batches)
             self._drained.set()
         del self._queues[append]
 
 
-def _merged(queue: deque[Chunk]) -> Chunk:
+def _merge_chunks(queue: deque[Chunk]) -> Chunk:
     """Dequeue and merge as many chunks as fit into one request, but at least one."""
     taken = [queue.popleft()]
     size_bytes = len(taken[0].batches)

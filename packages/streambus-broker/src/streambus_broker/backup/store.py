@@ -35,8 +35,8 @@ _SCHEMES = {
 _ALLOW_HTTP = {"s3": "AWS_ALLOW_HTTP", "gs": "GOOGLE_ALLOW_HTTP", "az": "AZURE_ALLOW_HTTP"}
 _CREDENTIALS = re.compile(r"^[^/:]*:.*@|\?")
 """Matches credentials in a URL: ``KEY:SECRET@`` before the bucket, or a signature after it."""
-_EXTRA = "run `pip install 'obstore>=0.8,<1'` here and on every broker"
-_DRAFT = re.compile(r"#\d+$")
+_INSTALL_HINT = "run `pip install 'obstore>=0.8,<1'` here and on every broker"
+_TEMP_SUFFIX = re.compile(r"#\d+$")
 """The suffix of a file that is still being written, or was left by a crash."""
 
 
@@ -46,12 +46,12 @@ def check_url(url: str) -> str:
     Raises:
         BackupError: It names neither a folder nor a bucket, or holds credentials.
     """
-    scheme, _, place = url.partition("://")
-    if not place and os.path.isabs(url):
-        scheme, place = "file", url
-    if scheme == "file" and os.path.isabs(place):
-        return "file://" + (posixpath.normpath(place))
-    if scheme in _SCHEMES and _CREDENTIALS.search(place):  # the URL is stored, logged and shown
+    scheme, _, location = url.partition("://")
+    if not location and os.path.isabs(url):
+        scheme, location = "file", url
+    if scheme == "file" and os.path.isabs(location):
+        return "file://" + (posixpath.normpath(location))
+    if scheme in _SCHEMES and _CREDENTIALS.search(location):  # the URL is stored, logged and shown
         remedy = f"leave them out, and set {_SCHEMES[scheme]} in the environment of every broker"
         raise BackupError(f"{scheme}://***", "holds credentials", remedy)
     from urllib.parse import urlsplit  # most brokers have no backup
@@ -78,12 +78,12 @@ def open_store(url: str) -> ObjectStore:
     if scheme == "file":
         if not os.path.isdir(url.removeprefix("file://")):
             raise BackupError(url, "is not a folder", "create it, and share it among all brokers")
-        return _Folder(url)
+        return _FolderStore(url)
     try:
         from obstore.exceptions import BaseError
         from obstore.store import from_url
     except ImportError:
-        raise BackupError(url, "needs a library that is not installed", _EXTRA) from None
+        raise BackupError(url, "needs a library that is not installed", _INSTALL_HINT) from None
     try:
         options: dict[str, Any] = {
             "client_options": {"timeout": "20s", "connect_timeout": "5s"},
@@ -94,13 +94,13 @@ def open_store(url: str) -> ObjectStore:
         }
         if os.environ.get(_ALLOW_HTTP[scheme], "").lower() == "true":
             options["client_options"]["allow_http"] = True
-        return _Bucket(url, from_url(url, **options))
+        return _BucketStore(url, from_url(url, **options))
     except (BaseError, ValueError) as exc:
         remedy = f"set {_SCHEMES[scheme]} in the environment of every broker"
         raise BackupError(url, f"cannot be opened: {_first_line(exc)}", remedy) from exc
 
 
-class _Folder:
+class _FolderStore:
     """An `ObjectStore` in a folder: each object is a file, and its name is the relative path."""
 
     def __init__(self, url: str) -> None:
@@ -143,7 +143,7 @@ class _Folder:
                 await _in_thread(self._url, name, partial(os.unlink, _path_of(self._folder, name)))
 
 
-class _Bucket:
+class _BucketStore:
     """An `ObjectStore` in a bucket.
 
     Args:
@@ -174,7 +174,7 @@ class _Bucket:
 
         def gather() -> list[str]:
             found = obstore.list(self._store, folder, offset=after or None)
-            return sorted(each["path"] for several in found for each in several)
+            return sorted(each["path"] for page in found for each in page)
 
         return await self._request(folder, gather)
 
@@ -186,7 +186,7 @@ class _Bucket:
             with contextlib.suppress(FileNotFoundError):
                 await self._request(name, partial(obstore.delete, self._store, name))
 
-    async def _request(self, name: str, ask: Callable[[], _ResultT]) -> _ResultT:
+    async def _request(self, name: str, request: Callable[[], _ResultT]) -> _ResultT:
         """Run a request in a thread; raise the errors that `ObjectStore` documents.
 
         Obstore's coroutines are not used: they complete on obstore's own threads, which abort the
@@ -195,7 +195,7 @@ class _Bucket:
         from obstore.exceptions import AlreadyExistsError, BaseError
 
         try:
-            return await _in_thread(self._url, name, ask)
+            return await _in_thread(self._url, name, request)
         except AlreadyExistsError:
             raise FileExistsError(f"{self._url}/{name} exists") from None
         except BaseError as exc:
@@ -234,7 +234,7 @@ def _files_below(folder: str, prefix: str) -> Iterator[str]:
         name = posixpath.join(prefix, entry.name)
         if entry.is_dir():
             yield from _files_below(folder, name)
-        elif entry.is_file() and not _DRAFT.search(name):
+        elif entry.is_file() and not _TEMP_SUFFIX.search(name):
             yield name
 
 
@@ -258,17 +258,17 @@ def _create_file(folder: str, name: str, data: bytes | memoryview) -> None:
         OSError: The file system fails.
     """
     path = _path_of(folder, name)
-    draft = f"{path}#{int.from_bytes(os.urandom(8))}"  # see _DRAFT
+    temp_path = f"{path}#{int.from_bytes(os.urandom(8))}"  # see _DRAFT
     with contextlib.suppress(FileExistsError):
         os.mkdir(os.path.dirname(path))
     try:
-        with contextlib.closing(RealFileSystem().create(draft)) as file:
+        with contextlib.closing(RealFileSystem().create(temp_path)) as file:
             file.append(data)
             file.sync()
-        os.link(draft, path)
+        os.link(temp_path, path)
     finally:
         with contextlib.suppress(OSError):
-            os.unlink(draft)
+            os.unlink(temp_path)
     _sync_parents(folder, path)
 
 

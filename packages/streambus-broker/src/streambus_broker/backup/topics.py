@@ -8,17 +8,26 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from streambus_broker.backup.format import DamagedObjectError, PackedObjects
-from streambus_broker.backup.reader import history
+from streambus_broker.backup.reader import read_manifests
 from streambus_broker.backup.restore import restore_records
-from streambus_broker.backup.restored_metadata import narrow_access, returning_access, skip_ids
-from streambus_broker.config.table import parse_setting, setting_text
+from streambus_broker.backup.restored_metadata import (
+    describe_reinstated_access,
+    intersect_access,
+    skip_ids,
+)
+from streambus_broker.config.table import format_setting, parse_setting
 from streambus_broker.config.topics import TopicSettings
-from streambus_broker.controller.backup import marked, other_moment, restored_epoch, source_of
+from streambus_broker.controller.backup import (
+    conflicting_restore_point,
+    encode_for_restore,
+    restore_source_tag,
+    restored_epoch,
+)
 from streambus_broker.controller.state import ClusterState
 from streambus_broker.controller.topic_defaults import (
-    AT_CREATION,
-    in_force,
-    of_topics,
+    CREATION_TIME_SETTING,
+    effective_defaults,
+    filter_topic_settings,
     restored_value,
 )
 from streambus_broker.controller.truncations import TRUNCATIONS_LEVEL, with_truncations
@@ -28,14 +37,14 @@ from streambus_protocol import COORDINATION_TOPIC
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-    from streambus_broker.backup.plan import Plan
+    from streambus_broker.backup.plan import RestorePlan
     from streambus_broker.backup.repository import Repository
     from streambus_client import AsyncAdmin, AsyncImporter
 
-_TAKEN = "restore under another name with --as, or delete the existing topic first"
+_NAME_TAKEN_HINT = "restore under another name with --as, or delete the existing topic first"
 
 
-def choose(pattern: str, target: str, names: Iterable[str]) -> dict[str, str]:
+def select_topics(pattern: str, target: str, names: Iterable[str]) -> dict[str, str]:
     """Choose topics, and the name under which each is restored.
 
     Args:
@@ -47,12 +56,12 @@ def choose(pattern: str, target: str, names: Iterable[str]) -> dict[str, str]:
     Raises:
         ValueError: Nothing matches, or two topics would get one name.
     """
-    before, star, behind = pattern.partition("*")
-    form = re.compile(re.escape(before) + ("(.*)" + re.escape(behind) if star else ""))
+    prefix, star, suffix = pattern.partition("*")
+    regex = re.compile(re.escape(prefix) + ("(.*)" + re.escape(suffix) if star else ""))
     chosen = {
         name: target.replace("*", found[1] if star else "") if target else name
         for name in names
-        if not name.startswith("__") and (found := form.fullmatch(name))
+        if not name.startswith("__") and (found := regex.fullmatch(name))
     }
     if not chosen:
         raise ValueError(f"no topic at this restore point matches {pattern!r}")
@@ -63,7 +72,7 @@ def choose(pattern: str, target: str, names: Iterable[str]) -> dict[str, str]:
     return chosen
 
 
-def without_retention(plan: Plan) -> Plan:
+def without_retention(plan: RestorePlan) -> RestorePlan:
     """Disable retention for a restore plan's topics, so that old records are not deleted again."""
     saved = ClusterState()
     saved.load(plan.metadata)
@@ -75,26 +84,28 @@ def without_retention(plan: Plan) -> Plan:
     return plan._replace(metadata=saved.encode(), topics=topics)
 
 
-async def revoked_later(repository: Repository, plan: Plan) -> list[str]:
+async def describe_later_revocations(repository: Repository, plan: RestorePlan) -> list[str]:
     """Describe the access that a plan restores although a later restore point has revoked it."""
     saved = ClusterState()
     saved.load(plan.metadata)
     newest, _ = await _latest_restore_point(repository, plan)
-    return returning_access(saved, newest)
+    return describe_reinstated_access(saved, newest)
 
 
-async def with_revocations(repository: Repository, plan: Plan) -> tuple[Plan, list[str]]:
+async def with_revocations(
+    repository: Repository, plan: RestorePlan
+) -> tuple[RestorePlan, list[str]]:
     """Remove access that was revoked after the restore point, and describe each removal."""
     saved = ClusterState()
     saved.load(plan.metadata)
     newest, _ = await _latest_restore_point(repository, plan)
-    notes = narrow_access(saved, newest)
+    notes = intersect_access(saved, newest)
     return plan._replace(metadata=saved.encode()), notes
 
 
 async def restore_cluster(
     repository: Repository,
-    plan: Plan,
+    plan: RestorePlan,
     admin: AsyncAdmin,
     importer: AsyncImporter,
     on_progress: Callable[[int], None],
@@ -120,22 +131,24 @@ async def restore_cluster(
         saved.truncations = with_truncations(
             saved.truncations, saved.topics.values(), ends, restored_epoch(saved)
         )
-    await admin.begin_restore(marked(saved, plan.time_ms))
+    await admin.begin_restore(encode_for_restore(saved, plan.time_ms))
     names = {part.topic: part.topic for part in plan.parts.values()}
     await restore_records(repository, plan, importer, names, whole=True, on_progress=on_progress)
     await admin.end_restore(plan.metadata)
 
 
-async def _latest_restore_point(repository: Repository, plan: Plan) -> tuple[ClusterState, int]:
+async def _latest_restore_point(
+    repository: Repository, plan: RestorePlan
+) -> tuple[ClusterState, int]:
     """The metadata and time of the latest readable restore point, possibly the plan's own."""
     encoded, time_ms = b"", plan.time_ms
     with suppress(DamagedObjectError, OSError):  # later damage must not prevent this restore
-        async for manifest, _ in history(repository, volumes_max=1):
+        async for manifest, _ in read_manifests(repository, volumes_max=1):
             if manifest.standing is not None:
                 encoded = manifest.standing.state or encoded
-            for moment in manifest.moments:
-                encoded = moment.state or encoded
-                time_ms = max(time_ms, moment.time_ms)
+            for restore_point in manifest.moments:
+                encoded = restore_point.state or encoded
+                time_ms = max(time_ms, restore_point.time_ms)
     planned, newest = ClusterState(), ClusterState()
     planned.load(plan.metadata)
     newest.load(encoded or plan.metadata)
@@ -144,7 +157,7 @@ async def _latest_restore_point(repository: Repository, plan: Plan) -> tuple[Clu
 
 async def restore_topics(
     repository: Repository,
-    plan: Plan,
+    plan: RestorePlan,
     admin: AsyncAdmin,
     importer: AsyncImporter,
     names: dict[str, str],
@@ -156,14 +169,14 @@ async def restore_topics(
         BackupError: One of the names is taken.
         ClientError, BrokerError, OSError: As for `restore_cluster`.
     """
-    plan = await _unfinished(plan, admin, names)
+    plan = await _skip_completed_topics(plan, admin, names)
     brokers = len((await admin.cluster()).brokers)
     for topic in plan.topics:
-        config = {key: setting_text(value) for key, value in topic.overrides.items()}
+        config = {key: format_setting(value) for key, value in topic.overrides.items()}
         factor = min(brokers, topic.replication_factor)
         if int(config.get("min_insync_replicas", "-1")) > factor:
             del config["min_insync_replicas"]
-        source = source_of(plan.time_ms, topic.name)
+        source = restore_source_tag(plan.time_ms, topic.name)
         await admin.create_topic(
             names[topic.name],
             partitions=len(topic.partitions),
@@ -171,59 +184,63 @@ async def restore_topics(
             config={**config, "importing": "true", "imported_from": source},
             if_not_exists=True,
         )
-    await _keep_defaults(plan, admin, names)
+    await _apply_source_defaults(plan, admin, names)
     await restore_records(repository, plan, importer, names, whole=False, on_progress=on_progress)
     for topic in plan.topics:
         await admin.alter_topic(names[topic.name], config={"importing": None})
 
 
-async def _keep_defaults(plan: Plan, admin: AsyncAdmin, names: dict[str, str]) -> None:
+async def _apply_source_defaults(
+    plan: RestorePlan, admin: AsyncAdmin, names: dict[str, str]
+) -> None:
     """Set the source cluster's default settings on restored topics, if the target's differ."""
     saved = ClusterState()
     saved.load(plan.metadata)
-    defaults = of_topics(in_force(saved.settings, saved.topic_defaults))
+    defaults = filter_topic_settings(effective_defaults(saved.settings, saved.topic_defaults))
     for topic in plan.topics:
         present = (await admin.describe_topic(names[topic.name])).config
         config: dict[str, str | None] = {}
-        for key in defaults.keys() - {AT_CREATION, *topic.overrides}:
+        for key in defaults.keys() - {CREATION_TIME_SETTING, *topic.overrides}:
             here = parse_setting(TopicSettings, key, present[key])
             if (value := restored_value(key, defaults[key], here)) != here:
-                config[key] = setting_text(value)
+                config[key] = format_setting(value)
         if config:
             await admin.alter_topic(names[topic.name], config=config)
 
 
-async def _unfinished(plan: Plan, admin: AsyncAdmin, names: dict[str, str]) -> Plan:
+async def _skip_completed_topics(
+    plan: RestorePlan, admin: AsyncAdmin, names: dict[str, str]
+) -> RestorePlan:
     """Exclude the topics that an interrupted run of this restore has already completed.
 
     Raises:
         BackupError: A name is taken, or has an unfinished restore from another restore point.
     """
     taken = {each.name for each in await admin.list_topics()}
-    opened, is_begun = [], False
+    completed, is_resuming = [], False
     for topic in plan.topics:
-        name, source = names[topic.name], source_of(plan.time_ms, topic.name)
+        name, source = names[topic.name], restore_source_tag(plan.time_ms, topic.name)
         if name not in taken:
             continue
         config = (await admin.describe_topic(name)).config
-        known, waits = config.get("imported_from") or "", config.get("importing") == "true"
-        if waits and (other := other_moment(known, source)):
+        known, is_importing = config.get("imported_from") or "", config.get("importing") == "true"
+        if is_importing and (other := conflicting_restore_point(known, source)):
             remedy = f"resume with --at '{other}', or delete this topic first"
             raise BackupError(
                 f"topic {name!r}", "has an unfinished restore from another restore point", remedy
             )
         if known != source:
-            raise BackupError(f"topic {name!r}", "exists", _TAKEN)
-        if waits:
-            is_begun = True
+            raise BackupError(f"topic {name!r}", "exists", _NAME_TAKEN_HINT)
+        if is_importing:
+            is_resuming = True
         else:
-            opened.append(topic.name)
-    if opened and not is_begun:
-        raise BackupError(f"topic {names[opened[0]]!r}", "exists", _TAKEN)
-    return _without(plan, set(opened)) if opened else plan
+            completed.append(topic.name)
+    if completed and not is_resuming:
+        raise BackupError(f"topic {names[completed[0]]!r}", "exists", _NAME_TAKEN_HINT)
+    return _exclude_topics(plan, set(completed)) if completed else plan
 
 
-def _without(plan: Plan, topics: set[str]) -> Plan:
+def _exclude_topics(plan: RestorePlan, topics: set[str]) -> RestorePlan:
     """Take some topics and their records out of a plan."""
     parts = {key: part for key, part in plan.parts.items() if part.topic not in topics}
     objects = PackedObjects()

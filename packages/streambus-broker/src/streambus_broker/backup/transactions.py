@@ -19,7 +19,7 @@ from streambus_protocol import iterate_batches, stamp_batch
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping
 
-    from streambus_broker.backup.plan import Part
+    from streambus_broker.backup.plan import PartitionPlan
     from streambus_broker.coordinators.shard import Shard
 
 
@@ -31,12 +31,12 @@ class OpenTransactions:
         time_ms: The restore point's time, used as the markers' timestamp.
     """
 
-    def __init__(self, parts: Mapping[int, Part], time_ms: int) -> None:
+    def __init__(self, parts: Mapping[int, PartitionPlan], time_ms: int) -> None:
         self._parts = parts
         self._time_ms = time_ms
         self._open: dict[int, dict[int, int]] = {}  # by partition; with the producer's epoch
 
-    def play(self, partition_id: int, batches: bytes | memoryview) -> None:
+    def replay(self, partition_id: int, batches: bytes | memoryview) -> None:
         """Replay a part of a partition's log, up to its end at the restore point."""
         found = self._open.setdefault(partition_id, {})
         end = self._parts[partition_id].end.end_offset

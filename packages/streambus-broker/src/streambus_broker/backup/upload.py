@@ -12,10 +12,10 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.backup.format import DATA, DamagedObjectError
 from streambus_broker.errors import BackupError
-from streambus_broker.network.calls import Turn
-from streambus_broker.network.steps import collected
-from streambus_broker.partitions.node import committed
-from streambus_broker.partitions.pacing import Pace
+from streambus_broker.network.calls import TimeSlice
+from streambus_broker.network.steps import collect_in_steps
+from streambus_broker.partitions.node import wait_for_commit
+from streambus_broker.partitions.pacing import ReadPacer
 from streambus_protocol import (
     BackupCheckRequest,
     BackupCheckResponse,
@@ -38,9 +38,9 @@ from streambus_storage import StorageError
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from streambus_broker.backup.format import Sealing
+    from streambus_broker.backup.format import ObjectBuilder
     from streambus_broker.backup.repository import Repository
-    from streambus_broker.coordinators.commit_pause import Commits
+    from streambus_broker.coordinators.commit_pause import CommitGate
     from streambus_broker.partitions.node import Node
     from streambus_broker.partitions.replica import Replica
     from streambus_protocol import BackupSpan
@@ -51,7 +51,7 @@ _LENGTH, _LENGTH_AT = struct.Struct(">I"), 20
 _SHARE_BYTES_MIN = 1024 * 1024
 
 
-class _Reported(NamedTuple):
+class _ReportedState(NamedTuple):
     """A partition's state as last reported to the controller.
 
     Attributes:
@@ -65,8 +65,8 @@ class _Reported(NamedTuple):
     forgetting_to: int
 
 
-def _ends(
-    partition_id: int, now: _Reported, history: tuple[tuple[int, ...], tuple[int, ...]] | None
+def _build_report(
+    partition_id: int, now: _ReportedState, history: tuple[tuple[int, ...], tuple[int, ...]] | None
 ) -> PartitionEnds:
     """Build a partition's report; ``history`` has its leader epochs and their start offsets."""
     starts = None if history is None else tuple(map(EpochStart, *history))
@@ -79,61 +79,63 @@ class Uploader:
     Args:
         node: This broker.
         commits: Pauses and resumes this broker's transaction commits.
-        open_place: Opens the backup at a URL.
+        open_repository: Opens the backup at a URL.
 
     Attributes:
         saved_bytes: Bytes uploaded since the broker started.
     """
 
     def __init__(
-        self, node: Node, commits: Commits, open_place: Callable[[str], Repository]
+        self, node: Node, commits: CommitGate, open_repository: Callable[[str], Repository]
     ) -> None:
         self.saved_bytes = 0
         self._node = node
-        self._commits = commits
-        self._open_repository = open_place
-        self._place: Repository | None = None
+        self._commit_gate = commits
+        self._open_repository = open_repository
+        self._repository: Repository | None = None
         self._token = 0
         self._is_behind = False  # the last object could not fit all requested ranges
-        self._reported: dict[int, _Reported] = {}
+        self._reported: dict[int, _ReportedState] = {}
 
     # --- where partitions end ------------------------------------------------------------------
 
-    async def ends(self, request: BackupEndsRequest) -> BackupEndsResponse:
+    async def report_end_offsets(self, request: BackupEndsRequest) -> BackupEndsResponse:
         """Handle BACKUP_ENDS: report the end offsets that have changed.
 
         All offsets are read in one step; the response is built in time slices.
         """
         node = self._node
-        if node.closing or node.lapsed():
+        if node.closing or node.is_lease_expired():
             return BackupEndsResponse(
                 ErrorCode.NOT_LEADER, "this broker may have lost leadership", 0, ()
             )
         known = self._reported if request.token == self._token else {}
         self._token = self._token + 1 if self._token else 1 + node.random.getrandbits(60)
         self._reported, changed = {}, []
-        token, turn = self._token, Turn(node.server, node.steady_s)
+        token, turn = self._token, TimeSlice(node.server, node.steady_s)
         for partition_id, replica in node.replicas.items():
             if replica.leading is None:
                 continue
             log, epochs, before = replica.stored.log, replica.stored.epochs, known.get(partition_id)
             offsets = log.log_start_offset, log.high_watermark, log.next_offset
             forgetting_to = log.compaction.forgetting_to
-            now = _new_tuple(_Reported, ((log.leader_epoch, epochs.latest), offsets, forgetting_to))
+            now = _new_tuple(
+                _ReportedState, ((log.leader_epoch, epochs.latest), offsets, forgetting_to)
+            )
             self._reported[partition_id] = now
             if now != before:
                 starts = None
                 if before is None or before.epochs != now.epochs:
                     starts = tuple(epochs.epochs), tuple(epochs.starts)
                 changed.append((partition_id, now, starts))
-        ends = await turn.run(collected(_ends(*each) for each in changed))
+        ends = await turn.run(collect_in_steps(_build_report(*each) for each in changed))
         return BackupEndsResponse(0, None, token, tuple(ends))
 
     async def pause(self, request: BackupPauseRequest) -> BackupPauseResponse:
         """Handle BACKUP_PAUSE: pause or resume transaction commits."""
         if not request.duration_ms:
-            self._commits.resume()
-        elif not await self._commits.pause(request.duration_ms / 1000):
+            self._commit_gate.resume()
+        elif not await self._commit_gate.pause(request.duration_ms / 1000):
             return BackupPauseResponse(ErrorCode.TOO_BUSY, "transaction markers are in flight")
         return BackupPauseResponse(0, None)
 
@@ -142,11 +144,11 @@ class Uploader:
     async def save(self, request: BackupSaveRequest) -> BackupSaveResponse:
         """Handle BACKUP_SAVE: upload the requested ranges as one object."""
         try:
-            repository = await self._at(request.url)
+            repository = await self._repository_at(request.url)
             node = self._node
-            stamp = f"{node.own_time_ms():014}-{node.config.node_id}"
-            builder = repository.begin(f"{DATA}/{stamp}-{node.random.getrandbits(48):012x}")
-            pieces = await self._gather(request.spans, request.bytes_max, builder)
+            prefix = f"{node.local_time_ms():014}-{node.config.node_id}"
+            builder = repository.begin(f"{DATA}/{prefix}-{node.random.getrandbits(48):012x}")
+            pieces = await self._collect_batches(request.spans, request.bytes_max, builder)
             if not pieces:
                 return BackupSaveResponse(0, None, ())
             digest = await repository.finish(builder)
@@ -160,20 +162,20 @@ class Uploader:
         saved = SavedObject(builder.name, builder.size_bytes, digest, tuple(pieces))
         return BackupSaveResponse(0, None, (saved,))
 
-    async def _at(self, url: str) -> Repository:
+    async def _repository_at(self, url: str) -> Repository:
         """Open the backup at a URL; on first use, check that this cluster owns it.
 
         Raises:
             BackupError: The backup belongs to another cluster, or cannot be opened or read.
         """
-        if self._place is None or self._place.url != url:
+        if self._repository is None or self._repository.url != url:
             repository = self._open_repository(url)
             await repository.check_owner(self._node.state.cluster.cluster_id)
-            self._place = repository
-        return self._place
+            self._repository = repository
+        return self._repository
 
-    async def _gather(
-        self, spans: tuple[BackupSpan, ...], bytes_max: int, builder: Sealing
+    async def _collect_batches(
+        self, spans: tuple[BackupSpan, ...], bytes_max: int, builder: ObjectBuilder
     ) -> list[SavedPiece]:
         """Add committed batches of the partitions that this broker leads, up to ``bytes_max``.
 
@@ -190,11 +192,11 @@ class Uploader:
             if (replica := node.replicas.get(span.partition_id)) and replica.leading is not None
         ]
         problems = await asyncio.gather(
-            *(self._synced(replica, span.stop_offset) for span, replica in led)
+            *(self._wait_synced(replica, span.stop_offset) for span, replica in led)
         )
         pieces: list[SavedPiece] = []
         backlog = sum(span.stop_offset - span.start_offset for span, _ in led)
-        pace, is_behind = Pace(is_urgent=self._is_behind), False
+        pace, is_behind = ReadPacer(is_urgent=self._is_behind), False
         for (span, replica), problem in zip(led, problems, strict=True):
             if problem is not None or builder.size_bytes >= bytes_max:
                 continue
@@ -208,7 +210,7 @@ class Uploader:
                 if batches is None:
                     break
                 builder.add(batches)
-                offset = _end_of(batches, span.stop_offset)
+                offset = _next_offset_after(batches, span.stop_offset)
                 await pace.after_read(len(batches))
             is_behind |= builder.size_bytes >= limit
             # If leadership changed during the reads, the log may have been truncated.
@@ -218,7 +220,7 @@ class Uploader:
         self._is_behind = is_behind
         return pieces
 
-    async def _synced(self, replica: Replica, offset: int) -> str | None:
+    async def _wait_synced(self, replica: Replica, offset: int) -> str | None:
         """Wait until the records reported as committed are synced; return the error, if any.
 
         In a partition with followers, committed records are already synced. This method does not
@@ -227,7 +229,7 @@ class Uploader:
         """
         if replica.leading is not None and replica.leading.followers:
             return None
-        return await committed(self._node, replica, offset)
+        return await wait_for_commit(self._node, replica, offset)
 
     def _read(self, replica: Replica, offset: int, stop: int, bytes_max: int) -> bytes | None:
         """Read some batches; None if they were deleted, or the log was truncated meanwhile."""
@@ -242,7 +244,7 @@ class Uploader:
         """Handle BACKUP_CHECK: read an object back, and compare it with the logs."""
         saved = request.saved
         try:
-            repository = await self._at(request.url)
+            repository = await self._repository_at(request.url)
             body = await repository.read(saved.name, saved.digest)
             compared_bytes = 0
             for piece in saved.pieces:
@@ -267,8 +269,8 @@ class Uploader:
             StorageError: The log cannot be read.
         """
         offset, stop, position = piece.base_offset, piece.next_offset, piece.position
-        pace = Pace()
-        while offset < stop and _holds(replica, piece):
+        pace = ReadPacer()
+        while offset < stop and _log_contains(replica, piece):
             found = self._read(replica, offset, stop, pace.read_bytes)
             if not found:
                 break
@@ -277,12 +279,12 @@ class Uploader:
                     break
                 where = f"{replica.topic}[{replica.partition}] from offset {offset} on"
                 raise DamagedObjectError(name, f"differs from {where}")
-            offset, position = _end_of(found, stop), position + len(found)
+            offset, position = _next_offset_after(found, stop), position + len(found)
             await pace.after_read(len(found))
         return position - piece.position
 
 
-def _holds(replica: Replica, piece: SavedPiece) -> bool:
+def _log_contains(replica: Replica, piece: SavedPiece) -> bool:
     """Whether the log still contains a saved range of records.
 
     An unclean election or a link reversal may have truncated the log.
@@ -293,7 +295,7 @@ def _holds(replica: Replica, piece: SavedPiece) -> bool:
     return end <= stored.log.high_watermark and stored.epochs.epoch_before(end) == piece.last_epoch
 
 
-def _end_of(batches: bytes, stop_offset: int) -> int:
+def _next_offset_after(batches: bytes, stop_offset: int) -> int:
     """The offset after the last batch; ``stop_offset`` if the rest of the range is empty.
 
     Cost: reads the length of each batch, on the event loop.

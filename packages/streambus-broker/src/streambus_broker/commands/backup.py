@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Annotated, NoReturn
 
 import typer
 
-from streambus_broker.backup.reader import stretches, verify
+from streambus_broker.backup.reader import list_restorable_ranges, verify
 from streambus_broker.backup.repository import opener
 from streambus_broker.commands.certificates import SERVERS, Brokers, TimeoutS
 from streambus_broker.commands.output import Output, OutputOption, write_json
@@ -78,9 +78,9 @@ def start(
     """
     with _admin(brokers, timeout_s) as admin:
         status = admin.start_backup(
-            _expanded(url),
-            keep_ms=_quantity("keep_ms", keep, "--keep"),
-            throttle_bytes_per_s=_quantity("throttle_bytes_per_s", throttle, "--throttle"),
+            _expand_url(url),
+            keep_ms=_parse_quantity("keep_ms", keep, "--keep"),
+            throttle_bytes_per_s=_parse_quantity("throttle_bytes_per_s", throttle, "--throttle"),
         )
     typer.echo(f"saving to {status.url} from now on; `streambus backup status` shows the progress")
 
@@ -119,7 +119,11 @@ def show_status(found: BackupStatus, output: Output) -> None:
         return
     typer.echo(f"backup    {found.url}")
     can_restore = found.last_ms is not None
-    span = f"{when(found.first_ms)} to {when(found.last_ms)}" if can_restore else "nothing yet"
+    span = (
+        f"{format_time(found.first_ms)} to {format_time(found.last_ms)}"
+        if can_restore
+        else "nothing yet"
+    )
     typer.echo(f"restore   {span}")
     if found.is_exact is False:
         exact = "no restore point" if found.exact_ms is None else _with_age(found.exact_ms)
@@ -135,7 +139,7 @@ def show_status(found: BackupStatus, output: Output) -> None:
 
 def _with_age(time_ms: int) -> str:
     age = dt.timedelta(seconds=max(0, round(time.time() - time_ms / 1000)))
-    return f"{when(time_ms)}, {age} ago"
+    return f"{format_time(time_ms)}, {age} ago"
 
 
 @app.command(name="list")
@@ -151,8 +155,8 @@ def list_moments(
     A damaged or missing manifest ends the list, and the command exits with 8.
     """
     repository = open_backup(url, key, brokers, timeout_s)
-    with reading(repository):
-        found, damage = asyncio.run(stretches(repository))
+    with exit_on_backup_error(repository):
+        found, damage = asyncio.run(list_restorable_ranges(repository))
     if output is not Output.table:
         write_json([each._asdict() for each in found], output)
     elif not found and damage is None:
@@ -161,7 +165,9 @@ def list_moments(
         for each in found:
             saved = f"{each.saved_bytes / 1024**2:10.1f} MiB saved"
             defect = "" if each.is_exact else "  inexact: a partition was offline or stuck"
-            typer.echo(f"{when(each.first_ms)}  to  {when(each.last_ms)}  {saved}{defect}")
+            typer.echo(
+                f"{format_time(each.first_ms)}  to  {format_time(each.last_ms)}  {saved}{defect}"
+            )
     if damage is not None:
         _fail(f"{damage}; later restore points cannot be restored", EXIT_CHECK_FAILED)
 
@@ -179,7 +185,7 @@ def verify_backup(
 ) -> None:
     """Read the backup, and check every byte; exits with 8 if something is damaged or missing."""
     repository = open_backup(url, key, brokers, timeout_s)
-    with reading(repository):
+    with exit_on_backup_error(repository):
         found = asyncio.run(verify(repository, sample / 100, random.SystemRandom(), lambda _: None))
     for problem in found.problems:
         typer.echo(f"streambus backup: {problem}", err=True)
@@ -224,13 +230,13 @@ def open_backup(url: str, key_file: str, brokers: str, timeout_s: float) -> Repo
         if not url:
             _fail("this cluster has no backup: pass a backup URL")
     try:
-        return opener(key_file, None)(_expanded(url))
+        return opener(key_file, None)(_expand_url(url))
     except BrokerError as error:
         _fail(str(error))
 
 
 @contextmanager
-def reading(repository: Repository) -> Iterator[None]:
+def exit_on_backup_error(repository: Repository) -> Iterator[None]:
     """Catch errors from reading the backup, and print each as a one-line message.
 
     Raises:
@@ -246,7 +252,7 @@ def reading(repository: Repository) -> Iterator[None]:
         _fail(str(repository.failed(error)))
 
 
-def when(time_ms: int | None) -> str:
+def format_time(time_ms: int | None) -> str:
     """Format a time in the form that `--at` accepts."""
     if time_ms is None:
         return "-"
@@ -258,7 +264,7 @@ def _admin(brokers: str, timeout_s: float) -> Admin:
     return Admin(brokers, security=Security.chosen(), request_timeout_ms=timeout_s * 1000)
 
 
-def _expanded(url: str) -> str:
+def _expand_url(url: str) -> str:
     """Make a backup path that starts with ``~`` or ``.`` absolute.
 
     Any other text is returned unchanged, because it may name a bucket.
@@ -266,7 +272,7 @@ def _expanded(url: str) -> str:
     return os.path.abspath(options.path(url)) if url.startswith(("~", ".")) else url
 
 
-def _quantity(name: str, text: str, option: str) -> int | None:
+def _parse_quantity(name: str, text: str, option: str) -> int | None:
     """Parse a duration or a size with its unit; None for an empty string."""
     if not text:
         return None

@@ -120,7 +120,7 @@ def rotate(
                 " security rotate --drop`"
                 " first"
             )
-        authority = former.alone() if drop else former.succeeded()
+        authority = former.without_predecessors() if drop else former.create_successor()
         if drop and not force:
             _check_renewed(authority, brokers, timeout_s)
         renew_folder(authority, folder, is_new=True)
@@ -149,19 +149,19 @@ def _check_renewed(authority: Authority, servers: str, timeout_s: float) -> None
 
     with Admin(servers, security=Security.chosen(), request_timeout_ms=timeout_s * 1000) as admin:
         known = admin.describe_cluster().members  # also the brokers that are down
-    late = []
+    not_renewed = []
     for each in known:
         try:
             if not is_accepted(authority, each.host, each.port):
-                late.append(str(each.node_id))
+                not_renewed.append(str(each.node_id))
         except OSError as exc:
             _fail(
                 f"nothing was changed: broker {each.node_id} does not respond ({exc}), and may be"
                 " cut off; start it, or use --force and `streambus security issue` for it"
             )
-    if late:
+    if not_renewed:
         _fail(
-            f"nothing was changed: broker {', '.join(late)} still has a certificate from the old"
+            f"nothing was changed: broker {', '.join(not_renewed)} still has a certificate from the old"
             " CA, and would be cut off; the broker renews it within ten minutes"
         )
 
@@ -180,20 +180,20 @@ def token(
     redirected to a file, that file is made readable by its owner only.
     """
     try:
-        chosen = [int(each) for each in numbers.split(",")]
+        node_ids = [int(each) for each in numbers.split(",")]
     except ValueError as exc:
         raise typer.BadParameter(f"{numbers!r} is not a list of node IDs", param_hint="ID") from exc
     try:
         with Admin(
             brokers, security=Security.from_profile(), request_timeout_ms=timeout_s * 1000
         ) as admin:
-            made = admin.new_join_token(chosen, lasts_s=minutes * 60)
+            join_token = admin.new_join_token(node_ids, lasts_s=minutes * 60)
     except ClientError as exc:
         _fail(str(exc))
     with suppress(OSError):  # the output has no descriptor, or is another user's file
         if stat.S_ISREG(os.fstat(sys.stdout.fileno()).st_mode):
             os.chmod(sys.stdout.fileno(), 0o600)
-    typer.echo(made)
+    typer.echo(join_token)
 
 
 def revoke(

@@ -42,12 +42,12 @@ def demo(
     from streambus_broker.demo.server import BrokerDiedError
 
     try:
-        held = run_demo(files or [], brokers)
+        passed = run_demo(files or [], brokers)
     except (OSError, ValueError, BrokerDiedError) as exc:
         problem = str(exc)
         if isinstance(exc, OSError) and exc.filename is not None:
             problem = f"{exc.filename}: {exc.strerror}"
         typer.echo(f"streambus demo: {problem}", err=True)
         raise typer.Exit(EXIT_FAILED) from None
-    if not held:
+    if not passed:
         raise typer.Exit(EXIT_CHECK_FAILED)

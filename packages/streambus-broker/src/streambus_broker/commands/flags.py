@@ -6,7 +6,7 @@ import argparse
 from typing import NoReturn
 
 
-class _Layout(argparse.HelpFormatter):
+class _HelpFormatter(argparse.HelpFormatter):
     """Formats help in two columns: flag names, and their descriptions as sentences."""
 
     def __init__(self, prog: str) -> None:
@@ -36,7 +36,7 @@ class FlagParser(argparse.ArgumentParser):
             description=description,
             allow_abbrev=False,
             add_help=False,
-            formatter_class=_Layout,
+            formatter_class=_HelpFormatter,
         )
         self.options = self.add_argument_group("Options")
         self.options.add_argument("-h", "--help", action="help", help="Show this help.")

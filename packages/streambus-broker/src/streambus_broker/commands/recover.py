@@ -13,14 +13,14 @@ from streambus_broker.environment import Environment
 from streambus_broker.errors import BrokerError, RecoveryError
 from streambus_broker.recovery.directory_reader import read_survivor
 from streambus_broker.recovery.plan import make_plan
-from streambus_broker.recovery.report import describe, lines_of
+from streambus_broker.recovery.report import describe, format_report
 from streambus_broker.recovery.rewrite import rewrite
 from streambus_broker.recovery.survey import MAGIC, decode_surveys, encode_surveys
 from streambus_broker.system import require_supported_system
 
 if TYPE_CHECKING:
     from streambus_broker.recovery.directory_reader import Survivor
-    from streambus_broker.recovery.plan import Plan
+    from streambus_broker.recovery.plan import RecoveryPlan
     from streambus_broker.recovery.survey import Survey
 
 
@@ -68,7 +68,7 @@ def recover(
             raise RecoveryError(problem, "start them instead, or pass --force")
         if not survivors and not dry_run:
             raise RecoveryError("only survey files were given", "add this machine's directory")
-        _carry_out(plan, survivors, output, dry_run=dry_run, yes=yes)
+        _execute_plan(plan, survivors, output, dry_run=dry_run, yes=yes)
     except BrokerError as error:
         typer.echo(f"streambus recover: {error}", err=True)
         raise typer.Exit(1) from error
@@ -127,8 +127,8 @@ def _export(surveys: list[Survey], path: str, output: Output) -> None:
         write_json({"file": path, "brokers": [each.node_id for each in surveys]}, output)
 
 
-def _carry_out(
-    plan: Plan, survivors: list[Survivor], output: Output, *, dry_run: bool, yes: bool
+def _execute_plan(
+    plan: RecoveryPlan, survivors: list[Survivor], output: Output, *, dry_run: bool, yes: bool
 ) -> None:
     report, is_text = describe(plan), output is Output.table
     local = sorted(each.survey.node_id for each in survivors)
@@ -138,7 +138,7 @@ def _carry_out(
         if each not in local
     ]
     if is_text or not (dry_run or yes):
-        typer.echo("\n".join(lines_of(report)), err=not is_text)
+        typer.echo("\n".join(format_report(report)), err=not is_text)
     if not dry_run:
         confirm("This cannot be undone. Recover?", yes=yes)
         rewrite(plan, survivors)

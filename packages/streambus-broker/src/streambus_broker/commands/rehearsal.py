@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING
 from streambus_broker.backup.plan import NEWEST_MS
 from streambus_broker.backup.reader import read_planner
 from streambus_broker.backup.repository import opener
-from streambus_broker.backup.sampling import sampled
+from streambus_broker.backup.sampling import sample_plan
 from streambus_broker.backup.topics import restore_cluster, without_retention
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_broker.errors import BackupError
@@ -30,12 +30,12 @@ from streambus_client import AsyncAdmin, AsyncImporter, Security, TopicPartition
 from streambus_protocol import COORDINATION_TOPIC, check_batch, iterate_batches
 
 if TYPE_CHECKING:
-    from streambus_broker.backup.plan import Plan
+    from streambus_broker.backup.plan import RestorePlan
     from streambus_broker.backup.repository import Repository
 
 _TIMEOUT_MS = 600_000
 """A long timeout: the process has the lowest priority, and gets little CPU on a busy machine."""
-_ROOM_FACTOR, _ROOM_BYTES = 3, 256 * 1024**2
+_FREE_SPACE_FACTOR, _FREE_SPACE_BYTES = 3, 256 * 1024**2
 """The free disk space that a restore test needs: factor × restored bytes + fixed bytes."""
 
 
@@ -43,7 +43,7 @@ def main(task: str) -> None:
     """Run a restore test; write the restore point's time, or the error, to stdout."""
     url, key_file, folder, *limits = json.loads(task)
     os.nice(19)
-    threading.Thread(target=_end_with_broker, args=(folder,), daemon=True).start()
+    threading.Thread(target=_exit_with_parent, args=(folder,), daemon=True).start()
     try:
         response = str(rehearse(opener(key_file, None)(url), Path(folder), *limits))
     except Exception as error:  # noqa: BLE001 - any failure would be that of a real restore, too
@@ -51,7 +51,7 @@ def main(task: str) -> None:
     sys.stdout.write(response)
 
 
-def _end_with_broker(folder: str) -> None:
+def _exit_with_parent(folder: str) -> None:
     os.read(0, 1)
     shutil.rmtree(folder, ignore_errors=True)
     os._exit(1)
@@ -67,20 +67,20 @@ def rehearse(repository: Repository, folder: Path, bytes_max: int, volumes_max: 
         BrokerError, ClientError, OSError: The restore failed, or disk space is insufficient.
     """
     whole = asyncio.run(read_planner(repository, NEWEST_MS, volumes_max)).plan(recent=True)
-    plan = without_retention(sampled(whole, bytes_max, SystemRandom()))
+    plan = without_retention(sample_plan(whole, bytes_max, SystemRandom()))
     shutil.rmtree(folder, ignore_errors=True)
     folder.mkdir(mode=0o700)
-    if shutil.disk_usage(folder).free < _ROOM_FACTOR * plan.size_bytes + _ROOM_BYTES:
+    if shutil.disk_usage(folder).free < _FREE_SPACE_FACTOR * plan.size_bytes + _FREE_SPACE_BYTES:
         raise BackupError(
             str(folder), "has too little free space", "lower `backup_rehearsal_bytes`"
         )
-    security = _secure(folder)
+    security = _create_certificates(folder)
     with EmbeddedBroker(data_dir=str(folder)) as broker:
         asyncio.run(_restore(repository, plan, broker.address, security))
     return plan.time_ms
 
 
-def _secure(folder: Path) -> Security:
+def _create_certificates(folder: Path) -> Security:
     """Write the scratch broker's certificates; return the administrator's credentials."""
     authority = Authority.create()
     for name, pair in (
@@ -92,7 +92,9 @@ def _secure(folder: Path) -> Security:
     return Security.from_profile(str(folder / "security"))
 
 
-async def _restore(repository: Repository, plan: Plan, address: str, security: Security) -> None:
+async def _restore(
+    repository: Repository, plan: RestorePlan, address: str, security: Security
+) -> None:
     """Execute a restore plan, and verify it by reading every partition back.
 
     Raises:

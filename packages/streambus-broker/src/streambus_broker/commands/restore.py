@@ -12,30 +12,32 @@ import typer
 from streambus_broker.backup.plan import NEWEST_MS, NoRestorePointError
 from streambus_broker.backup.reader import read_planner
 from streambus_broker.backup.topics import (
-    choose,
+    describe_later_revocations,
     restore_cluster,
     restore_topics,
-    revoked_later,
+    select_topics,
     with_revocations,
     without_retention,
 )
-from streambus_broker.commands.backup import Key, open_backup, reading, when
+from streambus_broker.commands.backup import Key, exit_on_backup_error, format_time, open_backup
 from streambus_broker.commands.certificates import SERVERS, Brokers, TimeoutS
 from streambus_broker.commands.confirmation import confirm
-from streambus_broker.environment import event_loop, wall_clock_ms
+from streambus_broker.environment import new_event_loop, wall_clock_ms
 from streambus_broker.errors import BackupError
 from streambus_client import AsyncAdmin, AsyncImporter, Security
 from streambus_client.inputs import options
 
 if TYPE_CHECKING:
-    from streambus_broker.backup.plan import Plan
+    from streambus_broker.backup.plan import RestorePlan
     from streambus_broker.backup.repository import Repository
 
 _TIMEOUT_S = 120.0
 _PROGRESS_S = 1.0
 _HEAP_BYTES = 31 * 1024 * 1024
-_FLAW = "a partition was offline or stuck, and may lack its last records or part of a transaction"
-_STEPPED_BACK = "note     the last seconds are inexact, and left out; --inexact keeps them"
+_INEXACT_REASON = (
+    "a partition was offline or stuck, and may lack its last records or part of a transaction"
+)
+_FALLBACK_NOTE = "note     the last seconds are inexact, and left out; --inexact keeps them"
 
 
 def restore(
@@ -83,12 +85,12 @@ def restore(
         raise typer.BadParameter(
             "--topic does not restore permissions", param_hint="--keep-revocations"
         )
-    at_ms = _time_of(at)
+    at_ms = _parse_time(at)
     repository = open_backup(url, key, brokers, timeout_s)
-    with reading(repository):
+    with exit_on_backup_error(repository):
         plan, names = asyncio.run(_plan(repository, at_ms, topic, target, inexact=inexact))
         count = len(plan.topics)
-        typer.echo(f"moment   {when(plan.time_ms)}")
+        typer.echo(f"moment   {format_time(plan.time_ms)}")
         typer.echo(f"topics   {count}, {len(plan.parts)} partitions")
         typer.echo(f"records  {plan.size_bytes / 1024**2:.1f} MiB in {len(plan.objects)} objects")
         for name, new in sorted(names.items()):
@@ -96,7 +98,7 @@ def restore(
         if plan.exact_ms != plan.time_ms:
             if not inexact:
                 raise _inexact_error(repository, plan)
-            typer.echo(f"warning  {_FLAW}")
+            typer.echo(f"warning  {_INEXACT_REASON}")
         if no_retention:
             plan = without_retention(plan)
         else:
@@ -109,18 +111,20 @@ def restore(
             return
         confirm(f"Restore this into {brokers}?", yes=yes)
         began_s = time.monotonic()
-        with asyncio.Runner(loop_factory=event_loop) as runner:
+        with asyncio.Runner(loop_factory=new_event_loop) as runner:
             runner.run(_restore(repository, plan, names, brokers, timeout_s * 1000))
     typer.echo(f"restored in {time.monotonic() - began_s:.1f} s")
 
 
-async def _review_access(repository: Repository, plan: Plan, *, keep_revocations: bool) -> Plan:
+async def _review_access(
+    repository: Repository, plan: RestorePlan, *, keep_revocations: bool
+) -> RestorePlan:
     """Print access changes made since the restore point; return the plan to execute."""
     if keep_revocations:
         plan, lines = await with_revocations(repository, plan)
         heading = "note     access has changed since this restore point:"
     else:
-        lines = await revoked_later(repository, plan)
+        lines = await describe_later_revocations(repository, plan)
         heading = (
             "warning  access that was revoked later is restored, unless you pass"
             " --keep-revocations:"
@@ -130,7 +134,7 @@ async def _review_access(repository: Repository, plan: Plan, *, keep_revocations
     return plan
 
 
-def _inexact_error(repository: Repository, plan: Plan) -> BackupError:
+def _inexact_error(repository: Repository, plan: RestorePlan) -> BackupError:
     """Build the error for a restore point that may contain only part of a transaction.
 
     The message suggests ``--inexact``, or an earlier exact restore point if there is one.
@@ -139,13 +143,15 @@ def _inexact_error(repository: Repository, plan: Plan) -> BackupError:
     if plan.exact_ms >= 0:
         lost = dt.timedelta(seconds=round((plan.time_ms - plan.exact_ms) / 1000))
         remedy = (
-            f"pass --inexact to restore it anyway, or --at '{when(plan.exact_ms)}' for the"
+            f"pass --inexact to restore it anyway, or --at '{format_time(plan.exact_ms)}' for the"
             f" last exact restore point, which lacks the records of the last {lost}"
         )
-    return BackupError(repository.url, f"is inexact at this restore point: {_FLAW}", remedy)
+    return BackupError(
+        repository.url, f"is inexact at this restore point: {_INEXACT_REASON}", remedy
+    )
 
 
-def _time_of(text: str) -> int:
+def _parse_time(text: str) -> int:
     """Parse `--at`.
 
     Raises:
@@ -158,7 +164,7 @@ def _time_of(text: str) -> int:
 
 async def _plan(
     repository: Repository, at_ms: int, pattern: str, target: str, *, inexact: bool
-) -> tuple[Plan, dict[str, str]]:
+) -> tuple[RestorePlan, dict[str, str]]:
     """Return the plan of the restore, and the new names of the chosen topics.
 
     A restore point is inexact if it may lack records or contain only part of a transaction. Unless
@@ -170,18 +176,18 @@ async def _plan(
     """
     planner = await read_planner(repository, at_ms)
     try:
-        if not inexact and (exact_ms := planner.step_back_ms()) is not None:
-            typer.echo(_STEPPED_BACK)
+        if not inexact and (exact_ms := planner.exact_fallback_ms()) is not None:
+            typer.echo(_FALLBACK_NOTE)
             planner = await read_planner(repository, exact_ms)
         if not pattern:
             return planner.plan(), {}
-        names = choose(pattern, target, planner.topic_names())
+        names = select_topics(pattern, target, planner.topic_names())
         return planner.plan(names), names
     except NoRestorePointError as error:
         remedy = "wait for the first one: `streambus backup status`"
         if error.first_ms >= 0:
-            to = f"to {when(error.last_ms)}" if error.last_ms >= 0 else "on"
-            remedy = f"choose one from {when(error.first_ms)} {to}"
+            to = f"to {format_time(error.last_ms)}" if error.last_ms >= 0 else "on"
+            remedy = f"choose one from {format_time(error.first_ms)} {to}"
         raise BackupError(
             repository.url, f"cannot be restored to that time: {error}", remedy
         ) from error
@@ -193,7 +199,11 @@ async def _plan(
 
 
 async def _restore(
-    repository: Repository, plan: Plan, names: dict[str, str], brokers: str, timeout_ms: float
+    repository: Repository,
+    plan: RestorePlan,
+    names: dict[str, str],
+    brokers: str,
+    timeout_ms: float,
 ) -> None:
     """Execute a plan, and print the progress every second."""
     done_bytes, reported_s = 0, time.monotonic()

@@ -32,8 +32,8 @@ if TYPE_CHECKING:
     from streambus_broker.security.authority import Authority
 
 EXIT_FAILED, EXIT_USAGE, EXIT_EXISTS, EXIT_CHECK_FAILED = 1, 2, 6, 8
-_HERE = ("localhost", "127.0.0.1", "::1")
-_DRAFT = ".streambus-init-draft"
+_LOCAL_HOSTS = ("localhost", "127.0.0.1", "::1")
+_STAGING_FOLDER = ".streambus-init-draft"
 """The staging folder's name. `init` deletes any such folder, so the name must be unusual."""
 _OWN_PROFILE = ".own-profile"
 """A file in the staging folder with a copy of the client certificate that `init` issued.
@@ -83,12 +83,15 @@ def init(
     administrator's certificate becomes this user's client profile, which `streambus` uses from then
     on. Each further broker gets a subfolder, to be moved to its machine.
     """
-    folder, draft = data_dir / "security", data_dir / _DRAFT
-    home = Security.folder_of(profile)
-    if folder.exists() or (home.exists() and not _is_left_over(home, draft)):
-        _fail(f"{folder if folder.exists() else home} exists; nothing was changed", EXIT_EXISTS)
+    folder, staging = data_dir / "security", data_dir / _STAGING_FOLDER
+    profile_folder = Security.folder_of(profile)
+    if folder.exists() or (profile_folder.exists() and not _is_left_over(profile_folder, staging)):
+        _fail(
+            f"{folder if folder.exists() else profile_folder} exists; nothing was changed",
+            EXIT_EXISTS,
+        )
     try:
-        places = parse_voters(brokers) if brokers else {1: (socket.gethostname(), 9092)}
+        addresses = parse_voters(brokers) if brokers else {1: (socket.gethostname(), 9092)}
     except ValueError as exc:
         _fail(f"--brokers {exc}", EXIT_USAGE)
     from streambus_broker.security.authority import AuthorityError, sync_folder, write_files
@@ -101,24 +104,24 @@ def init(
     # The staging folder is renamed last, so an interrupted command can be rerun. Delete that
     # command's client profile first, while the old staging folder still identifies the profile.
     for name in ("client.key", "ca.crt", "client.crt"):  # the last one identifies the profile
-        (home / name).unlink(missing_ok=True)
-    shutil.rmtree(draft, ignore_errors=True)
-    for each in (data_dir, draft):  # implicitly created parents would be world-readable
+        (profile_folder / name).unlink(missing_ok=True)
+    shutil.rmtree(staging, ignore_errors=True)
+    for each in (data_dir, staging):  # implicitly created parents would be world-readable
         each.mkdir(mode=0o700, parents=True, exist_ok=True)
-    first, *others = places
+    first, *others = addresses
     for node_id in others:
-        _write_broker(authority, draft / f"broker-{node_id}", node_id, places[node_id][0])
-    write_files(draft, authority.files())
-    _write_broker(authority, draft, first, places[first][0])
+        _write_broker(authority, staging / f"broker-{node_id}", node_id, addresses[node_id][0])
+    write_files(staging, authority.files())
+    _write_broker(authority, staging, first, addresses[first][0])
     sync_folder(data_dir)
-    written = home.resolve()
+    written = profile_folder.resolve()
     if written.is_relative_to(folder.resolve()):  # stage the profile with the other files
-        written = draft / written.relative_to(folder.resolve())
+        written = staging / written.relative_to(folder.resolve())
     admin = _user_files(authority, "admin")
-    write_files(draft, {_OWN_PROFILE: admin["client.crt"]})
+    write_files(staging, {_OWN_PROFILE: admin["client.crt"]})
     write_files(written, admin)
     sync_folder(written.parent)
-    draft.rename(folder)
+    staging.rename(folder)
     sync_folder(data_dir)
     (folder / _OWN_PROFILE).unlink()
     for node_id in others:
@@ -127,7 +130,7 @@ def init(
             "there with --security"
         )
     typer.echo(f"broker {first}: `streambus serve --data-dir {data_dir}` uses TLS from now on")
-    typer.echo(f"client profile {profile!r}: {home}; `streambus` uses it")
+    typer.echo(f"client profile {profile!r}: {profile_folder}; `streambus` uses it")
     typer.echo(f"keep {folder}/ca.key safe: it can sign any certificate")
 
 
@@ -218,18 +221,18 @@ app.command()(token)
 app.command()(rotate)
 
 
-def _is_left_over(home: Path, draft: Path) -> bool:
-    """Whether the client profile in ``home`` is a leftover of an interrupted `init`.
+def _is_left_over(profile_folder: Path, staging: Path) -> bool:
+    """Whether the client profile in ``profile_folder`` is a leftover of an interrupted `init`.
 
-    ``draft`` is the staging folder that the interrupted command left behind.
+    ``staging`` is the staging folder that the interrupted command left behind.
     """
     from streambus_broker.security.authority import finish_writing
 
     try:
-        finish_writing(home)
-        if all(each.suffix == ".new" for each in home.iterdir()):
+        finish_writing(profile_folder)
+        if all(each.suffix == ".new" for each in profile_folder.iterdir()):
             return True
-        return (home / "client.crt").read_bytes() == (draft / _OWN_PROFILE).read_bytes()
+        return (profile_folder / "client.crt").read_bytes() == (staging / _OWN_PROFILE).read_bytes()
     except OSError:
         return False
 
@@ -237,7 +240,7 @@ def _is_left_over(home: Path, draft: Path) -> bool:
 def _write_broker(authority: Authority, folder: Path, node_id: int, hosts: str) -> None:
     from streambus_broker.security.authority import write_files
 
-    pair = authority.issue(BROKER, str(node_id), (*_HERE, *hosts.split(",")))
+    pair = authority.issue(BROKER, str(node_id), (*_LOCAL_HOSTS, *hosts.split(",")))
     files = {"ca.crt": authority.trusted, "broker.key": pair.key}
     write_files(folder, files | {"broker.crt": pair.certificate})
 

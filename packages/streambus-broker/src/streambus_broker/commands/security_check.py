@@ -6,7 +6,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from streambus_broker.security.local_check import Checked, check_backup
+from streambus_broker.security.local_check import CheckResult, check_backup
 from streambus_client import Admin
 from streambus_client.errors import ClientError
 
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from streambus_client import Security
 
 _REQUEST_TIMEOUT_MS = 1_500
-_WIDE = {
+_BROAD_GRANTS = {
     "admin": "may do everything, like the user admin",
     "manage *": "may delete every topic",
     "write *": "may write to every topic",
@@ -26,7 +26,7 @@ _WIDE = {
 }
 
 
-def check_cluster(servers: str, security: Security, timeout_s: float) -> Iterator[Checked]:
+def check_cluster(servers: str, security: Security, timeout_s: float) -> Iterator[CheckResult]:
     """Check a cluster for anonymous access, broad grants and security health problems.
 
     Raises:
@@ -44,24 +44,26 @@ def check_cluster(servers: str, security: Security, timeout_s: float) -> Iterato
     for broker in brokers:
         address = f"{broker.host}:{broker.port}"
         problem = "allows anonymous clients full access: restart it without --security-optional"
-        yield Checked(f"broker {broker.node_id}", "", address, problem if _is_open(address) else "")
+        yield CheckResult(
+            f"broker {broker.node_id}", "", address, problem if _allows_anonymous(address) else ""
+        )
     for broker_id, component in components:
         if component.name == "security" and component.reason:
-            yield Checked(f"broker {broker_id}", "", "health", component.reason)
+            yield CheckResult(f"broker {broker_id}", "", "health", component.reason)
     for holder, held in sorted(grants.items()):
         for grant in held:
-            if grant in _WIDE:
+            if grant in _BROAD_GRANTS:
                 remedy = (
                     f"`streambus grant {holder} {grant!r} --remove`, unless the grant is needed"
                 )
-                yield Checked(holder, "", f"grant {grant}", f"{_WIDE[grant]}: {remedy}")
+                yield CheckResult(holder, "", f"grant {grant}", f"{_BROAD_GRANTS[grant]}: {remedy}")
 
 
-def _is_open(address: str) -> bool:
+def _allows_anonymous(address: str) -> bool:
     """Whether a broker answers an anonymous client without TLS."""
     try:
-        with Admin(address, request_timeout_ms=_REQUEST_TIMEOUT_MS) as nobody:
-            nobody.list_topics()
+        with Admin(address, request_timeout_ms=_REQUEST_TIMEOUT_MS) as anonymous:
+            anonymous.list_topics()
     except ClientError:
         return False
     return True

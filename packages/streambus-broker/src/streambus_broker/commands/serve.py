@@ -21,12 +21,12 @@ from streambus_broker.commands.flags import FlagParser
 from streambus_broker.commands.supervision import notify, reexec, stop_on_signals
 from streambus_broker.config.broker import BrokerConfig
 from streambus_broker.config.loader import load_config
-from streambus_broker.config.table import setting_text, settings_of
+from streambus_broker.config.table import format_setting, settings_of
 from streambus_broker.environment import wall_clock_ms
 from streambus_broker.errors import BrokerError, BrokerFailedError, ConfigError
 from streambus_broker.network.descriptors import raise_descriptor_limit
 from streambus_broker.system import require_supported_system
-from streambus_broker.telemetry.logs import LibraryMessages, Logger, LogSink, open_log
+from streambus_broker.telemetry.logs import LibraryLogHandler, Logger, LogSink, open_log
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -58,15 +58,15 @@ def run_arguments(arguments: Sequence[str]) -> int:
     try:
         loaded = load_config(path, os.environ, given)
     except ConfigError as exc:
-        return _refuse(exc)
+        return _report_config_error(exc)
     raise_descriptor_limit()
     share_one_arena()
     try:
         stream = open_log(loaded.config)
     except ConfigError as exc:
-        return _refuse(exc)
+        return _report_config_error(exc)
     log = LogSink(stream, wall_clock_ms).logger("broker", loaded.config.levels())
-    logging.getLogger().addHandler(LibraryMessages(log))
+    logging.getLogger().addHandler(LibraryLogHandler(log))
     logging.captureWarnings(capture=True)
     for warning in loaded.warnings:
         log.warning("configure", warning)
@@ -74,14 +74,14 @@ def run_arguments(arguments: Sequence[str]) -> int:
         if run(loaded.config, stream):
             reexec()
     except ConfigError as exc:
-        return _refuse(exc, stream)
+        return _report_config_error(exc, stream)
     except BrokerError as exc:
         _report_error(str(exc), "run", "internal", stream)
         return EXIT_FAILED
     return EXIT_OK
 
 
-def _refuse(error: ConfigError, log_stream: TextIO | None = None) -> int:
+def _report_config_error(error: ConfigError, log_stream: TextIO | None = None) -> int:
     """Print the errors in the settings, a line for each; return the exit code."""
     for problem in error.problems:
         _report_error(f"wrong configuration: {problem}", "configure", "config", log_stream)
@@ -108,9 +108,9 @@ def run(config: BrokerConfig, log_stream: TextIO) -> bool:
     Returns:
         Whether a restart was requested (`streambus cluster restart`).
     """
-    from streambus_broker.environment import event_loop
+    from streambus_broker.environment import new_event_loop
 
-    with asyncio.Runner(loop_factory=event_loop) as runner:
+    with asyncio.Runner(loop_factory=new_event_loop) as runner:
         return runner.run(_serve(config, log_stream))
 
 
@@ -132,9 +132,9 @@ async def _serve(config: BrokerConfig, log_stream: TextIO) -> bool:
         tune_collector()
         collections = FullCollections(lambda: _count_items(broker))
         broker.jobs.every(CHECK_S, "collect_garbage", collections.check)
-        ends = {loop.create_task(one.wait()) for one in (stop, restart, broker.failed)}
-        await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
-        for task in ends:
+        waiters = {loop.create_task(one.wait()) for one in (stop, restart, broker.failed)}
+        await asyncio.wait(waiters, return_when=asyncio.FIRST_COMPLETED)
+        for task in waiters:
             task.cancel()
         if stop.is_set() or broker.failed.is_set():  # systemd would wait for the process to end
             notify("STOPPING=1")
@@ -161,16 +161,16 @@ def _parser() -> FlagParser:
     parser.options.add_argument("--config", metavar="FILE", help="TOML file with settings")
     settings = settings_of(BrokerConfig)
     for former, key in RENAMED_SETTINGS.items():
-        kind, default, facts = settings[key]
+        kind, default, spec = settings[key]
         text = f"former name of --{key.replace('_', '-')}"
-        settings[former] = kind, default, facts._replace(help=text)
-    for key, (kind, default, facts) in settings.items():
+        settings[former] = kind, default, spec._replace(help=text)
+    for key, (kind, default, spec) in settings.items():
         flag = f"--{key.replace('_', '-')}"
         if kind is bool:
-            parser.options.add_argument(flag, action="store_const", const=True, help=facts.help)
+            parser.options.add_argument(flag, action="store_const", const=True, help=spec.help)
             continue
-        text = setting_text(default)
-        shown = f"{facts.help} [{text}]" if text else facts.help
+        text = format_setting(default)
+        shown = f"{spec.help} [{text}]" if text else spec.help
         shown = shown.replace("%", "%%")
-        parser.options.add_argument(flag, metavar="|".join(facts.choices) or "VALUE", help=shown)
+        parser.options.add_argument(flag, metavar="|".join(spec.choices) or "VALUE", help=shown)
     return parser

@@ -54,7 +54,7 @@ def is_loopback(host: str) -> bool:
         return False
 
 
-def is_every_address(host: str) -> bool:
+def is_wildcard_address(host: str) -> bool:
     """Whether ``host`` is a wildcard address, to which clients cannot connect."""
     try:
         return ipaddress.ip_address(host).is_unspecified
@@ -75,14 +75,14 @@ def parse_voters(text: str) -> dict[int, tuple[str, int]]:
             raise ValueError(f"has a part {part.strip()!r} that is not of the form ID@HOST:PORT")
         if int(number) in voters:
             raise ValueError(f"names node {int(number)} twice")
-        place = split_address(address)
-        if not place[1]:
+        endpoint = split_address(address)
+        if not endpoint[1]:
             raise ValueError(
                 f"has port 0 for node {int(number)}; the other brokers need a fixed port"
             )
-        if place in voters.values():
+        if endpoint in voters.values():
             raise ValueError(f"names the address {address} twice")
-        voters[int(number)] = place
+        voters[int(number)] = endpoint
     return voters
 
 

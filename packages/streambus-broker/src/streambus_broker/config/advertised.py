@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from streambus_broker.config.addresses import OFF, is_every_address, split_address
+from streambus_broker.config.addresses import OFF, is_wildcard_address, split_address
 from streambus_broker.errors import ConfigError, SettingError
 
 if TYPE_CHECKING:
@@ -31,7 +31,7 @@ def check_advertised(config: BrokerConfig) -> None:
             "broker",
         )
         for key, address in advertised.items()
-        if address != OFF and is_every_address(split_address(address)[0])
+        if address != OFF and is_wildcard_address(split_address(address)[0])
     ]
     if problems:
         raise ConfigError(problems)

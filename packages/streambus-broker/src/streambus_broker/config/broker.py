@@ -48,7 +48,7 @@ _TOPIC_DEFAULTS = {
 }
 
 
-class LeftOpen(str):
+class DefaultString(str):
     """A string type that marks a setting's default, to distinguish it from an explicit value."""
 
     __slots__ = ()
@@ -99,12 +99,12 @@ class BrokerConfig(ConfigAliases):
     """
 
     data_dir: str = setting(
-        LeftOpen("streambus-data"),
+        DefaultString("streambus-data"),
         "directory that holds everything the broker stores",
         check=_check_data_dir,
     )
     listen: str = setting(
-        LeftOpen("127.0.0.1:9092"),
+        DefaultString("127.0.0.1:9092"),
         "HOST:PORT for clients; port 0 picks a free port",
         check=check_address,
     )
@@ -128,7 +128,7 @@ class BrokerConfig(ConfigAliases):
         True, "validate each batch from Kafka clients; consumers cannot read past an invalid batch"
     )
     http: str = setting(
-        LeftOpen("127.0.0.1:9192"),
+        DefaultString("127.0.0.1:9192"),
         "HOST:PORT for health and metrics, or 'off'; port 0 picks a free port",
         check=check_optional_address,
     )
@@ -500,9 +500,9 @@ class BrokerConfig(ConfigAliases):
                 SettingError("node_id", self.node_id, "is not among the voters", remedy)
             )
         voters = parse_voters(self.voters) if self.voters else {}
-        here = {split_address(each) for each in (self.listen, self.advertise) if each}
+        own_addresses = {split_address(each) for each in (self.listen, self.advertise) if each}
         for number, address in voters.items():
-            if number != self.node_id and address in here:
+            if number != self.node_id and address in own_addresses:
                 remedy = f"is this broker {number}? Then node_id = {number} (--node-id {number})"
                 problem = f"is not the id that voters lists for the address {self.listen}"
                 problems.append(SettingError("node_id", self.node_id, problem, remedy))

@@ -34,7 +34,7 @@ _TRUE = frozenset({"true", "yes", "on", "1"})
 _FALSE = frozenset({"false", "no", "off", "0"})
 
 
-class Facts(NamedTuple):
+class SettingSpec(NamedTuple):
     """The properties of one setting beside its type and default.
 
     Attributes:
@@ -66,12 +66,12 @@ def setting(
     check: Callable[[str], str] | None = None,
 ) -> Any:
     """Declare a setting: a dataclass field with its default, help text and allowed values."""
-    facts = Facts(help, minimum, maximum, choices, unlimited, check)
-    return dataclasses.field(default=default, metadata={"facts": facts})
+    spec = SettingSpec(help, minimum, maximum, choices, unlimited, check)
+    return dataclasses.field(default=default, metadata={"facts": spec})
 
 
-def settings_of(table: type) -> dict[str, tuple[type, Any, Facts]]:
-    """Map each setting of a dataclass to its type, default and `Facts`, in declaration order."""
+def settings_of(table: type) -> dict[str, tuple[type, Any, SettingSpec]]:
+    """Map each setting of a dataclass to its type, default and `SettingSpec`, in declaration order."""
     kinds = {"int": int, "bool": bool, "str": str}
     return {
         field.name: (kinds[str(field.type)], field.default, field.metadata["facts"])
@@ -93,21 +93,21 @@ def parse_setting(table: type, key: str, value: object, source: str = "") -> int
     """
     known = settings_of(table)
     if key not in known:
-        raise unknown_key(key, known, source)
-    kind, _, facts = known[key]
+        raise unknown_key_error(key, known, source)
+    kind, _, spec = known[key]
     if kind is bool:
         parsed: int | bool | str = _parse_boolean(key, value, source)
     elif kind is int:
         parsed = _parse_integer(key, value, source)
     elif isinstance(value, str):
-        parsed = _as_choice(value, facts.choices)
+        parsed = _as_choice(value, spec.choices)
     else:
         raise SettingError(key, value, "is not a string", "write it as a quoted string", source)
-    check_value(key, parsed, kind, facts, source)
+    check_value(key, parsed, kind, spec, source)
     return parsed
 
 
-def check_value(key: str, value: object, kind: type, facts: Facts, source: str = "") -> None:
+def check_value(key: str, value: object, kind: type, facts: SettingSpec, source: str = "") -> None:
     """Check an already typed value against its range, choices and form.
 
     Raises:
@@ -141,9 +141,9 @@ def check_settings(table: object) -> None:
         ConfigError: One or more fields are wrong; all of them are listed.
     """
     problems = []
-    for key, (kind, _, facts) in settings_of(type(table)).items():
+    for key, (kind, _, spec) in settings_of(type(table)).items():
         try:
-            check_value(key, getattr(table, key), kind, facts)
+            check_value(key, getattr(table, key), kind, spec)
         except SettingError as problem:
             problems.append(problem)
     if problems:
@@ -164,15 +164,15 @@ def parse_settings(
     return good, problems
 
 
-def unknown_key(key: str, known: Iterable[str], source: str = "") -> SettingError:
+def unknown_key_error(key: str, known: Iterable[str], source: str = "") -> SettingError:
     """Build the error for an unknown key, suggesting the closest known one."""
     names = list(known)
-    near = nearest(key.replace(".", "_").replace("-", "_"), names)
+    near = closest_match(key.replace(".", "_").replace("-", "_"), names)
     remedy = f"did you mean {near}?" if near else f"known settings: {', '.join(names)}"
     return SettingError(key, None, "is not a known setting", remedy, source)
 
 
-def nearest(key: str, known: list[str], cutoff: float = 0.6) -> str:
+def closest_match(key: str, known: list[str], cutoff: float = 0.6) -> str:
     """Return the known name most similar to ``key``, or an empty string."""
     import difflib
 
@@ -212,12 +212,12 @@ def _as_choice(text: str, choices: tuple[str, ...]) -> str:
     return next((each for each in choices if set(each.split(",")) == parts), text)
 
 
-def _range_remedy(facts: Facts) -> str:
+def _range_remedy(facts: SettingSpec) -> str:
     low = "…" if facts.minimum is None else str(facts.minimum)
     high = "…" if facts.maximum is None else str(facts.maximum)
     return f"use {low} to {high}" + (", or -1 for no limit" if facts.unlimited else "")
 
 
-def setting_text(value: int | bool | str) -> str:
+def format_setting(value: int | bool | str) -> str:
     """Write a value as text that `parse_setting` reads back."""
     return str(value).lower() if isinstance(value, bool) else str(value)

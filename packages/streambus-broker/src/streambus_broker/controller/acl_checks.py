@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.controller import acls as a
 from streambus_broker.controller import grants
-from streambus_broker.controller.grants import ADMIN, SOME_TOPIC, is_admin
+from streambus_broker.controller.grants import ADMIN, ANY_TOPIC, is_admin
 from streambus_broker.security.principal import BROKER
 
 if TYPE_CHECKING:
@@ -61,7 +61,7 @@ _IMPLIED_BY = {
 }
 
 
-def right_for(operation: str, kind: str) -> str:
+def grant_operation_for(operation: str, kind: str) -> str:
     """Map an ACL operation to the grant operation that includes it; grants are coarser."""
     if operation in ("describe_configs", "inspect"):
         return "describe"
@@ -82,18 +82,20 @@ def is_allowed(
         caller: The authenticated caller. None if authentication is disabled, in which case
             everything is allowed.
         operation: One of `OPERATIONS`, ``inspect``, ``manage``, ``operate`` or ``audit``.
-        kind: The kind of resource, as for `grants.may`, or ``acls``.
+        kind: The kind of resource, as for `grants.grants_allow`, or ``acls``.
         name: The name of the resource.
     """
     if caller is None or caller.kind == BROKER or caller.name == ADMIN:
         return True
-    is_granted = grants.may(state.grants, caller, right_for(operation, kind), kind, name)
+    is_granted = grants.grants_allow(
+        state.grants, caller, grant_operation_for(operation, kind), kind, name
+    )
     if not state.acls:
         return is_granted
     user = caller.name
     if denying_acl(state, user, operation, kind, name) is not None:
         return False
-    if kind == "user" and _outranks(state, name, user):
+    if kind == "user" and _would_escalate(state, name, user):
         return False
     return is_granted or _acls_allow(state, user, operation, kind, name)
 
@@ -102,22 +104,22 @@ def denying_acl(
     state: ClusterState, user: str, operation: str, kind: str, name: str
 ) -> a.Acl | None:
     """Find an ACL that denies a user the operation."""
-    needed = _needed(operation, kind)
+    needed = _required_operations(operation, kind)
     if operation == "inspect":
         needed += (a.DESCRIBE_CONFIGS,)
-    for acl in _matching(state, user, kind, name) if needed else ():
+    for acl in _matching_acls(state, user, kind, name) if needed else ():
         if acl.permission_type == a.DENY and acl.operation in (a.ALL, *needed):
             return acl
     return None
 
 
-def _needed(operation: str, kind: str) -> tuple[int, ...]:
+def _required_operations(operation: str, kind: str) -> tuple[int, ...]:
     if kind in _RESOURCE_TYPES and operation in OPERATIONS:
         return (OPERATIONS[operation],)
     return _COMBINED.get((operation, kind), ())
 
 
-def _matching(state: ClusterState, user: str, kind: str, name: str) -> list[a.Acl]:
+def _matching_acls(state: ClusterState, user: str, kind: str, name: str) -> list[a.Acl]:
     resource_type = _RESOURCE_TYPES[kind]
     name = a.CLUSTER_NAME if resource_type == a.CLUSTER else name
     return list(state.acls.matching(user, resource_type, name))
@@ -125,25 +127,25 @@ def _matching(state: ClusterState, user: str, kind: str, name: str) -> list[a.Ac
 
 def _acls_allow(state: ClusterState, user: str, operation: str, kind: str, name: str) -> bool:
     """Whether the ACLs alone allow an operation."""
-    if kind == SOME_TOPIC:  # KIP-679: any writer may be idempotent
+    if kind == ANY_TOPIC:  # KIP-679: any writer may be idempotent
         return _acls_allow(state, user, "idempotent_write", "cluster", "") or any(
             (acl.resource_type, acl.permission_type) == (a.TOPIC, a.ALLOW)
             and acl.operation in (a.ALL, a.WRITE)
             for acl in state.acls.of_user(user)
         )
-    needed = _needed(operation, kind)
+    needed = _required_operations(operation, kind)
     if not needed or denying_acl(state, user, operation, kind, name) is not None:
         return False
     if (operation, kind) == ("create", "topic") and _acls_allow(
         state, user, operation, "cluster", ""
     ):
         return True
-    matching = _matching(state, user, kind, name)
+    matching = _matching_acls(state, user, kind, name)
     allowed = {acl.operation for acl in matching if acl.permission_type == a.ALLOW}
     return all(allowed & {a.ALL, each, *_IMPLIED_BY.get(each, ())} for each in needed)
 
 
-def _outranks(state: ClusterState, target: str, user: str) -> bool:
+def _would_escalate(state: ClusterState, target: str, user: str) -> bool:
     """Whether ``user`` would gain privileges by setting the password of ``target``.
 
     This is the case if only ``target`` is an administrator, or only ``target`` may manage ACLs.

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING
 from streambus_broker.controller import placement
 from streambus_broker.controller.acls import Acls
 from streambus_broker.controller.records import BackupRecord, PartitionRecord, TopicRecord
-from streambus_broker.controller.state import Changes
+from streambus_broker.controller.state import MetadataDelta
 from streambus_broker.controller.users import Users
 from streambus_broker.errors import RefusedError
 from streambus_protocol import COORDINATION_PARTITIONS, COORDINATION_TOPIC, ErrorCode
@@ -29,21 +29,21 @@ if TYPE_CHECKING:
     from streambus_broker.controller import commands as c
     from streambus_broker.controller.state import ClusterState
 
-EPOCHS_AHEAD = 100_000
+EPOCH_MARGIN = 100_000
 """An upper bound on the commands that the saved cluster applied after the restore point."""
-PRODUCERS_AHEAD = 1_000_000
+PRODUCER_ID_MARGIN = 1_000_000
 """An upper bound on the producer ids allocated after the restore point."""
-SCHEMAS_AHEAD = 100_000
+SCHEMA_ID_MARGIN = 100_000
 """An upper bound on the schema ids allocated after the restore point; serializers cache them."""
 
 _SPARE_LEVEL = 3
 _RANGE_IDS, _RANGES = math.lcm(*range(1, 17)) << 12, 1 << 20
-"""The size and the number of the id ranges from which `spare_partition_id` chooses.
+"""The size and the number of the id ranges from which `first_coordination_id` chooses.
 
 Replica placement depends on the partition id. The range size is divisible by every broker count up
 to 16, so the choice of range does not affect placement.
 """
-_SOURCE = "backup "
+_SOURCE_PREFIX = "backup "
 _WRITERS_MAX = 8
 """How many recent writer ids are kept for each backup repository.
 
@@ -51,25 +51,25 @@ Manifests that were written under these ids may still be uploading.
 """
 
 
-def set_backup(state: ClusterState, command: c.SetBackup) -> Changes:
+def set_backup(state: ClusterState, command: c.SetBackup) -> MetadataDelta:
     """Start, reconfigure or stop the backup."""
     del state
     if not command.url:
-        return Changes(backup=())
-    return Changes(
+        return MetadataDelta(backup=())
+    return MetadataDelta(
         backup=(BackupRecord(command.url, command.keep_ms, command.throttle_bytes_per_s),)
     )
 
 
-def add_writer(state: ClusterState, command: c.AddBackupWriter) -> Changes:
+def add_writer(state: ClusterState, command: c.AddBackupWriter) -> MetadataDelta:
     """Record a new backup writer id, without evicting the id that wrote the last manifest."""
     recent = state.backup_writers.get(command.url, ())[-_WRITERS_MAX:]
     kept = (command.follows,) if command.follows and command.follows not in recent else ()
     writers = {command.url: (*kept, *recent, command.writer)}
-    return Changes(backup_writers=state.backup_writers | writers)
+    return MetadataDelta(backup_writers=state.backup_writers | writers)
 
 
-def source_of(time_ms: int, topic: str = "") -> str:
+def restore_source_tag(time_ms: int, topic: str = "") -> str:
     """The `imported_from` value of topics that are restored to a restore point.
 
     Args:
@@ -77,10 +77,10 @@ def source_of(time_ms: int, topic: str = "") -> str:
         topic: For a single-topic restore, the topic's name in the backup, which may differ from its
             restored name. Empty for a restore of the whole cluster.
     """
-    return f"{_SOURCE}{time_ms} {topic}".rstrip()
+    return f"{_SOURCE_PREFIX}{time_ms} {topic}".rstrip()
 
 
-def other_moment(source: str, wanted: str) -> str | None:
+def conflicting_restore_point(source: str, wanted: str) -> str | None:
     """Return the restore point of a conflicting restore in progress, formatted for `--at`.
 
     The result is None if the restore in progress uses the requested restore point.
@@ -89,19 +89,21 @@ def other_moment(source: str, wanted: str) -> str | None:
         source: The `imported_from` of a topic that still waits for records.
         wanted: The `imported_from` of the requested restore.
     """
-    time_ms, wanted_ms = (each.removeprefix(_SOURCE).partition(" ")[0] for each in (source, wanted))
-    if time_ms == wanted_ms or not source.startswith(_SOURCE) or not time_ms.isdecimal():
+    time_ms, wanted_ms = (
+        each.removeprefix(_SOURCE_PREFIX).partition(" ")[0] for each in (source, wanted)
+    )
+    if time_ms == wanted_ms or not source.startswith(_SOURCE_PREFIX) or not time_ms.isdecimal():
         return None
-    return moment_text(int(time_ms))
+    return format_restore_point(int(time_ms))
 
 
-def moment_text(time_ms: int) -> str:
+def format_restore_point(time_ms: int) -> str:
     """Format a restore point for `--at`."""
     moment = dt.datetime.fromtimestamp(time_ms / 1000, dt.UTC).replace(tzinfo=None)
     return moment.isoformat(" ", "milliseconds") + "Z"
 
 
-def marked(state: ClusterState, time_ms: int) -> bytes:
+def encode_for_restore(state: ClusterState, time_ms: int) -> bytes:
     """Encode a backup's metadata, with each topic tagged with the restore point.
 
     The tag keeps restores to different points in time from being mixed.
@@ -109,15 +111,15 @@ def marked(state: ClusterState, time_ms: int) -> bytes:
     marked = type(state)()
     marked.load(state.encode())
     for name, topic in state.topics.items():
-        if str(topic.overrides.get("imported_from", _SOURCE)).startswith(_SOURCE):
-            overrides = {**topic.overrides, "imported_from": source_of(time_ms)}
+        if str(topic.overrides.get("imported_from", _SOURCE_PREFIX)).startswith(_SOURCE_PREFIX):
+            overrides = {**topic.overrides, "imported_from": restore_source_tag(time_ms)}
             marked.topics[name] = replace(topic, overrides=overrides)
     return marked.encode()
 
 
 def restored_epoch(saved: ClusterState) -> int:
     """The first leader epoch of the partitions that are restored from this metadata."""
-    return saved.index + saved.cluster.epochs_from + EPOCHS_AHEAD
+    return saved.index + saved.cluster.epochs_from + EPOCH_MARGIN
 
 
 def is_restoring(state: ClusterState) -> bool:
@@ -126,7 +128,7 @@ def is_restoring(state: ClusterState) -> bool:
     return topic is not None and bool(topic.overrides.get("importing"))
 
 
-def spare_partition_id(state: ClusterState) -> int:
+def first_coordination_id(state: ClusterState) -> int:
     """Choose the first partition id of the coordination log if it is the first topic.
 
     The id is derived from the cluster id, to avoid the ids in a backup that may be restored later.
@@ -145,7 +147,7 @@ def _own_range(state: ClusterState) -> int:
 def _has_had_topics(state: ClusterState, saved: ClusterState) -> bool:
     """Whether this cluster has ever had topics that rule out restoring the ``saved`` metadata.
 
-    The coordination log is exempt if its ids come from `spare_partition_id` and are not in the
+    The coordination log is exempt if its ids come from `first_coordination_id` and are not in the
     backup.
     """
     if state.cluster.next_partition_id == 1:
@@ -159,7 +161,7 @@ def _has_had_topics(state: ClusterState, saved: ClusterState) -> bool:
     )
 
 
-def restore(state: ClusterState, command: c.Restore) -> Changes:
+def restore(state: ClusterState, command: c.Restore) -> MetadataDelta:
     """Install the metadata from a backup.
 
     The restored topics reject writes from clients until a second command completes the restore.
@@ -169,7 +171,7 @@ def restore(state: ClusterState, command: c.Restore) -> Changes:
             restore point was begun, or the metadata cannot be read.
     """
     if not command.metadata:
-        return _open(state, command.topics)
+        return _finish_import(state, command.topics)
     saved = type(state)()
     try:
         saved.load(command.metadata)
@@ -177,8 +179,8 @@ def restore(state: ClusterState, command: c.Restore) -> Changes:
         raise RefusedError(
             ErrorCode.INVALID_REQUEST, f"the saved metadata cannot be decoded: {exc}"
         ) from exc
-    if _is_begun(state, saved):
-        return Changes()  # an interrupted restore is being resumed
+    if _is_in_progress(state, saved):
+        return MetadataDelta()  # an interrupted restore is being resumed
     has_schemas = state.schemas.records not in ({}, saved.schemas.records)
     if _has_had_topics(state, saved) or has_schemas:
         raise RefusedError(
@@ -197,7 +199,7 @@ def restore(state: ClusterState, command: c.Restore) -> Changes:
     if not loads:
         raise RefusedError(ErrorCode.NOT_ENOUGH_REPLICAS, "no broker is available for partitions")
     epoch = restored_epoch(saved)
-    topics = tuple(_restored(topic, epoch, loads) for topic in saved.topics.values())
+    topics = tuple(_place_restored_topic(topic, epoch, loads) for topic in saved.topics.values())
     # All other saved state is restored too, including fields that later releases add.
     saved.topics = {topic.name: topic for topic in topics}
     next_id = saved.cluster.next_partition_id
@@ -210,8 +212,10 @@ def restore(state: ClusterState, command: c.Restore) -> Changes:
     saved.backup_writers = state.backup_writers
     saved.links = {}  # a link would write into logs that the restore still fills
     saved.checkpoints = {}
-    saved.next_producer_id = max(saved.next_producer_id + PRODUCERS_AHEAD, state.next_producer_id)
-    saved.schemas.next_id += SCHEMAS_AHEAD
+    saved.next_producer_id = max(
+        saved.next_producer_id + PRODUCER_ID_MARGIN, state.next_producer_id
+    )
+    saved.schemas.next_id += SCHEMA_ID_MARGIN
     saved.settings = {**saved.settings, **state.settings}
     saved.topic_defaults = state.topic_defaults.after_restore(saved.topic_defaults)
     saved.grants = {**saved.grants, **state.grants}
@@ -222,7 +226,7 @@ def restore(state: ClusterState, command: c.Restore) -> Changes:
         state.users.secret or saved.users.secret,
         {**saved.users.passwords, **state.users.passwords},  # the restoring user stays logged in
     )
-    return Changes(
+    return MetadataDelta(
         topics,
         deleted=tuple(state.topics),
         settings=saved.settings,
@@ -235,18 +239,22 @@ def restore(state: ClusterState, command: c.Restore) -> Changes:
     )
 
 
-def _is_begun(state: ClusterState, saved: ClusterState) -> bool:
+def _is_in_progress(state: ClusterState, saved: ClusterState) -> bool:
     """Whether a restore has created the backup's topics but not finished copying their records.
 
     Raises:
         RefusedError: The topics belong to a restore to a different restore point.
     """
     for name, topic in saved.topics.items():
-        here = state.topics.get(name)
-        if here is None or here.topic_id != topic.topic_id or not here.overrides.get("importing"):
+        existing = state.topics.get(name)
+        if (
+            existing is None
+            or existing.topic_id != topic.topic_id
+            or not existing.overrides.get("importing")
+        ):
             return False
-        sources = (str(each.overrides.get("imported_from", "")) for each in (here, topic))
-        if other := other_moment(*sources):
+        sources = (str(each.overrides.get("imported_from", "")) for each in (existing, topic))
+        if other := conflicting_restore_point(*sources):
             raise RefusedError(
                 ErrorCode.INVALID_REQUEST,
                 f"a restore to another moment is in progress: resume it with `--at '{other}'`,"
@@ -255,10 +263,14 @@ def _is_begun(state: ClusterState, saved: ClusterState) -> bool:
     return bool(saved.topics)
 
 
-def _restored(topic: TopicRecord, epoch: int, loads: list[placement.Load]) -> TopicRecord:
+def _place_restored_topic(
+    topic: TopicRecord, epoch: int, loads: list[placement.Load]
+) -> TopicRecord:
     """Place a saved topic on the brokers of this cluster."""
     factor = min(topic.replication_factor, len(loads))
-    places = placement.place(len(topic.partitions), factor, loads, topic.partitions[0].partition_id)
+    assignments = placement.place_partitions(
+        len(topic.partitions), factor, loads, topic.partitions[0].partition_id
+    )
     overrides = {**topic.overrides, "importing": True}
     if int(overrides.get("min_insync_replicas", -1)) > factor:
         del overrides["min_insync_replicas"]  # the topic would not be writable here
@@ -266,14 +278,14 @@ def _restored(topic: TopicRecord, epoch: int, loads: list[placement.Load]) -> To
         topic,
         partitions=tuple(
             PartitionRecord(record.partition_id, replicas, replicas[0], epoch, replicas)
-            for record, replicas in zip(topic.partitions, places, strict=True)
+            for record, replicas in zip(topic.partitions, assignments, strict=True)
         ),
         overrides=overrides,
         copy=None,
     )
 
 
-def _open(state: ClusterState, names: tuple[str, ...]) -> Changes:
+def _finish_import(state: ClusterState, names: tuple[str, ...]) -> MetadataDelta:
     """Open restored topics to clients."""
     opened = []
     for name in names:
@@ -281,4 +293,4 @@ def _open(state: ClusterState, names: tuple[str, ...]) -> Changes:
         if topic is not None and topic.overrides.get("importing"):
             overrides = {key: each for key, each in topic.overrides.items() if key != "importing"}
             opened.append(replace(topic, overrides=overrides))
-    return Changes(tuple(opened))
+    return MetadataDelta(tuple(opened))

@@ -19,13 +19,16 @@ if TYPE_CHECKING:
 
     from streambus_broker.controller.placement import Load
 
-Where = tuple[str, int]
+PartitionKey = tuple[str, int]
 """A topic name and a partition number."""
 
 
 def rebalance(
-    loads: list[Load], assignments: Mapping[Where, tuple[int, ...]], *, leaders_only: bool = False
-) -> dict[Where, tuple[int, ...]]:
+    loads: list[Load],
+    assignments: Mapping[PartitionKey, tuple[int, ...]],
+    *,
+    leaders_only: bool = False,
+) -> dict[PartitionKey, tuple[int, ...]]:
     """The partitions whose replicas, or the order of their replicas, should change.
 
     Args:
@@ -34,75 +37,81 @@ def rebalance(
         leaders_only: Change only preferred leaders, without moving replicas.
     """
     planned = dict(assignments)
-    sites = {load.broker_id: load.site for load in loads}
+    racks = {load.broker_id: load.site for load in loads}
     if not leaders_only:
-        while _move_one(planned, sites):
+        while _move_replica(planned, racks):
             pass
-    while _hand_on_one(planned, sites):
+    while _move_leadership(planned, racks):
         pass
-    return {where: now for where, now in planned.items() if now != assignments[where]}
+    return {partition: now for partition, now in planned.items() if now != assignments[partition]}
 
 
-def _move_one(planned: dict[Where, tuple[int, ...]], sites: Mapping[int, str | int]) -> bool:
+def _move_replica(
+    planned: dict[PartitionKey, tuple[int, ...]], racks: Mapping[int, str | int]
+) -> bool:
     """Move one replica to a broker with fewer replicas, if the move improves the balance."""
-    counts = dict.fromkeys(sites, 0)
+    counts = dict.fromkeys(racks, 0)
     for replicas in planned.values():
         for each in replicas:
             if each in counts:
                 counts[each] += 1
-    ordered = sorted(sites, key=lambda each: (counts[each], each))
-    for full in reversed(ordered):
+    ordered = sorted(racks, key=lambda each: (counts[each], each))
+    for source in reversed(ordered):
         held = sorted(
-            (where for where, replicas in planned.items() if full in replicas),
-            key=lambda where: (planned[where][0] == full, where),
+            (partition for partition, replicas in planned.items() if source in replicas),
+            key=lambda partition: (planned[partition][0] == source, partition),
         )
-        for spare in ordered:
-            if counts[full] - counts[spare] < 2:
+        for target in ordered:
+            if counts[source] - counts[target] < 2:
                 break
-            for where in held:
-                replicas = planned[where]
-                if spare not in replicas and _keeps_racks(replicas, full, spare, sites):
-                    planned[where] = tuple(spare if each == full else each for each in replicas)
+            for partition in held:
+                replicas = planned[partition]
+                if target not in replicas and _keeps_racks(replicas, source, target, racks):
+                    planned[partition] = tuple(
+                        target if each == source else each for each in replicas
+                    )
                     return True
     return False
 
 
 def _keeps_racks(
-    replicas: tuple[int, ...], leaves: int, comes: int, sites: Mapping[int, str | int]
+    replicas: tuple[int, ...], removed: int, added: int, racks: Mapping[int, str | int]
 ) -> bool:
-    before = {sites.get(each, each) for each in replicas}
-    after = {sites.get(comes if each == leaves else each, each) for each in replicas}
+    before = {racks.get(each, each) for each in replicas}
+    after = {racks.get(added if each == removed else each, each) for each in replicas}
     return len(after) >= len(before)
 
 
-def _hand_on_one(planned: dict[Where, tuple[int, ...]], sites: Mapping[int, str | int]) -> bool:
+def _move_leadership(
+    planned: dict[PartitionKey, tuple[int, ...]], racks: Mapping[int, str | int]
+) -> bool:
     """Shift one preferred leadership from a broker with too many to a broker with too few.
 
     If necessary, leaderships are passed along the shortest chain of brokers that share partitions.
     """
-    counts = dict.fromkeys(sites, 0)
-    led: dict[int, list[Where]] = {each: [] for each in sites}
-    for where, replicas in planned.items():
+    counts = dict.fromkeys(racks, 0)
+    led: dict[int, list[PartitionKey]] = {each: [] for each in racks}
+    for partition, replicas in planned.items():
         if replicas[0] in counts:
             counts[replicas[0]] += 1
-            led[replicas[0]].append(where)
-    for full in sorted(sites, key=lambda each: (-counts[each], each)):
-        came_by: dict[int, Where] = {}
-        seen, queue = {full}, deque([full])
+            led[replicas[0]].append(partition)
+    for source in sorted(racks, key=lambda each: (-counts[each], each)):
+        reached_via: dict[int, PartitionKey] = {}
+        seen, queue = {source}, deque([source])
         while queue:
             broker = queue.popleft()
-            if counts[full] - counts[broker] >= 2:
-                while broker != full:
-                    where = came_by[broker]
-                    leader, *rest = planned[where]
+            if counts[source] - counts[broker] >= 2:
+                while broker != source:
+                    partition = reached_via[broker]
+                    leader, *rest = planned[partition]
                     rest[rest.index(broker)] = leader
-                    planned[where] = (broker, *rest)
+                    planned[partition] = (broker, *rest)
                     broker = leader
                 return True
-            for where in led[broker]:
-                for each in planned[where][1:]:
-                    if each in sites and each not in seen:
+            for partition in led[broker]:
+                for each in planned[partition][1:]:
+                    if each in racks and each not in seen:
                         seen.add(each)
-                        came_by[each] = where
+                        reached_via[each] = partition
                         queue.append(each)
     return False

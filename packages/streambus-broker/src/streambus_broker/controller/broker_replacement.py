@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.controller import election, placement, reassignment
 from streambus_broker.controller.brokers import NO_BROKER
-from streambus_broker.controller.state import Changes, with_partitions
+from streambus_broker.controller.state import MetadataDelta, with_partitions
 from streambus_broker.errors import RefusedError
 from streambus_protocol import ErrorCode, NamedTuple
 
@@ -46,39 +46,41 @@ def plan(state: ClusterState, old_id: int, new_id: int) -> list[Move]:
     """
     old, new = state.broker(old_id), state.broker(new_id)
     if old_id == new_id:
-        raise _refused(f"broker {old_id} cannot replace itself; name another one")
-    if not new.leads or not new.takes_replicas:
-        raise _refused(
+        raise _invalid_request(f"broker {old_id} cannot replace itself; name another one")
+    if not new.can_lead or not new.accepts_replicas:
+        raise _invalid_request(
             f"broker {new_id} cannot take over: it is not registered, is in maintenance, or is"
             " being replaced itself"
         )
     if old.replaced_by not in (NO_BROKER, new_id):
-        raise _refused(f"broker {old_id} is being replaced by {old.replaced_by}; cancel that first")
+        raise _invalid_request(
+            f"broker {old_id} is being replaced by {old.replaced_by}; cancel that first"
+        )
     if any(each.replaced_by == old_id for each in state.brokers.values()):
-        raise _refused(f"broker {old_id} is replacing another broker; cancel that first")
+        raise _invalid_request(f"broker {old_id} is replacing another broker; cancel that first")
     loads = [each for each in state.loads() if each.able and each.broker_id != old_id]
     moves = []
-    for name, number, record in held_by(state, old_id):
-        now = reassignment.target_of(record)
-        if old_id not in now:
+    for name, number, record in hosted_partitions(state, old_id):
+        current = reassignment.target_replicas(record)
+        if old_id not in current:
             continue  # the replica is already being removed
-        if new_id not in now:
-            target = tuple(new_id if each == old_id else each for each in now)
+        if new_id not in current:
+            target = tuple(new_id if each == old_id else each for each in current)
         else:
-            rest = tuple(each for each in now if each != old_id)
+            rest = tuple(each for each in current if each != old_id)
             if not any(each.broker_id not in rest for each in loads):
-                raise _refused(
+                raise _invalid_request(
                     f"broker {new_id} holds {name}[{number}] already, and there is no other broker"
                     f" that could take it over from {old_id}; add one, or lower the replication"
                     " factor"
                 )
-            (fresh,) = set(placement.extend(rest, len(now), loads)) - set(rest)
-            target = tuple(fresh if each == old_id else each for each in now)
+            (fresh,) = set(placement.add_replicas(rest, len(current), loads)) - set(rest)
+            target = tuple(fresh if each == old_id else each for each in current)
         moves.append(Move(name, number, record, target))
     return moves
 
 
-def begin(state: ClusterState, command: c.ReplaceBroker) -> Changes:
+def begin(state: ClusterState, command: c.ReplaceBroker) -> MetadataDelta:
     """Start replacing a broker.
 
     Repeating the command also moves any replicas that the old broker has gained in the meantime.
@@ -93,11 +95,13 @@ def begin(state: ClusterState, command: c.ReplaceBroker) -> Changes:
         moved = reassignment.begin(record, target, state.electable(), overrides)
         changed.setdefault(name, {})[number] = moved
     old = state.broker(command.old_id)._replace(replaced_by=command.new_id)
-    topics = tuple(with_partitions(state.topics[name], some) for name, some in changed.items())
-    return Changes(topics, brokers=(old,), result=len(moves))
+    topics = tuple(
+        with_partitions(state.topics[name], records) for name, records in changed.items()
+    )
+    return MetadataDelta(topics, brokers=(old,), result=len(moves))
 
 
-def cancelled(state: ClusterState, old_id: int) -> list[Move]:
+def plan_cancellation(state: ClusterState, old_id: int) -> list[Move]:
     """Return the partition reassignments that undo a broker replacement.
 
     Raises:
@@ -106,20 +110,20 @@ def cancelled(state: ClusterState, old_id: int) -> list[Move]:
     if state.broker(old_id).replaced_by == NO_BROKER:
         raise RefusedError(ErrorCode.NO_REASSIGNMENT, f"broker {old_id} is not being replaced")
     return [
-        Move(name, number, record, _back(record, old_id))
-        for name, number, record in held_by(state, old_id)
+        Move(name, number, record, _original_replicas(record, old_id))
+        for name, number, record in hosted_partitions(state, old_id)
         if old_id in record.removing
     ]
 
 
-def cancel(state: ClusterState, command: c.CancelReplace) -> Changes:
+def cancel(state: ClusterState, command: c.CancelReplace) -> MetadataDelta:
     """Cancel a replacement.
 
     Raises:
         RefusedError: The broker is unknown, or is not being replaced.
     """
     changed: dict[str, dict[int, PartitionRecord]] = {}
-    moves = cancelled(state, command.old_id)
+    moves = plan_cancellation(state, command.old_id)
     for name, number, record, before in moves:
         ordered = record._replace(replicas=(*before, *record.adding))
         changed.setdefault(name, {})[number] = reassignment.cancel(
@@ -128,20 +132,24 @@ def cancel(state: ClusterState, command: c.CancelReplace) -> Changes:
             state.topics[name].overrides,
         )
     old = state.broker(command.old_id)._replace(replaced_by=NO_BROKER)
-    topics = tuple(with_partitions(state.topics[name], some) for name, some in changed.items())
-    return Changes(topics, brokers=(old,), result=len(moves))
-
-
-def _back(record: PartitionRecord, old_id: int) -> tuple[int, ...]:
-    """Return a partition's replica list as it was before the broker replacement began."""
-    settled = reassignment.settled(record)
-    back = tuple(
-        old_id if each in record.adding else each for each in reassignment.target_of(record)
+    topics = tuple(
+        with_partitions(state.topics[name], records) for name, records in changed.items()
     )
-    return back if sorted(back) == sorted(settled) else settled
+    return MetadataDelta(topics, brokers=(old,), result=len(moves))
 
 
-def held_by(state: ClusterState, broker_id: int) -> Iterator[tuple[str, int, PartitionRecord]]:
+def _original_replicas(record: PartitionRecord, old_id: int) -> tuple[int, ...]:
+    """Return a partition's replica list as it was before the broker replacement began."""
+    original = reassignment.original_replicas(record)
+    back = tuple(
+        old_id if each in record.adding else each for each in reassignment.target_replicas(record)
+    )
+    return back if sorted(back) == sorted(original) else original
+
+
+def hosted_partitions(
+    state: ClusterState, broker_id: int
+) -> Iterator[tuple[str, int, PartitionRecord]]:
     """The partitions that a broker holds."""
     for topic in state.topics.values():
         for number, record in enumerate(topic.partitions):
@@ -149,5 +157,5 @@ def held_by(state: ClusterState, broker_id: int) -> Iterator[tuple[str, int, Par
                 yield topic.name, number, record
 
 
-def _refused(problem: str) -> RefusedError:
+def _invalid_request(problem: str) -> RefusedError:
     return RefusedError(ErrorCode.INVALID_REQUEST, problem)

@@ -55,22 +55,22 @@ class BrokerRecord(NamedTuple):
     kafka_port: int = 0
 
     @property
-    def leads(self) -> bool:
+    def can_lead(self) -> bool:
         """Whether the broker is eligible for leadership."""
         return not (self.fenced or self.leaving or self.maintenance or self.read_only)
 
     @property
-    def leads_at_need(self) -> bool:
+    def is_fallback_leader(self) -> bool:
         """Whether the broker may lead as a last resort, so that consumers can at least read."""
-        return not (self.fenced or self.leaving or self.leads)
+        return not (self.fenced or self.leaving or self.can_lead)
 
     @property
-    def keeps_up(self) -> bool:
+    def is_isr_eligible(self) -> bool:
         """Whether the broker can be expected to stay in sync."""
         return not (self.fenced or self.leaving or self.read_only)
 
     @property
-    def takes_replicas(self) -> bool:
+    def accepts_replicas(self) -> bool:
         """Whether new replicas may be placed on the broker once it is alive."""
         return not self.maintenance and self.replaced_by == NO_BROKER
 

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from streambus_broker.controller.state import Changes
+from streambus_broker.controller.state import MetadataDelta
 from streambus_broker.errors import RefusedError
 from streambus_protocol import ErrorCode
 
@@ -21,27 +21,27 @@ if TYPE_CHECKING:
     from streambus_broker.controller.state import ClusterState
 
 
-def highest(state: ClusterState) -> int:
+def highest_supported(state: ClusterState) -> int:
     """The highest cluster level (metadata version) that all brokers, even offline, support."""
     levels = [each.level_max for each in state.brokers.values()]
     return max(min(levels, default=state.cluster.level), state.cluster.level)
 
 
-def check_rise(state: ClusterState, level: int) -> None:
+def check_upgrade(state: ClusterState, level: int) -> None:
     """Check that the cluster's metadata version can be upgraded to ``level``.
 
     Raises:
         RefusedError: The level is below the current level, or a broker does not support it.
     """
-    present = state.cluster.level
-    if level < present:
+    current = state.cluster.level
+    if level < current:
         raise RefusedError(
             ErrorCode.INVALID_REQUEST,
-            f"the cluster is at level {present}, which is never lowered: an earlier release could"
+            f"the cluster is at level {current}, which is never lowered: an earlier release could"
             " not read what was written since; restore a backup instead",
         )
     lacking = sorted(each.broker_id for each in state.brokers.values() if each.level_max < level)
-    if lacking and level > present:
+    if lacking and level > current:
         raise RefusedError(
             ErrorCode.UNSUPPORTED_VERSION,
             f"level {level} needs a newer release on broker {', '.join(map(str, lacking))};"
@@ -49,12 +49,12 @@ def check_rise(state: ClusterState, level: int) -> None:
         )
 
 
-def set_level(state: ClusterState, command: c.SetLevel) -> Changes:
-    """Increase the cluster level (the metadata version), after validation by `check_rise`."""
-    check_rise(state, command.level)
+def set_level(state: ClusterState, command: c.SetLevel) -> MetadataDelta:
+    """Increase the cluster level (the metadata version), after validation by `check_upgrade`."""
+    check_upgrade(state, command.level)
     if command.level == state.cluster.level:
-        return Changes()
-    return Changes(cluster=state.cluster._replace(level=command.level))
+        return MetadataDelta()
+    return MetadataDelta(cluster=state.cluster._replace(level=command.level))
 
 
 def check_broker(state: ClusterState, command: c.RegisterBroker) -> None:

@@ -53,14 +53,14 @@ def _hash(command: Any) -> int:
     return hash((type(command), *row_of(command)))
 
 
-def _show(command: Any) -> str:
+def _repr(command: Any) -> str:
     shown = (each.name for each in fields(command) if each.repr)
     facts = ", ".join(f"{name}={getattr(command, name)!r}" for name in shown)
     return f"{type(command).__name__}({facts})"
 
 
 @dataclass_transform(frozen_default=True, field_specifiers=(field,))
-def _kind(number: int, *, level: int = 1) -> Callable[[type[_CommandT]], type[_CommandT]]:
+def _command(number: int, *, level: int = 1) -> Callable[[type[_CommandT]], type[_CommandT]]:
     """Return a class decorator that defines and registers an immutable metadata command.
 
     Only the type checker enforces immutability. `dataclass` would generate six methods for each
@@ -75,7 +75,7 @@ def _kind(number: int, *, level: int = 1) -> Callable[[type[_CommandT]], type[_C
     def register(command: type[_CommandT]) -> type[_CommandT]:
         assert number not in KINDS, f"kind {number} is taken"
         record = dataclass(slots=True, eq=False, repr=False)(command)
-        for name, method in (("__eq__", _equals), ("__hash__", _hash), ("__repr__", _show)):
+        for name, method in (("__eq__", _equals), ("__hash__", _hash), ("__repr__", _repr)):
             setattr(record, name, method)
         KINDS[number] = record
         LEVEL_OF[record] = level
@@ -86,7 +86,7 @@ def _kind(number: int, *, level: int = 1) -> Callable[[type[_CommandT]], type[_C
     return register
 
 
-@_kind(1)
+@_command(1)
 class FormCluster:
     """Set the id of a new cluster; repeating the command has no effect.
 
@@ -99,7 +99,7 @@ class FormCluster:
     level: int = field(default=1, metadata={"level": 2})
 
 
-@_kind(2)
+@_command(2)
 class RegisterBroker:
     """Register a broker.
 
@@ -142,7 +142,7 @@ class RegisterBroker:
     repaired_ends: tuple[tuple[int, int], ...] = field(default=(), metadata={"level": 3})
 
 
-@_kind(26, level=2)
+@_command(26, level=2)
 class NoteStamp:
     """Record the generation number (stamp) that a broker has synced to its data directory.
 
@@ -154,7 +154,7 @@ class NoteStamp:
     stamp: int
 
 
-@_kind(3)
+@_command(3)
 class FenceBroker:
     """End a broker's registration, and elect other leaders for its partitions."""
 
@@ -162,7 +162,7 @@ class FenceBroker:
     epoch: int
 
 
-@_kind(4)
+@_command(4)
 class LeaveBroker:
     """Move leadership away from a broker that is about to shut down."""
 
@@ -170,7 +170,7 @@ class LeaveBroker:
     epoch: int
 
 
-@_kind(5)
+@_command(5)
 class SetMaintenance:
     """Set or clear maintenance mode, which keeps leadership and new replicas off a broker."""
 
@@ -178,7 +178,7 @@ class SetMaintenance:
     on: bool
 
 
-@_kind(17)
+@_command(17)
 class SetReadOnly:
     """A broker reports that its storage refuses writes, or accepts them again."""
 
@@ -187,14 +187,14 @@ class SetReadOnly:
     on: bool
 
 
-@_kind(6)
+@_command(6)
 class RemoveBroker:
     """Remove a broker that holds no replicas."""
 
     broker_id: int
 
 
-@_kind(7)
+@_command(7)
 class AlterInSync:
     """A leader's request to shrink or expand the in-sync replica set (ISR).
 
@@ -213,7 +213,7 @@ class AlterInSync:
     members: tuple[tuple[int, int], ...]
 
 
-@_kind(16)
+@_command(16)
 class AlterInSyncs:
     """A leader's request to change the ISRs of many partitions, each validated separately.
 
@@ -230,14 +230,14 @@ class AlterInSyncs:
     wanted: tuple[tuple[str, int, int, int, int, tuple[tuple[int, int], ...]], ...]
 
 
-@_kind(8)
+@_command(8)
 class Reassign:
     """Move partitions: (topic, partition, replicas); None cancels a move in progress."""
 
     moves: tuple[tuple[str, int, tuple[int, ...] | None], ...]
 
 
-@_kind(9)
+@_command(9)
 class SetReplicationFactor:
     """Set the number of replicas of every partition of a topic."""
 
@@ -245,7 +245,7 @@ class SetReplicationFactor:
     factor: int
 
 
-@_kind(10)
+@_command(10)
 class ElectLeaders:
     """Elect the preferred leaders, or with ``unclean`` any live replica.
 
@@ -264,7 +264,7 @@ class ElectLeaders:
     log_ends: tuple[int, ...] = field(default=(), metadata={"level": 3})
 
 
-@_kind(27, level=3)
+@_command(27, level=3)
 class ElectByLogs:
     """Elect leaders by comparing the logs of the in-sync replicas.
 
@@ -278,7 +278,7 @@ class ElectByLogs:
     compared: tuple[tuple[str, int, int, int, tuple[tuple[int, int, int], ...]], ...]
 
 
-@_kind(12)
+@_command(12)
 class SetVote:
     """Ask the controller to make a broker a metadata voter or a non-voting learner."""
 
@@ -286,7 +286,7 @@ class SetVote:
     wanted: bool
 
 
-@_kind(13)
+@_command(13)
 class ReplaceBroker:
     """Move the replicas and voter role of ``old_id`` to ``new_id``, then remove ``old_id``."""
 
@@ -294,21 +294,21 @@ class ReplaceBroker:
     new_id: int
 
 
-@_kind(14)
+@_command(14)
 class CancelReplace:
     """Cancel a replacement; partitions that have not finished moving stay where they were."""
 
     old_id: int
 
 
-@_kind(15)
+@_command(15)
 class SetClusterSettings:
     """Set cluster-wide settings to already parsed values; None resets a setting."""
 
     settings: tuple[tuple[str, int | str | None], ...]
 
 
-@_kind(61, level=3)
+@_command(61, level=3)
 class ReportTopicDefaults:
     """A broker reports its ``default_*`` flags (`controller.topic_defaults`).
 
@@ -326,14 +326,14 @@ class ReportTopicDefaults:
     timeout_ms: int = 0
 
 
-@_kind(60, level=2)
+@_command(60, level=2)
 class SetLevel:
     """Raise the cluster level. This rules out a downgrade to a release without that level."""
 
     level: int
 
 
-@_kind(18)
+@_command(18)
 class AlterGrants:
     """Change a user's grants: each grant is (role, kind, pattern)."""
 
@@ -342,7 +342,7 @@ class AlterGrants:
     remove: tuple[tuple[str, ...], ...]
 
 
-@_kind(44, level=3)
+@_command(44, level=3)
 class AlterAcls:
     """Add and remove ACLs at once (`controller.acls`).
 
@@ -358,7 +358,7 @@ class AlterAcls:
     remove_grants: tuple[tuple[str, ...], ...] = ()
 
 
-@_kind(25)
+@_command(25)
 class RevokeCertificates:
     """Revoke all certificates issued to a user or a broker before a given time.
 
@@ -371,7 +371,7 @@ class RevokeCertificates:
     time_s: int
 
 
-@_kind(24)
+@_command(24)
 class AlterQuota:
     """Change the per-broker quota of a user or a role, or the default quota.
 
@@ -384,7 +384,7 @@ class AlterQuota:
     limits: tuple[tuple[str, int | None], ...]
 
 
-@_kind(23)
+@_command(23)
 class NoteAudit:
     """Record the newest entry of a broker's audit log, so that its removal is detected.
 
@@ -399,7 +399,7 @@ class NoteAudit:
     seal: str
 
 
-@_kind(40)
+@_command(40)
 class SetPassword:
     """Add a user with a password, or change a user's password.
 
@@ -418,7 +418,7 @@ class SetPassword:
     secret: bytes = field(repr=False)
 
 
-@_kind(45, level=3)
+@_command(45, level=3)
 class AlterCredentials:
     """Set and delete SCRAM credentials of a user, and keep those of the other mechanisms.
 
@@ -435,14 +435,14 @@ class AlterCredentials:
     secret: bytes = field(repr=False)
 
 
-@_kind(41)
+@_command(41)
 class RemoveUser:
     """Remove a user with password and grants."""
 
     user: str
 
 
-@_kind(42)
+@_command(42)
 class AddJoinToken:
     """Let brokers join with a token.
 
@@ -461,7 +461,7 @@ class AddJoinToken:
     ends_ms: int
 
 
-@_kind(43)
+@_command(43)
 class UseJoinToken:
     """A broker joins with a token.
 
@@ -478,7 +478,7 @@ class UseJoinToken:
     now_ms: int
 
 
-@_kind(50, level=2)
+@_command(50, level=2)
 class ChangeSchemas:
     """Apply a change proposed by the schema registry (`controller.schemas`).
 
@@ -501,14 +501,14 @@ class ChangeSchemas:
     mode: str = ""
 
 
-@_kind(11)
+@_command(11)
 class TakeProducerIds:
     """Reserve ``count`` producer ids permanently."""
 
     count: int
 
 
-@_kind(20)
+@_command(20)
 class CreateTopic:
     """Create a topic.
 
@@ -535,7 +535,7 @@ class CreateTopic:
     grows: bool = field(default=False, metadata={"level": 3})
 
 
-@_kind(21)
+@_command(21)
 class AlterTopic:
     """Change a topic.
 
@@ -554,7 +554,7 @@ class AlterTopic:
     partitions_max: int
 
 
-@_kind(22)
+@_command(22)
 class DeleteTopic:
     """Delete a topic.
 
@@ -567,7 +567,7 @@ class DeleteTopic:
     topic_id: bytes = b""
 
 
-@_kind(70, level=2)
+@_command(70, level=2)
 class SetBackup:
     """Configure the cluster's backup (`BackupRecord`); without a URL, stop it."""
 
@@ -576,7 +576,7 @@ class SetBackup:
     throttle_bytes_per_s: int = -1
 
 
-@_kind(71, level=2)
+@_command(71, level=2)
 class Restore:
     """Restore a backup's metadata into an empty cluster.
 
@@ -587,7 +587,7 @@ class Restore:
     topics: tuple[str, ...] = ()
 
 
-@_kind(72, level=2)
+@_command(72, level=2)
 class AddBackupWriter:
     """Register a writer id for new backup manifests (`streambus_broker.backup.fencing`).
 
@@ -606,7 +606,7 @@ class AddBackupWriter:
 # controller for example, is therefore refused.
 
 
-@_kind(90, level=2)
+@_command(90, level=2)
 class SetLink:
     """Create, change or delete a link.
 
@@ -625,7 +625,7 @@ class SetLink:
     atomic: bool | None = field(default=None, metadata={"level": 4})
 
 
-@_kind(91, level=2)
+@_command(91, level=2)
 class CopyTopic:
     """Create the local copy of a linked topic, or update its partition count and settings.
 
@@ -635,7 +635,7 @@ class CopyTopic:
         topic: The topic's name in both clusters.
         topic_id: Its id in this cluster.
         source_id: Its id in the source.
-        generation: The counter that identifies the newer of two linked topics; see `CopyRecord`.
+        generation: The counter that identifies the newer of two linked topics; see `MirrorRecord`.
         partitions: How many partitions the source has.
         replication_factor: Replicas of each partition of a new topic; 0 if the topic must exist.
         settings: The source's settings, parsed into typed values.
@@ -657,7 +657,7 @@ class CopyTopic:
     forks: tuple[tuple[int, int], ...] = ()
 
 
-@_kind(92, level=2)
+@_command(92, level=2)
 class ChangeCopy:
     """Change the state of a topic that a cluster link copies.
 
@@ -670,7 +670,7 @@ class ChangeCopy:
         after: Its new state.
         problem: The reason, if copying is being stopped.
         forks: When the copy is promoted to a writable topic, the end offset of each partition.
-        cleaned: (partition, offset) to add to `CopyRecord.cleaned`.
+        cleaned: (partition, offset) to add to `MirrorRecord.cleaned`.
     """
 
     link: str
@@ -684,7 +684,7 @@ class ChangeCopy:
     cleaned: tuple[tuple[int, int], ...] = ()
 
 
-@_kind(93, level=2)
+@_command(93, level=2)
 class CutCopy:
     """Truncate all replicas of a partition when a cluster link is reversed.
 
@@ -696,7 +696,7 @@ class CutCopy:
         topic: The topic's name.
         topic_id: Its id in this cluster.
         partition: The partition's number.
-        cut: The truncation to apply, as the fields of a `Cut`.
+        cut: The truncation to apply, as the fields of a `LinkTruncation`.
     """
 
     link: str
@@ -710,7 +710,7 @@ class CutCopy:
 _Ranges = tuple[tuple[int, int], ...]
 
 
-@_kind(94, level=4)
+@_command(94, level=4)
 class SetCheckpoint:
     """Replace the checkpoint of an atomic link; the last four fields are those of `Checkpoint`.
 
@@ -732,7 +732,7 @@ class SetCheckpoint:
     offsets: tuple[tuple[str, str, bytes, int, int, _Ranges, str, int], ...]
 
 
-@_kind(95, level=4)
+@_command(95, level=4)
 class DropRecords:
     """Delete offset ranges from all replicas of a linked partition during a forced promotion.
 
@@ -800,7 +800,7 @@ Command = (
 _KIND_OF = {command: kind for kind, command in KINDS.items()}
 
 
-def level_needed(command: Command) -> int:
+def required_level(command: Command) -> int:
     """The lowest cluster level at which every broker can read this command."""
     level = LEVEL_OF[type(command)]
     for each in LATER_FIELDS[type(command)]:
@@ -809,7 +809,7 @@ def level_needed(command: Command) -> int:
     return level
 
 
-def brought_by(level: int) -> list[str]:
+def introduced_in(level: int) -> list[str]:
     """List the commands and fields that a cluster version introduced, for the documentation."""
     kinds = [kind.__name__ for kind, since in LEVEL_OF.items() if since == level]
     return kinds + [

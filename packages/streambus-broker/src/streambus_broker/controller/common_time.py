@@ -15,32 +15,32 @@ UNKNOWN_MS = -1
 _TIE_MS = 60 * 60 * 1000
 
 
-class CommonTime:
+class ClusterClock:
     """Tracks the median of the brokers' wall clocks.
 
     Wall-clock times are milliseconds since 1970. Monotonic times are seconds.
     """
 
-    __slots__ = ("_agreed_ahead_ms", "_ahead_ms")
+    __slots__ = ("_median_offset_ms", "_offsets_ms")
 
     def __init__(self) -> None:
-        self._ahead_ms: dict[int, int] = {}
-        self._agreed_ahead_ms: int | None = None
+        self._offsets_ms: dict[int, int] = {}
+        self._median_offset_ms: int | None = None
 
     # --- the controller ------------------------------------------------------------------------
 
     def observe(self, broker_id: int, reported_ms: int, now_s: float) -> None:
         """Record the wall-clock time that a broker reports; it may be this broker."""
         if reported_ms >= 0:
-            self._ahead_ms[broker_id] = reported_ms - int(now_s * 1000)
+            self._offsets_ms[broker_id] = reported_ms - int(now_s * 1000)
 
-    def agreed_ms(self, brokers: set[int], now_s: float) -> int:
+    def median_ms(self, brokers: set[int], now_s: float) -> int:
         """Return the lower median of the brokers' clocks.
 
         The result is UNKNOWN_MS until a majority has reported. Even if half of the clocks run
         ahead, the result is not later than the true time.
         """
-        known = sorted(ahead for each, ahead in self._ahead_ms.items() if each in brokers)
+        known = sorted(ahead for each, ahead in self._offsets_ms.items() if each in brokers)
         if 2 * len(known) <= len(brokers):
             return UNKNOWN_MS
         return known[(len(known) - 1) // 2] + int(now_s * 1000)
@@ -50,25 +50,27 @@ class CommonTime:
 
         The median may then be too far in the past to measure the age of new records from.
         """
-        known = sorted(ahead for each, ahead in self._ahead_ms.items() if each in brokers)
+        known = sorted(ahead for each, ahead in self._offsets_ms.items() if each in brokers)
         return bool(known) and known[len(known) // 2] - known[(len(known) - 1) // 2] > _TIE_MS
 
-    def left(self) -> None:
+    def on_step_down(self) -> None:
         """Reset the controller's state when this broker steps down."""
-        self._ahead_ms.clear()
+        self._offsets_ms.clear()
 
     # --- every broker --------------------------------------------------------------------------
 
-    def set_agreed(self, agreed_ms: int, now_s: float) -> None:
+    def set_median(self, agreed_ms: int, now_s: float) -> None:
         """Record the agreed time from the controller, unless it is UNKNOWN_MS."""
         if agreed_ms >= 0:
-            self._agreed_ahead_ms = agreed_ms - int(now_s * 1000)
+            self._median_offset_ms = agreed_ms - int(now_s * 1000)
 
     def now_ms(self, now_s: float) -> int | None:
         """The cluster's median wall-clock time; None until the controller has reported it."""
-        return None if self._agreed_ahead_ms is None else self._agreed_ahead_ms + int(now_s * 1000)
+        return (
+            None if self._median_offset_ms is None else self._median_offset_ms + int(now_s * 1000)
+        )
 
-    def earlier_ms(self, own_ms: int, now_s: float) -> int | None:
+    def clamp_to_median(self, own_ms: int, now_s: float) -> int | None:
         """The earlier of the local and the cluster's median time; None without a median."""
         common_ms = self.now_ms(now_s)
         return None if common_ms is None else min(own_ms, common_ms)

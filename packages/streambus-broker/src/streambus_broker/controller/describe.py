@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from streambus_broker.controller.records import PartitionRecord, TopicRecord
     from streambus_broker.controller.state import ClusterState
 
-ANSWERING = ("alive", "maintenance", "read_only")
+ACTIVE_STATES = ("alive", "maintenance", "read_only")
 """The states of brokers that are registered and not shutting down."""
 
 
@@ -48,21 +48,21 @@ def placement_key(record: PartitionRecord, topic: TopicRecord) -> object:
     )  # fmt: skip
 
 
-def troubles(state: ClusterState) -> Iterator[PartitionTrouble]:
+def partition_problems(state: ClusterState) -> Iterator[PartitionTrouble]:
     """List every partition that needs an operator's attention.
 
     Partitions that are only being reassigned come last, because a response may truncate the list.
     """
     alive, moves = state.live_brokers, []
-    sound: set[object] = set()  # most partitions share their placement with many others
+    healthy: set[object] = set()  # most partitions share their placement with many others
     for topic in state.topics.values():
         for number, record in enumerate(topic.partitions):
             key = placement_key(record, topic)
-            if key in sound:
+            if key in healthy:
                 continue
             problem = problem_of(record, alive, min_in_sync_of(record, topic.overrides))
             if problem is None:
-                sound.add(key)
+                healthy.add(key)
             else:
                 in_sync = tuple(each for each in record.proven if each in alive)
                 found = PartitionTrouble(

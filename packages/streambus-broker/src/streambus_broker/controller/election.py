@@ -60,8 +60,8 @@ class Electable(NamedTuple):
         """Classify brokers by their records."""
         known = list(brokers)
         return cls(
-            {each.broker_id for each in known if each.leads},
-            {each.broker_id for each in known if each.leads_at_need},
+            {each.broker_id for each in known if each.can_lead},
+            {each.broker_id for each in known if each.is_fallback_leader},
         )
 
 
@@ -100,7 +100,7 @@ def choose_leader(
     members = {each.broker_id: each for each in logs if each.broker_id in record.in_sync}
     if not members or len(members) < min(min_in_sync, len(record.in_sync)):
         return NO_LEADER
-    return _first_live(record, greatest(members.values()), electable)
+    return _first_live(record, most_up_to_date(members.values()), electable)
 
 
 def _first_live(record: PartitionRecord, candidates: Collection[int], electable: Electable) -> int:
@@ -111,7 +111,7 @@ def _first_live(record: PartitionRecord, candidates: Collection[int], electable:
     return NO_LEADER
 
 
-def greatest(logs: Collection[LogEnd]) -> list[int]:
+def most_up_to_date(logs: Collection[LogEnd]) -> list[int]:
     """The brokers with the most up-to-date log, as in Raft: by last epoch, then by end offset.
 
     A log that retention has emptied has no epoch, but all offsets before its end were committed.
@@ -128,14 +128,14 @@ def greatest(logs: Collection[LogEnd]) -> list[int]:
 
 def with_leader(record: PartitionRecord, leader: int) -> PartitionRecord:
     """Set the partition's leader in a new epoch, and mark it as having all committed records."""
-    return with_proof(record, (leader,))._replace(
+    return mark_proven(record, (leader,))._replace(
         leader=leader,
         leader_epoch=record.leader_epoch + 1,
         partition_epoch=record.partition_epoch + 1,
     )
 
 
-def with_proof(record: PartitionRecord, proven: Collection[int]) -> PartitionRecord:
+def mark_proven(record: PartitionRecord, proven: Collection[int]) -> PartitionRecord:
     """Mark ISR members as known to have every committed record.
 
     The caller must increment the partition epoch.
@@ -145,7 +145,7 @@ def with_proof(record: PartitionRecord, proven: Collection[int]) -> PartitionRec
     return record._replace(unproven=tuple(each for each in record.unproven if each not in proven))
 
 
-def without_proof(record: PartitionRecord, broker_id: int) -> PartitionRecord:
+def mark_unproven(record: PartitionRecord, broker_id: int) -> PartitionRecord:
     """Mark an ISR member as possibly missing committed records.
 
     The partition epoch is incremented, which invalidates pending comparisons of the member's log.
@@ -156,7 +156,7 @@ def without_proof(record: PartitionRecord, broker_id: int) -> PartitionRecord:
     return record._replace(unproven=unproven, partition_epoch=record.partition_epoch + 1)
 
 
-def keep_led(record: PartitionRecord, electable: Electable) -> PartitionRecord:
+def ensure_leader(record: PartitionRecord, electable: Electable) -> PartitionRecord:
     """Elect another leader if the current leader is no longer eligible."""
     leads = record.leader in record.in_sync
     if leads and record.leader in electable.able:
@@ -169,25 +169,27 @@ def keep_led(record: PartitionRecord, electable: Electable) -> PartitionRecord:
     return with_leader(record, leader)
 
 
-def let_go(record: PartitionRecord, gone: Collection[int], min_in_sync: int) -> PartitionRecord:
+def remove_followers_from_isr(
+    record: PartitionRecord, gone: Collection[int], min_in_sync: int
+) -> PartitionRecord:
     """Remove brokers that cannot keep up from the ISR, except the current leader."""
-    return shrink(record, [each for each in gone if each != record.leader], min_in_sync)
+    return shrink_isr(record, [each for each in gone if each != record.leader], min_in_sync)
 
 
-def shrink(record: PartitionRecord, gone: Collection[int], min_in_sync: int) -> PartitionRecord:
+def shrink_isr(record: PartitionRecord, gone: Collection[int], min_in_sync: int) -> PartitionRecord:
     """Remove brokers from the ISR, as far as min_insync_replicas allows."""
-    stay = [each for each in record.in_sync if each not in gone]
-    if len(stay) == len(record.in_sync):
+    remaining = [each for each in record.in_sync if each not in gone]
+    if len(remaining) == len(record.in_sync):
         return record
     # Prefer to keep the leader: it may be the only replica with the latest records.
     spare = sorted(
         (each for each in record.proven if each in gone),
         key=lambda each: (each != record.leader, record.replicas.index(each)),
     )
-    missing = max(0, min_in_sync - sum(each not in record.unproven for each in stay))
+    missing = max(0, min_in_sync - sum(each not in record.unproven for each in remaining))
     if record.unproven and missing > len(spare):
         return record
-    return with_in_sync(record, (*stay, *spare[:missing]))
+    return with_in_sync(record, (*remaining, *spare[:missing]))
 
 
 def with_in_sync(record: PartitionRecord, in_sync: Collection[int]) -> PartitionRecord:
@@ -210,5 +212,5 @@ def min_in_sync_of(record: PartitionRecord, overrides: dict[str, int | bool | st
     caught up.
     """
     count = len(record.replicas) - max(len(record.adding), len(record.removing))
-    chosen = overrides.get("min_insync_replicas", -1)
-    return count // 2 + 1 if chosen == -1 else min(int(chosen), count)
+    configured = overrides.get("min_insync_replicas", -1)
+    return count // 2 + 1 if configured == -1 else min(int(configured), count)

@@ -29,31 +29,31 @@ class FailureDetector:
     def __init__(self, timeout_s: float, suspect_s: float) -> None:
         self.timeout_s = timeout_s
         self.suspect_s = min(suspect_s, timeout_s)
-        self._ends_s: dict[int, float] = {}
+        self._deadlines_s: dict[int, float] = {}
         self._epochs: dict[int, int] = {}
-        self._ending: set[int] = set()
+        self._fencing: set[int] = set()
         self._contacted: set[int] = set()
 
     def observe(self, broker_id: int, now_s: float) -> bool:
         """Record a keepalive; return False if `end` has already decided to fence the broker."""
-        if broker_id in self._ending:
+        if broker_id in self._fencing:
             return False
-        self._ends_s[broker_id] = now_s + self.timeout_s
+        self._deadlines_s[broker_id] = now_s + self.timeout_s
         self._contacted.add(broker_id)
         return True
 
-    def is_silent(self, broker_id: int) -> bool:
+    def is_uncontacted(self, broker_id: int) -> bool:
         """Whether this controller has had no keepalive from the broker, and granted no lease."""
         return broker_id not in self._contacted
 
-    def suspect(self, broker_id: int, now_s: float, left_s: float | None = None) -> None:
-        """Shorten a suspected broker's deadline to ``left_s``; by default to `suspect_s`."""
-        ends_s = self._ends_s.get(broker_id)
-        if ends_s is not None:
-            left_s = self.suspect_s if left_s is None else left_s
-            self._ends_s[broker_id] = min(ends_s, now_s + left_s)
+    def suspect(self, broker_id: int, now_s: float, remaining_s: float | None = None) -> None:
+        """Shorten a suspected broker's deadline to ``remaining_s``; by default to `suspect_s`."""
+        deadline_s = self._deadlines_s.get(broker_id)
+        if deadline_s is not None:
+            remaining_s = self.suspect_s if remaining_s is None else remaining_s
+            self._deadlines_s[broker_id] = min(deadline_s, now_s + remaining_s)
 
-    def follow(self, alive: Mapping[int, int], now_s: float) -> None:
+    def set_brokers(self, alive: Mapping[int, int], now_s: float) -> None:
         """Set the brokers to monitor; a newly registered broker starts with the full timeout.
 
         Args:
@@ -62,25 +62,25 @@ class FailureDetector:
         """
         if alive == self._epochs:
             return
-        for broker_id in set(self._ends_s) - set(alive):
+        for broker_id in set(self._deadlines_s) - set(alive):
             self._forget(broker_id)
         for broker_id, epoch in alive.items():
             if self._epochs.get(broker_id) != epoch:
                 self._forget(broker_id)
-                self._ends_s[broker_id] = now_s + self.timeout_s
+                self._deadlines_s[broker_id] = now_s + self.timeout_s
         self._epochs = dict(alive)
 
     def _forget(self, broker_id: int) -> None:
-        self._ends_s.pop(broker_id, None)
-        self._ending.discard(broker_id)
+        self._deadlines_s.pop(broker_id, None)
+        self._fencing.discard(broker_id)
 
-    def next_end_s(self) -> float:
+    def next_deadline_s(self) -> float:
         """The earliest keepalive deadline; infinity if there is none."""
-        return min(self._ends_s.values(), default=math.inf)
+        return min(self._deadlines_s.values(), default=math.inf)
 
-    def over(self, now_s: float) -> list[int]:
+    def expired_brokers(self, now_s: float) -> list[int]:
         """The brokers whose keepalive deadline has passed, in order."""
-        return sorted(each for each, ends_s in self._ends_s.items() if ends_s <= now_s)
+        return sorted(each for each, deadline_s in self._deadlines_s.items() if deadline_s <= now_s)
 
     def end(self, broker_id: int, now_s: float) -> bool:
         """Mark a broker for fencing if its keepalive deadline has passed; return True if so.
@@ -88,9 +88,9 @@ class FailureDetector:
         No keepalive extends the registration afterwards: the fencing command may be applied at any
         later time.
         """
-        if self._ends_s.get(broker_id, now_s + 1) > now_s:
+        if self._deadlines_s.get(broker_id, now_s + 1) > now_s:
             return False
-        self._ending.add(broker_id)
+        self._fencing.add(broker_id)
         return True
 
     def spare(self, broker_id: int, now_s: float) -> None:
@@ -98,13 +98,13 @@ class FailureDetector:
 
         This undoes `end`. The broker has `suspect_s` seconds to send a keepalive.
         """
-        self._ending.discard(broker_id)
-        if broker_id in self._ends_s:
-            self._ends_s[broker_id] = now_s + self.suspect_s
+        self._fencing.discard(broker_id)
+        if broker_id in self._deadlines_s:
+            self._deadlines_s[broker_id] = now_s + self.suspect_s
 
     def clear(self) -> None:
         """Drop all deadlines when this broker steps down as the controller."""
-        self._ends_s.clear()
+        self._deadlines_s.clear()
         self._epochs.clear()
-        self._ending.clear()
+        self._fencing.clear()
         self._contacted.clear()

@@ -29,7 +29,7 @@ from streambus_broker.controller import (
 )
 from streambus_broker.controller import commands as c
 from streambus_broker.controller.brokers import NO_BROKER
-from streambus_broker.controller.state import Changes, with_partitions
+from streambus_broker.controller.state import MetadataDelta, with_partitions
 from streambus_broker.errors import RefusedError
 from streambus_protocol import ErrorCode, pack_value
 
@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 
     from streambus_broker.controller.brokers import BrokerRecord
     from streambus_broker.controller.records import PartitionRecord, TopicRecord
-    from streambus_broker.controller.state import ClusterState, Placed
+    from streambus_broker.controller.state import ClusterState, PartitionRef
 
 LEVEL = 0
 _NEXT_LEVEL = 1
@@ -64,7 +64,7 @@ def convert(state: ClusterState, data: bytes) -> bytes:
     return pack_value([version, kind, *row])
 
 
-def evaluate(state: ClusterState, index: int, command: c.Command) -> Changes:
+def evaluate(state: ClusterState, index: int, command: c.Command) -> MetadataDelta:
     """Compute the changes of a converted command, by the rules of the release that wrote it.
 
     Raises:
@@ -83,7 +83,7 @@ def evaluate(state: ClusterState, index: int, command: c.Command) -> Changes:
     return state_machine.evaluate(state, index, command)
 
 
-def _refused() -> RefusedError:
+def _upgrading_error() -> RefusedError:
     return RefusedError(ErrorCode.INVALID_REQUEST, "the metadata is being upgraded; try again")
 
 
@@ -96,13 +96,13 @@ def _min_in_sync(record: PartitionRecord, topic: TopicRecord) -> int:
 def _with_changed(
     state: ClusterState, changed: dict[str, dict[int, PartitionRecord]]
 ) -> tuple[TopicRecord, ...]:
-    return tuple(with_partitions(state.topics[name], some) for name, some in changed.items())
+    return tuple(with_partitions(state.topics[name], records) for name, records in changed.items())
 
 
 # --- brokers -----------------------------------------------------------------------------------
 
 
-def _register(state: ClusterState, index: int, command: c.RegisterBroker) -> Changes:
+def _register(state: ClusterState, index: int, command: c.RegisterBroker) -> MetadataDelta:
     # The checks and the broker's record are today's; only the partitions changed differently.
     empty = replace(state, cluster=state.cluster._replace(level=_NEXT_LEVEL), topics={})
     checked = replace(command, level_min=_NEXT_LEVEL, level_max=_NEXT_LEVEL)
@@ -110,7 +110,7 @@ def _register(state: ClusterState, index: int, command: c.RegisterBroker) -> Cha
     [broker] = changes.brokers
     known, electable = state.brokers.get(broker.broker_id), state.electable(broker)
 
-    def change(placed: Placed) -> PartitionRecord:
+    def change(placed: PartitionRef) -> PartitionRecord:
         record = placed.record
         if broker.broker_id not in record.replicas:
             return record
@@ -118,41 +118,41 @@ def _register(state: ClusterState, index: int, command: c.RegisterBroker) -> Cha
             record = election.with_in_sync(record, set(record.in_sync) - {broker.broker_id})
         if record.leader == broker.broker_id:
             return election.with_leader(record, election.choose_leader(record, electable))
-        return election.keep_led(record, electable)
+        return election.ensure_leader(record, electable)
 
     cluster = state.cluster._replace(level=LEVEL)
-    return changes._replace(topics=state.each_partition(change), cluster=cluster)
+    return changes._replace(topics=state.map_partitions(change), cluster=cluster)
 
 
 def _change_broker(
     state: ClusterState, broker: BrokerRecord, shrink: Callable[..., PartitionRecord] | None
-) -> Changes:
+) -> MetadataDelta:
     electable = state.electable(broker)
 
-    def change(placed: Placed) -> PartitionRecord:
+    def change(placed: PartitionRef) -> PartitionRecord:
         record = placed.record
         if broker.broker_id not in record.replicas:
             return record
-        led = election.keep_led(record, electable)
+        led = election.ensure_leader(record, electable)
         minimum = _min_in_sync(record, placed.topic)
         return led if shrink is None else shrink(led, {broker.broker_id}, minimum)
 
-    return Changes(state.each_partition(change), brokers=(broker,))
+    return MetadataDelta(state.map_partitions(change), brokers=(broker,))
 
 
-def _fence(state: ClusterState, command: c.FenceBroker) -> Changes:
+def _fence(state: ClusterState, command: c.FenceBroker) -> MetadataDelta:
     broker = state.registered_broker(command.broker_id, command.epoch)
-    return _change_broker(state, broker._replace(fenced=True), election.shrink)
+    return _change_broker(state, broker._replace(fenced=True), election.shrink_isr)
 
 
-def _leave(state: ClusterState, command: c.LeaveBroker) -> Changes:
+def _leave(state: ClusterState, command: c.LeaveBroker) -> MetadataDelta:
     broker = state.registered_broker(command.broker_id, command.epoch)
-    return _change_broker(state, broker._replace(leaving=True), election.shrink)
+    return _change_broker(state, broker._replace(leaving=True), election.shrink_isr)
 
 
-def _set_read_only(state: ClusterState, command: c.SetReadOnly) -> Changes:
+def _set_read_only(state: ClusterState, command: c.SetReadOnly) -> MetadataDelta:
     broker = state.registered_broker(command.broker_id, command.epoch)
-    shrink = election.let_go if command.on else None
+    shrink = election.remove_followers_from_isr if command.on else None
     return _change_broker(state, broker._replace(read_only=command.on), shrink)
 
 
@@ -163,7 +163,7 @@ def _first_epoch(partitions: Iterable[PartitionRecord]) -> tuple[PartitionRecord
     return tuple(record._replace(leader_epoch=0) for record in partitions)
 
 
-def _create_topic(state: ClusterState, command: c.CreateTopic) -> Changes:
+def _create_topic(state: ClusterState, command: c.CreateTopic) -> MetadataDelta:
     if command.replication_factor == -1:
         command = replace(command, replication_factor=min(3, max(1, len(state.loads()))))
     changes = topics.create(state, command)
@@ -171,7 +171,7 @@ def _create_topic(state: ClusterState, command: c.CreateTopic) -> Changes:
     return changes._replace(topics=tuple(created))
 
 
-def _alter_topic(state: ClusterState, command: c.AlterTopic) -> Changes:
+def _alter_topic(state: ClusterState, command: c.AlterTopic) -> MetadataDelta:
     topic = state.topic(command.name)
     # New partitions got as many replicas as partition 0, including replicas being removed.
     counted = with_partitions(topic, {0: topic.partitions[0]._replace(removing=())})
@@ -184,13 +184,13 @@ def _alter_topic(state: ClusterState, command: c.AlterTopic) -> Changes:
 # --- leaders and in-sync sets ------------------------------------------------------------------
 
 
-def _elect(state: ClusterState, command: c.ElectLeaders) -> Changes:
+def _elect(state: ClusterState, command: c.ElectLeaders) -> MetadataDelta:
     electable, alive = state.electable(), state.live_brokers
     for name, number in command.partitions or ():
         state.partition(name, number)
     chosen = None if command.partitions is None else set(command.partitions)
 
-    def change(placed: Placed) -> PartitionRecord:
+    def change(placed: PartitionRef) -> PartitionRecord:
         record = placed.record
         if chosen is not None and (placed.topic.name, placed.number) not in chosen:
             return record
@@ -205,10 +205,10 @@ def _elect(state: ClusterState, command: c.ElectLeaders) -> Changes:
         )
         return record if stays else election.with_leader(record, leader)
 
-    return Changes(state.each_partition(change), result=0)
+    return MetadataDelta(state.map_partitions(change), result=0)
 
 
-def _in_sync_altered(state: ClusterState, command: c.AlterInSync) -> PartitionRecord:
+def _apply_isr_change(state: ClusterState, command: c.AlterInSync) -> PartitionRecord:
     record, topic = state.partition(command.topic, command.partition), state.topic(command.topic)
     wanted = dict(command.members)
     if (
@@ -217,37 +217,39 @@ def _in_sync_altered(state: ClusterState, command: c.AlterInSync) -> PartitionRe
         or command.leader not in wanted
         or not wanted.keys() <= set(record.replicas)
         or not all(
-            state.registered_broker(broker_id, epoch).keeps_up
+            state.registered_broker(broker_id, epoch).is_isr_eligible
             for broker_id, epoch in command.members
             if broker_id not in record.in_sync
         )
     ):
-        raise _refused()
+        raise _upgrading_error()
     electable, minimum = state.electable(), _min_in_sync(record, topic)
     grown = election.with_in_sync(record, {*wanted, *record.in_sync})
-    altered = election.shrink(grown, set(record.in_sync) - wanted.keys(), minimum)
+    altered = election.shrink_isr(grown, set(record.in_sync) - wanted.keys(), minimum)
     done = _finish_move(state, topic, altered._replace(partition_epoch=record.partition_epoch + 1))
     if done.leader in electable.able:
         return done
     read_only = [each.broker_id for each in state.brokers.values() if each.read_only]
-    return election.let_go(election.keep_led(done, electable), read_only, minimum)
+    return election.remove_followers_from_isr(
+        election.ensure_leader(done, electable), read_only, minimum
+    )
 
 
-def _alter_in_sync(state: ClusterState, command: c.AlterInSync) -> Changes:
-    altered = _in_sync_altered(state, command)
-    return Changes(_with_changed(state, {command.topic: {command.partition: altered}}))
+def _alter_in_sync(state: ClusterState, command: c.AlterInSync) -> MetadataDelta:
+    altered = _apply_isr_change(state, command)
+    return MetadataDelta(_with_changed(state, {command.topic: {command.partition: altered}}))
 
 
-def _alter_in_syncs(state: ClusterState, command: c.AlterInSyncs) -> Changes:
+def _alter_in_syncs(state: ClusterState, command: c.AlterInSyncs) -> MetadataDelta:
     changed: dict[str, dict[int, PartitionRecord]] = {}
     for name, number, partition_id, leader_epoch, partition_epoch, members in command.wanted:
         one = c.AlterInSync(name, number, command.leader, leader_epoch, partition_epoch, members)
         with contextlib.suppress(RefusedError):
             is_same = state.partition(name, number).partition_id == partition_id
             if is_same and number not in changed.get(name, ()):
-                altered = _in_sync_altered(state, one)
+                altered = _apply_isr_change(state, one)
                 changed.setdefault(name, {})[number] = altered
-    return Changes(_with_changed(state, changed))
+    return MetadataDelta(_with_changed(state, changed))
 
 
 # --- reassignments -----------------------------------------------------------------------------
@@ -266,7 +268,7 @@ def _with_replicas(
     return election.with_in_sync(moved, record.in_sync)
 
 
-def _keeps_enough(topic: TopicRecord, before: PartitionRecord, after: PartitionRecord) -> bool:
+def _keeps_min_isr(topic: TopicRecord, before: PartitionRecord, after: PartitionRecord) -> bool:
     return len(after.in_sync) >= min(_min_in_sync(after, topic), len(before.in_sync))
 
 
@@ -275,17 +277,17 @@ def _finish_move(
 ) -> PartitionRecord:
     if not (record.adding or record.removing) or not set(record.adding) <= set(record.in_sync):
         return record
-    done = _with_replicas(record, reassignment.target_of(record))
-    if not _keeps_enough(topic, record, done):
+    done = _with_replicas(record, reassignment.target_replicas(record))
+    if not _keeps_min_isr(topic, record, done):
         return record
-    return election.keep_led(done, state.electable())
+    return election.ensure_leader(done, state.electable())
 
 
 def _move(
     state: ClusterState, name: str, record: PartitionRecord, target: tuple[int, ...] | None
 ) -> PartitionRecord:
     """Begin a reassignment; without a target, cancel the one in progress."""
-    topic, settled = state.topics[name], reassignment.settled(record)
+    topic, settled = state.topics[name], reassignment.original_replicas(record)
     if target is not None:
         adding = tuple(each for each in target if each not in settled)
         removing = tuple(each for each in settled if each not in target)
@@ -293,57 +295,57 @@ def _move(
     elif record.adding or record.removing:
         moved = _with_replicas(record, settled)
     else:
-        raise _refused()
-    if not _keeps_enough(topic, record, moved):
-        raise _refused()
-    return _finish_move(state, topic, election.keep_led(moved, state.electable()))
+        raise _upgrading_error()
+    if not _keeps_min_isr(topic, record, moved):
+        raise _upgrading_error()
+    return _finish_move(state, topic, election.ensure_leader(moved, state.electable()))
 
 
-def _reassign(state: ClusterState, command: c.Reassign) -> Changes:
+def _reassign(state: ClusterState, command: c.Reassign) -> MetadataDelta:
     changed: dict[str, dict[int, PartitionRecord]] = {}
     for name, number, target in command.moves:
         record = changed.get(name, {}).get(number) or state.partition(name, number)
         if target is not None:
             reassignment.check_target(target, state.brokers)
         changed.setdefault(name, {})[number] = _move(state, name, record, target)
-    return Changes(_with_changed(state, changed))
+    return MetadataDelta(_with_changed(state, changed))
 
 
-def _set_factor(state: ClusterState, command: c.SetReplicationFactor) -> Changes:
+def _set_factor(state: ClusterState, command: c.SetReplicationFactor) -> MetadataDelta:
     topic, loads = state.topic(command.topic), [each for each in state.loads() if each.able]
     if not 1 <= command.factor <= len(loads):
-        raise _refused()
+        raise _upgrading_error()
     changed = {}
     for number, record in enumerate(topic.partitions):
-        now = reassignment.target_of(record)
-        target = placement.extend(now, command.factor, loads, number)[: command.factor]
+        now = reassignment.target_replicas(record)
+        target = placement.add_replicas(now, command.factor, loads, number)[: command.factor]
         if record.leader in now and record.leader not in target:
             target = (*target[:-1], record.leader)
         changed[number] = _move(state, topic.name, record, target)
-    return Changes((with_partitions(topic, changed),))
+    return MetadataDelta((with_partitions(topic, changed),))
 
 
-def _replace_broker(state: ClusterState, command: c.ReplaceBroker) -> Changes:
+def _replace_broker(state: ClusterState, command: c.ReplaceBroker) -> MetadataDelta:
     changed: dict[str, dict[int, PartitionRecord]] = {}
     for name, number, record, target in broker_replacement.plan(
         state, command.old_id, command.new_id
     ):
         changed.setdefault(name, {})[number] = _move(state, name, record, target)
     old = state.broker(command.old_id)._replace(replaced_by=command.new_id)
-    return Changes(_with_changed(state, changed), brokers=(old,))
+    return MetadataDelta(_with_changed(state, changed), brokers=(old,))
 
 
-def _cancel_replace(state: ClusterState, command: c.CancelReplace) -> Changes:
+def _cancel_replace(state: ClusterState, command: c.CancelReplace) -> MetadataDelta:
     changed: dict[str, dict[int, PartitionRecord]] = {}
-    for name, number, record, before in broker_replacement.cancelled(state, command.old_id):
+    for name, number, record, before in broker_replacement.plan_cancellation(state, command.old_id):
         ordered = record._replace(replicas=(*before, *record.adding))
         ordered = election.with_in_sync(ordered, record.in_sync)
         changed.setdefault(name, {})[number] = _move(state, name, ordered, None)
     old = state.broker(command.old_id)._replace(replaced_by=NO_BROKER)
-    return Changes(_with_changed(state, changed), brokers=(old,))
+    return MetadataDelta(_with_changed(state, changed), brokers=(old,))
 
 
-_RULES: dict[type, Callable[[ClusterState, Any], Changes]] = {
+_RULES: dict[type, Callable[[ClusterState, Any], MetadataDelta]] = {
     c.FenceBroker: _fence,
     c.LeaveBroker: _leave,
     c.SetReadOnly: _set_read_only,

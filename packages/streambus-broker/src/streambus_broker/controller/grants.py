@@ -34,7 +34,7 @@ ADMIN = "admin"
 """The name of the superuser, and of the permission that makes a user an administrator."""
 ROLE = "role:"
 """The name prefix of roles."""
-_ALLOWS = {
+_IMPLIED_OPERATIONS = {
     "read": frozenset({"describe", "read"}),
     "write": frozenset({"describe", "write"}),
     "manage": frozenset({"describe", "manage"}),
@@ -42,20 +42,20 @@ _ALLOWS = {
     "operate": frozenset({"describe", "operate"}),
     "audit": frozenset({"audit"}),
 }
-_FOR = {
+_RESOURCE_KINDS = {
     "read": ("topic", "group", "transaction", "subject"),
     "write": ("topic", "transaction", "subject"),
     "manage": ("topic", "group", "transaction", "user", "subject"),
 }
 """The kinds of resource to which each of these permissions can apply."""
-_EVERYWHERE = ("monitor", "operate", "audit", ADMIN)
-_SEEN = ("cluster", "topic", "group", "transaction", "subject")
+_GLOBAL_PERMISSIONS = ("monitor", "operate", "audit", ADMIN)
+_MONITORED_KINDS = ("cluster", "topic", "group", "transaction", "subject")
 """The kinds of resource that ``monitor`` and ``operate`` cover."""
-SOME_TOPIC = "some topic"
+ANY_TOPIC = "some topic"
 """A pseudo resource kind for checking that the caller has a permission on at least one topic."""
-_INNER = "__"
+_INTERNAL_PREFIX = "__"
 """The prefix of internal topics; a grant covers them only if its pattern has this prefix."""
-_HOLDER = re.compile(rf"(?:{ROLE})?[A-Za-z0-9._-]{{1,100}}")
+_GRANTEE_NAME = re.compile(rf"(?:{ROLE})?[A-Za-z0-9._-]{{1,100}}")
 _PATTERN = re.compile(r"[^\s*]{1,249}\*?|\*")
 
 
@@ -85,26 +85,26 @@ class Grant(NamedTuple):
         """Whether the grant allows an operation on a name, or on all names of a pattern."""
         if self.right == ADMIN:
             return True
-        if operation not in _ALLOWS.get(self.right, ()):
+        if operation not in _IMPLIED_OPERATIONS.get(self.right, ()):
             return False
         if self.right == "audit":
             return kind == "audit"
-        if self.right in _EVERYWHERE:
-            return kind in _SEEN
-        if kind == SOME_TOPIC:
+        if self.right in _GLOBAL_PERMISSIONS:
+            return kind in _MONITORED_KINDS
+        if kind == ANY_TOPIC:
             return self.kind == "topic"
         if kind != self.kind:
             return False
-        if name.startswith(_INNER) and not self.pattern.startswith(_INNER):
+        if name.startswith(_INTERNAL_PREFIX) and not self.pattern.startswith(_INTERNAL_PREFIX):
             return False
         if self.pattern.endswith("*"):
             return name.startswith(self.pattern[:-1])
         return name == self.pattern
 
 
-def is_holder(name: str) -> bool:
+def is_valid_grantee(name: str) -> bool:
     """Whether a user or a role may have this name."""
-    return _HOLDER.fullmatch(name) is not None
+    return _GRANTEE_NAME.fullmatch(name) is not None
 
 
 def parse_grant(text: str) -> Grant:
@@ -114,12 +114,14 @@ def parse_grant(text: str) -> Grant:
         RefusedError: The text is not a valid grant.
     """
     right, _, on = text.partition(" ")
-    if not on and (right in _EVERYWHERE or (right.startswith(ROLE) and _HOLDER.fullmatch(right))):
+    if not on and (
+        right in _GLOBAL_PERMISSIONS or (right.startswith(ROLE) and _GRANTEE_NAME.fullmatch(right))
+    ):
         return Grant(right)
     kind, colon, pattern = on.partition(":")
     if not colon:
         kind, pattern = "topic", on
-    if kind not in _FOR.get(right, ()) or not _PATTERN.fullmatch(pattern):
+    if kind not in _RESOURCE_KINDS.get(right, ()) or not _PATTERN.fullmatch(pattern):
         detail = (
             f"{text!r:.300} is not a valid grant: use `read`, `write` or `manage` and a topic,"
             " group:NAME, transaction:NAME, subject:NAME, user:NAME or a prefix followed by *; or"
@@ -129,14 +131,14 @@ def parse_grant(text: str) -> Grant:
     return Grant(right, kind, pattern)
 
 
-def altered(
+def apply_grant_changes(
     before: Grants, holder: str, add: Iterable[tuple[str, ...]], remove: Iterable[tuple[str, ...]]
 ) -> dict[str, tuple[Grant, ...]]:
     """Add and remove grants of one user or role; return the updated table of all grants.
 
     The errors are those of `security.alter_grants`.
     """
-    if not is_holder(holder):
+    if not is_valid_grantee(holder):
         raise RefusedError(ErrorCode.INVALID_REQUEST, f"{holder!r:.300} is not a valid user name")
     held = dict.fromkeys(before.get(holder, ()))
     for grant in map(Grant._make, remove):
@@ -172,7 +174,7 @@ def _check_role(grants: Grants, holder: str, grant: Grant) -> None:
         raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
 
 
-def held_by(grants: Grants, user: str) -> Iterator[Grant]:
+def effective_grants(grants: Grants, user: str) -> Iterator[Grant]:
     """All grants of a user, including those inherited from roles."""
     for grant in grants.get(user, ()):
         if grant.right.startswith(ROLE):
@@ -183,10 +185,12 @@ def held_by(grants: Grants, user: str) -> Iterator[Grant]:
 
 def is_admin(grants: Grants, user: str) -> bool:
     """Whether a user may do everything."""
-    return user == ADMIN or any(grant.right == ADMIN for grant in held_by(grants, user))
+    return user == ADMIN or any(grant.right == ADMIN for grant in effective_grants(grants, user))
 
 
-def may(grants: Grants, caller: Principal, operation: str, kind: str, name: str = "") -> bool:
+def grants_allow(
+    grants: Grants, caller: Principal, operation: str, kind: str, name: str = ""
+) -> bool:
     """Whether grants allow the caller an operation; always true for brokers and administrators.
 
     Args:
@@ -194,11 +198,13 @@ def may(grants: Grants, caller: Principal, operation: str, kind: str, name: str 
         caller: The identity authenticated by a client certificate or a login.
         operation: The operation that the caller asks for.
         kind: The kind of resource: ``topic``, ``group``, ``transaction``, ``user``, ``subject``,
-            ``cluster``, ``grants`` or ``audit``; or `SOME_TOPIC`.
+            ``cluster``, ``grants`` or ``audit``; or `ANY_TOPIC`.
         name: The name of the topic, group, transaction, user or subject.
     """
     if caller.kind == BROKER or caller.name == ADMIN:
         return True
-    if not any(grant.allows(operation, kind, name) for grant in held_by(grants, caller.name)):
+    if not any(
+        grant.allows(operation, kind, name) for grant in effective_grants(grants, caller.name)
+    ):
         return False
     return kind != "user" or is_admin(grants, caller.name) or not is_admin(grants, name)

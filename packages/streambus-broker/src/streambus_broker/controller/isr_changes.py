@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.controller import commands as c
 from streambus_broker.controller import election, reassignment
-from streambus_broker.controller.state import Changes, with_partitions
+from streambus_broker.controller.state import MetadataDelta, with_partitions
 from streambus_broker.errors import RefusedError
 from streambus_protocol import ErrorCode
 
@@ -20,18 +20,18 @@ if TYPE_CHECKING:
     from streambus_broker.controller.state import ClusterState
 
 
-def alter(state: ClusterState, command: c.AlterInSync) -> Changes:
+def alter(state: ClusterState, command: c.AlterInSync) -> MetadataDelta:
     """Validate one ISR change, and compute its effects.
 
     Raises:
         RefusedError: An epoch is stale, or the requested set is invalid.
     """
-    altered = _altered(state, command, state.electable())
+    altered = _apply_isr_change(state, command, state.electable())
     topic = state.topics[command.topic]
-    return Changes((with_partitions(topic, {command.partition: altered}),))
+    return MetadataDelta((with_partitions(topic, {command.partition: altered}),))
 
 
-def alter_many(state: ClusterState, command: c.AlterInSyncs) -> Changes:
+def alter_many(state: ClusterState, command: c.AlterInSyncs) -> MetadataDelta:
     """Validate many ISR changes independently, so that a rejected change affects no other."""
     electable = state.electable()
     changed: dict[str, dict[int, PartitionRecord]] = {}
@@ -43,17 +43,19 @@ def alter_many(state: ClusterState, command: c.AlterInSyncs) -> Changes:
                 raise RefusedError(ErrorCode.UNKNOWN_PARTITION, f"{topic!r} was re-created")
             if number in changed.get(topic, ()):
                 raise RefusedError(ErrorCode.STALE_PARTITION_EPOCH, "duplicate partition")
-            altered = _altered(state, one, electable)
+            altered = _apply_isr_change(state, one, electable)
         except RefusedError as error:
             result.append(int(error.code))
         else:
             result.append(0)
             changed.setdefault(topic, {})[number] = altered
-    topics = tuple(with_partitions(state.topics[name], some) for name, some in changed.items())
-    return Changes(topics, result=result)
+    topics = tuple(
+        with_partitions(state.topics[name], records) for name, records in changed.items()
+    )
+    return MetadataDelta(topics, result=result)
 
 
-def elect_by_logs(state: ClusterState, command: c.ElectByLogs) -> Changes:
+def elect_by_logs(state: ClusterState, command: c.ElectByLogs) -> MetadataDelta:
     """Elect the replica with the most up-to-date log in each listed partition.
 
     A partition is skipped if it has changed since the logs were compared, or too few replicas
@@ -74,11 +76,15 @@ def elect_by_logs(state: ClusterState, command: c.ElectByLogs) -> Changes:
         leader = election.choose_leader(record, electable, ends, minimum)
         if leader != election.NO_LEADER:
             changed.setdefault(name, {})[number] = election.with_leader(record, leader)
-    topics = tuple(with_partitions(state.topics[name], some) for name, some in changed.items())
-    return Changes(topics, result=sum(map(len, changed.values())))
+    topics = tuple(
+        with_partitions(state.topics[name], records) for name, records in changed.items()
+    )
+    return MetadataDelta(topics, result=sum(map(len, changed.values())))
 
 
-def _altered(state: ClusterState, command: c.AlterInSync, electable: Electable) -> PartitionRecord:
+def _apply_isr_change(
+    state: ClusterState, command: c.AlterInSync, electable: Electable
+) -> PartitionRecord:
     record = state.partition(command.topic, command.partition)
     topic = state.topics[command.topic]
     if (record.leader, record.leader_epoch) != (command.leader, command.leader_epoch):
@@ -103,21 +109,23 @@ def _altered(state: ClusterState, command: c.AlterInSync, electable: Electable) 
     for broker_id, epoch in command.members:
         if (
             broker_id not in record.in_sync
-            and not state.registered_broker(broker_id, epoch).keeps_up
+            and not state.registered_broker(broker_id, epoch).is_isr_eligible
         ):
             problem = f"broker {broker_id} is shutting down, or its storage refuses writes"
             raise RefusedError(ErrorCode.STALE_BROKER_EPOCH, problem)
     registrations = state.registrations if record.unproven else {}
     caught_up = [each for each, epoch in command.members if registrations.get(each) == epoch]
-    grown = election.with_proof(record, caught_up)
-    grown = election.with_in_sync(grown, wanted | set(record.in_sync))
-    gone = set(record.in_sync) - wanted
+    expanded = election.mark_proven(record, caught_up)
+    expanded = election.with_in_sync(expanded, wanted | set(record.in_sync))
+    removed = set(record.in_sync) - wanted
     minimum = election.min_in_sync_of(record, topic.overrides)
-    altered = election.shrink(grown, gone, minimum)
+    altered = election.shrink_isr(expanded, removed, minimum)
     altered = altered._replace(partition_epoch=record.partition_epoch + 1)
     done = reassignment.finish(altered, electable, topic.overrides)
     if done.leader in electable.able:
         return done
     # The broker led only because no other replica was in sync.
-    stuck = [each.broker_id for each in state.brokers.values() if each.read_only]
-    return election.let_go(election.keep_led(done, electable), stuck, minimum)
+    read_only = [each.broker_id for each in state.brokers.values() if each.read_only]
+    return election.remove_followers_from_isr(
+        election.ensure_leader(done, electable), read_only, minimum
+    )

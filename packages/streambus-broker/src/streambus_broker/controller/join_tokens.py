@@ -13,7 +13,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from streambus_broker.controller.records import JoinToken
-from streambus_broker.controller.state import Changes
+from streambus_broker.controller.state import MetadataDelta
 from streambus_broker.errors import RefusedError
 from streambus_protocol import ErrorCode
 
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 _TOKENS_MAX = 1_000
 
 
-def add(state: ClusterState, command: AddJoinToken) -> Changes:
+def add(state: ClusterState, command: AddJoinToken) -> MetadataDelta:
     """Add a token, and drop the expired tokens.
 
     Raises:
@@ -48,10 +48,10 @@ def add(state: ClusterState, command: AddJoinToken) -> Changes:
         raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
     keys = dict.fromkeys(command.brokers, b"")
     tokens[command.token_id] = JoinToken(command.digest, command.ends_ms, keys)
-    return Changes(join_tokens=tokens)
+    return MetadataDelta(join_tokens=tokens)
 
 
-def use(state: ClusterState, command: UseJoinToken) -> Changes:
+def use(state: ClusterState, command: UseJoinToken) -> MetadataDelta:
     """Record that a broker joins with a token, whose secret was checked.
 
     Raises:
@@ -70,4 +70,4 @@ def use(state: ClusterState, command: UseJoinToken) -> Changes:
         detail = f"broker {broker_id} has used the token already, with another key"
         raise RefusedError(ErrorCode.NOT_AUTHENTICATED, detail)
     used = token._replace(keys={**token.keys, broker_id: command.key})
-    return Changes(join_tokens={**state.join_tokens, command.token_id: used})
+    return MetadataDelta(join_tokens={**state.join_tokens, command.token_id: used})

@@ -26,7 +26,7 @@ import math
 
 DRIFT = 0.1
 """How much faster one broker's clock may run than another's, as a fraction of a lease."""
-CONTROLLER_SHARE = 0.5
+CONTROLLER_LEASE_FRACTION = 0.5
 """The length of the controller's own lease, as a fraction of the broker timeout.
 
 A new controller waits this long before it fences the previous controller.
@@ -54,11 +54,11 @@ class Lease:
         if lasts_s > 0:
             self.until_s = max(self.until_s, requested_s + lasts_s * (1 - DRIFT))
 
-    def shortened(self, now_s: float, left_s: float) -> None:
-        """Cap the lease at ``left_s`` from now, because a controller's lease is shorter."""
-        self.until_s = min(self.until_s, now_s + left_s * (1 - DRIFT))
+    def shorten(self, now_s: float, remaining_s: float) -> None:
+        """Cap the lease at ``remaining_s`` from now, because a controller's lease is shorter."""
+        self.until_s = min(self.until_s, now_s + remaining_s * (1 - DRIFT))
 
-    def ended(self) -> None:
+    def revoke(self) -> None:
         """Revoke the lease: the controller has ended this broker's registration."""
         self.until_s = NEVER_S
 
@@ -67,7 +67,7 @@ class Lease:
         return now_s < self.until_s
 
 
-class Leadership:
+class ControllerLease:
     """The controller's own lease: when a majority last confirmed its leadership.
 
     Args:
@@ -86,13 +86,13 @@ class Leadership:
 
         A new controller waits this long before it fences the previous controller.
         """
-        return self.timeout_s * CONTROLLER_SHARE
+        return self.timeout_s * CONTROLLER_LEASE_FRACTION
 
-    def confirmed(self, requested_s: float) -> None:
+    def confirm(self, requested_s: float) -> None:
         """Record a majority's response to a request sent at ``requested_s``, in this term."""
         self._confirmed_s = max(self._confirmed_s, requested_s)
 
-    def left(self) -> None:
+    def on_step_down(self) -> None:
         """Record that this broker is no longer the controller."""
         self._confirmed_s = NEVER_S
 
@@ -103,6 +103,6 @@ class Leadership:
         """
         return now_s < self._confirmed_s + self.own_lease_s
 
-    def grant_s(self, now_s: float) -> float:
+    def grant_duration_s(self, now_s: float) -> float:
         """The lease duration to grant for a keepalive that arrives now; 0 for no lease."""
         return max(0.0, self._confirmed_s + self.timeout_s - now_s)

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from streambus_broker.controller.records import PartitionRecord
 
 
-def returned(
+def apply_registration(
     record: PartitionRecord, broker_id: int, electable: Electable, *, is_short: bool, is_new: bool
 ) -> PartitionRecord:
     """Update one partition of a broker that registers again, given any data loss it reports.

@@ -31,7 +31,7 @@ STOPPED = "stopped"
 ATOMIC_LEVEL = 4
 """The minimum cluster version at both ends of an atomic link, which never splits a transaction."""
 
-OWN_SETTINGS = frozenset({"min_insync_replicas", "schema_validation"})
+LOCAL_SETTINGS = frozenset({"min_insync_replicas", "schema_validation"})
 """Topic settings that a link does not copy, because they depend on the destination cluster."""
 
 
@@ -62,7 +62,7 @@ class LinkRecord(NamedTuple):
     revision: int = 0
 
     @property
-    def copies(self) -> bool:
+    def is_mirroring(self) -> bool:
         """Whether the link reads from its source."""
         return self.state in (FOLLOWING, DRAINING)
 
@@ -72,7 +72,7 @@ class LinkRecord(NamedTuple):
         return cls._make(tuple(each) if isinstance(each, list) else each for each in row)
 
 
-class Cut(NamedTuple):
+class LinkTruncation(NamedTuple):
     """The truncation of one partition of the former source when a cluster link is reversed.
 
     Attributes:
@@ -98,7 +98,7 @@ class Cut(NamedTuple):
     common_file: str
 
 
-class Drop(NamedTuple):
+class DroppedRecords(NamedTuple):
     """The records that a forced promotion has dropped from one partition.
 
     Attributes:
@@ -120,7 +120,7 @@ class Drop(NamedTuple):
     file: str
 
     @classmethod
-    def from_row(cls, row: Sequence[Any]) -> Drop:
+    def from_row(cls, row: Sequence[Any]) -> DroppedRecords:
         """Decode the record from the list stored in the metadata."""
         raw = cls._make(row)
         return raw._replace(
@@ -128,7 +128,7 @@ class Drop(NamedTuple):
         )
 
 
-class CopyRecord(NamedTuple):
+class MirrorRecord(NamedTuple):
     """The record that marks a topic as a copy of another cluster's topic. It outlives its link.
 
     Attributes:
@@ -155,30 +155,30 @@ class CopyRecord(NamedTuple):
     state: str
     problem: str
     forks: tuple[LogEnd, ...]
-    cuts: Mapping[int, Cut]
+    cuts: Mapping[int, LinkTruncation]
     cleaned: Mapping[int, int]
-    drops: tuple[Drop, ...] = ()
-    former_drops: tuple[Drop, ...] = ()
+    drops: tuple[DroppedRecords, ...] = ()
+    former_drops: tuple[DroppedRecords, ...] = ()
 
     @property
-    def all_drops(self) -> tuple[Drop, ...]:
+    def all_drops(self) -> tuple[DroppedRecords, ...]:
         """The offset ranges that forced promotions have deleted from this topic, oldest first."""
         return (*self.former_drops, *self.drops)
 
     def row(self) -> tuple[Any, ...]:
-        """Encode the record; releases before level 4 can read it if it has no `Drop` entries."""
+        """Encode the record; releases before level 4 can read it if it has no `DroppedRecords` entries."""
         return self if self.drops or self.former_drops else self[:-2]
 
     @classmethod
-    def from_row(cls, row: Sequence[Any]) -> CopyRecord:
+    def from_row(cls, row: Sequence[Any]) -> MirrorRecord:
         """Decode the record from the list stored in the metadata."""
         raw = cls(*row)
-        cuts = {number: Cut._make(cut) for number, cut in raw.cuts.items()}
+        cuts = {number: LinkTruncation._make(cut) for number, cut in raw.cuts.items()}
         return raw._replace(
             forks=tuple(map(LogEnd._make, raw.forks)),
             cuts=cuts,
-            drops=tuple(map(Drop.from_row, raw.drops)),
-            former_drops=tuple(map(Drop.from_row, raw.former_drops)),
+            drops=tuple(map(DroppedRecords.from_row, raw.drops)),
+            former_drops=tuple(map(DroppedRecords.from_row, raw.former_drops)),
         )
 
 
@@ -204,7 +204,7 @@ class TopicCheckpoint(NamedTuple):
             return 0, ()
         return self.ends[partition], self.undecided[partition]
 
-    def stable(self, partition: int) -> int:
+    def stable_offset(self, partition: int) -> int:
         """Return a partition's last stable offset; a forced promotion keeps all earlier records."""
         end, undecided = self.of(partition)
         return undecided[0][0] if undecided else end
@@ -225,7 +225,9 @@ class Checkpoint(NamedTuple):
     topics: Mapping[str, TopicCheckpoint]
     offsets: tuple[LinkOffset, ...]
 
-    def covering(self, name: str, topic_id: bytes, copy: CopyRecord) -> TopicCheckpoint | None:
+    def rollback_target(
+        self, name: str, topic_id: bytes, copy: MirrorRecord
+    ) -> TopicCheckpoint | None:
         """Return the offsets to which a forced promotion rolls a mirrored topic back.
 
         Returns None if this checkpoint does not cover the topic.
@@ -246,7 +248,7 @@ class Checkpoint(NamedTuple):
         known = self.topics.get(name)
         if known is None or known.topic_id != topic_id:
             return 0
-        return known.stable(partition) if known.ends else None
+        return known.stable_offset(partition) if known.ends else None
 
     @classmethod
     def from_row(cls, row: Sequence[Any]) -> Checkpoint:

@@ -10,18 +10,18 @@ from streambus_broker.controller import election, topics
 from streambus_broker.controller.commands import AlterTopic, CreateTopic
 from streambus_broker.controller.link_records import (
     FOLLOWING,
+    LOCAL_SETTINGS,
     NO_CHECKPOINT,
-    OWN_SETTINGS,
     PROMOTED,
     REWINDING,
     SEALED,
     Checkpoint,
-    CopyRecord,
-    Cut,
-    Drop,
+    DroppedRecords,
     LinkRecord,
+    LinkTruncation,
+    MirrorRecord,
 )
-from streambus_broker.controller.state import Changes, with_partitions
+from streambus_broker.controller.state import MetadataDelta, with_partitions
 from streambus_broker.errors import RefusedError
 from streambus_protocol import ErrorCode, LogEnd
 
@@ -37,7 +37,7 @@ Below it, brokers must reject exactly the commands that releases without links r
 """
 
 
-def set_link(state: ClusterState, command: c.SetLink) -> Changes:
+def set_link(state: ClusterState, command: c.SetLink) -> MetadataDelta:
     """Create, change or delete a link. The copies of a deleted link stay read-only.
 
     Raises:
@@ -53,10 +53,10 @@ def set_link(state: ClusterState, command: c.SetLink) -> Changes:
         checkpoints.pop(command.link, None)
     elif command.atomic:
         checkpoints[command.link] = NO_CHECKPOINT
-    return Changes(links=links, checkpoints=checkpoints)
+    return MetadataDelta(links=links, checkpoints=checkpoints)
 
 
-def set_checkpoint(state: ClusterState, command: c.SetCheckpoint) -> Changes:
+def set_checkpoint(state: ClusterState, command: c.SetCheckpoint) -> MetadataDelta:
     """Replace the checkpoint of an atomic link.
 
     Raises:
@@ -65,12 +65,12 @@ def set_checkpoint(state: ClusterState, command: c.SetCheckpoint) -> Changes:
     _check_revision(state, command)
     stored = state.checkpoints.get(command.link)
     if stored is None or command.number != stored.number + 1:
-        raise _outdated(command)
+        raise _stale_command_error(command)
     row = command.number, command.time_ms, command.topics, command.offsets
-    return Changes(checkpoints={**state.checkpoints, command.link: Checkpoint.from_row(row)})
+    return MetadataDelta(checkpoints={**state.checkpoints, command.link: Checkpoint.from_row(row)})
 
 
-def copy_topic(state: ClusterState, command: c.CopyTopic) -> Changes:
+def copy_topic(state: ClusterState, command: c.CopyTopic) -> MetadataDelta:
     """Create or update the copy of a linked topic, or start rewinding a former source topic.
 
     Raises:
@@ -80,13 +80,13 @@ def copy_topic(state: ClusterState, command: c.CopyTopic) -> Changes:
     name, count, limit = command.topic, command.partitions, command.partitions_max
     settings = {**command.settings, "importing": True}
     forks = tuple(map(LogEnd._make, command.forks))
-    copy = CopyRecord(
+    copy = MirrorRecord(
         command.link, command.source_id, command.generation, FOLLOWING, "", (), {}, {}
     )
     known = state.topics.get(name)
     if known is None:
         if not command.replication_factor:
-            raise _outdated(command)
+            raise _stale_command_error(command)
         factor = command.replication_factor
         changes = topics.create(
             state, CreateTopic(name, command.topic_id, count, factor, settings, limit)
@@ -99,12 +99,12 @@ def copy_topic(state: ClusterState, command: c.CopyTopic) -> Changes:
             former = known.copy.all_drops if known.copy else ()
             copy = copy._replace(state=REWINDING, forks=forks, former_drops=former)
         else:
-            raise _outdated(command)
+            raise _stale_command_error(command)
         changes = topics.alter(state, AlterTopic(name, count, settings, ("imported_from",), limit))
     return changes._replace(topics=(replace(changes.topics[0], copy=copy),))
 
 
-def change_copy(state: ClusterState, command: c.ChangeCopy) -> Changes:
+def change_copy(state: ClusterState, command: c.ChangeCopy) -> MetadataDelta:
     """Change the state of a copied topic; a promotion opens the topic to producers.
 
     Raises:
@@ -113,14 +113,16 @@ def change_copy(state: ClusterState, command: c.ChangeCopy) -> Changes:
     topic, copy = _copy_of(state, command, command.before)
     if command.after == PROMOTED:
         forks = tuple(map(LogEnd._make, command.forks))
-        return Changes((_promoted(topic, copy, forks),))
+        return MetadataDelta((_promote(topic, copy, forks),))
     cleaned = {**dict(command.cleaned), **copy.cleaned}
     copy = copy._replace(state=command.after, problem=command.problem, cleaned=cleaned)
     warning = f"link {command.link!r} has stopped copying {topic.name!r}: {command.problem}"
-    return Changes((replace(topic, copy=copy),), warnings=(warning,) if command.problem else ())
+    return MetadataDelta(
+        (replace(topic, copy=copy),), warnings=(warning,) if command.problem else ()
+    )
 
 
-def cut_copy(state: ClusterState, command: c.CutCopy) -> Changes:
+def truncate_copy(state: ClusterState, command: c.CutCopy) -> MetadataDelta:
     """Discard a partition's tail, and start a leader epoch for the records that replace it.
 
     Raises:
@@ -128,15 +130,15 @@ def cut_copy(state: ClusterState, command: c.CutCopy) -> Changes:
             discarded records were saved.
     """
     topic, copy = _copy_of(state, command, REWINDING)
-    number, cut = command.partition, Cut._make(command.cut)
+    number, cut = command.partition, LinkTruncation._make(command.cut)
     record = election.with_leader(topic.partitions[number], topic.partitions[number].leader)
     if number in copy.cuts or cut.first_epoch != record.leader_epoch:
-        raise _outdated(command)
+        raise _stale_command_error(command)
     copy = copy._replace(cuts={**copy.cuts, number: cut})
-    return Changes((replace(with_partitions(topic, {number: record}), copy=copy),))
+    return MetadataDelta((replace(with_partitions(topic, {number: record}), copy=copy),))
 
 
-def drop_records(state: ClusterState, command: c.DropRecords) -> Changes:
+def drop_records(state: ClusterState, command: c.DropRecords) -> MetadataDelta:
     """Discard offset ranges from a linked partition after copying has stopped.
 
     A new leader epoch fences the replicas that still have the discarded records.
@@ -145,7 +147,7 @@ def drop_records(state: ClusterState, command: c.DropRecords) -> Changes:
         RefusedError: The ranges are invalid, or the link or the partition's leader has changed.
     """
     _check_revision(state, command)
-    topic, drop = state.topic(command.topic), Drop.from_row(command.drop)
+    topic, drop = state.topic(command.topic), DroppedRecords.from_row(command.drop)
     bounds = [0, *(offset for each in drop.ranges for offset in each)]
     if bounds != sorted(bounds) or any(start == stop for start, stop in drop.ranges):
         raise RefusedError(ErrorCode.INVALID_REQUEST, "the ranges to drop do not ascend")
@@ -153,14 +155,14 @@ def drop_records(state: ClusterState, command: c.DropRecords) -> Changes:
     record = election.with_leader(record, record.leader)
     copy, link = topic.read_only_copy, state.links.get(command.link)
     if copy is None or link is None or link.state != SEALED:
-        raise _outdated(command)
+        raise _stale_command_error(command)
     if topic.topic_id != command.topic_id or drop.first_epoch != record.leader_epoch:
-        raise _outdated(command)
+        raise _stale_command_error(command)
     copy = copy._replace(drops=(*copy.drops, drop))
-    return Changes((replace(with_partitions(topic, {drop.partition: record}), copy=copy),))
+    return MetadataDelta((replace(with_partitions(topic, {drop.partition: record}), copy=copy),))
 
 
-def alter_topic(state: ClusterState, command: AlterTopic) -> Changes:
+def alter_topic(state: ClusterState, command: AlterTopic) -> MetadataDelta:
     """Alter a topic at a client's request.
 
     A read-only copy can be changed only by its link. If the link was deleted, a client may make the
@@ -180,10 +182,10 @@ def alter_topic(state: ClusterState, command: AlterTopic) -> Changes:
         return changes
     if copy.link not in state.links:
         opened = not after.overrides.get("importing")
-        return changes._replace(topics=(_promoted(after, copy, ()),)) if opened else changes
+        return changes._replace(topics=(_promote(after, copy, ()),)) if opened else changes
     grows = len(after.partitions) != len(before.partitions)
-    if grows or not OWN_SETTINGS.issuperset((*command.overrides, *command.reset)):
-        refuse_copy(state, command.name)
+    if grows or not LOCAL_SETTINGS.issuperset((*command.overrides, *command.reset)):
+        check_not_mirror(state, command.name)
     return changes
 
 
@@ -193,7 +195,7 @@ def _moved_to(topic: TopicRecord) -> str:
     return str(origin).partition(MOVED_TO)[2]
 
 
-def refuse_copy(state: ClusterState, name: str) -> None:
+def check_not_mirror(state: ClusterState, name: str) -> None:
     """Reject a client's change to a topic that is a read-only copy made by a cluster link.
 
     Raises:
@@ -212,7 +214,7 @@ def refuse_copy(state: ClusterState, name: str) -> None:
         )
 
 
-def _promoted(topic: TopicRecord, copy: CopyRecord, forks: tuple[LogEnd, ...]) -> TopicRecord:
+def _promote(topic: TopicRecord, copy: MirrorRecord, forks: tuple[LogEnd, ...]) -> TopicRecord:
     lacking = [
         cut.common_file
         for number, cut in copy.cuts.items()
@@ -234,20 +236,20 @@ def _promoted(topic: TopicRecord, copy: CopyRecord, forks: tuple[LogEnd, ...]) -
 
 def _copy_of(
     state: ClusterState, command: c.ChangeCopy | c.CutCopy, expected: str
-) -> tuple[TopicRecord, CopyRecord]:
+) -> tuple[TopicRecord, MirrorRecord]:
     _check_revision(state, command)
     topic = state.topic(command.topic)
     if topic.topic_id != command.topic_id or topic.copy is None or topic.copy.state != expected:
-        raise _outdated(command)
+        raise _stale_command_error(command)
     return topic, topic.copy
 
 
 def _check_revision(state: ClusterState, command: c.LinkCommand) -> None:
     link = state.links.get(command.link)
     if command.revision != (0 if link is None else link.revision):
-        raise _outdated(command)
+        raise _stale_command_error(command)
 
 
-def _outdated(command: c.LinkCommand) -> RefusedError:
+def _stale_command_error(command: c.LinkCommand) -> RefusedError:
     detail = f"link {command.link!r} or one of its topics has changed meanwhile; try again"
     return RefusedError(ErrorCode.OFFSET_NOT_AVAILABLE, detail)

@@ -39,7 +39,7 @@ class Load:
         return self.broker_id if self.rack is None else self.rack
 
 
-def measure(
+def compute_loads(
     brokers: Iterable[tuple[int, str | None, bool]], assignments: Iterable[Sequence[int]]
 ) -> list[Load]:
     """Count each broker's replicas and preferred leaderships.
@@ -56,21 +56,23 @@ def measure(
 
 def _add(loads: dict[int, Load], assignments: Iterable[Sequence[int]]) -> None:
     for replicas, count in Counter(map(tuple, assignments)).items():
-        for place, broker_id in enumerate(replicas):
+        for position, broker_id in enumerate(replicas):
             load = loads.get(broker_id)
             if load is not None:
                 load.replicas += count
-                load.leaders += 0 if place else count
+                load.leaders += 0 if position else count
 
 
-def place(count: int, factor: int, loads: Sequence[Load], turn: int = 0) -> list[tuple[int, ...]]:
+def place_partitions(
+    count: int, factor: int, loads: Sequence[Load], rotation: int = 0
+) -> list[tuple[int, ...]]:
     """Choose the replicas of new partitions, and add them to ``loads``.
 
     Args:
         count: How many partitions.
         factor: The replication factor, from 1 to the number of brokers.
         loads: The brokers to choose from.
-        turn: The starting point of the rotation that breaks ties.
+        rotation: The starting point of the rotation that breaks ties.
     """
     placed: list[tuple[int, ...]] = []
     # Choices depend only on the differences between loads. Once these recur, so do the choices.
@@ -83,16 +85,16 @@ def place(count: int, factor: int, loads: Sequence[Load], turn: int = 0) -> list
                 rest = list(islice(cycle(placed[first:]), count - index))
                 _add({each.broker_id: each for each in loads}, rest)
                 return placed + rest
-        placed.append(extend((), factor, loads, turn + index))
+        placed.append(add_replicas((), factor, loads, rotation + index))
     return placed
 
 
-def extend(
-    replicas: tuple[int, ...], factor: int, loads: Sequence[Load], turn: int = 0
+def add_replicas(
+    replicas: tuple[int, ...], factor: int, loads: Sequence[Load], rotation: int = 0
 ) -> tuple[int, ...]:
     """Add replicas up to ``factor``; existing replicas stay."""
     by_id = {load.broker_id: load for load in loads}
-    sites = {by_id[each].site for each in replicas if each in by_id}
+    domains = {by_id[each].site for each in replicas if each in by_id}
     chosen = list(replicas)
     ranks = {load.broker_id: rank for rank, load in enumerate(loads)}
     size = len(loads)
@@ -103,20 +105,20 @@ def extend(
             free,
             key=lambda one: (
                 not one.able,
-                one.site in sites,
+                one.site in domains,
                 one.leaders if first else one.replicas,
                 one.replicas,
-                (ranks[one.broker_id] - turn - len(chosen)) % size,
+                (ranks[one.broker_id] - rotation - len(chosen)) % size,
             ),
         )
         load.leaders += first
         load.replicas += 1
-        sites.add(load.site)
+        domains.add(load.site)
         chosen.append(load.broker_id)
     return tuple(chosen)
 
 
-def reduce(
+def trim_replicas(
     replicas: tuple[int, ...],
     factor: int,
     leader: int,

@@ -10,8 +10,8 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from streambus_broker.config.table import INT64_MAX, parse_setting, setting, settings_of
-from streambus_broker.controller.grants import ADMIN, ROLE, is_holder
-from streambus_broker.controller.state import Changes
+from streambus_broker.controller.grants import ADMIN, ROLE, is_valid_grantee
+from streambus_broker.controller.state import MetadataDelta
 from streambus_broker.errors import RefusedError, SettingError
 from streambus_protocol import ErrorCode
 
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
     Quotas = Mapping[str, Mapping[str, int]]
 
-EVERYBODY = "*"
+DEFAULT_ENTITY = "*"
 """The name under which the default quota is stored.
 
 The default applies to users without a user or role quota, except ``admin``.
@@ -67,37 +67,37 @@ def parse_quota(values: Mapping[str, str | None]) -> tuple[tuple[str, int | None
         raise RefusedError(ErrorCode.INVALID_CONFIG, str(problem)) from problem
 
 
-def alter(state: ClusterState, command: AlterQuota) -> Changes:
+def alter(state: ClusterState, command: AlterQuota) -> MetadataDelta:
     """Change the quota of a user or a role, or the default quota.
 
     Raises:
         RefusedError: The holder's name is invalid.
     """
     holder = command.holder
-    if holder != EVERYBODY and not is_holder(holder):
+    if holder != DEFAULT_ENTITY and not is_valid_grantee(holder):
         raise RefusedError(ErrorCode.INVALID_REQUEST, f"{holder!r:.300} is not a valid user name")
-    held = {**state.quotas.get(holder, {})}
+    limits = {**state.quotas.get(holder, {})}
     for key, value in command.limits:
-        held.pop(key, None)
+        limits.pop(key, None)
         if value is not None:
-            held[key] = value
+            limits[key] = value
     quotas = {name: each for name, each in state.quotas.items() if name != holder}
-    return Changes(quotas=quotas | {holder: held} if held else quotas)
+    return MetadataDelta(quotas=quotas | {holder: limits} if limits else quotas)
 
 
-def quota_of(quotas: Quotas, grants: Grants, user: str) -> dict[str, int]:
+def effective_quota(quotas: Quotas, grants: Grants, user: str) -> dict[str, int]:
     """A user's effective limits: its own, else the highest of its roles, else the default."""
     roles = [grant.right for grant in grants.get(user, ()) if grant.right.startswith(ROLE)]
     found: dict[str, int] = {}
     for key in settings_of(Quota):
         own = quotas.get(user, {}).get(key)
-        theirs = [quotas[role][key] for role in roles if key in quotas.get(role, {})]
+        role_limits = [quotas[role][key] for role in roles if key in quotas.get(role, {})]
         if own is not None:
             limit = own
-        elif theirs:
-            limit = NO_LIMIT if NO_LIMIT in theirs else max(theirs)
+        elif role_limits:
+            limit = NO_LIMIT if NO_LIMIT in role_limits else max(role_limits)
         else:
-            limit = NO_LIMIT if user == ADMIN else quotas.get(EVERYBODY, {}).get(key, NO_LIMIT)
+            limit = NO_LIMIT if user == ADMIN else quotas.get(DEFAULT_ENTITY, {}).get(key, NO_LIMIT)
         if limit != NO_LIMIT:
             found[key] = limit
     return found

@@ -59,7 +59,7 @@ def begin(
     Raises:
         RefusedError: The move would leave too few in-sync replicas, or too few live replicas.
     """
-    old = settled(record)
+    old = original_replicas(record)
     adding = tuple(each for each in target if each not in old)
     removing = tuple(each for each in old if each not in target)
     moved = record._replace(
@@ -69,10 +69,10 @@ def begin(
         partition_epoch=record.partition_epoch + 1,
     )
     moved = election.with_in_sync(moved, record.in_sync)
-    _check_left(record, moved, overrides)
-    moved = finish(election.keep_led(moved, electable), electable, overrides)
+    _check_min_isr(record, moved, overrides)
+    moved = finish(election.ensure_leader(moved, electable), electable, overrides)
     live = electable.live
-    _check_left(_only(record, live), _only(moved, live), overrides)
+    _check_min_isr(_with_live_isr(record, live), _with_live_isr(moved, live), overrides)
     return moved
 
 
@@ -84,48 +84,48 @@ def cancel(record: PartitionRecord, electable: Electable, overrides: Overrides) 
     """
     if not record.adding and not record.removing:
         raise RefusedError(ErrorCode.NO_REASSIGNMENT, "no reassignment is in progress")
-    back = record._replace(
-        replicas=settled(record),
+    reverted = record._replace(
+        replicas=original_replicas(record),
         adding=(),
         removing=(),
         partition_epoch=record.partition_epoch + 1,
     )
-    back = election.with_in_sync(back, record.in_sync)
-    _check_left(record, back, overrides)
-    return election.keep_led(back, electable)
+    reverted = election.with_in_sync(reverted, record.in_sync)
+    _check_min_isr(record, reverted, overrides)
+    return election.ensure_leader(reverted, electable)
 
 
 def finish(record: PartitionRecord, electable: Electable, overrides: Overrides) -> PartitionRecord:
     """Complete a reassignment if every added replica is in sync; else leave it alone."""
     if not (record.adding or record.removing) or not set(record.adding) <= set(record.in_sync):
         return record
-    stay = target_of(record)
+    remaining = target_replicas(record)
     done = record._replace(
-        replicas=stay,
+        replicas=remaining,
         adding=(),
         removing=(),
         partition_epoch=record.partition_epoch + 1,
     )
     done = election.with_in_sync(done, record.in_sync)
-    if _missing(record, done, overrides) or not done.in_sync:
+    if _isr_shortfall(record, done, overrides) or not done.in_sync:
         return record  # too few of the remaining replicas are in sync
-    return election.keep_led(done, electable)
+    return election.ensure_leader(done, electable)
 
 
-def _only(record: PartitionRecord, live: Collection[int]) -> PartitionRecord:
+def _with_live_isr(record: PartitionRecord, live: Collection[int]) -> PartitionRecord:
     """Return the partition's record with dead replicas removed from the ISR."""
     return election.with_in_sync(record, [each for each in record.in_sync if each in live])
 
 
-def _missing(before: PartitionRecord, after: PartitionRecord, overrides: Overrides) -> int:
+def _isr_shortfall(before: PartitionRecord, after: PartitionRecord, overrides: Overrides) -> int:
     """The number of additional in-sync replicas needed before a reassignment step is safe."""
     need = min(election.min_in_sync_of(after, overrides), len(before.in_sync))
     left = after.proven if len(after.in_sync) < len(before.in_sync) else after.in_sync
     return max(0, need - len(left))
 
 
-def _check_left(before: PartitionRecord, after: PartitionRecord, overrides: Overrides) -> None:
-    if _missing(before, after, overrides):
+def _check_min_isr(before: PartitionRecord, after: PartitionRecord, overrides: Overrides) -> None:
+    if _isr_shortfall(before, after, overrides):
         raise RefusedError(
             ErrorCode.NOT_ENOUGH_REPLICAS,
             f"of replicas {list(after.replicas)} only {list(after.proven)} are in sync: wait until"
@@ -133,11 +133,11 @@ def _check_left(before: PartitionRecord, after: PartitionRecord, overrides: Over
         )
 
 
-def target_of(record: PartitionRecord) -> tuple[int, ...]:
+def target_replicas(record: PartitionRecord) -> tuple[int, ...]:
     """The replicas that the partition will have when its reassignment completes."""
     return tuple(each for each in record.replicas if each not in record.removing)
 
 
-def settled(record: PartitionRecord) -> tuple[int, ...]:
+def original_replicas(record: PartitionRecord) -> tuple[int, ...]:
     """The replicas that the partition had before its current reassignment began."""
     return tuple(each for each in record.replicas if each not in record.adding)

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Self
 
 import msgpack
 
-from streambus_broker.controller.link_records import PROMOTED, CopyRecord
+from streambus_broker.controller.link_records import PROMOTED, MirrorRecord
 from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
@@ -73,7 +73,7 @@ class TopicRecord:
     topic_id: bytes
     partitions: tuple[PartitionRecord, ...]
     overrides: dict[str, int | bool | str] = field(default_factory=dict)
-    copy: CopyRecord | None = None
+    copy: MirrorRecord | None = None
     grows: bool = False
 
     @property
@@ -83,7 +83,7 @@ class TopicRecord:
         return len(first.replicas) - len(first.removing)
 
     @property
-    def read_only_copy(self) -> CopyRecord | None:
+    def read_only_copy(self) -> MirrorRecord | None:
         """The topic's `copy` record if it is a read-only copy of a linked topic; else None."""
         return None if self.copy is None or self.copy.state == PROMOTED else self.copy
 
@@ -105,7 +105,7 @@ class TopicRecord:
         try:
             row = msgpack.unpackb(data, strict_map_key=False)
             name, topic_id, partitions, overrides = row[:4]
-            copy = CopyRecord.from_row(row[4]) if len(row) > 4 and row[4] else None
+            copy = MirrorRecord.from_row(row[4]) if len(row) > 4 and row[4] else None
             grows = len(row) > 5 and bool(row[5])
             return cls(name, topic_id, tuple(map(_partition, partitions)), overrides, copy, grows)
         except (TypeError, ValueError, msgpack.UnpackException) as exc:
@@ -133,7 +133,7 @@ class ClusterRecord(NamedTuple):
     epochs_from: int = 0
     skipped_ids: tuple[tuple[int, int], ...] = ()
 
-    def gave_out(self, partition_id: int) -> bool:
+    def has_allocated(self, partition_id: int) -> bool:
         """Whether this metadata has ever had a partition of this id."""
         return partition_id < self.next_partition_id and not self.has_skipped(partition_id)
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.controller import cluster_version, election, level_2
 from streambus_broker.controller.brokers import NO_BROKER, BrokerRecord
-from streambus_broker.controller.state import Changes
+from streambus_broker.controller.state import MetadataDelta
 from streambus_broker.controller.truncations import with_truncations
 from streambus_broker.errors import RefusedError
 from streambus_protocol import ErrorCode
@@ -19,10 +19,10 @@ from streambus_protocol import ErrorCode
 if TYPE_CHECKING:
     from streambus_broker.controller import commands as c
     from streambus_broker.controller.records import PartitionRecord
-    from streambus_broker.controller.state import ClusterState, Placed
+    from streambus_broker.controller.state import ClusterState, PartitionRef
 
 
-def register(state: ClusterState, index: int, command: c.RegisterBroker) -> Changes:
+def register(state: ClusterState, index: int, command: c.RegisterBroker) -> MetadataDelta:
     """Register a broker, and start its new broker epoch.
 
     Raises:
@@ -36,7 +36,7 @@ def register(state: ClusterState, index: int, command: c.RegisterBroker) -> Chan
             " data directory and start it with --join, under this node id or another one",
         )
     if known is not None and not command.alone:
-        _check_single(known, command)
+        _check_duplicate_id(known, command)
     _check_levels(state, command)
     cluster_version.check_broker(state, command)
     lost_disk = known is not None and known.storage_id != command.storage_id
@@ -61,7 +61,7 @@ def register(state: ClusterState, index: int, command: c.RegisterBroker) -> Chan
     electable, short_logs = state.electable(broker), set(command.short_logs)
     is_proven = known is None or known.incarnation in (command.incarnation, command.stopped_cleanly)
 
-    def change(placed: Placed) -> PartitionRecord:
+    def change(placed: PartitionRef) -> PartitionRecord:
         record = placed.record
         if broker.broker_id not in record.replicas:
             return record
@@ -69,18 +69,18 @@ def register(state: ClusterState, index: int, command: c.RegisterBroker) -> Chan
             record = election.with_in_sync(record, set(record.in_sync) - {broker.broker_id})
         if state.cluster.level < election.PROOF_LEVEL:
             is_short = record.partition_id in short_logs
-            record = level_2.returned(
+            record = level_2.apply_registration(
                 record, broker.broker_id, electable, is_short=is_short, is_new=lost_disk
             )
         elif not is_proven:
-            record = election.without_proof(record, broker.broker_id)
+            record = election.mark_unproven(record, broker.broker_id)
         if record.leader == broker.broker_id:
             # The broker lost its unsynced records. A new epoch keeps other replicas from trusting
             # its old log.
             return election.with_leader(record, election.choose_leader(record, electable))
-        return election.keep_led(record, electable)
+        return election.ensure_leader(record, electable)
 
-    topics = state.each_partition(change)
+    topics = state.map_partitions(change)
     warnings: tuple[str, ...] = ()
     if lost_records:
         what = "another" if lost_disk else "an older copy of its"
@@ -102,7 +102,7 @@ def register(state: ClusterState, index: int, command: c.RegisterBroker) -> Chan
         )
     ends = dict(command.repaired_ends)
     lost = with_truncations(state.truncations, state.topics.values(), ends) if ends else None
-    return Changes(
+    return MetadataDelta(
         topics,
         cluster=cluster,
         truncations=lost,
@@ -113,17 +113,17 @@ def register(state: ClusterState, index: int, command: c.RegisterBroker) -> Chan
     )
 
 
-def note_stamp(state: ClusterState, command: c.NoteStamp) -> Changes:
+def record_generation(state: ClusterState, command: c.NoteStamp) -> MetadataDelta:
     """Record a data directory's generation number (stamp), which detects outdated copies.
 
     Raises:
         RefusedError: The broker's registration has ended.
     """
     broker = state.registered_broker(command.broker_id, command.epoch)
-    return Changes(stamps=state.stamps | {broker.broker_id: command.stamp})
+    return MetadataDelta(stamps=state.stamps | {broker.broker_id: command.stamp})
 
 
-def _check_single(known: BrokerRecord, command: c.RegisterBroker) -> None:
+def _check_duplicate_id(known: BrokerRecord, command: c.RegisterBroker) -> None:
     """Refuse a broker whose node id belongs to another live broker.
 
     A broker that was killed and started again is admitted at once: it has the same directory and
@@ -156,42 +156,42 @@ def _check_levels(state: ClusterState, command: c.RegisterBroker) -> None:
             )
 
 
-def fence(state: ClusterState, command: c.FenceBroker) -> Changes:
+def fence(state: ClusterState, command: c.FenceBroker) -> MetadataDelta:
     """End a broker's registration.
 
     Raises:
         RefusedError: The registration has already ended.
     """
     broker = state.registered_broker(command.broker_id, command.epoch)
-    return _without(state, broker._replace(fenced=True))
+    return _deactivate(state, broker._replace(fenced=True))
 
 
-def leave(state: ClusterState, command: c.LeaveBroker) -> Changes:
+def leave(state: ClusterState, command: c.LeaveBroker) -> MetadataDelta:
     """Transfer a broker's leaderships before it shuts down.
 
     Raises:
         RefusedError: Its registration has ended.
     """
     broker = state.registered_broker(command.broker_id, command.epoch)
-    return _without(state, broker._replace(leaving=True))
+    return _deactivate(state, broker._replace(leaving=True))
 
 
-def _without(state: ClusterState, broker: BrokerRecord) -> Changes:
+def _deactivate(state: ClusterState, broker: BrokerRecord) -> MetadataDelta:
     """Move leadership away from a broker, and take it out of the in-sync sets."""
     electable = state.electable(broker)
 
-    def change(placed: Placed) -> PartitionRecord:
+    def change(placed: PartitionRef) -> PartitionRecord:
         record = placed.record
         if broker.broker_id not in record.replicas:
             return record
         minimum = election.min_in_sync_of(record, placed.topic.overrides)
-        led = election.keep_led(record, electable)
-        return election.shrink(led, {broker.broker_id}, minimum)
+        led = election.ensure_leader(record, electable)
+        return election.shrink_isr(led, {broker.broker_id}, minimum)
 
-    return Changes(state.each_partition(change), brokers=(broker,))
+    return MetadataDelta(state.map_partitions(change), brokers=(broker,))
 
 
-def maintain(state: ClusterState, command: c.SetMaintenance) -> Changes:
+def set_maintenance(state: ClusterState, command: c.SetMaintenance) -> MetadataDelta:
     """Set or clear maintenance mode, which keeps leadership and new replicas off a broker.
 
     Raises:
@@ -200,13 +200,13 @@ def maintain(state: ClusterState, command: c.SetMaintenance) -> Changes:
     broker = state.broker(command.broker_id)._replace(maintenance=command.on)
     electable = state.electable(broker)
 
-    def change(placed: Placed) -> PartitionRecord:
-        return election.keep_led(placed.record, electable)
+    def change(placed: PartitionRef) -> PartitionRecord:
+        return election.ensure_leader(placed.record, electable)
 
-    return Changes(state.each_partition(change), brokers=(broker,))
+    return MetadataDelta(state.map_partitions(change), brokers=(broker,))
 
 
-def set_read_only(state: ClusterState, command: c.SetReadOnly) -> Changes:
+def set_read_only(state: ClusterState, command: c.SetReadOnly) -> MetadataDelta:
     """Mark a broker read-only and move its leaderships where possible; or clear the mark.
 
     The broker leaves the ISRs at once, as far as min_insync_replicas allows, so that new writes do
@@ -219,20 +219,20 @@ def set_read_only(state: ClusterState, command: c.SetReadOnly) -> Changes:
     broker = known._replace(read_only=command.on)
     electable = state.electable(broker)
 
-    def change(placed: Placed) -> PartitionRecord:
+    def change(placed: PartitionRef) -> PartitionRecord:
         record = placed.record
         if broker.broker_id not in record.replicas:
             return record
-        led = election.keep_led(record, electable)
+        led = election.ensure_leader(record, electable)
         if not broker.read_only:
             return led
         minimum = election.min_in_sync_of(record, placed.topic.overrides)
-        return election.let_go(led, {broker.broker_id}, minimum)
+        return election.remove_followers_from_isr(led, {broker.broker_id}, minimum)
 
-    return Changes(state.each_partition(change), brokers=(broker,))
+    return MetadataDelta(state.map_partitions(change), brokers=(broker,))
 
 
-def remove(state: ClusterState, command: c.RemoveBroker) -> Changes:
+def remove(state: ClusterState, command: c.RemoveBroker) -> MetadataDelta:
     """Remove a broker that holds no replicas.
 
     Raises:
@@ -252,4 +252,4 @@ def remove(state: ClusterState, command: c.RemoveBroker) -> Changes:
             f"{', ...' if len(held) > 5 else ''}); move them away first"
             f" (`streambus cluster replace {broker.broker_id} NEW` does both)",
         )
-    return Changes(removed=(broker.broker_id,))
+    return MetadataDelta(removed=(broker.broker_id,))

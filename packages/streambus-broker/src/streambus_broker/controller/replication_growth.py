@@ -37,7 +37,7 @@ def will_grow(state: ClusterState) -> bool:
     return is_supported and len(state.brokers) < _VOTERS_MIN
 
 
-def more_replicas(
+def plan_factor_increases(
     state: ClusterState, voters: Iterable[int], default_factor: int
 ) -> list[SetReplicationFactor]:
     """Return the commands that raise replication factors after the cluster has grown.
@@ -65,7 +65,8 @@ def check_factor(
     """Reject a replication factor for the coordination log that is too low.
 
     Raises:
-        RefusedError: The controller would automatically raise ``wanted`` again (`more_replicas`).
+        RefusedError: The controller would automatically raise ``wanted`` again
+            (`plan_factor_increases`).
     """
     factor = _factor_min(state, voters, default_factor)
     if 1 <= wanted < factor:
@@ -78,5 +79,5 @@ def check_factor(
 
 
 def _factor_min(state: ClusterState, voters: Iterable[int], default_factor: int) -> int:
-    alive = sum(each in state.able for each in voters)
+    alive = sum(each in state.eligible_brokers for each in voters)
     return min(default_factor, alive) if alive >= _VOTERS_MIN else 1

@@ -121,8 +121,8 @@ class Schemas:
         records: Every schema, by id.
         ids: Maps each schema digest to the first id registered for it. Equal schemas can have
             several ids after an import, or if they refer to different subjects.
-        uses: For each schema id, the subjects that have the schema as a version, including
-            soft-deleted versions.
+        subjects_by_id: For each schema id, the subjects that have the schema as a version,
+            including soft-deleted versions.
         size_bytes: The total size of all schemas, with their references and client metadata
             (`SchemaRecord.more`).
     """
@@ -135,7 +135,7 @@ class Schemas:
         self.subjects: dict[str, SubjectRecord] = {}
         self.records: dict[int, SchemaRecord] = {}
         self.ids: dict[bytes, int] = {}
-        self.uses: dict[int, set[str]] = {}
+        self.subjects_by_id: dict[int, set[str]] = {}
         self.size_bytes = 0
 
     def put(self, record: SchemaRecord) -> None:
@@ -151,11 +151,11 @@ class Schemas:
         """Add or change a subject; None removes it."""
         before = self.subjects.pop(name, None)
         for each in before.versions if before else ():
-            self.uses.get(each.schema_id, set()).discard(name)
+            self.subjects_by_id.get(each.schema_id, set()).discard(name)
         if subject is not None:
             self.subjects[name] = subject
             for each in subject.versions:
-                self.uses.setdefault(each.schema_id, set()).add(name)
+                self.subjects_by_id.setdefault(each.schema_id, set()).add(name)
 
     def adopt(self, change: ChangeSchemas) -> None:
         """Apply a validated change."""
@@ -164,9 +164,9 @@ class Schemas:
         self.compatibility = change.compatibility or self.compatibility
         self.mode = change.mode or self.mode
         for row in change.records:
-            self.put(record_from(row))
+            self.put(schema_from_row(row))
         for name, subject in change.subjects.items():
-            self.put_subject(name, None if subject is None else subject_from(subject))
+            self.put_subject(name, None if subject is None else subject_from_row(subject))
 
     def row(self) -> list[object]:
         """The stored form, as a list for msgpack."""
@@ -176,16 +176,23 @@ class Schemas:
     @classmethod
     def from_row(cls, row: Sequence[Any]) -> Schemas:
         """Decode the output of `row`."""
-        made = cls()
-        made.revision, made.next_id, made.compatibility, made.mode, records, subjects = row[:6]
+        schemas = cls()
+        (
+            schemas.revision,
+            schemas.next_id,
+            schemas.compatibility,
+            schemas.mode,
+            records,
+            subjects,
+        ) = row[:6]
         for each in records:
-            made.put(record_from(each))
+            schemas.put(schema_from_row(each))
         for name, subject in subjects.items():
-            made.put_subject(name, subject_from(subject))
-        return made
+            schemas.put_subject(name, subject_from_row(subject))
+        return schemas
 
 
-def record_from(row: Sequence[Any]) -> SchemaRecord:
+def schema_from_row(row: Sequence[Any]) -> SchemaRecord:
     """Read a schema's record; fields that a later release has added are ignored."""
     schema_id, kind, digest, text, references, more = row[:6]
     return SchemaRecord(
@@ -193,7 +200,7 @@ def record_from(row: Sequence[Any]) -> SchemaRecord:
     )
 
 
-def subject_from(row: Sequence[Any]) -> SubjectRecord:
+def subject_from_row(row: Sequence[Any]) -> SubjectRecord:
     """Read a subject's record; fields that a later release has added are ignored."""
     versions, next_version, compatibility, mode = row[:4]
     return SubjectRecord(

@@ -5,11 +5,11 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from streambus_broker.controller.acls import WILDCARD, Acl, Acls
-from streambus_broker.controller.grants import Grant, altered
-from streambus_broker.controller.state import Changes
+from streambus_broker.controller.grants import Grant, apply_grant_changes
+from streambus_broker.controller.state import MetadataDelta
 from streambus_broker.controller.users import Users, as_set_password
 from streambus_broker.errors import RefusedError
-from streambus_broker.security.principal import is_name
+from streambus_broker.security.principal import is_valid_user_name
 from streambus_protocol import ErrorCode
 from streambus_protocol.sasl import (
     ITERATIONS_MAX,
@@ -34,41 +34,43 @@ _KEY_BYTES = {SCRAM_SHA_256: 32, SCRAM_SHA_512: 64}
 _SALT_BYTES_MIN = 8
 
 
-def alter_grants(state: ClusterState, command: AlterGrants) -> Changes:
+def alter_grants(state: ClusterState, command: AlterGrants) -> MetadataDelta:
     """Atomically add and remove grants of a user or a role.
 
     Raises:
         RefusedError: The name is invalid, or a grant to remove or a role to add does not exist.
     """
-    return Changes(grants=altered(state.grants, command.user, command.add, command.remove))
+    return MetadataDelta(
+        grants=apply_grant_changes(state.grants, command.user, command.add, command.remove)
+    )
 
 
-def alter_acls(state: ClusterState, command: AlterAcls) -> Changes:
+def alter_acls(state: ClusterState, command: AlterAcls) -> MetadataDelta:
     """Apply all changes of a request at once. Removing a missing ACL or grant changes nothing."""
     acls = set(state.acls).difference(map(Acl._make, command.remove))
     acls.update(map(Acl._make, command.add))
     grants = dict(state.grants)
     for holder, *fields in command.remove_grants:
         if Grant(*fields) in grants.get(holder, ()):
-            grants = altered(grants, holder, (), (tuple(fields),))
-    return Changes(grants=grants, acls=Acls(acls))
+            grants = apply_grant_changes(grants, holder, (), (tuple(fields),))
+    return MetadataDelta(grants=grants, acls=Acls(acls))
 
 
-def set_password(state: ClusterState, command: SetPassword) -> Changes:
+def set_password(state: ClusterState, command: SetPassword) -> MetadataDelta:
     """Add a user, or change a user's password.
 
     Raises:
         RefusedError: The name is invalid, taken or unknown; or the keys are not valid SCRAM keys.
     """
     user, known = command.user, state.users.passwords
-    if not is_name(user):
+    if not is_valid_user_name(user):
         detail = f"{user!r:.300} is not a valid user name: use 1 to 100 of a-z A-Z 0-9 . _ -"
         raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
     if command.is_new and user in known:
         detail = f"user {user} exists; `streambus user password {user}` changes the password"
         raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
     if not command.is_new and user not in known:
-        raise _unknown(user)
+        raise _unknown_user_error(user)
     keys = {each[0]: ScramKeys._make(each[1:]) for each in command.keys}
     if (command.is_new and not keys) or not all(
         _is_usable(mechanism, each) for mechanism, each in keys.items()
@@ -79,10 +81,10 @@ def set_password(state: ClusterState, command: SetPassword) -> Changes:
     passwords = {**known, user: keys}
     if not keys:
         del passwords[user]
-    return Changes(users=Users(secret, passwords))
+    return MetadataDelta(users=Users(secret, passwords))
 
 
-def alter_credentials(state: ClusterState, command: AlterCredentials) -> Changes:
+def alter_credentials(state: ClusterState, command: AlterCredentials) -> MetadataDelta:
     """Set or delete a user's SCRAM credentials for individual mechanisms.
 
     The errors are those of `as_set_password` and `set_password`.
@@ -90,7 +92,7 @@ def alter_credentials(state: ClusterState, command: AlterCredentials) -> Changes
     return set_password(state, as_set_password(state.users, command))
 
 
-def remove_user(state: ClusterState, command: RemoveUser) -> Changes:
+def remove_user(state: ClusterState, command: RemoveUser) -> MetadataDelta:
     """Remove a user's password, grants and ALLOW ACLs.
 
     Raises:
@@ -100,12 +102,12 @@ def remove_user(state: ClusterState, command: RemoveUser) -> Changes:
     passwords, grants = dict(state.users.passwords), dict(state.grants)
     acls = state.acls if user == WILDCARD else state.acls.without_allowed(user)
     if passwords.pop(user, None) is None and user not in grants and acls == state.acls:
-        raise _unknown(user)
+        raise _unknown_user_error(user)
     grants.pop(user, None)
-    return Changes(users=Users(state.users.secret, passwords), grants=grants, acls=acls)
+    return MetadataDelta(users=Users(state.users.secret, passwords), grants=grants, acls=acls)
 
 
-def _unknown(user: str) -> RefusedError:
+def _unknown_user_error(user: str) -> RefusedError:
     detail = f"there is no user {user!r:.300}; see `streambus user list`"
     return RefusedError(ErrorCode.INVALID_REQUEST, detail)
 

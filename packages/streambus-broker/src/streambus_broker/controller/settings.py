@@ -15,7 +15,7 @@ from streambus_broker.config.table import (
     parse_setting,
     setting,
     settings_of,
-    unknown_key,
+    unknown_key_error,
 )
 from streambus_broker.controller.commands import LEVEL_OF, ReportTopicDefaults
 from streambus_broker.controller.topic_defaults import BUILT_IN, PREFIX, SETTING_NAMES
@@ -33,12 +33,12 @@ LEVEL = "level"
 """The cluster level, which is shown and raised like a setting; it is not a broker setting."""
 
 
-def _as_broker(key: str) -> Any:
+def _broker_setting(key: str) -> Any:
     """Declare a cluster setting with the default and range of the matching broker setting."""
-    _, default, facts = settings_of(BrokerConfig)[key]
+    _, default, spec = settings_of(BrokerConfig)[key]
     return setting(
-        default, facts.help, minimum=facts.minimum, maximum=facts.maximum,
-        choices=facts.choices, unlimited=facts.unlimited,
+        default, spec.help, minimum=spec.minimum, maximum=spec.maximum,
+        choices=spec.choices, unlimited=spec.unlimited,
     )  # fmt: skip
 
 
@@ -46,27 +46,27 @@ def _as_broker(key: str) -> Any:
 class ClusterSettings:
     """The settings of a cluster."""
 
-    default_replication_factor: int = _as_broker("default_replication_factor")
-    default_partitions: int = _as_broker("default_partitions")
-    replication_throttle_bytes_per_s: int = _as_broker("replication_throttle_bytes_per_s")
-    finalize_upgrade_after_ms: int = _as_broker("finalize_upgrade_after_ms")
-    default_retention_ms: int = _as_broker("default_retention_ms")
-    default_retention_bytes: int = _as_broker("default_retention_bytes")
-    default_max_message_bytes: int = _as_broker("default_max_message_bytes")
-    default_compression: str = _as_broker("default_compression")
-    default_message_timestamp_type: str = _as_broker("default_message_timestamp_type")
-    default_min_insync_replicas: int = _as_broker("default_min_insync_replicas")
-    default_cleanup_policy: str = _as_broker("default_cleanup_policy")
-    default_delete_retention_ms: int = _as_broker("default_delete_retention_ms")
-    default_min_compaction_lag_ms: int = _as_broker("default_min_compaction_lag_ms")
-    default_max_compaction_lag_ms: int = _as_broker("default_max_compaction_lag_ms")
-    group_retention_ms: int = _as_broker("group_retention_ms")
+    default_replication_factor: int = _broker_setting("default_replication_factor")
+    default_partitions: int = _broker_setting("default_partitions")
+    replication_throttle_bytes_per_s: int = _broker_setting("replication_throttle_bytes_per_s")
+    finalize_upgrade_after_ms: int = _broker_setting("finalize_upgrade_after_ms")
+    default_retention_ms: int = _broker_setting("default_retention_ms")
+    default_retention_bytes: int = _broker_setting("default_retention_bytes")
+    default_max_message_bytes: int = _broker_setting("default_max_message_bytes")
+    default_compression: str = _broker_setting("default_compression")
+    default_message_timestamp_type: str = _broker_setting("default_message_timestamp_type")
+    default_min_insync_replicas: int = _broker_setting("default_min_insync_replicas")
+    default_cleanup_policy: str = _broker_setting("default_cleanup_policy")
+    default_delete_retention_ms: int = _broker_setting("default_delete_retention_ms")
+    default_min_compaction_lag_ms: int = _broker_setting("default_min_compaction_lag_ms")
+    default_max_compaction_lag_ms: int = _broker_setting("default_max_compaction_lag_ms")
+    group_retention_ms: int = _broker_setting("group_retention_ms")
 
     def __post_init__(self) -> None:
         check_settings(self)
 
 
-_SINCE_REPORTS = frozenset({"group_retention_ms", *(PREFIX + key for key in BUILT_IN)})
+_REPORTED_SETTINGS = frozenset({"group_retention_ms", *(PREFIX + key for key in BUILT_IN)})
 
 
 def check_defaults(values: Mapping[str, Any]) -> None:
@@ -94,7 +94,7 @@ def parse_cluster_settings(
     try:
         for key, value in values.items():
             if key not in settings_of(ClusterSettings):
-                raise unknown_key(key, settings_of(ClusterSettings))
+                raise unknown_key_error(key, settings_of(ClusterSettings))
             typed = None if value is None else parse_setting(ClusterSettings, key, value)
             parsed.append((key, typed))
     except SettingError as problem:
@@ -104,7 +104,7 @@ def parse_cluster_settings(
 
 def level_of_setting(key: str) -> int:
     """The lowest cluster level at which all brokers apply this setting."""
-    return LEVEL_OF[ReportTopicDefaults] if key in _SINCE_REPORTS else 1
+    return LEVEL_OF[ReportTopicDefaults] if key in _REPORTED_SETTINGS else 1
 
 
 def parse_level(value: str | None) -> int:
@@ -121,12 +121,12 @@ def parse_level(value: str | None) -> int:
     return int(value)
 
 
-def in_force(settings: Mapping[str, int | str], config: BrokerConfig, key: str) -> int:
+def effective_value(settings: Mapping[str, int | str], config: BrokerConfig, key: str) -> int:
     """The value of a setting: the cluster's, or else this broker's."""
     return int(settings.get(key, getattr(config, key)))
 
 
-def list_in_force(
+def list_effective_settings(
     settings: Mapping[str, int | str], config: BrokerConfig, defaults: Mapping[str, int | str]
 ) -> tuple[ClusterSetting, ...]:
     """All cluster settings, each with its value and its source."""
@@ -134,7 +134,7 @@ def list_in_force(
     return tuple(
         ClusterSetting(
             key,
-            str(decided[key] if key in decided else in_force(settings, config, key)),
+            str(decided[key] if key in decided else effective_value(settings, config, key)),
             "cluster" if key in settings else "broker",
         )
         for key in settings_of(ClusterSettings)

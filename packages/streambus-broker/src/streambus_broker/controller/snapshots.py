@@ -13,6 +13,6 @@ CHANGES_MIN = 500
 """The fewest partition changes that justify a snapshot; fewer replay in tens of milliseconds."""
 
 
-def worth_a_snapshot(changes: int, partitions: int) -> bool:
+def is_snapshot_due(changes: int, partitions: int) -> bool:
     """Whether a snapshot is due, given the partition changes since the last snapshot."""
     return changes >= max(CHANGES_MIN, partitions)

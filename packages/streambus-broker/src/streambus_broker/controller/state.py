@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 SNAPSHOT_VERSION = 1
 
 
-class Placed(NamedTuple):
+class PartitionRef(NamedTuple):
     """A partition record with its topic and partition number."""
 
     topic: TopicRecord
@@ -43,7 +43,7 @@ class Placed(NamedTuple):
     record: PartitionRecord
 
 
-class Changes(NamedTuple):
+class MetadataDelta(NamedTuple):
     """A command's changes to the metadata, and its result.
 
     Attributes:
@@ -206,9 +206,9 @@ class ClusterState:
         return {each.broker_id for each in self.brokers.values() if not each.fenced}
 
     @property
-    def able(self) -> set[int]:
+    def eligible_brokers(self) -> set[int]:
         """Brokers that may be made leaders."""
-        return {each.broker_id for each in self.brokers.values() if each.leads}
+        return {each.broker_id for each in self.brokers.values() if each.can_lead}
 
     def electable(self, changed: BrokerRecord | None = None) -> election.Electable:
         """The brokers that may lead, assuming that the broker record ``changed`` is applied."""
@@ -297,10 +297,10 @@ class ClusterState:
 
     # --- changes -------------------------------------------------------------------------------
 
-    def adopt(self, changes: Changes) -> None:
+    def adopt(self, changes: MetadataDelta) -> None:
         """Apply the changes that `state_machine.evaluate` returned."""
         if changes.restored is not None:
-            self.become(changes.restored)
+            self.replace_with(changes.restored)
             return
         for topic in changes.topics:
             self.topics[topic.name] = topic
@@ -353,24 +353,24 @@ class ClusterState:
     def loads(self) -> list[placement.Load]:
         """The loads of the brokers that may take new replicas, including dead ones."""
         recipients = (
-            (each.broker_id, each.rack, each.leads)
+            (each.broker_id, each.rack, each.can_lead)
             for each in self.brokers.values()
-            if each.takes_replicas
+            if each.accepts_replicas
         )
-        return placement.measure(
+        return placement.compute_loads(
             recipients,
             (record.replicas for topic in self.topics.values() for record in topic.partitions),
         )
 
-    def each_partition(
-        self, change: Callable[[Placed], PartitionRecord]
+    def map_partitions(
+        self, change: Callable[[PartitionRef], PartitionRecord]
     ) -> tuple[TopicRecord, ...]:
         """Pass every partition to ``change``; return the topics that changed."""
         altered_topics = []
         for topic in self.topics.values():
             changed = {}
             for number, record in enumerate(topic.partitions):
-                altered = change(Placed(topic, number, record))
+                altered = change(PartitionRef(topic, number, record))
                 if altered is not record:
                     changed[number] = altered
             if changed:
@@ -417,7 +417,7 @@ class ClusterState:
         )
         return packed
 
-    def become(self, other: ClusterState) -> None:
+    def replace_with(self, other: ClusterState) -> None:
         """Take over the contents of another state, which must not be used afterwards."""
         for name in (each.name for each in fields(ClusterState)):
             setattr(self, name, getattr(other, name))

@@ -24,9 +24,9 @@ from streambus_broker.controller import (
     topics,
 )
 from streambus_broker.controller import commands as c
-from streambus_broker.controller.schemas import record_from
-from streambus_broker.controller.state import Changes, with_partitions
-from streambus_broker.controller.topic_defaults import Report
+from streambus_broker.controller.schemas import schema_from_row
+from streambus_broker.controller.state import MetadataDelta, with_partitions
+from streambus_broker.controller.topic_defaults import DefaultsReport
 from streambus_broker.controller.truncations import with_truncations
 from streambus_broker.errors import RefusedError
 from streambus_protocol import ErrorCode
@@ -36,10 +36,10 @@ if TYPE_CHECKING:
 
     from streambus_broker.controller.commands import Command
     from streambus_broker.controller.records import PartitionRecord
-    from streambus_broker.controller.state import ClusterState, Placed
+    from streambus_broker.controller.state import ClusterState, PartitionRef
 
 
-def evaluate(state: ClusterState, index: int, command: Command) -> Changes:
+def evaluate(state: ClusterState, index: int, command: Command) -> MetadataDelta:
     """Validate the command at ``index`` of the log; return its changes without applying them.
 
     Raises:
@@ -50,7 +50,7 @@ def evaluate(state: ClusterState, index: int, command: Command) -> Changes:
     return _HANDLERS[type(command)](state, command)
 
 
-def plan(state: ClusterState, command: Any) -> Changes:
+def plan(state: ClusterState, command: Any) -> MetadataDelta:
     """Compute a command's changes without applying them; for dry runs.
 
     Raises:
@@ -59,14 +59,14 @@ def plan(state: ClusterState, command: Any) -> Changes:
     return evaluate(state, state.index + 1, command)
 
 
-def _form(state: ClusterState, command: c.FormCluster) -> Changes:
+def _bootstrap_cluster(state: ClusterState, command: c.FormCluster) -> MetadataDelta:
     if state.cluster.cluster_id:
-        return Changes(result=state.cluster.cluster_id)
+        return MetadataDelta(result=state.cluster.cluster_id)
     cluster = state.cluster._replace(cluster_id=command.cluster_id, level=command.level)
-    return Changes(cluster=cluster, result=command.cluster_id)
+    return MetadataDelta(cluster=cluster, result=command.cluster_id)
 
 
-def _reassign(state: ClusterState, command: c.Reassign) -> Changes:
+def _reassign(state: ClusterState, command: c.Reassign) -> MetadataDelta:
     changed: dict[str, dict[int, PartitionRecord]] = {}
     electable = state.electable()
     for name, number, target in command.moves:
@@ -78,7 +78,7 @@ def _reassign(state: ClusterState, command: c.Reassign) -> Changes:
             reassignment.check_target(target, state.brokers)
             moved = reassignment.begin(record, target, electable, overrides)
         changed.setdefault(name, {})[number] = moved
-    return Changes(
+    return MetadataDelta(
         tuple(
             with_partitions(replace(state.topics[name], grows=False), records)
             for name, records in changed.items()
@@ -86,31 +86,33 @@ def _reassign(state: ClusterState, command: c.Reassign) -> Changes:
     )
 
 
-def _elect(state: ClusterState, command: c.ElectLeaders) -> Changes:
+def _elect(state: ClusterState, command: c.ElectLeaders) -> MetadataDelta:
     electable, alive = state.electable(), state.live_brokers
     chosen = None if command.partitions is None else set(command.partitions)
     for name, number in command.partitions or ():
         state.partition(name, number)
-    fullest = {(name, number): broker_id for name, number, broker_id in command.fullest}
-    if gone := set(fullest.values()) - alive:
-        detail = f"broker {min(gone)} has the most complete log, but was fenced just now; try again"
+    most_complete = {(name, number): broker_id for name, number, broker_id in command.fullest}
+    if fenced := set(most_complete.values()) - alive:
+        detail = (
+            f"broker {min(fenced)} has the most complete log, but was fenced just now; try again"
+        )
         raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
     warnings: list[str] = []
     elected = 0
-    reported = dict(zip(fullest, command.log_ends, strict=False))
+    reported = dict(zip(most_complete, command.log_ends, strict=False))
     ends: dict[int, int] = {}
 
-    def change(placed: Placed) -> PartitionRecord:
+    def change(placed: PartitionRef) -> PartitionRecord:
         nonlocal elected
         record = placed.record
         name = placed.topic.name
         if chosen is not None and (name, placed.number) not in chosen:
             return record
         leader = election.choose_leader(record, electable)
-        is_compared = not fullest or (name, placed.number) in fullest
+        is_compared = not most_complete or (name, placed.number) in most_complete
         if command.unclean and is_compared and leader < 0 and record.leader < 0:
-            ranked = [*reassignment.settled(record), *record.adding]
-            ranked.sort(key=lambda each: each != fullest.get((name, placed.number)))
+            ranked = [*reassignment.original_replicas(record), *record.adding]
+            ranked.sort(key=lambda each: each != most_complete.get((name, placed.number)))
             leader = next((each for each in ranked if each in alive), -1)
             if leader >= 0:
                 record = record._replace(in_sync=(leader,), unproven=())
@@ -130,40 +132,42 @@ def _elect(state: ClusterState, command: c.ElectLeaders) -> Changes:
         led = election.with_leader(record, leader)
         return reassignment.finish(led, electable, placed.topic.overrides)
 
-    changed = state.each_partition(change)
+    changed = state.map_partitions(change)
     lost = with_truncations(state.truncations, state.topics.values(), ends) if ends else None
-    return Changes(changed, truncations=lost, result=elected, warnings=tuple(warnings))
+    return MetadataDelta(changed, truncations=lost, result=elected, warnings=tuple(warnings))
 
 
-def _take_ids(state: ClusterState, command: c.TakeProducerIds) -> Changes:
+def _allocate_producer_ids(state: ClusterState, command: c.TakeProducerIds) -> MetadataDelta:
     first = state.next_producer_id
-    return Changes(next_producer_id=first + command.count, result=first)
+    return MetadataDelta(next_producer_id=first + command.count, result=first)
 
 
-def _set_vote(state: ClusterState, command: c.SetVote) -> Changes:
+def _set_vote(state: ClusterState, command: c.SetVote) -> MetadataDelta:
     broker = state.broker(command.broker_id)._replace(vote=command.wanted)
-    return Changes(brokers=(broker,))
+    return MetadataDelta(brokers=(broker,))
 
 
-def _set_settings(state: ClusterState, command: c.SetClusterSettings) -> Changes:
+def _set_settings(state: ClusterState, command: c.SetClusterSettings) -> MetadataDelta:
     settings = {**state.settings}
     for key, value in command.settings:
         if value is None:
             settings.pop(key, None)
         else:
             settings[key] = value
-    return Changes(settings=settings)
+    return MetadataDelta(settings=settings)
 
 
-def _revoke(state: ClusterState, command: c.RevokeCertificates) -> Changes:
-    return Changes(revoked=state.revoked | {command.owner: command.time_s})
+def _revoke(state: ClusterState, command: c.RevokeCertificates) -> MetadataDelta:
+    return MetadataDelta(revoked=state.revoked | {command.owner: command.time_s})
 
 
-def _note_audit(state: ClusterState, command: c.NoteAudit) -> Changes:
-    return Changes(audited=state.audited | {command.broker_id: (command.number, command.seal)})
+def _record_audit_head(state: ClusterState, command: c.NoteAudit) -> MetadataDelta:
+    return MetadataDelta(
+        audited=state.audited | {command.broker_id: (command.number, command.seal)}
+    )
 
 
-def _change_schemas(state: ClusterState, command: c.ChangeSchemas) -> Changes:
+def _change_schemas(state: ClusterState, command: c.ChangeSchemas) -> MetadataDelta:
     """Validate a schema change; the result says whether it was applied.
 
     Raises:
@@ -171,44 +175,44 @@ def _change_schemas(state: ClusterState, command: c.ChangeSchemas) -> Changes:
     """
     schemas = state.schemas
     if command.revision != schemas.revision:
-        return Changes(result=False)
+        return MetadataDelta(result=False)
     for row in command.records:
-        record = record_from(row)
+        record = schema_from_row(row)
         known = schemas.records.get(record.schema_id)
         if known is not None and known.digest != record.digest:
             detail = f"schema id {record.schema_id} is taken, and ids are never reused"
             raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
-    return Changes(schemas=command, result=True)
+    return MetadataDelta(schemas=command, result=True)
 
 
-def _report_topic_defaults(state: ClusterState, command: c.ReportTopicDefaults) -> Changes:
+def _report_topic_defaults(state: ClusterState, command: c.ReportTopicDefaults) -> MetadataDelta:
     """Record a broker's ``default_*`` settings, and update the cluster's topic defaults.
 
     Raises:
         RefusedError: The broker's registration has ended.
     """
     broker = state.registered_broker(command.broker_id, command.epoch)
-    report = Report(broker.storage_id, dict(command.flags), command.timeout_ms)
+    report = DefaultsReport(broker.storage_id, dict(command.flags), command.timeout_ms)
     members = (*state.brokers, *command.voters)
     defaults = state.topic_defaults.with_report(broker.broker_id, report, members)
-    return Changes(topic_defaults=defaults)
+    return MetadataDelta(topic_defaults=defaults)
 
 
-_HANDLERS: dict[type, Callable[..., Changes]] = {
-    c.FormCluster: _form,
+_HANDLERS: dict[type, Callable[..., MetadataDelta]] = {
+    c.FormCluster: _bootstrap_cluster,
     c.FenceBroker: registration.fence,
     c.LeaveBroker: registration.leave,
-    c.SetMaintenance: registration.maintain,
+    c.SetMaintenance: registration.set_maintenance,
     c.SetReadOnly: registration.set_read_only,
-    c.NoteStamp: registration.note_stamp,
+    c.NoteStamp: registration.record_generation,
     c.RemoveBroker: registration.remove,
     c.AlterInSync: isr_changes.alter,
     c.AlterInSyncs: isr_changes.alter_many,
     c.Reassign: _reassign,
-    c.SetReplicationFactor: topics.set_factor,
+    c.SetReplicationFactor: topics.set_replication_factor,
     c.ElectLeaders: _elect,
     c.ElectByLogs: isr_changes.elect_by_logs,
-    c.TakeProducerIds: _take_ids,
+    c.TakeProducerIds: _allocate_producer_ids,
     c.SetVote: _set_vote,
     c.SetClusterSettings: _set_settings,
     c.ReportTopicDefaults: _report_topic_defaults,
@@ -217,7 +221,7 @@ _HANDLERS: dict[type, Callable[..., Changes]] = {
     c.AlterAcls: security.alter_acls,
     c.AlterQuota: quotas.alter,
     c.RevokeCertificates: _revoke,
-    c.NoteAudit: _note_audit,
+    c.NoteAudit: _record_audit_head,
     c.SetPassword: security.set_password,
     c.AlterCredentials: security.alter_credentials,
     c.RemoveUser: security.remove_user,
@@ -235,7 +239,7 @@ _HANDLERS: dict[type, Callable[..., Changes]] = {
     c.SetLink: links.set_link,
     c.CopyTopic: links.copy_topic,
     c.ChangeCopy: links.change_copy,
-    c.CutCopy: links.cut_copy,
+    c.CutCopy: links.truncate_copy,
     c.SetCheckpoint: links.set_checkpoint,
     c.DropRecords: links.drop_records,
 }

@@ -43,14 +43,16 @@ BROKER_SETTINGS: dict[str, Value] = {
 _ALL_BUILT_IN = BUILT_IN | BROKER_SETTINGS
 SETTING_NAMES = {key: PREFIX + key if key in BUILT_IN else key for key in _ALL_BUILT_IN}
 """Maps each key that brokers report to the name of the matching broker and cluster setting."""
-AT_CREATION = "min_insync_replicas"
+CREATION_TIME_SETTING = "min_insync_replicas"
 """The setting whose default is copied into a topic at creation, and not updated afterwards."""
 _LARGER_KEEPS_MORE = frozenset(
-    key for key, value in _ALL_BUILT_IN.items() if isinstance(value, int) and key != AT_CREATION
+    key
+    for key, value in _ALL_BUILT_IN.items()
+    if isinstance(value, int) and key != CREATION_TIME_SETTING
 )
 
 
-class Report(NamedTuple):
+class DefaultsReport(NamedTuple):
     """The ``default_*`` settings and the timeout that one broker has reported to the cluster.
 
     Attributes:
@@ -64,7 +66,7 @@ class Report(NamedTuple):
     timeout_ms: int = 0
 
 
-_AWAITED = Report(b"", {})
+_NO_REPORT = DefaultsReport(b"", {})
 
 
 class TopicDefaults(NamedTuple):
@@ -76,19 +78,23 @@ class TopicDefaults(NamedTuple):
     """
 
     decided: Mapping[str, Value]
-    reports: Mapping[int, Report]
+    reports: Mapping[int, DefaultsReport]
 
     @classmethod
     def from_row(cls, row: Any) -> Self:
         """Read the form that snapshots store."""
         decided, reports = row
-        return cls(dict(decided), {each: Report(*report) for each, report in reports.items()})
+        return cls(
+            dict(decided), {each: DefaultsReport(*report) for each, report in reports.items()}
+        )
 
     def timeout_s(self, broker_id: int) -> float:
         """The broker timeout that a broker has reported; 0 if it has not."""
-        return self.reports.get(broker_id, _AWAITED).timeout_ms / 1000
+        return self.reports.get(broker_id, _NO_REPORT).timeout_ms / 1000
 
-    def with_report(self, broker_id: int, report: Report, members: Iterable[int]) -> TopicDefaults:
+    def with_report(
+        self, broker_id: int, report: DefaultsReport, members: Iterable[int]
+    ) -> TopicDefaults:
         """Return the topic defaults updated with the settings that a broker has reported.
 
         Args:
@@ -97,13 +103,13 @@ class TopicDefaults(NamedTuple):
             members: The cluster's current brokers and voters.
         """
         present = {broker_id, *members}
-        reports = dict(self.reports) or dict.fromkeys(sorted(present), _AWAITED)
+        reports = dict(self.reports) or dict.fromkeys(sorted(present), _NO_REPORT)
         before, reports[broker_id] = reports.get(broker_id), report
         decided = dict(self.decided)
         if before is not None and before.storage_id in (b"", report.storage_id):
             flags = [each.flags for number, each in reports.items() if number in present]
             for key in (key for key, new in report.flags.items() if before.flags.get(key) != new):
-                value = _common(key, {each[key] for each in flags if key in each})
+                value = _reconcile(key, {each[key] for each in flags if key in each})
                 if value is not None:
                     decided[key] = value
                 elif key not in before.flags:
@@ -123,7 +129,7 @@ class TopicDefaults(NamedTuple):
 NO_DEFAULTS = TopicDefaults({}, {})
 
 
-def _common(key: str, values: Collection[Value]) -> Value | None:
+def _reconcile(key: str, values: Collection[Value]) -> Value | None:
     """Reconcile the brokers' values of a setting; None if they cannot be reconciled."""
     if key in _LARGER_KEEPS_MORE:
         return max(values, key=lambda value: math.inf if value == -1 else int(value))
@@ -136,11 +142,11 @@ def restored_value(key: str, saved: Value, present: Value) -> Value:
     The backup's value is used, unless this cluster was configured with a value that retains more
     data.
     """
-    common = None if present == _ALL_BUILT_IN[key] else _common(key, (saved, present))
+    common = None if present == _ALL_BUILT_IN[key] else _reconcile(key, (saved, present))
     return saved if common is None else common
 
 
-def in_force(settings: Mapping[str, Value], defaults: TopicDefaults) -> dict[str, Value]:
+def effective_defaults(settings: Mapping[str, Value], defaults: TopicDefaults) -> dict[str, Value]:
     """The cluster's effective topic defaults, omitting settings without an agreed value."""
     chosen = {key: settings[name] for key, name in SETTING_NAMES.items() if name in settings}
     return {**defaults.decided, **chosen}
@@ -148,7 +154,7 @@ def in_force(settings: Mapping[str, Value], defaults: TopicDefaults) -> dict[str
 
 def conflicts(settings: Mapping[str, Value], defaults: TopicDefaults) -> dict[str, Value]:
     """The defaults on which brokers disagree, with the built-in values that apply instead."""
-    decided = in_force(settings, defaults)
+    decided = effective_defaults(settings, defaults)
     return {
         key: value
         for key, value in _ALL_BUILT_IN.items()
@@ -160,12 +166,12 @@ def effective_settings(
     defaults: TopicSettings, conflicting: Collection[str], overrides: Mapping[str, object]
 ) -> TopicSettings:
     """Combine the cluster's defaults with the settings of one topic."""
-    values = {AT_CREATION: -1, **overrides}
+    values = {CREATION_TIME_SETTING: -1, **overrides}
     if "cleanup_policy" in conflicting and "cleanup_policy" not in overrides:
         values |= {"retention_ms": -1, "retention_bytes": -1}
     return defaults.overridden(values)
 
 
-def of_topics(values: Mapping[str, Value]) -> dict[str, Value]:
+def filter_topic_settings(values: Mapping[str, Value]) -> dict[str, Value]:
     """Filter a mapping of settings, keeping only the topic settings."""
     return {key: value for key, value in values.items() if key not in BROKER_SETTINGS}

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.controller import placement, reassignment
 from streambus_broker.controller.records import ClusterRecord, PartitionRecord, TopicRecord
-from streambus_broker.controller.state import Changes, with_partitions
+from streambus_broker.controller.state import MetadataDelta, with_partitions
 from streambus_broker.errors import RefusedError
 from streambus_protocol import COORDINATION_TOPIC, ErrorCode
 
@@ -23,11 +23,11 @@ if TYPE_CHECKING:
 TOPIC_NAME_CHARACTERS_MAX = 249  # as in Kafka, so that migrated topics keep their names
 PARTITIONS_PER_TOPIC_MAX = 10_000
 _FIRST_EPOCH_MAX = 1 << 30  # half of the range of an epoch
-_FLOOR_LEVEL = 3  # from this cluster version on, brokers reserve free disk space
+_DISK_RESERVE_LEVEL = 3  # from this cluster version on, brokers reserve free disk space
 _TOPIC_NAME = re.compile(r"[A-Za-z0-9._-]+")
 
 
-def create(state: ClusterState, command: c.CreateTopic) -> Changes:
+def create(state: ClusterState, command: c.CreateTopic) -> MetadataDelta:
     """Create a topic. The command is idempotent.
 
     Raises:
@@ -40,7 +40,7 @@ def create(state: ClusterState, command: c.CreateTopic) -> Changes:
         state = replace(state, cluster=cluster)
     known = state.topics.get(command.name)
     if known is not None and known.topic_id == command.topic_id:
-        return Changes()  # the response to the first command was lost
+        return MetadataDelta()  # the response to the first command was lost
     if known is not None:
         raise RefusedError(
             ErrorCode.TOPIC_EXISTS,
@@ -53,10 +53,10 @@ def create(state: ClusterState, command: c.CreateTopic) -> Changes:
     topic = TopicRecord(
         command.name, command.topic_id, partitions, dict(command.overrides), grows=command.grows
     )
-    return Changes((topic,), cluster=_after(state, command.partitions))
+    return MetadataDelta((topic,), cluster=_allocate_partition_ids(state, command.partitions))
 
 
-def alter(state: ClusterState, command: c.AlterTopic) -> Changes:
+def alter(state: ClusterState, command: c.AlterTopic) -> MetadataDelta:
     """Add partitions to a topic, and change its settings.
 
     Raises:
@@ -79,10 +79,12 @@ def alter(state: ClusterState, command: c.AlterTopic) -> Changes:
         _check_count(state, wanted, wanted - count, command.partitions_max)
         added = _new_partitions(state, topic.name, wanted - count, topic.replication_factor)
     altered = replace(topic, partitions=topic.partitions + added, overrides=overrides)
-    return Changes((altered,), cluster=_after(state, len(added)) if added else None)
+    return MetadataDelta(
+        (altered,), cluster=_allocate_partition_ids(state, len(added)) if added else None
+    )
 
 
-def delete(state: ClusterState, command: c.DeleteTopic) -> Changes:
+def delete(state: ClusterState, command: c.DeleteTopic) -> MetadataDelta:
     """Delete a topic; every broker removes the records of its partitions by itself.
 
     Raises:
@@ -94,10 +96,10 @@ def delete(state: ClusterState, command: c.DeleteTopic) -> Changes:
             ErrorCode.UNKNOWN_TOPIC,
             f"topic {command.name!r} was deleted already; the current topic has a different id",
         )
-    return Changes(deleted=(command.name,))
+    return MetadataDelta(deleted=(command.name,))
 
 
-def set_factor(state: ClusterState, command: c.SetReplicationFactor) -> Changes:
+def set_replication_factor(state: ClusterState, command: c.SetReplicationFactor) -> MetadataDelta:
     """Set the number of replicas of every partition of a topic.
 
     Raises:
@@ -109,13 +111,15 @@ def set_factor(state: ClusterState, command: c.SetReplicationFactor) -> Changes:
     changed, electable = {}, state.electable()
     live = electable.live
     for number, record in enumerate(topic.partitions):
-        now = reassignment.target_of(record)
-        if len(now) < command.factor:
-            target = placement.extend(now, command.factor, loads, number)
+        current = reassignment.target_replicas(record)
+        if len(current) < command.factor:
+            target = placement.add_replicas(current, command.factor, loads, number)
         else:
-            target = placement.reduce(now, command.factor, record.leader, record.proven, live)
+            target = placement.trim_replicas(
+                current, command.factor, record.leader, record.proven, live
+            )
         changed[number] = reassignment.begin(record, target, electable, topic.overrides)
-    return Changes((with_partitions(replace(topic, grows=False), changed),))
+    return MetadataDelta((with_partitions(replace(topic, grows=False), changed),))
 
 
 def check_topic_name(name: str) -> None:
@@ -159,18 +163,18 @@ def _new_partitions(
     """
     loads = state.loads()
     lacks_majority = sum(each.able for each in loads) <= factor // 2
-    if lacks_majority and name == COORDINATION_TOPIC and state.cluster.level >= _FLOOR_LEVEL:
+    if lacks_majority and name == COORDINATION_TOPIC and state.cluster.level >= _DISK_RESERVE_LEVEL:
         # Brokers with too little free space still write this topic, so that groups can keep
         # consuming.
         loads = [
-            replace(each, able=each.able or state.brokers[each.broker_id].leads_at_need)
+            replace(each, able=each.able or state.brokers[each.broker_id].is_fallback_leader)
             for each in loads
         ]
     _check_factor(state, factor, loads)
     able = {load.broker_id for load in loads if load.able}
     first_id = state.cluster.next_partition_id
     epoch = min(state.cluster.epochs_from + state.index, _FIRST_EPOCH_MAX)
-    placed = placement.place(count, factor, loads, first_id)
+    placed = placement.place_partitions(count, factor, loads, first_id)
     in_sync = {replicas: tuple(e for e in replicas if e in able) for replicas in set(placed)}
     return tuple(
         PartitionRecord(partition_id, replicas, replicas[0], epoch, in_sync[replicas])
@@ -178,7 +182,7 @@ def _new_partitions(
     )
 
 
-def _after(state: ClusterState, added: int) -> ClusterRecord:
+def _allocate_partition_ids(state: ClusterState, added: int) -> ClusterRecord:
     """The cluster's record after ``added`` partition ids have been allocated."""
     return state.cluster._replace(next_partition_id=state.cluster.next_partition_id + added)
 
@@ -188,11 +192,11 @@ def _check_factor(state: ClusterState, factor: int, loads: list[placement.Load])
     if not 1 <= factor <= brokers:
         taken = {load.broker_id for load in loads}
         others = sorted(each for each in state.brokers if each not in taken)
-        but = f" (not {', '.join(map(str, others))}: see `cluster members`)" if others else ""
+        excluded = f" (not {', '.join(map(str, others))}: see `cluster members`)" if others else ""
         raise RefusedError(
             ErrorCode.INVALID_REPLICATION_FACTOR,
             f"replication factor {factor}, but {brokers} broker{'s' * (brokers != 1)} may "
-            f"take replicas{but}; use 1 to {brokers}, or add brokers",
+            f"take replicas{excluded}; use 1 to {brokers}, or add brokers",
         )
     alive = sum(load.able for load in loads)
     if alive < factor // 2 + 1:

@@ -36,27 +36,30 @@ class Truncation(NamedTuple):
     offset: int
 
 
-def lost_from(known: Truncations, partition_id: int, leader_epoch: int) -> int | None:
+def first_lost_offset(truncations: Truncations, partition_id: int, leader_epoch: int) -> int | None:
     """The first offset lost to a truncation after ``leader_epoch``; None if nothing was lost."""
-    later = (each for each in known.get(partition_id, ()) if each.leader_epoch > leader_epoch)
+    later = (each for each in truncations.get(partition_id, ()) if each.leader_epoch > leader_epoch)
     return next((each.offset for each in later), None)
 
 
 def with_truncations(
-    known: Truncations, topics: Iterable[TopicRecord], ends: Mapping[int, int], epoch_min: int = 0
+    truncations: Truncations,
+    topics: Iterable[TopicRecord],
+    end_offsets: Mapping[int, int],
+    epoch_min: int = 0,
 ) -> Truncations:
     """Add truncations that take effect with the next leader epoch; drop those of deleted topics.
 
     Args:
-        known: The truncations so far.
+        truncations: The truncations so far.
         topics: All topics, before their leaders change.
-        ends: The end of each surviving log, by partition id.
+        end_offsets: The end of each surviving log, by partition id.
         epoch_min: A lower bound of the next leader epochs.
     """
     found = {}
     for record in (each for topic in topics for each in topic.partitions):
-        kept = known.get(record.partition_id, ())
-        if (end := ends.get(record.partition_id)) is not None:
+        kept = truncations.get(record.partition_id, ())
+        if (end := end_offsets.get(record.partition_id)) is not None:
             earlier = (each for each in kept if each.offset < end)
             kept = (*earlier, Truncation(max(record.leader_epoch + 1, epoch_min), end))
         if kept:

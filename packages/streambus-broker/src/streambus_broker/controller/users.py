@@ -63,7 +63,7 @@ class Users(NamedTuple):
         used = self.mechanism_of(user) if mechanism == PLAIN else mechanism.removesuffix(PLUS)
         return {used: known[used]} if known and used in known else known
 
-    def still_has(self, user: str, keys: Mapping[str, ScramKeys]) -> bool:
+    def has_credentials(self, user: str, keys: Mapping[str, ScramKeys]) -> bool:
         """Whether all the given credentials of a user still exist unchanged."""
         return keys.items() <= self.passwords.get(user, {}).items()
 

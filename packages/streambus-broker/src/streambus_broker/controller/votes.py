@@ -26,7 +26,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from streambus_broker.controller import commands as c
-from streambus_broker.controller.broker_replacement import held_by
+from streambus_broker.controller.broker_replacement import hosted_partitions
 from streambus_broker.controller.brokers import NO_BROKER
 from streambus_broker.controller.election import NO_LEADER
 from streambus_protocol import NamedTuple
@@ -45,7 +45,7 @@ LAG_ENTRIES_MAX = 100
 """The most metadata entries that a learner may lag behind when it is promoted."""
 
 
-class Step(NamedTuple):
+class QuorumStep(NamedTuple):
     """The next change to the quorum's voters; at most one of the three fields is set."""
 
     changes: tuple[Change, ...] = ()
@@ -53,10 +53,10 @@ class Step(NamedTuple):
     hand_over_to: int | None = None
 
 
-NOTHING = Step()
+NO_STEP = QuorumStep()
 
 
-def answers(status: Status, node_id: int) -> bool:
+def is_reachable(status: Status, node_id: int) -> bool:
     """Whether a member is reachable and counts towards a majority."""
     known = status.members.get(NodeId(node_id))
     if known is None:
@@ -80,148 +80,152 @@ def quorum_risk(status: Status, changes: Iterable[Change]) -> str | None:
         if kind == ChangeKind.VOTER:
             voters.add(node_id)
     need = len(voters) // 2 + 1
-    have = sum(answers(status, each) for each in voters)
+    have = sum(is_reachable(status, each) for each in voters)
     if have >= need:
         return None
     return f"only {have} of the resulting {len(voters)} voters are reachable; {need} are required"
 
 
-def pending(state: ClusterState, status: Status, broker: BrokerRecord) -> str | None:
+def describe_pending_change(
+    state: ClusterState, status: Status, broker: BrokerRecord
+) -> str | None:
     """Describe any pending change of a broker's role, and what it waits for."""
-    number = NodeId(broker.broker_id)
+    node_id = NodeId(broker.broker_id)
     if broker.replaced_by != NO_BROKER:
-        leaders = [record.leader for _, _, record in held_by(state, number)]
+        leaders = [record.leader for _, _, record in hosted_partitions(state, node_id)]
         left = f"{len(leaders)} partitions left" if leaders else "to be removed"
         if offline := leaders.count(NO_LEADER):  # offline partitions cannot be copied
             left += f", {offline} of them offline (see `streambus cluster check`)"
         return f"replaced by {broker.replaced_by}: {left}"
-    known = status.members.get(number)
+    known = status.members.get(node_id)
     if known is not None and known.foreign:
         return "its disk was replaced; it will be promoted to voter again"
-    if broker.vote and number not in status.membership.voters:
-        behind = lag(status, number)
+    if broker.vote and node_id not in status.membership.voters:
+        behind = lag(status, node_id)
         return "to be a voter: " + (
             "it cannot be reached" if behind < 0 else f"metadata entries behind: {behind}"
         )
     return None
 
 
-def next_step(state: ClusterState, status: Status) -> Step:
+def next_step(state: ClusterState, status: Status) -> QuorumStep:
     """Decide the controller's next change to the membership of the metadata quorum."""
     if status.membership_pending:
-        return NOTHING
+        return NO_STEP
     for broker in state.brokers.values():
         step = (
             _replace(state, status, broker)
             if broker.replaced_by != NO_BROKER
             else _role_step(status, broker)
         )
-        if step != NOTHING:
+        if step != NO_STEP:
             return step
     return _fill_voters(state, status)
 
 
-def _fill_voters(state: ClusterState, status: Status) -> Step:
+def _fill_voters(state: ClusterState, status: Status) -> QuorumStep:
     """Request a learner's promotion if the cluster could have three voters but has fewer."""
     membership, brokers = status.membership, state.brokers.values()
     if any(each.replaced_by != NO_BROKER for each in brokers):
-        return NOTHING  # a replacement moves the votes itself
+        return NO_STEP  # a replacement moves the votes itself
     voting = {*membership.voters, *(each.broker_id for each in brokers if each.vote)}
     ready = sorted(
         each.broker_id
         for each in brokers
         if each.vote is None
-        and each.leads
+        and each.can_lead
         and each.broker_id in membership.learners
-        and _is_near(status, NodeId(each.broker_id))
+        and _is_caught_up(status, NodeId(each.broker_id))
     )
     if len(voting) < VOTERS_MIN <= len(voting) + len(ready):
-        return Step(command=c.SetVote(ready[0], wanted=True))
-    return NOTHING
+        return QuorumStep(command=c.SetVote(ready[0], wanted=True))
+    return NO_STEP
 
 
-def _role_step(status: Status, broker: BrokerRecord) -> Step:
+def _role_step(status: Status, broker: BrokerRecord) -> QuorumStep:
     """Return the next step that makes a broker a voter or a learner, as requested."""
-    number, membership = NodeId(broker.broker_id), status.membership
-    known = status.members.get(number)
-    if number not in membership.members():
-        return _unless_harmful(status, Change(ChangeKind.LEARNER, number))
-    if known is not None and known.foreign and number in membership.voters:
+    node_id, membership = NodeId(broker.broker_id), status.membership
+    known = status.members.get(node_id)
+    if node_id not in membership.members():
+        return _step_if_safe(status, Change(ChangeKind.LEARNER, node_id))
+    if known is not None and known.foreign and node_id in membership.voters:
         if broker.vote is None:
-            return Step(command=c.SetVote(number, wanted=True))
-        return _unless_harmful(status, Change(ChangeKind.LEARNER, number))
-    if known is not None and known.foreign and number in membership.learners:
-        return _unless_harmful(status, Change(ChangeKind.REMOVE, number))  # re-added later
-    if broker.vote and number in membership.learners and _is_near(status, number):
-        return _unless_harmful(status, Change(ChangeKind.VOTER, number))
-    if broker.vote is False and number in membership.voters:
-        if number == status.node_id:
-            return _hand_over(status, number)
-        return _unless_harmful(status, Change(ChangeKind.LEARNER, number))
-    return NOTHING
+            return QuorumStep(command=c.SetVote(node_id, wanted=True))
+        return _step_if_safe(status, Change(ChangeKind.LEARNER, node_id))
+    if known is not None and known.foreign and node_id in membership.learners:
+        return _step_if_safe(status, Change(ChangeKind.REMOVE, node_id))  # re-added later
+    if broker.vote and node_id in membership.learners and _is_caught_up(status, node_id):
+        return _step_if_safe(status, Change(ChangeKind.VOTER, node_id))
+    if broker.vote is False and node_id in membership.voters:
+        if node_id == status.node_id:
+            return _transfer_leadership(status, node_id)
+        return _step_if_safe(status, Change(ChangeKind.LEARNER, node_id))
+    return NO_STEP
 
 
-def _replace(state: ClusterState, status: Status, old: BrokerRecord) -> Step:
+def _replace(state: ClusterState, status: Status, old: BrokerRecord) -> QuorumStep:
     """Return the next quorum change needed to replace the broker ``old``."""
-    left = list(held_by(state, old.broker_id))
+    left = list(hosted_partitions(state, old.broker_id))
     if left:
         placed = any(old.broker_id not in record.removing for _, _, record in left)
-        able = state.brokers.get(old.replaced_by)
-        if placed and able is not None and able.leads:  # the old broker gained replicas
-            return Step(command=c.ReplaceBroker(old.broker_id, old.replaced_by))
-        return NOTHING
-    number, successor = NodeId(old.broker_id), NodeId(old.replaced_by)
+        new_broker = state.brokers.get(old.replaced_by)
+        if (
+            placed and new_broker is not None and new_broker.can_lead
+        ):  # the old broker gained replicas
+            return QuorumStep(command=c.ReplaceBroker(old.broker_id, old.replaced_by))
+        return NO_STEP
+    node_id, successor = NodeId(old.broker_id), NodeId(old.replaced_by)
     replacement = state.brokers.get(successor)
-    if number in status.membership.voters:
-        changes = [Change(ChangeKind.LEARNER, number)]
+    if node_id in status.membership.voters:
+        changes = [Change(ChangeKind.LEARNER, node_id)]
         if successor not in status.membership.voters:
-            if not _is_near(status, successor):
-                return NOTHING
+            if not _is_caught_up(status, successor):
+                return NO_STEP
             if (
                 replacement is not None and replacement.vote is False
             ):  # an earlier demotion would undo the change
-                return Step(command=c.SetVote(successor, wanted=True))
+                return QuorumStep(command=c.SetVote(successor, wanted=True))
             changes.append(Change(ChangeKind.VOTER, successor))
-        if number == status.node_id:
-            handing = _hand_over(status, number)
+        if node_id == status.node_id:
+            transfer = _transfer_leadership(status, node_id)
             # The only reachable voter needs a second voter first.
-            return handing if handing != NOTHING else _unless_harmful(status, *changes[1:])
-        return _unless_harmful(status, *changes)
-    if number == status.node_id:
-        return NOTHING  # the controller steps down once its demotion is committed
+            return transfer if transfer != NO_STEP else _step_if_safe(status, *changes[1:])
+        return _step_if_safe(status, *changes)
+    if node_id == status.node_id:
+        return NO_STEP  # the controller steps down once its demotion is committed
     if (
         old.vote and replacement is not None and not replacement.vote
     ):  # the old broker was awaiting promotion, for example after a disk replacement
-        return Step(command=c.SetVote(successor, wanted=True))
-    return Step(command=c.RemoveBroker(number))
+        return QuorumStep(command=c.SetVote(successor, wanted=True))
+    return QuorumStep(command=c.RemoveBroker(node_id))
 
 
-def strangers(state: ClusterState, membership: Membership) -> list[NodeId]:
+def stale_members(state: ClusterState, membership: Membership) -> list[NodeId]:
     """Brokers that were removed from the cluster, but are still members of the Raft group."""
     return [
         each for each in membership.members() if each in state.removed and each not in state.brokers
     ]
 
 
-def gone(state: ClusterState, membership: Membership) -> list[int]:
+def departed_brokers(state: ClusterState, membership: Membership) -> list[int]:
     """Brokers that were removed from the cluster, and have left the Raft group."""
     known = {*state.brokers, *membership.members()}
     return [each for each in state.removed if each not in known]
 
 
-def _is_near(status: Status, node_id: NodeId) -> bool:
-    return answers(status, node_id) and 0 <= lag(status, node_id) <= LAG_ENTRIES_MAX
+def _is_caught_up(status: Status, node_id: NodeId) -> bool:
+    return is_reachable(status, node_id) and 0 <= lag(status, node_id) <= LAG_ENTRIES_MAX
 
 
-def _unless_harmful(status: Status, *changes: Change) -> Step:
-    return NOTHING if quorum_risk(status, changes) else Step(changes=changes)
+def _step_if_safe(status: Status, *changes: Change) -> QuorumStep:
+    return NO_STEP if quorum_risk(status, changes) else QuorumStep(changes=changes)
 
 
-def _hand_over(status: Status, departing: NodeId) -> Step:
+def _transfer_leadership(status: Status, departing: NodeId) -> QuorumStep:
     """Transfer leadership to the voter with the most up-to-date log."""
     found: list[tuple[int, NodeId]] = []
     for each in status.membership.voters:
         known: MemberStatus | None = status.members.get(each)
-        if each != departing and known is not None and answers(status, each):
+        if each != departing and known is not None and is_reachable(status, each):
             found.append((known.match, each))
-    return Step(hand_over_to=max(found)[1]) if found else NOTHING
+    return QuorumStep(hand_over_to=max(found)[1]) if found else NO_STEP

@@ -20,7 +20,7 @@ from streambus_protocol import (
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from streambus_broker.coordinators.service import Coordinators
+    from streambus_broker.coordinators.service import CoordinatorService
     from streambus_broker.partitions.node import Node
     from streambus_broker.quorum.raft_transport import RaftTransport
     from streambus_protocol import Enlistment
@@ -37,7 +37,9 @@ class AddPartitionsManager:
         transport: The connections to other brokers.
     """
 
-    def __init__(self, node: Node, coordinators: Coordinators, transport: RaftTransport) -> None:
+    def __init__(
+        self, node: Node, coordinators: CoordinatorService, transport: RaftTransport
+    ) -> None:
         self._node = node
         self._coordinators = coordinators
         self._transport = transport
@@ -52,24 +54,26 @@ class AddPartitionsManager:
             number = transaction_coordinator(each.transaction_id)
             by_coordinator.setdefault(number, []).append(each)
         if len(by_coordinator) == 1:  # the usual case needs no task
-            return list(await self._ask(next(iter(by_coordinator)), requested))
+            return list(await self._send_to_coordinator(next(iter(by_coordinator)), requested))
         found = await asyncio.gather(
-            *(self._ask(number, several) for number, several in by_coordinator.items())
+            *(self._send_to_coordinator(number, batch) for number, batch in by_coordinator.items())
         )
         responses = {
             each: response
-            for several, given in zip(by_coordinator.values(), found, strict=True)
-            for each, response in zip(several, given, strict=True)
+            for batch, results in zip(by_coordinator.values(), found, strict=True)
+            for each, response in zip(batch, results, strict=True)
         }
         return [responses[each] for each in requested]
 
-    async def _ask(self, number: int, requested: Sequence[Enlistment]) -> Sequence[PartitionAnswer]:
+    async def _send_to_coordinator(
+        self, number: int, requested: Sequence[Enlistment]
+    ) -> Sequence[PartitionAnswer]:
         node = self._node
         topic = node.state.topics.get(COORDINATION_TOPIC)
         leader = -1 if topic is None else topic.partitions[number].leader
         try:
             if leader == node.config.node_id:
-                return await self.decide(number, requested, leader)
+                return await self.add_locally(number, requested, leader)
             link = self._transport.link(leader)
             if link is None:
                 detail = "the transaction's coordinator cannot be reached"
@@ -82,7 +86,7 @@ class AddPartitionsManager:
             detail = f"the transaction's coordinator did not respond: {error}"
             return [PartitionAnswer(ErrorCode.LEADER_NOT_AVAILABLE, detail)] * len(requested)
 
-    async def decide(
+    async def add_locally(
         self, number: int, requested: Sequence[Enlistment], broker_id: int
     ) -> Sequence[PartitionAnswer]:
         """Add partitions to their transactions at a coordinator on this broker.
@@ -91,7 +95,7 @@ class AddPartitionsManager:
             RefusedError: The coordinator is on another broker, this broker or the sender has stale
                 metadata, or the write's outcome is unknown.
         """
-        coordinator = await self._coordinators.loaded(number)
+        coordinator = await self._coordinators.wait_loaded(number)
         check_leader(self._node.state, broker_id, requested)
         responses = coordinator.transactor.add_to_transaction(requested)
         await coordinator.committed()

@@ -19,12 +19,12 @@ if TYPE_CHECKING:
     from streambus_broker.coordinators.coordinator import Coordinator
     from streambus_broker.partitions.node import Node
 
-_TURN_S = 0.001
-_BACKUP = -1
+_POLL_S = 0.001
+_BACKUP_PAUSE_ID = -1
 """The pause id that backups use. Commit pauses with different ids may overlap."""
 
 
-class Commits:
+class CommitGate:
     """The gate that holds back transaction commits on this broker during a commit pause.
 
     Args:
@@ -34,17 +34,17 @@ class Commits:
 
     def __init__(self, node: Node, serving: Callable[[], Awaitable[list[Coordinator]]]) -> None:
         self._node = node
-        self._serving = serving
+        self._get_coordinators = serving
         self._allowed = asyncio.Event()
         self._allowed.set()
         self._timers: dict[int, asyncio.TimerHandle] = {}
 
-    async def allowed(self) -> None:
+    async def wait_open(self) -> None:
         """Wait until commits are allowed. The caller must commit before its next ``await``."""
         while not self._allowed.is_set():
             await self._allowed.wait()
 
-    def resume(self, pause_id: int = _BACKUP) -> bool:
+    def resume(self, pause_id: int = _BACKUP_PAUSE_ID) -> bool:
         """End a pause; return whether it was still in effect."""
         timer = self._timers.pop(pause_id, None)
         if timer is not None:
@@ -53,7 +53,7 @@ class Commits:
             self._allowed.set()
         return timer is not None
 
-    async def pause(self, duration_s: float, pause_id: int = _BACKUP) -> bool:
+    async def pause(self, duration_s: float, pause_id: int = _BACKUP_PAUSE_ID) -> bool:
         """Pause new transaction commits, and wait for earlier commits to complete.
 
         Return whether the earlier commits completed within half of ``duration_s``.
@@ -64,27 +64,27 @@ class Commits:
         self.resume(pause_id)
         self._allowed.clear()
         self._timers[pause_id] = self._node.loop.call_later(duration_s, self.resume, pause_id)
-        since_ms = self._node.own_time_ms() - int(duration_s * 1000)
+        since_ms = self._node.local_time_ms() - int(duration_s * 1000)
         try:
             async with asyncio.timeout(duration_s / 2):
-                coordinators = await self._serving()
+                coordinators = await self._get_coordinators()
                 if any(each.transactor.oldest_commit_ms() < since_ms for each in coordinators):
                     return False
                 for coordinator in coordinators:
-                    await _finished(coordinator)
+                    await _wait_for_markers(coordinator)
         except (TimeoutError, RefusedError):
             return False
         return True
 
 
-async def _finished(coordinator: Coordinator) -> None:
+async def _wait_for_markers(coordinator: Coordinator) -> None:
     """Wait until all of a coordinator's commit markers are written to their partitions.
 
     Raises:
         RefusedError: The coordinator's log cannot commit.
     """
     while coordinator.transactor.oldest_commit_ms() < math.inf:  # noqa: ASYNC110 - briefly
-        await asyncio.sleep(_TURN_S)
+        await asyncio.sleep(_POLL_S)
     # A Kafka producer's next transaction has the same id. A restored coordinator with markers
     # outstanding would also commit that transaction's records.
     if coordinator.shard.transactions.producers:

@@ -22,24 +22,28 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from streambus_broker.coordinators import recovery
 from streambus_broker.coordinators.deferred_responses import DeferredResponses
-from streambus_broker.coordinators.entries import Draft, Kind, draft_of
+from streambus_broker.coordinators.entries import EncodedEntries, Kind, prepare_entries
 from streambus_broker.coordinators.group import membership
 from streambus_broker.coordinators.group import offsets as claims
 from streambus_broker.coordinators.group.membership import NO_UPDATES
 from streambus_broker.coordinators.group.pending_heartbeats import (
     PendingHeartbeat,
     PendingHeartbeats,
-    shared_end,
+    round_deadline,
 )
-from streambus_broker.coordinators.group.sessions import BROKEN_S, SESSION_S, GroupSessions
+from streambus_broker.coordinators.group.sessions import (
+    DISCONNECT_TIMEOUT_S,
+    SESSION_TIMEOUT_S,
+    GroupSessions,
+)
 from streambus_broker.coordinators.shard import Group
-from streambus_broker.coordinators.transactor import Transactor
-from streambus_broker.coordinators.txn.state import overwrite
+from streambus_broker.coordinators.transactor import TransactionCoordinator
+from streambus_broker.coordinators.txn.state import discard_pending
 from streambus_broker.errors import RefusedError
-from streambus_broker.network.calls import Later
-from streambus_broker.network.steps import at_once, optimistically
+from streambus_broker.network.calls import DeferredResponse
+from streambus_broker.network.steps import run_optimistically, run_to_completion
 from streambus_broker.partitions.append import append
-from streambus_broker.partitions.node import committed, when_committed
+from streambus_broker.partitions.node import wait_for_commit, when_committed
 from streambus_protocol import (
     ACKS_ALL,
     CommitOffsetsResponse,
@@ -55,11 +59,11 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
 
     from streambus_broker.controller.truncations import Truncations
-    from streambus_broker.coordinators.entries import ClaimValue, Entry, Kept, Key
-    from streambus_broker.coordinators.group.membership import Catalogue
-    from streambus_broker.coordinators.group.offsets import NewOffset
+    from streambus_broker.coordinators.entries import ClaimValue, Entry, Key, OffsetUpdate
+    from streambus_broker.coordinators.group.membership import TopicCatalog
+    from streambus_broker.coordinators.group.offsets import OffsetReset
     from streambus_broker.coordinators.replay import Replay
-    from streambus_broker.coordinators.txn.markers import Markers
+    from streambus_broker.coordinators.txn.markers import MarkerSender
     from streambus_broker.network.calls import Call
     from streambus_broker.network.connection import Connection
     from streambus_broker.network.steps import Steps
@@ -71,9 +75,9 @@ _OffsetsT = TypeVar("_OffsetsT")
 
 INTERVAL_S = 3.0
 """The maximum time that the coordinator delays the response to a long-polling heartbeat."""
-SLEPT_S = 1.0
+PAUSE_THRESHOLD_S = 1.0
 """A longer gap between two calls of `check` means that this process was paused."""
-_REFRESH_ENTRIES = 1000
+_COMPACTION_ENTRIES = 1000
 _DROPPED_ENTRIES = 1000
 
 
@@ -100,27 +104,29 @@ class Coordinator:
         node: Node,
         replica: Replica,
         replay: Replay,
-        catalogue: Callable[[], Catalogue],
-        markers: Markers,
+        catalogue: Callable[[], TopicCatalog],
+        markers: MarkerSender,
     ) -> None:
         self.shard = replay.shard
         self.loaded = False
         self.foreign: set[str] = set()
-        self.transactor = Transactor(node, self, markers)
+        self.transactor = TransactionCoordinator(node, self, markers)
         self._node = node
         self.replica = replica
         self._leading = replica.leading
         self._replay = replay
         self._catalogue = catalogue
-        self._seen = catalogue()
+        self._last_catalog = catalogue()
         self._truncations: Truncations = {}
         self._sessions: dict[str, GroupSessions] = {}
-        self._nothing_new = GroupHeartbeatResponse(
-            0, None, int(INTERVAL_S * 1000), int(SESSION_S * 1000), *NO_UPDATES, ()
+        self._empty_response = GroupHeartbeatResponse(
+            0, None, int(INTERVAL_S * 1000), int(SESSION_TIMEOUT_S * 1000), *NO_UPDATES, ()
         )
         self._responses = DeferredResponses(node, replica)
-        self._heartbeats = PendingHeartbeats(node.loop, self._over, self._ready_response)
-        self._wakes: dict[str, tuple[float, asyncio.TimerHandle]] = {}
+        self._heartbeats = PendingHeartbeats(
+            node.loop, self._on_heartbeat_timeout, self._ready_response
+        )
+        self._timers: dict[str, tuple[float, asyncio.TimerHandle]] = {}
         self._checked_s = node.loop.time()
 
     @property
@@ -131,7 +137,7 @@ class Coordinator:
         work, such as sending transaction markers, has stopped by then, and only a new coordinator
         restarts that work.
         """
-        if self.replica.leading is not self._leading or self._node.lapsed():
+        if self.replica.leading is not self._leading or self._node.is_lease_expired():
             self._leading = None
         return self._leading is not None
 
@@ -142,7 +148,7 @@ class Coordinator:
             StorageError: The log cannot be read.
             ValueError: The log holds a record that is not an entry.
         """
-        if self._replay.play(self.replica.stored.log.next_offset):
+        if self._replay.replay_to(self.replica.stored.log.next_offset):
             return False
         now_s = self._node.loop.time()
         for name, group in self.shard.groups.items():
@@ -160,18 +166,18 @@ class Coordinator:
         known = self._node.state.truncations
         if known is self._truncations:
             return
-        if ends := recovery.unhandled(self.shard, known):
-            for entry in recovery.set_back(self.shard, ends):
+        if ends := recovery.unhandled_truncations(self.shard, known):
+            for entry in recovery.clamp_offsets(self.shard, ends):
                 self._write([entry])
             self.transactor.abort_truncated(ends)
-            self._write([recovery.handled(known)])
+            self._write([recovery.mark_handled(known)])
         self._truncations = known
 
     def end(self, code: ErrorCode, detail: str) -> None:
         """Fail all pending heartbeats, because this broker is no longer the coordinator."""
-        for _, timer in self._wakes.values():
+        for _, timer in self._timers.values():
             timer.cancel()
-        self._wakes.clear()
+        self._timers.clear()
         self._heartbeats.refuse_all(code, detail)
 
     # --- requests ------------------------------------------------------------------------------
@@ -182,36 +188,36 @@ class Coordinator:
         Raises:
             RefusedError: The request is invalid or cannot be stored; nothing changed.
         """
-        self._refuse_mixing(request.group)
+        self._check_not_classic(request.group)
         now_s = self._node.loop.time()
         group = self._group(request.group)
         name, sessions = group.name, self._sessions_of(group.name)
         call.body = b""  # the call is kept for seconds
-        if sessions.is_overtaken(request):
+        if sessions.is_stale(request):
             self._respond(
-                Later(call), self._build_response(request.topics, NO_UPDATES)
+                DeferredResponse(call), self._build_response(request.topics, NO_UPDATES)
             )  # a stale heartbeat
             return
         entries = membership.heartbeat(group, sessions, request, call.connection.address)
         if entries:
-            self._decide(name, entries)
+            self._store_group_change(name, entries)
         pending = self._heartbeats.observe(name, request, call.connection)
         if request.leaving:
-            self._heartbeats.forget(pending)
+            self._heartbeats.remove(pending)
         else:
             sessions.observe(request, now_s)
             pending.topics = self._group(name).members[request.member_id].topics  # share the tuple
-        if not sessions.settled:
+        if not sessions.is_stable:
             if sessions.paused_until_s <= now_s:
-                self._settle(name, now_s)
+                self._rebalance(name, now_s)
             else:
-                self._wake(name, sessions.paused_until_s)
+                self._schedule_check(name, sessions.paused_until_s)
         wait_s = min(request.wait_max_ms / 1000, INTERVAL_S)
         updates = NO_UPDATES if request.leaving else self._updates(pending)
         if request.leaving or any(updates) or wait_s <= 0:
-            self._respond(Later(call), self._build_response(request.topics, updates))
+            self._respond(DeferredResponse(call), self._build_response(request.topics, updates))
         else:
-            self._heartbeats.hold(pending, Later(call), now_s, wait_s)
+            self._heartbeats.hold(pending, DeferredResponse(call), now_s, wait_s)
             if not (entries or request.returning):
                 pending.mark_validated(call, group.moves)
 
@@ -240,14 +246,14 @@ class Coordinator:
         if member is None:  # the group was recreated, which reset `Group.moves`
             return False
         sessions = self._sessions[name]
-        session = sessions.present[member_id]
-        same = (
+        session = sessions.by_member[member_id]
+        expected = (
             False, False, member.name, member.client_id, member.rack, member.topics, pending.held,
-            (), (), session.takes_more, fields[14], self._nothing_new.interval_ms,
+            (), (), session.takes_more, fields[14], self._empty_response.interval_ms,
         )  # fmt: skip
-        if fields[4:16] != same or kind != membership.KINDS[0] or sequence < session.sequence:
+        if fields[4:16] != expected or kind != membership.KINDS[0] or sequence < session.sequence:
             return False
-        if sessions.asked_back or not sessions.settled or name in self.foreign:
+        if sessions.revocation_deadlines or not sessions.is_stable or name in self.foreign:
             return False
         if not self.is_leader:
             return False
@@ -263,36 +269,39 @@ class Coordinator:
         Raises:
             RefusedError: The change is invalid or cannot be stored; nothing changed.
         """
-        now_ms = self._node.own_time_ms()
+        now_ms = self._node.local_time_ms()
         group = self._group(request.group)
         entries, results = claims.commit(
-            group, request.member_id, request.claims, now_ms, self._end_of
+            group, request.member_id, request.claims, now_ms, self._log_end_offset
         )
-        entries = recovery.without_lost(entries, self._truncations)
-        self._write(self.overwriting(request.group, entries, claims.partitions_of(entries)))
-        self._respond(Later(call), CommitOffsetsResponse(0, None, tuple(results)))
+        entries = recovery.clamp_commits(entries, self._truncations)
+        self._write(
+            self.discard_pending_offsets(request.group, entries, claims.partitions_of(entries))
+        )
+        self._respond(DeferredResponse(call), CommitOffsetsResponse(0, None, tuple(results)))
 
-    def _end_of(self, claim: ClaimValue, leader_epoch: int) -> int | None:
+    def _log_end_offset(self, claim: ClaimValue, leader_epoch: int) -> int | None:
         """A partition's log end offset; None if another broker may be its leader."""
         log = self._node.logs.get((claim.topic, claim.partition))
         if log is None or not log.leads or leader_epoch > log.leader_epoch:
             return None
         return log.next_offset
 
-    def reset(self, name: str, offsets: Sequence[NewOffset], *, dry_run: bool) -> Steps[None]:
+    def reset(self, name: str, offsets: Sequence[OffsetReset], *, dry_run: bool) -> Steps[None]:
         """Set a group's offsets atomically.
 
         Raises:
             RefusedError: The change is invalid or cannot be stored; nothing changed.
         """
-        draft = yield from optimistically(
-            partial(self.draft, claims.reset, name, offsets), partial(self.version_of, name)
+        draft = yield from run_optimistically(
+            partial(self.prepare_offsets, claims.reset, name, offsets),
+            partial(self.group_version, name),
         )
-        self._refuse_mixing(name)
+        self._check_not_classic(name)
         if not dry_run:
-            self.store_draft(name, draft, offsets)
+            self.store_prepared(name, draft, offsets)
 
-    def version_of(self, name: str) -> tuple[int, int]:
+    def group_version(self, name: str) -> tuple[int, int]:
         """Return a value that changes with a group's stored state and with the cluster's metadata.
 
         Raises:
@@ -304,30 +313,34 @@ class Coordinator:
         self.handle_truncations()
         return self._group(name).last_offset, self._node.state.index
 
-    def draft(
+    def prepare_offsets(
         self,
-        decide: Callable[[Group | None, str, _OffsetsT, int], list[Entry]],
+        build_entries: Callable[[Group | None, str, _OffsetsT, int], list[Entry]],
         name: str,
         offsets: _OffsetsT,
-    ) -> Steps[Draft]:
+    ) -> Steps[EncodedEntries]:
         """Build and encode the entries that write a group's offsets; change nothing."""
         yield
-        entries = decide(self.shard.groups.get(name), name, offsets, self._node.own_time_ms())
+        entries = build_entries(
+            self.shard.groups.get(name), name, offsets, self._node.local_time_ms()
+        )
         yield
-        draft = draft_of(entries)
+        draft = prepare_entries(entries)
         yield
         return draft
 
-    def store_draft(self, name: str, draft: Draft, offsets: Sequence[Kept | NewOffset]) -> None:
+    def store_prepared(
+        self, name: str, draft: EncodedEntries, offsets: Sequence[OffsetUpdate | OffsetReset]
+    ) -> None:
         """Append the entries that the `draft` method prepared for ``offsets``.
 
-        The group's version (`version_of`) must not have changed since the preparation began.
+        The group's version (`group_version`) must not have changed since the preparation began.
 
         Raises:
             RefusedError: The change is invalid or cannot be stored; nothing changed.
         """
         written = [each.partition_id for each in offsets] if self.shard.transactions.pending else []
-        if dropped := self.overwriting(name, [], written):
+        if dropped := self.discard_pending_offsets(name, [], written):
             self._write([*draft.entries, *dropped])
         elif draft.entries:
             self._write(draft)
@@ -341,28 +354,32 @@ class Coordinator:
         """
         group = self.shard.groups.get(name)
         if group is None:
-            raise unknown_group(name)
-        self._refuse_mixing(name)
+            raise unknown_group_error(name)
+        self._check_not_classic(name)
         entries = claims.delete(group)
         if not dry_run:
-            self._write(self.overwriting(name, entries, None))
+            self._write(self.discard_pending_offsets(name, entries, None))
 
-    def keep(self, name: str, offsets: Sequence[Kept]) -> None:
+    def keep(self, name: str, offsets: Sequence[OffsetUpdate]) -> None:
         """Store offsets that a Kafka client commits or deletes outside a transaction.
 
         Raises:
             RefusedError: The change is invalid or cannot be stored; nothing changed.
         """
-        self.store_draft(name, at_once(self.draft(claims.keep, name, offsets)), offsets)
+        self.store_prepared(
+            name,
+            run_to_completion(self.prepare_offsets(claims.store_offsets, name, offsets)),
+            offsets,
+        )
 
-    def overwriting(
+    def discard_pending_offsets(
         self, name: str, entries: list[Entry], partition_ids: Sequence[int] | None
     ) -> list[Entry]:
         """Extend an offset write so that it discards the pending transactional offsets."""
-        dropped = overwrite(self.shard.transactions, name, partition_ids)
+        dropped = discard_pending(self.shard.transactions, name, partition_ids)
         group = self.shard.groups.get(name)
         if dropped and group is not None and group.members:
-            self._sessions_of(name).settled = False  # unblock partitions with pending offsets
+            self._sessions_of(name).is_stable = False  # unblock partitions with pending offsets
         return entries + dropped
 
     def store(self, entries: Sequence[Entry]) -> None:
@@ -373,7 +390,7 @@ class Coordinator:
         """
         self._write(entries)
 
-    def _refuse_mixing(self, name: str) -> None:
+    def _check_not_classic(self, name: str) -> None:
         if name in self.foreign:
             raise RefusedError(
                 ErrorCode.GROUP_NOT_EMPTY,
@@ -386,8 +403,8 @@ class Coordinator:
 
     def current_claims(self, group: Group) -> list[ClaimValue]:
         """Return a group's per-partition owners and offsets, excluding deleted topics."""
-        gone = membership.deleted_partitions(group, self._catalogue())
-        return [claim for part, claim in group.claims.items() if part not in gone]
+        deleted = membership.deleted_partitions(group, self._catalogue())
+        return [claim for part, claim in group.claims.items() if part not in deleted]
 
     def now_s(self) -> float:
         """The clock that times members' sessions."""
@@ -408,20 +425,20 @@ class Coordinator:
         self._checked_s = now_s
         self.handle_truncations()
         catalogue = self._catalogue()
-        topics_changed, self._seen = catalogue is not self._seen, catalogue
+        topics_changed, self._last_catalog = catalogue is not self._last_catalog, catalogue
         for name in self._sessions.keys() - self.shard.groups.keys():
             del self._sessions[name]
         if topics_changed:
             for sessions in self._sessions.values():
-                sessions.settled = False
-        for name in [name for name, each in self._sessions.items() if not each.settled]:
+                sessions.is_stable = False
+        for name in [name for name, each in self._sessions.items() if not each.is_stable]:
             yield
             yield from self._drop_deleted(name)
             if not self.is_leader:
                 return
             self.handle_truncations()
             if self._sessions_of(name).paused_until_s <= now_s:
-                self._settle(name, self.now_s())
+                self._rebalance(name, self.now_s())
 
     def _drop_deleted(self, name: str) -> Steps[None]:
         """Drop a group's offsets of deleted partitions in several batches.
@@ -429,76 +446,78 @@ class Coordinator:
         Readers ignore these offsets already. Partitions that have an owner are left to the
         rebalance, which notifies the owner.
         """
-        gone = sorted(membership.deleted_partitions(self._group(name), self._catalogue()))
-        for start in range(0, len(gone), _DROPPED_ENTRIES):
+        deleted = sorted(membership.deleted_partitions(self._group(name), self._catalogue()))
+        for start in range(0, len(deleted), _DROPPED_ENTRIES):
             yield
             if not self.is_leader:
                 return
             self.handle_truncations()
-            group, some = self._group(name), gone[start : start + _DROPPED_ENTRIES]
-            unowned = (each for each in some if each in group.claims and not group.is_read(each))
+            group, chunk = self._group(name), deleted[start : start + _DROPPED_ENTRIES]
+            unowned = (
+                each for each in chunk if each in group.claims and not group.is_assigned(each)
+            )
             self._write(claims.drop(name, unowned))
 
-    def closed(self, connection: Connection) -> None:
+    def on_connection_closed(self, connection: Connection) -> None:
         """Shorten the timeout of the members whose connection has closed."""
         now_s = self._node.loop.time()
-        for pending in self._heartbeats.closed(connection):
-            session = self.sessions(pending.group).present.get(pending.member_id)
+        for pending in self._heartbeats.remove_connection(connection):
+            session = self.sessions(pending.group).by_member.get(pending.member_id)
             if session is not None:
-                session.broken_s = now_s
-                self._wake(pending.group, now_s + BROKEN_S)
+                session.disconnected_s = now_s
+                self._schedule_check(pending.group, now_s + DISCONNECT_TIMEOUT_S)
 
     def _detect_pause(self, now_s: float) -> None:
         """Extend members' sessions if this process was paused."""
-        if now_s - self._checked_s > SLEPT_S:
+        if now_s - self._checked_s > PAUSE_THRESHOLD_S:
             for sessions in self._sessions.values():
                 sessions.extend_sessions(now_s - self._checked_s)
             self._checked_s = now_s
 
-    def _wake(self, name: str, at_s: float) -> None:
+    def _schedule_check(self, name: str, at_s: float) -> None:
         """Schedule a check of a group for ``at_s``, unless an earlier one is scheduled."""
-        before_s, timer = self._wakes.get(name, (math.inf, None))
+        before_s, timer = self._timers.get(name, (math.inf, None))
         if at_s < before_s:
             if timer is not None:
                 timer.cancel()
             loop = self._node.loop  # an early check finds nothing due, and schedules the next one
-            timer = loop.call_at(shared_end(loop.time(), at_s), self._on_timer, name)
-            self._wakes[name] = at_s, timer
+            timer = loop.call_at(round_deadline(loop.time(), at_s), self._on_timer, name)
+            self._timers[name] = at_s, timer
 
     def _on_timer(self, name: str) -> None:
         """Handle a group's timer: rebalance if a deadline has passed."""
-        del self._wakes[name]
+        del self._timers[name]
         now_s, sessions = self._node.loop.time(), self._sessions.get(name)
         if sessions is None or not self.is_leader:
             return
         self._detect_pause(now_s)
-        due_s = sessions.next_due(self._group(name))
+        due_s = sessions.next_deadline(self._group(name))
         if due_s > now_s:
-            self._wake(name, due_s)
+            self._schedule_check(name, due_s)
             return
         with contextlib.suppress(RefusedError):  # the next `check` retries
-            self._settle(name, now_s)
+            self._rebalance(name, now_s)
 
     def expire(self, retention_ms: int) -> Steps[None]:
         """Expire the offsets of groups that have been empty for ``retention_ms``."""
-        now_ms = self._node.own_time_ms()
+        now_ms = self._node.local_time_ms()
         for name in list(self.shard.groups):
             yield
             if self.is_leader and (group := self.shard.groups.get(name)):
                 self._write(claims.expire(group, retention_ms, now_ms))
 
-    def refresh(self) -> None:
+    def compact_log(self) -> None:
         """Compact an oversized log: re-append its oldest live entries, then delete the prefix."""
         log = self.replica.stored.log
-        if self.shard.needs_refresh(log.end_position - log.start_position):
-            self._write(self.shard.oldest(_REFRESH_ENTRIES))
-            self.when_committed(partial(self._cut, self.shard.first_needed))
+        if self.shard.needs_compaction(log.end_position - log.start_position):
+            self._write(self.shard.oldest_entries(_COMPACTION_ENTRIES))
+            self.when_committed(partial(self._delete_log_prefix, self.shard.first_live_offset))
 
-    def _cut(self, first_needed: int, problem: str | None) -> None:
+    def _delete_log_prefix(self, first_needed: int, problem: str | None) -> None:
         """Delete the log before ``first_needed``, now that the rewritten entries are committed."""
         if problem is None and self.is_leader:
             try:
-                self._node.store.cut_head(self.replica.stored.log, first_needed)
+                self._node.store.advance_log_start(self.replica.stored.log, first_needed)
             except StorageError as error:
                 self._node.storage.failed("coordinate", error)
 
@@ -513,33 +532,33 @@ class Coordinator:
             sessions = self._sessions[name] = GroupSessions()
         return sessions
 
-    def _decide(self, name: str, entries: Sequence[Entry]) -> None:
+    def _store_group_change(self, name: str, entries: Sequence[Entry]) -> None:
         """Store a decision about a group's members or assignment."""
         self._write(entries)
         if any(entry.key.kind != Kind.GROUP for entry in entries):
-            self._sessions_of(name).settled = False
+            self._sessions_of(name).is_stable = False
 
-    def _settle(self, name: str, now_s: float) -> None:
+    def _rebalance(self, name: str, now_s: float) -> None:
         """Rebalance: expire silent members, assign free partitions, answer held heartbeats."""
         self._detect_pause(now_s)
         group, sessions = self._group(name), self._sessions_of(name)
         sessions.sync_members(group, now_s)
-        sessions.settled = False  # until every change is stored
-        silent = membership.dead(group, sessions, now_s)
-        if silent:
-            self._decide(name, membership.leave(group, silent))
-            for pending in filter(None, (self._heartbeats.find(name, each) for each in silent)):
-                self._heartbeats.forget(pending)
+        sessions.is_stable = False  # until every change is stored
+        expired = membership.expired_members(group, sessions, now_s)
+        if expired:
+            self._store_group_change(name, membership.leave(group, expired))
+            for pending in filter(None, (self._heartbeats.find(name, each) for each in expired)):
+                self._heartbeats.remove(pending)
             self._node.cluster_logger.info(
-                "group", "member sessions expired", group=name, members=silent
+                "group", "member sessions expired", group=name, members=expired
             )
-        self._write(membership.emptied(group, self._node.own_time_ms()))
-        unstable = self.shard.transactions.unstable(name)
-        placed = membership.place(group, sessions, self._catalogue(), now_s, unstable)
+        self._write(membership.mark_empty(group, self._node.local_time_ms()))
+        unstable = self.shard.transactions.unstable_partitions(name)
+        placed = membership.rebalance(group, sessions, self._catalogue(), now_s, unstable)
         self._write(placed.entries)
-        sessions.follow(placed.asked_back, self._group(name), now_s)
+        sessions.complete_rebalance(placed.asked_back, self._group(name), now_s)
         self._notify(name, placed.concerned)
-        self._wake(name, sessions.next_due(group))
+        self._schedule_check(name, sessions.next_deadline(group))
 
     def _notify(self, name: str, members: Iterable[str]) -> None:
         """Answer the held heartbeats of those ``members`` whose assignment has changed."""
@@ -550,13 +569,13 @@ class Coordinator:
                 and pending.waiting is not None
                 and any(updates := self._updates(pending))
             ):
-                later = self._heartbeats.take(pending)
-                assert later is not None
-                self._respond(later, self._build_response(pending.topics, updates))
+                deferred = self._heartbeats.take(pending)
+                assert deferred is not None
+                self._respond(deferred, self._build_response(pending.topics, updates))
 
     def _updates(self, pending: PendingHeartbeat) -> membership.Updates:
         name = pending.group
-        return membership.news(
+        return membership.assignment_delta(
             self._group(name),
             self._sessions_of(name),
             pending.member_id,
@@ -567,14 +586,14 @@ class Coordinator:
     def _build_response(
         self, topics: Iterable[str], updates: membership.Updates
     ) -> GroupHeartbeatResponse:
-        unmatched = membership.unmatched(self._catalogue(), topics)
+        unmatched = membership.unmatched_subscriptions(self._catalogue(), topics)
         if updates is NO_UPDATES and not unmatched:
-            return self._nothing_new
-        return GroupHeartbeatResponse(*self._nothing_new[:4], *updates, unmatched)
+            return self._empty_response
+        return GroupHeartbeatResponse(*self._empty_response[:4], *updates, unmatched)
 
-    def _over(self, pending: PendingHeartbeat, later: Later) -> None:
+    def _on_heartbeat_timeout(self, pending: PendingHeartbeat, deferred: DeferredResponse) -> None:
         """Respond to a held heartbeat that timed out without an assignment change."""
-        self._respond(later, self._build_response(pending.topics, NO_UPDATES))
+        self._respond(deferred, self._build_response(pending.topics, NO_UPDATES))
 
     def _ready_response(self, topics: tuple[str, ...]) -> GroupHeartbeatResponse | None:
         """Build the response for a heartbeat whose long poll ends with no assignment change.
@@ -586,7 +605,7 @@ class Coordinator:
 
     # --- the log -------------------------------------------------------------------------------
 
-    def _write(self, decision: Sequence[Entry] | Draft) -> None:
+    def _write(self, decision: Sequence[Entry] | EncodedEntries) -> None:
         """Append a decision as one batch, and apply it to the state.
 
         Raises:
@@ -595,7 +614,7 @@ class Coordinator:
         if not decision:
             return
         entries, keys, values, sizes = (
-            decision if isinstance(decision, Draft) else draft_of(decision)
+            decision if isinstance(decision, EncodedEntries) else prepare_entries(decision)
         )
         batch = encode_batch(values, keys, base_timestamp_ms=self._node.clock_ms())
         try:
@@ -608,9 +627,9 @@ class Coordinator:
             ) from error
         self.shard.apply_all(appended.base_offset, zip(entries, sizes, strict=True))
 
-    def _respond(self, later: Later, message: Any) -> None:
+    def _respond(self, deferred: DeferredResponse, message: Any) -> None:
         """Respond once the current state is committed."""
-        self._responses.give(self.shard.next_offset, later, message)
+        self._responses.respond_when_committed(self.shard.next_offset, deferred, message)
 
     def when_committed(self, call: Callable[[str | None], None]) -> None:
         """Call back with None once the current state is committed, or with an error message."""
@@ -619,7 +638,7 @@ class Coordinator:
     def has_committed(self, key: Key) -> bool:
         """Whether the latest entry of a key is committed."""
         leading = self.replica.leading
-        return leading is not None and self.shard.written_at(key) < leading.high_watermark
+        return leading is not None and self.shard.offset_of(key) < leading.high_watermark
 
     async def committed(self) -> None:
         """Wait until the present state is committed.
@@ -629,12 +648,12 @@ class Coordinator:
         """
         if not self.is_leader:  # a later leader may commit other entries at the same offsets
             raise RefusedError(ErrorCode.NOT_LEADER, "the coordinator has changed")
-        problem = await committed(self._node, self.replica, self.shard.next_offset)
+        problem = await wait_for_commit(self._node, self.replica, self.shard.next_offset)
         if problem is not None:
             raise RefusedError(ErrorCode.NOT_LEADER, problem)
 
 
-def unknown_group(name: str) -> RefusedError:
+def unknown_group_error(name: str) -> RefusedError:
     """The error for a group that does not exist."""
     detail = f"there is no group {name!r}; `streambus group list` lists the groups"
     return RefusedError(ErrorCode.UNKNOWN_GROUP, detail)

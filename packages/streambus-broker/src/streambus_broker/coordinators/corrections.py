@@ -12,9 +12,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from streambus_broker.coordinators.entries import Entry, Kept, Key, Kind, encode_entries
-from streambus_broker.coordinators.group.offsets import keep_generation
-from streambus_broker.coordinators.recovery import set_back
+from streambus_broker.coordinators.entries import Entry, Key, Kind, OffsetUpdate, encode_entries
+from streambus_broker.coordinators.group.offsets import store_generation
+from streambus_broker.coordinators.recovery import clamp_offsets
 from streambus_broker.coordinators.txn.transactional_ids import fence_all
 from streambus_protocol import encode_batch
 
@@ -27,7 +27,7 @@ _ENTRIES_MAX = 500
 """The maximum number of entries in a batch; chosen to fit even with the longest names."""
 
 
-def corrections(shard: Shard, ends: Mapping[int, int], now_ms: int) -> list[Entry]:
+def build_corrections(shard: Shard, ends: Mapping[int, int], now_ms: int) -> list[Entry]:
     """Return the entries that adjust offsets and transactions to truncated partitions.
 
     Args:
@@ -35,20 +35,22 @@ def corrections(shard: Shard, ends: Mapping[int, int], now_ms: int) -> list[Entr
         ends: The end offset of every partition, by id.
         now_ms: The time of the aborts.
     """
-    entries = set_back(shard, ends)
+    entries = clamp_offsets(shard, ends)
     # Members of classic groups have to join again, and then read the corrected offsets.
     for name, group in shard.groups.items():
         if group.classic and group.value:
-            entries += keep_generation(group, name, group.value.kind, None, now_ms)
+            entries += store_generation(group, name, group.value.kind, None, now_ms)
     for (name, transaction_id), value in shard.transactions.pending.items():
-        offsets = tuple(_held_within(Kept(*each), ends) for each in value.offsets)
+        offsets = tuple(_clamp_offset(OffsetUpdate(*each), ends) for each in value.offsets)
         if offsets != value.offsets:
             key = Key(Kind.PENDING, name, transaction_id)
             entries.append(Entry(key, value._replace(offsets=offsets)))
     return entries + fence_all(shard.transactions, now_ms)
 
 
-def batches_of(entries: Sequence[Entry], offset: int, now_ms: int) -> Iterator[tuple[bytes, int]]:
+def encode_batches(
+    entries: Sequence[Entry], offset: int, now_ms: int
+) -> Iterator[tuple[bytes, int]]:
     """Encode entries as batches starting at ``offset``; yield each with its record count."""
     for first in range(0, len(entries), _ENTRIES_MAX):
         keys, values = encode_entries(entries[first : first + _ENTRIES_MAX])
@@ -56,6 +58,6 @@ def batches_of(entries: Sequence[Entry], offset: int, now_ms: int) -> Iterator[t
         yield batch, len(keys)
 
 
-def _held_within(held: Kept, ends: Mapping[int, int]) -> Kept:
+def _clamp_offset(held: OffsetUpdate, ends: Mapping[int, int]) -> OffsetUpdate:
     end = ends.get(held.partition_id, held.offset)
     return held._replace(offset=end, leader_epoch=-1) if held.offset > end else held

@@ -13,7 +13,7 @@ from streambus_broker.partitions.node import when_committed
 from streambus_protocol import ErrorCode
 
 if TYPE_CHECKING:
-    from streambus_broker.network.calls import Later
+    from streambus_broker.network.calls import DeferredResponse
     from streambus_broker.partitions.node import Node
     from streambus_broker.partitions.replica import Replica
 
@@ -29,17 +29,17 @@ class DeferredResponses:
     def __init__(self, node: Node, replica: Replica) -> None:
         self._node = node
         self._replica = replica
-        self._waiting: deque[tuple[int, Later, Any]] = deque()
+        self._waiting: deque[tuple[int, DeferredResponse, Any]] = deque()
 
-    def give(self, end: int, later: Later, message: Any) -> None:
+    def respond_when_committed(self, end: int, deferred: DeferredResponse, message: Any) -> None:
         """Send a response once the log is committed up to offset ``end``.
 
         ``end`` must not decrease from one call to the next.
         """
         if self.is_committed(end):
-            later.respond(message)
+            deferred.respond(message)
             return
-        self._waiting.append((end, later, message))
+        self._waiting.append((end, deferred, message))
         if len(self._waiting) == 1:
             when_committed(self._node, self._replica, end, self._on_commit)
 
@@ -52,11 +52,11 @@ class DeferredResponses:
         """Send the responses whose state is now committed, or fail all if the commit failed."""
         waiting = self._waiting
         while waiting and (problem is not None or self.is_committed(waiting[0][0])):
-            _, later, message = waiting.popleft()
+            _, deferred, message = waiting.popleft()
             if problem is None:
-                later.respond(message)
+                deferred.respond(message)
             else:
                 detail = f"the change may or may not have been committed: {problem}"
-                later.refuse(ErrorCode.NOT_LEADER, detail)
+                deferred.refuse(ErrorCode.NOT_LEADER, detail)
         if waiting:
             when_committed(self._node, self._replica, waiting[0][0], self._on_commit)

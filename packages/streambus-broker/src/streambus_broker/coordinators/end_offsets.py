@@ -5,10 +5,10 @@ from __future__ import annotations
 import contextlib
 from typing import TYPE_CHECKING
 
-from streambus_broker.network.calls import Turn
+from streambus_broker.network.calls import TimeSlice
 from streambus_broker.network.peers import PeerError
-from streambus_broker.network.steps import collected
-from streambus_broker.partitions.marker_counts import count_markers, known_markers
+from streambus_broker.network.steps import collect_in_steps
+from streambus_broker.partitions.marker_counts import count_indexed_markers, count_markers
 from streambus_protocol import (
     LATEST,
     CountMarkersRequest,
@@ -23,12 +23,12 @@ from streambus_protocol import (
 
 if TYPE_CHECKING:
     from streambus_broker.coordinators.entries import ClaimValue
-    from streambus_broker.coordinators.service import Coordinators
+    from streambus_broker.coordinators.service import CoordinatorService
     from streambus_broker.network.peers import PeerConnection
     from streambus_broker.partitions.node import Node
     from streambus_broker.quorum.raft_transport import RaftTransport
 
-ASK_S = 10.0
+LAG_REFRESH_INTERVAL_S = 10.0
 _TIMEOUT_S = 2.0
 _PARTITIONS_MAX = 5_000
 
@@ -40,7 +40,7 @@ class _Sample(NamedTuple):
     lags: dict[tuple[str, str, int], int]
 
 
-class Ends:
+class LagTracker:
     """Computes consumer lag, and caches the end offsets of other brokers' partitions.
 
     Args:
@@ -50,11 +50,13 @@ class Ends:
         transport: The connections to other brokers.
     """
 
-    def __init__(self, node: Node, coordinators: Coordinators, transport: RaftTransport) -> None:
+    def __init__(
+        self, node: Node, coordinators: CoordinatorService, transport: RaftTransport
+    ) -> None:
         self._node = node
         self._coordinators = coordinators
         self._transport = transport
-        self._elsewhere = _Sample({}, {})
+        self._remote_sample = _Sample({}, {})
 
     def lag(self, group: str, claim: ClaimValue) -> int | None:
         """Count a group's unfinished records; None if the partition's end is not known."""
@@ -64,12 +66,14 @@ class Ends:
         if self._is_in_sync(*where):
             log = self._node.logs[where]
             left = _offsets_left(claim, log.high_watermark)
-            return left and max(0, left - known_markers(log, _query(claim, log.high_watermark)))
-        end = self._elsewhere.ends.get(where)
+            return left and max(
+                0, left - count_indexed_markers(log, _marker_query(claim, log.high_watermark))
+            )
+        end = self._remote_sample.ends.get(where)
         if end is None:
             return None
         left = _offsets_left(claim, end)
-        return min(left, self._elsewhere.lags.get((group, *where), left))
+        return min(left, self._remote_sample.lags.get((group, *where), left))
 
     def _is_in_sync(self, topic: str, partition: int) -> bool:
         """Whether this broker has an in-sync replica; any other replica may be hours behind."""
@@ -90,18 +94,18 @@ class Ends:
         node = self._node
         local: list[MarkerQuery] = []
         remote: dict[int, list[tuple[str, ClaimValue]]] = {}
-        turn = Turn(node.server, node.steady_s)
+        turn = TimeSlice(node.server, node.steady_s)
         for coordinator in await self._coordinators.all():
             for group in list(coordinator.shard.groups.values()):
                 for claim in list(group.claims.values()):
-                    await turn.wait_if_over()
+                    await turn.yield_if_expired()
                     where, topic = (
                         (claim.topic, claim.partition),
                         node.state.topics.get(claim.topic),
                     )
                     if self._is_in_sync(*where):
                         if 0 <= claim.offset < (end := node.logs[where].high_watermark):
-                            local.append(_query(claim, end))
+                            local.append(_marker_query(claim, end))
                     elif topic is not None and claim.partition < len(topic.partitions):
                         leader = topic.partitions[claim.partition].leader
                         remote.setdefault(leader, []).append((group.name, claim))
@@ -111,18 +115,18 @@ class Ends:
             if (link := self._transport.link(leader)) is not None:
                 with contextlib.suppress(PeerError, TimeoutError):
                     await _query_leader(link, claims, sample, turn)
-        self._elsewhere = sample
+        self._remote_sample = sample
 
 
 async def _query_leader(
-    link: PeerConnection, claims: list[tuple[str, ClaimValue]], sample: _Sample, turn: Turn
+    link: PeerConnection, claims: list[tuple[str, ClaimValue]], sample: _Sample, turn: TimeSlice
 ) -> None:
     """Query a leader for end offsets and transaction marker counts, and update ``sample``.
 
     End offsets are stored first, because older brokers reject the request for marker counts.
     """
     wanted = (OffsetQuery(claim.topic, claim.partition, LATEST) for _, claim in claims)
-    requested = tuple(dict.fromkeys(await turn.run(collected(wanted))))[:_PARTITIONS_MAX]
+    requested = tuple(dict.fromkeys(await turn.run(collect_in_steps(wanted))))[:_PARTITIONS_MAX]
     ends = await link.request(ListOffsetsRequest(requested), ListOffsetsResponse, _TIMEOUT_S)
     for query, one in zip(requested, ends.partitions, strict=True):
         if not one.error:
@@ -133,7 +137,7 @@ async def _query_leader(
         if 0 <= claim.offset < (end := sample.ends.get((claim.topic, claim.partition), 0))
     ][:_PARTITIONS_MAX]
     if behind:
-        request = CountMarkersRequest(tuple(_query(claim, end) for _, claim, end in behind))
+        request = CountMarkersRequest(tuple(_marker_query(claim, end) for _, claim, end in behind))
         markers = await link.request(request, CountMarkersResponse, _TIMEOUT_S)
         for (group, claim, end), count in zip(behind, markers.counts, strict=True):
             if count:
@@ -146,6 +150,6 @@ def _offsets_left(claim: ClaimValue, end: int) -> int:
     return max(0, end - claim.offset - finished)
 
 
-def _query(claim: ClaimValue, end: int) -> MarkerQuery:
+def _marker_query(claim: ClaimValue, end: int) -> MarkerQuery:
     finished = tuple(map(OffsetRange._make, claim.finished))
     return MarkerQuery(claim.topic, claim.partition, claim.offset, end, finished)

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 ENTRY_VERSION = 2
 NO_MEMBER = ""
 """The owner of an unassigned partition."""
-ALIVE = -1
+NOT_EMPTY = -1
 """The value of ``emptied_ms`` while a group has members."""
 
 
@@ -65,7 +65,7 @@ class GroupValue(NamedTuple):
         kind: The group's protocol type, such as ``consumer``.
         epoch: The highest partition ownership epoch (see `ClaimValue`) issued in this group; it
             never decreases.
-        emptied_ms: When the last member left; `ALIVE` while the group has members.
+        emptied_ms: When the last member left; `NOT_EMPTY` while the group has members.
         new_from: Partitions with this id or higher were created after the group started consuming,
             and are read from the beginning. 0 until the group starts.
         transactional: Whether a transaction has ever committed offsets of the group.
@@ -117,7 +117,7 @@ class ClaimValue(NamedTuple):
     committed_ms: int = -1
     metadata: str = ""
 
-    def within(self, end: int) -> ClaimValue:
+    def clamp_to(self, end: int) -> ClaimValue:
         """Return a copy whose committed offset and processed ranges do not exceed ``end``."""
         finished = tuple((start, min(stop, end)) for start, stop in self.finished if start < end)
         if self.offset > end:  # the record before ``end`` may be of another leader epoch
@@ -239,7 +239,7 @@ class ProducerValue(NamedTuple):
     repeats_epoch: bool = False
     owner: str = ""
 
-    def bumped(self, now_ms: int, *, committed: bool) -> ProducerValue:
+    def with_next_epoch(self, now_ms: int, *, committed: bool) -> ProducerValue:
         """Return a copy with the next epoch, recording whether the last transaction committed."""
         previous = (self.transaction_id, self.epoch)
         return ProducerValue(
@@ -247,7 +247,7 @@ class ProducerValue(NamedTuple):
         )
 
 
-class Kept(NamedTuple):
+class OffsetUpdate(NamedTuple):
     """An offset committed by Kafka clients, which assign partitions among themselves."""
 
     partition_id: int
@@ -262,7 +262,7 @@ class PendingValue(NamedTuple):
     """A group's offsets that take effect when a Kafka client's transaction commits.
 
     Attributes:
-        offsets: The pending offsets, each stored as the fields of a `Kept`.
+        offsets: The pending offsets, each stored as the fields of a `OffsetUpdate`.
         epoch: The producer's epoch in this transaction.
         written: For each offset, the end of the coordination log when it was written; this orders
             the writes of different transactions. Empty in entries of earlier releases.
@@ -321,7 +321,7 @@ def encode_entries(entries: Sequence[Entry]) -> tuple[list[bytes], list[bytes | 
     return [pack(each.key) for each in entries], values
 
 
-class Draft(NamedTuple):
+class EncodedEntries(NamedTuple):
     """Entries that are encoded, but not stored yet.
 
     Attributes:
@@ -337,11 +337,11 @@ class Draft(NamedTuple):
     sizes: list[int]
 
 
-def draft_of(entries: Sequence[Entry]) -> Draft:
+def prepare_entries(entries: Sequence[Entry]) -> EncodedEntries:
     """Encode entries for the log."""
     keys, values = encode_entries(entries)
     sizes = [len(key) + len(value or b"") for key, value in zip(keys, values, strict=True)]
-    return Draft(entries, keys, values, sizes)
+    return EncodedEntries(entries, keys, values, sizes)
 
 
 def decode_entry(key: bytes, value: bytes | None) -> Entry | None:
@@ -352,18 +352,18 @@ def decode_entry(key: bytes, value: bytes | None) -> Entry | None:
     """
     try:
         kind, group, part = msgpack.unpackb(key)
-        shape = _VALUES.get(kind)
-        if shape is None:
+        value_type = _VALUES.get(kind)
+        if value_type is None:
             return None
-        named = Key(kind, group, part)
+        entry_key = Key(kind, group, part)
         if value is None:
-            return Entry(named, None)
+            return Entry(entry_key, None)
         _, *fields = msgpack.unpackb(value)
-        found = shape(*map(_tuples, fields[: len(shape._fields)]))
+        found = value_type(*map(_tuples, fields[: len(value_type._fields)]))
         if isinstance(found, TransactionValue):
             partitions = tuple(Participant(*each) for each in found.partitions)
             found = found._replace(state=State(found.state), partitions=partitions)
-        return Entry(named, found)
+        return Entry(entry_key, found)
     except (TypeError, ValueError, msgpack.UnpackException) as error:
         raise ValueError(f"not an entry of the coordination log: {key!r}: {error}") from error
 

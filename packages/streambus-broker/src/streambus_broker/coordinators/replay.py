@@ -33,26 +33,26 @@ class Replay:
         self.shard = Shard()
         self._store = store
         self._log = log
-        self._setbacks = log.setbacks
+        self._truncation_count = log.setbacks
 
     @property
-    def is_of(self) -> PartitionLog | None:
+    def source_log(self) -> PartitionLog | None:
         """The log that this state reflects; None if the state no longer matches it.
 
         That happens when committed records were truncated, or deleted before being replayed.
         """
-        log, played_to = self._log, self.shard.next_offset
-        missed = played_to < log.log_start_offset and played_to > 0
-        return None if missed or self._setbacks != log.setbacks else log
+        log, replayed_to = self._log, self.shard.next_offset
+        missed = replayed_to < log.log_start_offset and replayed_to > 0
+        return None if missed or self._truncation_count != log.setbacks else log
 
-    def follow(self) -> bool:
+    def replay_committed(self) -> bool:
         """Replay the next slice of the log, up to the high watermark; return whether more is left.
 
         Later records are not replayed, because they may still be truncated.
         """
-        return self.play(self._log.high_watermark)
+        return self.replay_to(self._log.high_watermark)
 
-    def play(self, stop_offset: int) -> bool:
+    def replay_to(self, stop_offset: int) -> bool:
         """Replay a slice of the log before ``stop_offset``; return whether more is left.
 
         Raises:
@@ -66,9 +66,11 @@ class Replay:
             for header, view in iterate_batches(data):
                 columns = decode_columns(view)
                 keys = columns.keys or [None] * len(columns.values)
-                for place, key, value in zip(columns.offsets, keys, columns.values, strict=True):
-                    if place >= offset:
-                        shard.play(place, key, value)
+                for record_offset, key, value in zip(
+                    columns.offsets, keys, columns.values, strict=True
+                ):
+                    if record_offset >= offset:
+                        shard.replay(record_offset, key, value)
                 shard.next_offset = header.next_offset
             if not data:
                 shard.next_offset = stop_offset  # the rest of the log is a gap

@@ -35,7 +35,7 @@ def check_leader(state: ClusterState, broker_id: int, requested: Iterable[Enlist
         RefusedError: This broker or the sender has stale metadata.
     """
     for each in requested:
-        record = _led_by(state, each.topic, each.partition, broker_id, each.leader_epoch)
+        record = _partition_led_by(state, each.topic, each.partition, broker_id, each.leader_epoch)
         if record is None or record.partition_id != each.partition_id:
             detail = (
                 f"the transaction's coordinator does not know broker {broker_id} as the leader"
@@ -57,12 +57,15 @@ def check_coordinator(
     """
     for each in markers:
         number = transaction_coordinator(each.transaction_id)
-        if _led_by(state, COORDINATION_TOPIC, number, broker_id, each.coordinator_epoch) is None:
+        if (
+            _partition_led_by(state, COORDINATION_TOPIC, number, broker_id, each.coordinator_epoch)
+            is None
+        ):
             detail = f"broker {broker_id} does not coordinate this transaction"
             raise RefusedError(ErrorCode.FENCED_LEADER_EPOCH, detail)
 
 
-def _led_by(
+def _partition_led_by(
     state: ClusterState, name: str, number: int, broker_id: int, leader_epoch: int
 ) -> PartitionRecord | None:
     """Return a partition's metadata if it shows this leader and leader epoch, or else None."""
@@ -70,5 +73,5 @@ def _led_by(
     if topic is None or not 0 <= number < len(topic.partitions):
         return None
     record = topic.partitions[number]
-    fits = record.leader == broker_id and leader_epoch in (_NO_EPOCH, record.leader_epoch)
-    return record if fits else None
+    matches = record.leader == broker_id and leader_epoch in (_NO_EPOCH, record.leader_epoch)
+    return record if matches else None

@@ -26,7 +26,7 @@ class CoordinatorRuntime(Protocol):
     def store(self, entries: Sequence[Entry]) -> None:
         """Append entries as one batch, and apply them to the state."""
 
-    def overwriting(
+    def discard_pending_offsets(
         self, name: str, entries: list[Entry], partition_ids: Sequence[int] | None
     ) -> list[Entry]:
         """Add entries that discard the pending transactional offsets that a write replaces."""

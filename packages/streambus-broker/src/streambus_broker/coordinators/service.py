@@ -6,14 +6,14 @@ import asyncio
 import contextlib
 from typing import TYPE_CHECKING
 
-from streambus_broker.coordinators.commit_pause import Commits
+from streambus_broker.coordinators.commit_pause import CommitGate
 from streambus_broker.coordinators.coordinator import Coordinator
 from streambus_broker.coordinators.entries import State
-from streambus_broker.coordinators.group.assignor import Placed
-from streambus_broker.coordinators.group.membership import Catalogue
+from streambus_broker.coordinators.group.assignor import AssignablePartition
+from streambus_broker.coordinators.group.membership import TopicCatalog
 from streambus_broker.coordinators.replay import Replay
 from streambus_broker.errors import RefusedError
-from streambus_broker.network.calls import Turn
+from streambus_broker.network.calls import TimeSlice
 from streambus_protocol import (
     COORDINATION_PARTITIONS,
     COORDINATION_TOPIC,
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from streambus_broker.controller.records import TopicRecord
     from streambus_broker.coordinators.entries import TransactionValue
     from streambus_broker.coordinators.shard import Group
-    from streambus_broker.coordinators.txn.markers import Markers
+    from streambus_broker.coordinators.txn.markers import MarkerSender
     from streambus_broker.log.partition import PartitionLog
     from streambus_broker.network.connection import Connection
     from streambus_broker.partitions.node import Node
@@ -42,7 +42,7 @@ MARKER_OVERDUE_MS = 30_000
 """The health check reports a partition that has lacked a transaction's marker for this long."""
 
 
-class Coordinators:
+class CoordinatorService:
     """Starts, looks up and stops the coordinators of this broker.
 
     Args:
@@ -51,26 +51,26 @@ class Coordinators:
 
     Attributes:
         markers: Sends transaction markers for all coordinators.
-        commits: Pauses transaction commits for backups.
-        on_read: If set, called with each coordinator that has replayed its log.
+        commit_gate: Pauses transaction commits for backups.
+        on_loaded: If set, called with each coordinator that has replayed its log.
     """
 
-    def __init__(self, node: Node, markers: Markers) -> None:
-        self.on_read: Callable[[Coordinator], object] | None = None
+    def __init__(self, node: Node, markers: MarkerSender) -> None:
+        self.on_loaded: Callable[[Coordinator], object] | None = None
         self._node = node
         self.markers = markers
-        self.commits = Commits(node, self._all_loaded)
+        self.commit_gate = CommitGate(node, self._all_loaded)
         self._by_partition: dict[int, Coordinator] = {}
         self._loading: dict[int, asyncio.Task[None]] = {}
-        self._played: dict[int, Replay] = {}  # replays of the partitions that this broker follows
+        self._replays: dict[int, Replay] = {}  # replays of the partitions that this broker follows
         self._topics: dict[str, TopicRecord] = {}
-        self._known = Catalogue({}, 0)
+        self._catalog = TopicCatalog({}, 0)
         self._index = -1
-        node.server.when_closed = self._closed
+        node.server.on_closed = self._on_connection_closed
 
-    def _closed(self, connection: Connection) -> None:
+    def _on_connection_closed(self, connection: Connection) -> None:
         for coordinator in self._by_partition.values():
-            coordinator.closed(connection)
+            coordinator.on_connection_closed(connection)
 
     def of(self, group: str) -> Coordinator:
         """The coordinator of a group.
@@ -80,7 +80,7 @@ class Coordinators:
         """
         return self.at(coordination_partition(group))
 
-    def last_of(self, group: str) -> Coordinator | None:
+    def latest_for_group(self, group: str) -> Coordinator | None:
         """A group's most recent coordinator on this broker, even if it has lost leadership."""
         return self._by_partition.get(coordination_partition(group))
 
@@ -90,9 +90,9 @@ class Coordinators:
         Raises:
             RefusedError: The coordinator is on another broker, or is still loading its log.
         """
-        coordinator = self._begun(number)
+        coordinator = self._get_or_start(number)
         if coordinator is None:
-            raise RefusedError(*self._node.why_not(COORDINATION_TOPIC, number))
+            raise RefusedError(*self._node.partition_error(COORDINATION_TOPIC, number))
         if not coordinator.loaded:
             raise RefusedError(
                 ErrorCode.OFFSET_NOT_AVAILABLE, "the coordinator is loading its log; try again"
@@ -100,13 +100,13 @@ class Coordinators:
         coordinator.handle_truncations()
         return coordinator
 
-    async def loaded(self, number: int) -> Coordinator:
+    async def wait_loaded(self, number: int) -> Coordinator:
         """Return the coordinator of a coordination log partition, waiting until it has loaded.
 
         Raises:
             RefusedError: The coordinator is on another broker, or its log cannot be read.
         """
-        self._begun(number)
+        self._get_or_start(number)
         loading = self._loading.get(number)
         if loading is not None:
             await asyncio.wait((loading,))
@@ -123,8 +123,8 @@ class Coordinators:
 
     async def all(self) -> list[Coordinator]:
         """Return all coordinators on this broker, waiting until they have loaded their logs."""
-        for number in self._led():
-            self._begun(number)
+        for number in self._led_partitions():
+            self._get_or_start(number)
         if self._loading:
             await asyncio.wait(list(self._loading.values()))
         return self._serving()
@@ -138,7 +138,7 @@ class Coordinators:
         topic = self._node.state.topics.get(COORDINATION_TOPIC)
         if topic is None or topic.overrides.get("importing"):
             return []
-        return [await self.loaded(number) for number in self._led()]
+        return [await self.wait_loaded(number) for number in self._led_partitions()]
 
     def _serving(self) -> list[Coordinator]:
         return [each for each in self._by_partition.values() if each.loaded and each.is_leader]
@@ -152,18 +152,18 @@ class Coordinators:
     def entry_count(self) -> int:
         """The number of live entries in all coordination logs that this broker holds."""
         led = sum(each.shard.entry_count for each in self._by_partition.values())
-        return led + sum(each.shard.entry_count for each in self._played.values())
+        return led + sum(each.shard.entry_count for each in self._replays.values())
 
     def transactions(self) -> Iterator[TransactionValue]:
         """Open transactions, and ended transactions with markers outstanding."""
         for coordinator in list(self._by_partition.values()):
             if coordinator.loaded and coordinator.is_leader:
                 by_id = coordinator.shard.transactions.by_id
-                yield from [by_id[each] for each in coordinator.transactor.unsettled()]
+                yield from [by_id[each] for each in coordinator.transactor.incomplete_ids()]
 
-    def untold(self) -> str | None:
+    def describe_overdue_marker(self) -> str | None:
         """Describe a partition whose transaction marker is overdue; None if there is none."""
-        now_ms = self._node.own_time_ms()
+        now_ms = self._node.local_time_ms()
         for each in self.transactions():
             if each.state is not State.OPEN and now_ms - each.ended_ms >= MARKER_OVERDUE_MS:
                 _, topic, partition = each.partitions[0]
@@ -173,39 +173,46 @@ class Coordinators:
                 )
         return None
 
-    def _led(self) -> list[int]:
+    def _led_partitions(self) -> list[int]:
         topic = self._node.state.topics.get(COORDINATION_TOPIC)
-        mine = self._node.config.node_id
+        node_id = self._node.config.node_id
         records = () if topic is None else topic.partitions
-        return [number for number, record in enumerate(records) if record.leader == mine]
+        return [number for number, record in enumerate(records) if record.leader == node_id]
 
-    def _begun(self, number: int) -> Coordinator | None:
+    def _get_or_start(self, number: int) -> Coordinator | None:
         """The coordinator of a partition that this broker leads; re-created in each epoch."""
         known = self._by_partition.get(number)
         if known is not None and known.is_leader:
             return known
         if known is not None:
             del self._by_partition[number]
-            known.end(*self._node.why_not(COORDINATION_TOPIC, number))
+            known.end(*self._node.partition_error(COORDINATION_TOPIC, number))
         log = self._node.logs.get((COORDINATION_TOPIC, number))
         replica = None if log is None else self._node.replicas.get(log.partition_id)
-        if replica is None or replica.leading is None or self._node.closing or self._node.lapsed():
+        if (
+            replica is None
+            or replica.leading is None
+            or self._node.closing
+            or self._node.is_lease_expired()
+        ):
             return None
         if replica.stored.log.settings.importing:
             return None  # a restore is filling the log: the state is incomplete
         replay = self._replay(number, replica.stored.log)
-        del self._played[number]  # the coordinator's appends may never be committed
+        del self._replays[number]  # the coordinator's appends may never be committed
         coordinator = Coordinator(self._node, replica, replay, self.catalogue, self.markers)
         self._by_partition[number] = coordinator
         if not self._load(number, coordinator):
-            self._loading[number] = self._node.loop.create_task(self._load_on(number, coordinator))
+            self._loading[number] = self._node.loop.create_task(
+                self._continue_loading(number, coordinator)
+            )
         return coordinator
 
     def _replay(self, number: int, log: PartitionLog) -> Replay:
         """Return a log's replay state, starting over if that state is no longer valid."""
-        replay = self._played.get(number)
-        if replay is None or replay.is_of is not log:
-            replay = self._played[number] = Replay(self._node.store, log)
+        replay = self._replays.get(number)
+        if replay is None or replay.source_log is not log:
+            replay = self._replays[number] = Replay(self._node.store, log)
         return replay
 
     def _load(self, number: int, coordinator: Coordinator) -> bool:
@@ -214,13 +221,13 @@ class Coordinators:
             ended = coordinator.load()
         except (StorageError, ValueError) as error:
             self._by_partition.pop(number, None)  # the next request retries
-            self._cannot_read(number, error)
+            self._log_read_error(number, error)
             return True
-        if ended and self.on_read is not None:
-            self.on_read(coordinator)
+        if ended and self.on_loaded is not None:
+            self.on_loaded(coordinator)
         return ended
 
-    async def _load_on(self, number: int, coordinator: Coordinator) -> None:
+    async def _continue_loading(self, number: int, coordinator: Coordinator) -> None:
         """Replay the rest of a coordinator's log, yielding to the event loop between slices."""
         while True:
             await asyncio.sleep(0)
@@ -229,13 +236,13 @@ class Coordinators:
         if self._loading.get(number) is asyncio.current_task():
             del self._loading[number]
 
-    def _cannot_read(self, number: int, error: Exception) -> None:
+    def _log_read_error(self, number: int, error: Exception) -> None:
         self._node.cluster_logger.error(
             "coordinate", "the coordination log cannot be read", category="storage",
             partition=number, error=error, sparse=True,
         )  # fmt: skip
 
-    async def _follow(self) -> None:
+    async def _replay_followers(self) -> None:
         """Replay the committed entries of follower replicas, so that a failover is fast."""
         for number in range(COORDINATION_PARTITIONS):
             log = self._node.logs.get((COORDINATION_TOPIC, number))
@@ -243,13 +250,13 @@ class Coordinators:
                 continue
             replay = self._replay(number, log)
             try:
-                while replay.follow():
+                while replay.replay_committed():
                     await asyncio.sleep(0)
-                    if self._played.get(number) is not replay:
+                    if self._replays.get(number) is not replay:
                         break  # this broker has become the leader
             except (StorageError, ValueError) as error:
-                del self._played[number]
-                self._cannot_read(number, error)
+                del self._replays[number]
+                self._log_read_error(number, error)
 
     # --- background ----------------------------------------------------------------------------
 
@@ -260,35 +267,35 @@ class Coordinators:
             Seconds until the next call, or None for the default interval once the coordination log
             exists.
         """
-        turn = Turn(self._node.server, self._node.steady_s)
-        for number in sorted({*self._led(), *self._by_partition}):
-            coordinator = self._begun(number)
+        turn = TimeSlice(self._node.server, self._node.steady_s)
+        for number in sorted({*self._led_partitions(), *self._by_partition}):
+            coordinator = self._get_or_start(number)
             if coordinator is not None and coordinator.loaded:
                 with contextlib.suppress(RefusedError):  # too few replicas: retried next time
                     await turn.run(coordinator.check())
                     if coordinator.is_leader:
                         coordinator.transactor.check(self._node.loop.time())
-                        coordinator.refresh()
+                        coordinator.compact_log()
                 await asyncio.sleep(0)
-        await self._follow()
+        await self._replay_followers()
         if self._by_partition or COORDINATION_TOPIC in self._node.state.topics:
             return None
         return _IDLE_INTERVAL_S
 
     async def expire(self) -> None:
         """Expire the offsets of unused groups, and old transactions."""
-        turn = Turn(self._node.server, self._node.steady_s)
+        turn = TimeSlice(self._node.server, self._node.steady_s)
         for coordinator in await self.all():
             with contextlib.suppress(RefusedError):
                 await turn.run(coordinator.expire(int(self._node.defaults["group_retention_ms"])))
                 if coordinator.is_leader:
-                    coordinator.transactor.forget()
+                    coordinator.transactor.expire()
 
-    def catalogue(self) -> Catalogue:
+    def catalogue(self) -> TopicCatalog:
         """The current topics; a new object is returned after each change."""
         state = self._node.state
         if state.index == self._index:
-            return self._known
+            return self._catalog
         self._index = state.index
         before = {
             name: (each.topic_id, len(each.partitions)) for name, each in self._topics.items()
@@ -297,9 +304,11 @@ class Coordinators:
         if now != before:
             self._topics = dict(state.topics)
             racks = {broker_id: each.rack for broker_id, each in state.brokers.items()}
-            topics = {name: _placed(topic, racks) for name, topic in state.topics.items()}
-            self._known = Catalogue(topics, state.cluster.next_partition_id)
-        return self._known
+            topics = {
+                name: _assignable_partitions(topic, racks) for name, topic in state.topics.items()
+            }
+            self._catalog = TopicCatalog(topics, state.cluster.next_partition_id)
+        return self._catalog
 
     def close(self) -> None:
         """Stop all coordinators at shutdown, and fail their held requests."""
@@ -311,9 +320,11 @@ class Coordinators:
         self.markers.close()
 
 
-def _placed(topic: TopicRecord, racks: Mapping[int, str | None]) -> tuple[Placed, ...]:
+def _assignable_partitions(
+    topic: TopicRecord, racks: Mapping[int, str | None]
+) -> tuple[AssignablePartition, ...]:
     return tuple(
-        Placed(
+        AssignablePartition(
             record.partition_id,
             topic.name,
             number,

@@ -23,7 +23,7 @@ from streambus_broker.coordinators.entries import (
     Value,
     decode_entry,
 )
-from streambus_broker.coordinators.txn.state import OF_TRANSACTIONS, Transactions
+from streambus_broker.coordinators.txn.state import TRANSACTION_KINDS, Transactions
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -35,7 +35,7 @@ REFRESH_BYTES_MIN = 16 * 1024 * 1024
 REFRESH_RATIO = 4
 """A log is compacted when it is this many times the size of its live entries."""
 _REWRITTEN_BYTES_MAX = 4 * 1024 * 1024
-_SIZES = 1 << 32
+_SIZE_LIMIT = 1 << 32
 """An upper bound on the size of a record."""
 
 
@@ -83,7 +83,7 @@ class Group:
         """Whether all of the group's entries are deleted."""
         return not (self.value or self.members or self.claims or self.classic)
 
-    def is_read(self, partition_id: int) -> bool:
+    def is_assigned(self, partition_id: int) -> bool:
         """Whether any current member owns the partition."""
         claim = self.claims.get(partition_id)
         return claim is not None and claim.owner in self.members
@@ -153,7 +153,7 @@ class Shard:
         # Each live entry's record, oldest first, packed as offset * _SIZES + size to save memory.
         self._written: dict[Key, int] = {}
 
-    def play(self, offset: int, key: bytes | None, value: bytes | None) -> None:
+    def replay(self, offset: int, key: bytes | None, value: bytes | None) -> None:
         """Replay the record at an offset of the log.
 
         Raises:
@@ -173,11 +173,11 @@ class Shard:
         written, groups = self._written, self.groups
         for entry, size_bytes in entries:
             key, value = entry.key, entry.value
-            self.live_bytes -= written.pop(key, 0) % _SIZES
+            self.live_bytes -= written.pop(key, 0) % _SIZE_LIMIT
             if value is not None:
-                written[key] = offset * _SIZES + size_bytes
+                written[key] = offset * _SIZE_LIMIT + size_bytes
                 self.live_bytes += size_bytes
-            if key.kind in OF_TRANSACTIONS:
+            if key.kind in TRANSACTION_KINDS:
                 self.transactions.apply(entry)
             else:
                 group = groups.get(key.group)
@@ -196,21 +196,21 @@ class Shard:
         return len(self._written)
 
     @property
-    def first_needed(self) -> int:
+    def first_live_offset(self) -> int:
         """The oldest offset still needed; all earlier entries were rewritten or deleted."""
         oldest = next(iter(self._written.values()), None)
-        return self.next_offset if oldest is None else oldest // _SIZES
+        return self.next_offset if oldest is None else oldest // _SIZE_LIMIT
 
-    def needs_refresh(self, log_bytes: int) -> bool:
+    def needs_compaction(self, log_bytes: int) -> bool:
         """Whether the log is much larger than its live entries."""
         return log_bytes > max(REFRESH_BYTES_MIN, REFRESH_RATIO * self.live_bytes)
 
-    def oldest(self, count: int) -> Sequence[Entry]:
+    def oldest_entries(self, count: int) -> Sequence[Entry]:
         """Up to ``count`` oldest live entries, to be rewritten; they fit into one batch."""
         entries: list[Entry] = []
         size_bytes = 0
         for key, written in islice(self._written.items(), count):
-            size_bytes += written % _SIZES
+            size_bytes += written % _SIZE_LIMIT
             if entries and size_bytes > _REWRITTEN_BYTES_MAX:
                 break
             entries.append(Entry(key, self._value(key)))
@@ -220,12 +220,12 @@ class Shard:
         """All live entries, the oldest first."""
         return [Entry(key, self._value(key)) for key in self._written]
 
-    def written_at(self, key: Key) -> int:
+    def offset_of(self, key: Key) -> int:
         """The offset of a key's live entry."""
-        return self._written[key] // _SIZES
+        return self._written[key] // _SIZE_LIMIT
 
     def _value(self, key: Key) -> Value | None:
-        if key.kind in OF_TRANSACTIONS:
+        if key.kind in TRANSACTION_KINDS:
             return self.transactions.value_of(key)
         group = self.groups[key.group]
         if key.kind == Kind.CLASSIC:

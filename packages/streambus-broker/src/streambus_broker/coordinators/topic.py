@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from streambus_broker.config.table import MIB
-from streambus_broker.controller.backup import spare_partition_id
+from streambus_broker.controller.backup import first_coordination_id
 from streambus_broker.controller.commands import CreateTopic
 from streambus_broker.errors import RefusedError
 from streambus_protocol import COORDINATION_PARTITIONS, COORDINATION_TOPIC, ErrorCode
@@ -22,7 +22,7 @@ _SETTINGS: dict[str, int | bool | str] = {
 }
 
 
-def refuse_clients(topic: str) -> None:
+def check_not_internal(topic: str) -> None:
     """Refuse a client's change to an internal topic; grants decide who may read it.
 
     Raises:
@@ -36,7 +36,7 @@ def refuse_clients(topic: str) -> None:
         )
 
 
-def creation(node: Node) -> CreateTopic:
+def create_topic_command(node: Node) -> CreateTopic:
     """The command that creates the topic, with the default replication factor."""
     return CreateTopic(
         COORDINATION_TOPIC,
@@ -45,5 +45,5 @@ def creation(node: Node) -> CreateTopic:
         node.default_replication_factor(),
         _SETTINGS,
         node.config.partitions_max,
-        first_partition_id=spare_partition_id(node.state),
+        first_partition_id=first_coordination_id(node.state),
     )

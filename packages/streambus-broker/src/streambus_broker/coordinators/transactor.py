@@ -13,7 +13,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from streambus_broker.controller.acl_checks import is_allowed
-from streambus_broker.controller.grants import SOME_TOPIC
+from streambus_broker.controller.grants import ANY_TOPIC
 from streambus_broker.coordinators import recovery
 from streambus_broker.coordinators.entries import (
     Key,
@@ -26,10 +26,10 @@ from streambus_broker.coordinators.group import offsets as claims
 from streambus_broker.coordinators.shard import Group
 from streambus_broker.coordinators.txn import reservation, transactional_ids
 from streambus_broker.coordinators.txn import state as transactions
-from streambus_broker.coordinators.txn.limits import charge, owner_of
+from streambus_broker.coordinators.txn.limits import enforce_limits, owner_of
 from streambus_broker.coordinators.txn.state import HANGING_S
 from streambus_broker.errors import RefusedError
-from streambus_broker.partitions.append import leading_of
+from streambus_broker.partitions.append import require_leader
 from streambus_broker.security.principal import USER, Principal
 from streambus_protocol import (
     Enlistment,
@@ -42,19 +42,19 @@ from streambus_protocol import (
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
 
-    from streambus_broker.coordinators.entries import Entry, Kept
+    from streambus_broker.coordinators.entries import Entry, OffsetUpdate
     from streambus_broker.coordinators.runtime import CoordinatorRuntime
-    from streambus_broker.coordinators.txn.markers import Markers
+    from streambus_broker.coordinators.txn.markers import MarkerSender
     from streambus_broker.partitions.node import Node
     from streambus_protocol import EndTransactionRequest, OpenTransaction, TransactionMarker
 
 _MARKER_TIMEOUT_S = 10.0
-_TURN_S = 0.002
-_FORGOTTEN_AT_ONCE = 1_000
+_POLL_S = 0.002
+_EXPIRY_BATCH_MAX = 1_000
 """The maximum number of deletions in a batch; chosen to fit even with the longest names."""
 
 
-class Transactor:
+class TransactionCoordinator:
     """Times out one coordinator's transactions, and sends their markers.
 
     Args:
@@ -63,27 +63,29 @@ class Transactor:
         markers: Sends markers to partitions, and counts the outcomes.
     """
 
-    def __init__(self, node: Node, coordinator: CoordinatorRuntime, markers: Markers) -> None:
+    def __init__(self, node: Node, coordinator: CoordinatorRuntime, markers: MarkerSender) -> None:
         self._node = node
         self._coordinator = coordinator
         self._markers = markers
         self._reservations = reservation.Reservations()
         self._expires_s: dict[int, float] = {}
         self._commits_from_s = -math.inf
-        self._notifying: set[int] = set()  # transactions whose markers are in flight
-        self._marked: dict[int, set[int]] = {}  # partitions that have the marker; not stored yet
+        self._markers_in_flight: set[int] = set()  # transactions whose markers are in flight
+        self._markers_written: dict[
+            int, set[int]
+        ] = {}  # partitions that have the marker; not stored yet
 
     @property
     def known(self) -> transactions.Transactions:
         """The stored state of this coordinator's transactions."""
         return self._coordinator.shard.transactions
 
-    def unsettled(self) -> list[int]:
+    def incomplete_ids(self) -> list[int]:
         """Return the ids of the transactions that are open or have markers outstanding.
 
         Transactions that were opened in advance and not used yet are omitted.
         """
-        return [each for each in self.known.unsettled if each not in self._reservations.unused]
+        return [each for each in self.known.incomplete if each not in self._reservations.unused]
 
     # --- requests ------------------------------------------------------------------------------
 
@@ -101,7 +103,7 @@ class Transactor:
         if not user:
             return
         known, state, caller = self.known, self._node.state, Principal("", USER, user)
-        needed = {(SOME_TOPIC, "")}
+        needed = {(ANY_TOPIC, "")}
         others = known.latest_of(transaction_id), known.reserved_of(transaction_id)
         for each in (transaction_id, *others):
             if each in known.names:
@@ -118,10 +120,10 @@ class Transactor:
         for each in requested:
             by_transaction.setdefault((each.transaction_id, each.epoch), []).append(each)
         responses: dict[tuple[int, int], PartitionAnswer] = {}
-        now_ms = self._node.own_time_ms()
-        for (transaction_id, epoch), several in by_transaction.items():
-            partitions = [Participant(*each[2:5]) for each in several]
-            first = several[0]
+        now_ms = self._node.local_time_ms()
+        for (transaction_id, epoch), batch in by_transaction.items():
+            partitions = [Participant(*each[2:5]) for each in batch]
+            first = batch[0]
             try:
                 self.authorise(first.user, transaction_id)
                 if first.reused:
@@ -148,7 +150,7 @@ class Transactor:
             RefusedError: The transaction already has the other outcome, or an input partition was
                 reassigned. In the latter case it stays open, and nothing is stored.
         """
-        now_ms, commit = self._node.own_time_ms(), request.commit
+        now_ms, commit = self._node.local_time_ms(), request.commit
         if commit and self._node.loop.time() < self._commits_from_s:
             detail = "the coordinator has lost records, and is collecting open transactions"
             raise RefusedError(ErrorCode.TOO_BUSY, detail)
@@ -163,9 +165,9 @@ class Transactor:
                 if result.error:
                     raise RefusedError(ErrorCode(result.error), result.detail or "")
             moved = claims.partitions_of(offsets.entries)
-            kept = recovery.without_lost(offsets.entries, self._node.state.truncations)
-            entries += self._coordinator.overwriting(name, kept, moved)
-            entries = claims.in_transaction(group, name, entries)
+            offset_entries = recovery.clamp_commits(offsets.entries, self._node.state.truncations)
+            entries += self._coordinator.discard_pending_offsets(name, offset_entries, moved)
+            entries = claims.mark_transactional(group, name, entries)
         if entries and commit and self._node.state.cluster.level >= reservation.LEVEL:
             now_s = self._node.loop.time()
             entries += self._reservations.reserve(self.known, request.transaction_id, now_s, now_ms)
@@ -180,7 +182,7 @@ class Transactor:
         if transaction_id not in self.known.by_id:
             detail = f"there is no transaction {transaction_id}; see `streambus transaction list`"
             raise RefusedError(ErrorCode.TRANSACTION_ENDED, detail)
-        now_ms = self._node.own_time_ms()
+        now_ms = self._node.local_time_ms()
         self._store(transactions.abort(self.known, transaction_id, now_ms))
 
     def abort_truncated(self, ends: Mapping[int, int]) -> None:
@@ -197,7 +199,9 @@ class Transactor:
         own_id = self._coordinator.replica.partition_id
         if own_id in ends:
             self._commits_from_s = self._node.loop.time() + 2 * HANGING_S
-        for entries in recovery.aborts(self.known, ends, own_id, self._node.own_time_ms()):
+        for entries in recovery.abort_truncated(
+            self.known, ends, own_id, self._node.local_time_ms()
+        ):
             self._store(entries)
 
     def recover(self, requested: OpenTransaction) -> State:
@@ -214,17 +218,17 @@ class Transactor:
             requested.transaction_id,
             requested.epoch,
             partition,
-            self._node.own_time_ms(),
+            self._node.local_time_ms(),
         )
         self._store(entries)
         return state
 
     # --- clients of Kafka ----------------------------------------------------------------------
 
-    async def initialize(
+    async def init_producer(
         self,
         name: str,
-        claimed: tuple[int, int] | None,
+        id_and_epoch: tuple[int, int] | None,
         spare_id: int,
         timeout_ms: int,
         owner: str = "",
@@ -235,14 +239,18 @@ class Transactor:
             RefusedError: The producer is fenced, or the change or a marker was not committed in
                 time.
         """
-        now_ms = self._node.own_time_ms()
+        now_ms = self._node.local_time_ms()
         entries = transactional_ids.initialize(
-            self.known, name, claimed, spare_id, timeout_ms, now_ms
+            self.known, name, id_and_epoch, spare_id, timeout_ms, now_ms
         )
-        return await self._settle(name, entries, owner)
+        return await self._store_and_await_markers(name, entries, owner)
 
     async def add(
-        self, name: str, claimed: tuple[int, int], partitions: Sequence[Participant], client: str
+        self,
+        name: str,
+        id_and_epoch: tuple[int, int],
+        partitions: Sequence[Participant],
+        client: str,
     ) -> None:
         """Add partitions to a transactional ID's transaction, at its producer's request.
 
@@ -250,9 +258,9 @@ class Transactor:
             RefusedError: The producer is fenced, its last transaction still lacks markers, or the
                 change was not committed in time.
         """
-        transaction_id, epoch = claimed
+        transaction_id, epoch = id_and_epoch
         transactions.check_producer(self.known, transaction_id, epoch, name)
-        now_ms = self._node.own_time_ms()
+        now_ms = self._node.local_time_ms()
         self._store(
             transactions.add_to_transaction(
                 self.known, transaction_id, epoch, partitions, client, now_ms, reused=True
@@ -260,8 +268,8 @@ class Transactor:
         )
         await self._coordinator.committed()
 
-    async def end_named(
-        self, name: str, claimed: tuple[int, int], spare_id: int, *, commit: bool, bump: bool
+    async def end_by_transactional_id(
+        self, name: str, id_and_epoch: tuple[int, int], spare_id: int, *, commit: bool, bump: bool
     ) -> tuple[int, int]:
         """Commit or abort the transaction of a Kafka transactional ID.
 
@@ -271,13 +279,13 @@ class Transactor:
             RefusedError: The producer is fenced, or the outcome or a marker was not committed in
                 time.
         """
-        now_ms = self._node.own_time_ms()
+        now_ms = self._node.local_time_ms()
         entries = transactional_ids.end(
-            self.known, name, claimed, spare_id, now_ms, commit=commit, bump=bump
+            self.known, name, id_and_epoch, spare_id, now_ms, commit=commit, bump=bump
         )
-        return await self._settle(name, entries)
+        return await self._store_and_await_markers(name, entries)
 
-    async def _settle(
+    async def _store_and_await_markers(
         self, name: str, entries: Sequence[Entry], owner: str = ""
     ) -> tuple[int, int]:
         """Store a transactional ID's entries, and wait until its markers are written.
@@ -294,34 +302,38 @@ class Transactor:
         producer = known.producers[name]  # another producer may take over during the wait
         ending = (before or producer).transaction_id
         await self._coordinator.committed()
-        ends_s = self._node.loop.time() + _MARKER_TIMEOUT_S
-        while ending in known.unsettled and known.by_id[ending].state is not State.OPEN:
-            if self._node.loop.time() > ends_s or not self._coordinator.is_leader:
+        deadline_s = self._node.loop.time() + _MARKER_TIMEOUT_S
+        while ending in known.incomplete and known.by_id[ending].state is not State.OPEN:
+            if self._node.loop.time() > deadline_s or not self._coordinator.is_leader:
                 detail = "the transaction's markers are still being written; try again"
                 raise RefusedError(ErrorCode.TOO_BUSY, detail)
-            await asyncio.sleep(_TURN_S)
+            await asyncio.sleep(_POLL_S)
         return producer.transaction_id, producer.epoch
 
-    async def take_part(self, group: str, transaction_id: int, epoch: int, user: str) -> None:
+    async def add_offsets_partition(
+        self, group: str, transaction_id: int, epoch: int, user: str
+    ) -> None:
         """Add this coordinator's partition to a transaction, before storing pending offsets.
 
         Raises:
             RefusedError: The producer is fenced, ``user`` may not write in the transaction, or its
                 coordinator did not respond.
         """
-        held = self.known.pending.get((group, transaction_id))
-        if held is not None and held.epoch == epoch:
+        pending = self.known.pending.get((group, transaction_id))
+        if pending is not None and pending.epoch == epoch:
             return
         replica = self._coordinator.replica
-        leading, _ = leading_of(self._node, replica)
-        number = leading.announced.begin(transaction_id)
+        leading, _ = require_leader(self._node, replica)
+        number = leading.added_transactions.begin(transaction_id)
         where = (replica.partition_id, replica.topic, replica.partition)
         leader_epoch = replica.record.leader_epoch
         [response] = await self._node.add_to_transaction(
             [Enlistment(transaction_id, epoch, *where, "", True, user, leader_epoch)]
         )
         accepted = not response.error
-        in_time = leading.announced.answered(transaction_id, number, epoch, accepted=accepted)
+        in_time = leading.added_transactions.answered(
+            transaction_id, number, epoch, accepted=accepted
+        )
         if not accepted:
             raise RefusedError(ErrorCode(response.error), response.detail or "")
         if not in_time or not self._coordinator.is_leader:
@@ -330,14 +342,18 @@ class Transactor:
                 "a transaction marker or a leader change interrupted the request; retry",
             )
 
-    def hold(self, group: str, transaction_id: int, epoch: int, offsets: Sequence[Kept]) -> None:
-        """Store pending offsets until their transaction ends. Call directly after `take_part`.
+    def hold(
+        self, group: str, transaction_id: int, epoch: int, offsets: Sequence[OffsetUpdate]
+    ) -> None:
+        """Store pending offsets until their transaction ends. Call directly after `add_offsets_partition`.
 
         Raises:
             RefusedError: The offsets could not be stored.
         """
         log_end = self._coordinator.shard.next_offset
-        entries = transactions.hold(self.known, group, transaction_id, epoch, offsets, log_end)
+        entries = transactions.store_pending_offsets(
+            self.known, group, transaction_id, epoch, offsets, log_end
+        )
         self._coordinator.store(entries)
 
     def release(self, marker: TransactionMarker) -> None:
@@ -346,24 +362,24 @@ class Transactor:
         Raises:
             RefusedError: The change could not be stored.
         """
-        now_ms, entries = self._node.own_time_ms(), []
-        held = transactions.held_for(self.known, marker.transaction_id, marker.epoch)
-        for name, offsets in held.items():
+        now_ms, entries = self._node.local_time_ms(), []
+        pending = transactions.pending_offsets_for(self.known, marker.transaction_id, marker.epoch)
+        for name, offsets in pending.items():
             group = self._coordinator.shard.groups.get(name)
-            if group and group.members and not all(group.is_read(each[0]) for each in offsets):
-                self._coordinator.sessions(name).settled = False  # unblock the pending rebalance
+            if group and group.members and not all(group.is_assigned(each[0]) for each in offsets):
+                self._coordinator.sessions(name).is_stable = False  # unblock the pending rebalance
             if marker.commit and offsets:
-                kept = claims.keep(group, name, offsets, now_ms)
-                entries += claims.in_transaction(group, name, kept)
-                entries += transactions.overwrite_by(self.known, name, marker.transaction_id)
-            entries.append(transactions.release(name, marker.transaction_id))
+                offset_entries = claims.store_offsets(group, name, offsets, now_ms)
+                entries += claims.mark_transactional(group, name, offset_entries)
+                entries += transactions.discard_superseded(self.known, name, marker.transaction_id)
+            entries.append(transactions.pending_tombstone(name, marker.transaction_id))
         self._coordinator.store(entries)
 
     # --- operators -----------------------------------------------------------------------------
 
     def describe(self, wanted: Iterable[int] | None) -> list[TransactionDescription]:
         """Describe the given transactions; for None, all that are open or still lack markers."""
-        ids = self.unsettled() if wanted is None else wanted
+        ids = self.incomplete_ids() if wanted is None else wanted
         now_s = self._node.loop.time()
         found = []
         for transaction_id in ids:
@@ -392,12 +408,12 @@ class Transactor:
             RefusedError: A decision could not be stored; the next call retries.
         """
         self._store_written_markers()
-        self._coordinator.store(self._reservations.withdraw(self.known, now_s))
-        if not self.known.unsettled:
+        self._coordinator.store(self._reservations.expire_unused(self.known, now_s))
+        if not self.known.incomplete:
             self._expires_s.clear()
             return
         expires_s = {}
-        for transaction_id in self.known.unsettled:
+        for transaction_id in self.known.incomplete:
             if self.known.by_id[transaction_id].state is State.OPEN:
                 until_s = self._expires_s.get(transaction_id, self._expiry_s(transaction_id))
                 expires_s[transaction_id] = until_s
@@ -411,15 +427,15 @@ class Transactor:
                 "transaction", "a transaction timed out", transaction=transaction_id
             )
 
-    def forget(self) -> None:
+    def expire(self) -> None:
         """Drop transactions that ended long ago.
 
         Raises:
             RefusedError: The deletions could not be stored.
         """
-        entries = transactions.forget(self.known, self._node.own_time_ms())
-        for start in range(0, len(entries), _FORGOTTEN_AT_ONCE):
-            self._coordinator.store(entries[start : start + _FORGOTTEN_AT_ONCE])
+        entries = transactions.expire(self.known, self._node.local_time_ms())
+        for start in range(0, len(entries), _EXPIRY_BATCH_MAX):
+            self._coordinator.store(entries[start : start + _EXPIRY_BATCH_MAX])
 
     def _expiry_s(self, transaction_id: int) -> float:
         """The deadline of a transaction that begins now."""
@@ -435,10 +451,10 @@ class Transactor:
         """The time of the oldest commit with an outstanding marker; infinity if there is none."""
         lacking = (
             value.ended_ms
-            for transaction_id in self.known.unsettled
+            for transaction_id in self.known.incomplete
             if (value := self.known.by_id[transaction_id]).state is State.COMMITTED
             for each in value.partitions
-            if each.partition_id not in self._marked.get(transaction_id, ())
+            if each.partition_id not in self._markers_written.get(transaction_id, ())
         )
         return min(lacking, default=math.inf)
 
@@ -449,7 +465,9 @@ class Transactor:
             RefusedError: ``owner`` has reached its limit, or the append failed.
         """
         try:
-            entries = charge(self.known, entries, owner, self._node.config.transaction_outcomes_max)
+            entries = enforce_limits(
+                self.known, entries, owner, self._node.config.transaction_outcomes_max
+            )
         except RefusedError as error:
             self._node.cluster_logger.warning("transaction", error.detail, sparse=True)
             raise
@@ -469,27 +487,27 @@ class Transactor:
     def _send_markers(self, transaction_id: int, problem: str | None) -> None:
         """Send a transaction's markers, if its outcome is committed to the log."""
         value = self.known.by_id.get(transaction_id)
-        if problem is not None or value is None or transaction_id in self._notifying:
+        if problem is not None or value is None or transaction_id in self._markers_in_flight:
             return
         if not self._coordinator.has_committed(Key(Kind.TRANSACTION, "", transaction_id)):
             return
         missing = [
             each for each in value.partitions
-            if each.partition_id not in self._marked.get(transaction_id, ())
+            if each.partition_id not in self._markers_written.get(transaction_id, ())
         ]  # fmt: skip
         if missing:
-            self._notifying.add(transaction_id)
+            self._markers_in_flight.add(transaction_id)
             self._markers.send(
                 transaction_id, value, self._coordinator.replica.record.leader_epoch, missing,
                 partial(self._marker_written, transaction_id), lambda: self._coordinator.is_leader,
             )  # fmt: skip
 
     def _marker_written(self, transaction_id: int, partition_id: int) -> None:
-        marked = self._marked.setdefault(transaction_id, set())
+        marked = self._markers_written.setdefault(transaction_id, set())
         marked.add(partition_id)
         value = self.known.by_id.get(transaction_id)
         if value is None or all(each.partition_id in marked for each in value.partitions):
-            self._notifying.discard(transaction_id)
+            self._markers_in_flight.discard(transaction_id)
             if value is not None and value.reused:  # the producer is waiting
                 with contextlib.suppress(RefusedError):  # the next `check` retries
                     self._store_written_markers()
@@ -501,10 +519,10 @@ class Transactor:
         """
         entries = [
             entry
-            for transaction_id, partition_ids in self._marked.items()
+            for transaction_id, partition_ids in self._markers_written.items()
             for entry in transactions.markers_written(self.known, transaction_id, partition_ids)
         ]
         self._coordinator.store(entries)
-        for transaction_id in list(self._marked):
-            if transaction_id not in self._notifying:
-                del self._marked[transaction_id]
+        for transaction_id in list(self._markers_written):
+            if transaction_id not in self._markers_in_flight:
+                del self._markers_written[transaction_id]

@@ -91,7 +91,7 @@ class ClusterProcesses:
             BrokerDiedError: A broker exited, or the wait timed out.
         """
         if self.killed_node:
-            self._wait("a new leader for every partition", self._is_led)
+            self._wait("a new leader for every partition", self._has_leaders)
             return
         self.started_s = time.monotonic()
         for server in self.servers.values():
@@ -108,7 +108,7 @@ class ClusterProcesses:
         self.started_s = time.monotonic()
         self.servers[self.killed_node].kill()
 
-    def bring_back(self) -> bool:
+    def restart_killed(self) -> bool:
         """Restart the killed broker; return whether all replicas rejoined the ISR."""
         self.servers[self.killed_node].start()
         try:
@@ -152,9 +152,9 @@ class ClusterProcesses:
     def _wait(
         self, what: str, holds: Callable[[Admin], bool], timeout_s: float = _FORM_TIMEOUT_S
     ) -> None:
-        ends_s = time.monotonic() + timeout_s
+        deadline_s = time.monotonic() + timeout_s
         with Admin(self.address, security=self._security) as admin:
-            while time.monotonic() < ends_s:
+            while time.monotonic() < deadline_s:
                 with contextlib.suppress(ClientError):
                     if holds(admin):
                         return
@@ -164,7 +164,7 @@ class ClusterProcesses:
     def _is_formed(self, admin: Admin) -> bool:
         return len(admin.cluster().brokers) == len(self.servers)
 
-    def _is_led(self, admin: Admin) -> bool:
+    def _has_leaders(self, admin: Admin) -> bool:
         partitions = admin.describe_topic(self._topic).partitions
         return all(one.leader not in (-1, self.killed_node) for one in partitions)
 

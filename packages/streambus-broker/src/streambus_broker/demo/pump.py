@@ -18,14 +18,14 @@ if TYPE_CHECKING:
     from streambus_client import SendManyFuture
 
 
-class _Sent(NamedTuple):
+class _PendingSend(NamedTuple):
     """Lines that were handed to the producer together."""
 
     lines: int
     future: SendManyFuture
 
 
-class Pump:
+class LineProducer:
     """Sends every line exactly once, across a kill of the broker.
 
     Args:
@@ -42,7 +42,7 @@ class Pump:
         self.records = self.bytes_sent = 0
         self.latencies_s: list[float] = []
         self._topic = topic
-        self._under_way: deque[_Sent] = deque()
+        self._in_flight: deque[_PendingSend] = deque()
         self._producer = Producer(address, acks="all", linger_ms=2)
 
     def send_one(self, partition: int, key: bytes, line: bytes) -> None:
@@ -65,14 +65,14 @@ class Pump:
         future = self._producer.submit_many(
             self._topic, lines, [key] * len(lines), partition=partition
         )
-        self._under_way.append(_Sent(len(lines), future))
+        self._in_flight.append(_PendingSend(len(lines), future))
         self._count(lines)
-        while self._under_way and self._under_way[0].future.done():
-            self._under_way.popleft().future.result()
+        while self._in_flight and self._in_flight[0].future.done():
+            self._in_flight.popleft().future.result()
 
-    def unanswered(self) -> int:
+    def in_flight_count(self) -> int:
         """How many lines are in flight."""
-        return sum(sent.lines for sent in self._under_way if not sent.future.done())
+        return sum(sent.lines for sent in self._in_flight if not sent.future.done())
 
     def finish(self) -> None:
         """Wait until everything is acknowledged.
@@ -81,8 +81,8 @@ class Pump:
             ClientError: A record was refused.
         """
         self._producer.flush()
-        while self._under_way:
-            self._under_way.popleft().future.result()
+        while self._in_flight:
+            self._in_flight.popleft().future.result()
 
     def close(self) -> None:
         """Close the connections; unacknowledged records are abandoned."""

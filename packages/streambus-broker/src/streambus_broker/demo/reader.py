@@ -24,7 +24,7 @@ _REPORT_S = 0.1
 _QUIET_S = 0.3  # how long to wait for unexpected extra records
 
 
-class Reading:
+class ReadSummary:
     """The records read so far: a digest for each key, and whether offsets were without gaps."""
 
     def __init__(self) -> None:
@@ -58,27 +58,27 @@ class Reading:
         return {key.hex(): digest.hexdigest() for key, digest in self._digests.items()}
 
 
-def read_along(address: str, topic: str, expected: list[int]) -> Reading:
+def consume_all(address: str, topic: str, expected: list[int]) -> ReadSummary:
     """Consume until ``expected[0]`` records have been read and no more arrive."""
-    reading = Reading()
+    reading = ReadSummary()
     reported_s = 0.0
     with Consumer(address, topic, start="earliest", fetch_wait_ms=100) as consumer:
         consumer.positions()  # connected: a broker outage now only causes a delay
         print(0, flush=True)
         while True:
             complete = bool(expected) and reading.records >= expected[0]
-            came = False
+            received = False
             for columns in consumer.batches(timeout=_QUIET_S if complete else _REPORT_S):
-                came = True
+                received = True
                 reading.take(columns)
                 if time.monotonic() - reported_s > _REPORT_S:
                     reported_s = time.monotonic()
                     print(reading.records, flush=True)
-            if complete and not came:
+            if complete and not received:
                 return reading
 
 
-def read_again(address: str, topic: str, total: int) -> float:
+def time_reread(address: str, topic: str, total: int) -> float:
     """Re-read the topic, only counting records; return the elapsed seconds."""
     count = 0
     began_s = time.perf_counter()
@@ -97,8 +97,8 @@ def main() -> None:
         target=lambda: expected.append(int(sys.stdin.readline() or 0)), daemon=True
     )
     notifier.start()
-    reading = read_along(address, topic, expected)
-    again_s = read_again(address, topic, reading.records) if reading.records else 0.0
+    reading = consume_all(address, topic, expected)
+    again_s = time_reread(address, topic, reading.records) if reading.records else 0.0
     result = {
         "records": reading.records,
         "bytes": reading.size_bytes,

@@ -15,11 +15,11 @@ from rich.console import Console
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
 
 from streambus_broker.demo.cluster import ClusterProcesses, local_addresses
-from streambus_broker.demo.pump import Pump
+from streambus_broker.demo.pump import LineProducer
 from streambus_broker.demo.report import Report
 from streambus_broker.demo.server import RUN_MODULE, ServerProcess
 from streambus_broker.demo.sources import Source, chunks, find_sources
-from streambus_broker.demo.workers import WORKERS, count
+from streambus_broker.demo.workers import WORKERS, count_lines
 from streambus_client import Admin, Consumer
 
 if TYPE_CHECKING:
@@ -34,7 +34,7 @@ _LINES_PER_SUBMIT = 2_000
 _READER_TIMEOUT_S = 120.0
 
 
-class Reader:
+class ConsumerProcess:
     """The consumer process, and a local thread that tracks its progress."""
 
     def __init__(self, topic: str, progress: Progress, bar: TaskID) -> None:
@@ -43,7 +43,7 @@ class Reader:
         self._progress, self._bar = progress, bar
         self._ready = threading.Event()
         self._process: subprocess.Popen[str] | None = None
-        self._follower = threading.Thread(target=self._follow, daemon=True)
+        self._progress_thread = threading.Thread(target=self._track_progress, daemon=True)
 
     def start(self, address: str) -> None:
         """Start the consumer and wait until it connects, so that it sees the broker's restart."""
@@ -51,7 +51,7 @@ class Reader:
         self._process = subprocess.Popen(  # noqa: S603 - our own interpreter and module
             command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
         )
-        self._follower.start()
+        self._progress_thread.start()
         self._ready.wait(_READER_TIMEOUT_S)
 
     def finish(self, total: int) -> None:
@@ -60,7 +60,7 @@ class Reader:
         assert self._process.stdin is not None
         self._process.stdin.write(f"{total}\n")
         self._process.stdin.flush()
-        self._follower.join(_READER_TIMEOUT_S)
+        self._progress_thread.join(_READER_TIMEOUT_S)
 
     def close(self) -> None:
         """Stop the process if it is still running."""
@@ -69,12 +69,12 @@ class Reader:
         if self._process.poll() is None:
             self._process.kill()
         self._process.wait()
-        self._follower.join()
+        self._progress_thread.join()
         for pipe in (self._process.stdin, self._process.stdout):
             if pipe is not None:
                 pipe.close()
 
-    def _follow(self) -> None:
+    def _track_progress(self) -> None:
         assert self._process is not None
         assert self._process.stdout is not None
         for line in self._process.stdout:
@@ -121,100 +121,102 @@ class Demo:
                 admin.create_topic(TOPIC, partitions=PARTITIONS)
             with Consumer(server.address, TOPIC, start="latest") as consumer:
                 consumer.latest()  # a response proves that each leader knows the topic
-            pump = Pump(server.address, TOPIC)
-            reader = Reader(TOPIC, self._progress, read_bar)
+            producer = LineProducer(server.address, TOPIC)
+            reader = ConsumerProcess(TOPIC, self._progress, read_bar)
             self._first_acknowledged = lambda: reader.start(server.address)
             try:
-                self._stream(pump, sent_bar)
-                self._progress.update(read_bar, total=pump.records)
-                reader.finish(pump.records)
+                self._stream(producer, sent_bar)
+                self._progress.update(read_bar, total=producer.records)
+                reader.finish(producer.records)
                 if isinstance(server, ClusterProcesses):
                     self.report.check(
                         f"broker {server.killed_node} came back and is in sync",
-                        holds=server.bring_back(),
+                        holds=server.restart_killed(),
                         problem="it did not",
                     )
-                self._count(pump)
+                self._count(producer)
                 self.report.memory_bytes = server.memory_bytes()
                 server.check()
             finally:
-                pump.close()
+                producer.close()
                 reader.close()
-            self._compare(pump, reader.result)
+            self._compare(producer, reader.result)
         finally:
             server.stop()
 
-    def _stream(self, pump: Pump, bar: TaskID) -> None:
+    def _stream(self, producer: LineProducer, bar: TaskID) -> None:
         report = self.report
         began_s = 0.0
         for number, source in enumerate(self._sources):
             partition = number % PARTITIONS
             for lines in chunks(source):
                 self._digests[source.key].update(b"".join(lines))
-                rest = self._send_singly(pump, partition, source.key, lines)
+                rest = self._send_singly(producer, partition, source.key, lines)
                 began_s = began_s or time.perf_counter()
                 for start in range(0, len(rest), _LINES_PER_SUBMIT):
-                    pump.send_many(partition, source.key, rest[start : start + _LINES_PER_SUBMIT])
-                    self._progress.update(bar, completed=pump.records)
-                    if not self._killed and self._sent_share(pump) >= 0.5:
+                    producer.send_many(
+                        partition, source.key, rest[start : start + _LINES_PER_SUBMIT]
+                    )
+                    self._progress.update(bar, completed=producer.records)
+                    if not self._killed and self._sent_share(producer) >= 0.5:
                         report.produce_s += time.perf_counter() - began_s
-                        self._kill(pump)
+                        self._kill(producer)
                         began_s = time.perf_counter()
         if not self._killed:  # so little input that no batch was sent
-            self._kill(pump)
+            self._kill(producer)
             began_s = time.perf_counter()
-        pump.finish()
+        producer.finish()
         report.produce_s += time.perf_counter() - began_s
-        report.records, report.sent_bytes = pump.records, pump.bytes_sent
-        report.latencies_s = pump.latencies_s
-        self._progress.update(bar, completed=pump.records, total=pump.records)
+        report.records, report.sent_bytes = producer.records, producer.bytes_sent
+        report.latencies_s = producer.latencies_s
+        self._progress.update(bar, completed=producer.records, total=producer.records)
 
     def _send_singly(
-        self, pump: Pump, partition: int, key: bytes, lines: list[bytes]
+        self, producer: LineProducer, partition: int, key: bytes, lines: list[bytes]
     ) -> list[bytes]:
         """Send the first lines one by one to measure latency; return the rest."""
-        alone = 0
+        sent_count = 0
         for line in lines:
-            enough = len(pump.latencies_s) >= _SINGLE_SENDS_MAX
-            if self._killed or (pump.records and (enough or self._sent_share(pump) > 0.25)):
+            enough = len(producer.latencies_s) >= _SINGLE_SENDS_MAX
+            if self._killed or (producer.records and (enough or self._sent_share(producer) > 0.25)):
                 break
-            alone += 1
-            pump.send_one(partition, key, line)
+            sent_count += 1
+            producer.send_one(partition, key, line)
             if not self.report.cold_start_s:
                 self.report.cold_start_s = time.monotonic() - self._server.started_s
                 self._first_acknowledged()
-        return lines[alone:]
+        return lines[sent_count:]
 
-    def _sent_share(self, pump: Pump) -> float:
-        return pump.bytes_sent / self._total_bytes
+    def _sent_share(self, producer: LineProducer) -> float:
+        return producer.bytes_sent / self._total_bytes
 
-    def _kill(self, pump: Pump) -> None:
+    def _kill(self, producer: LineProducer) -> None:
         """Kill a broker with records in flight, recover, and wait for their acknowledgements."""
         self._killed = True
         self._server.kill()
-        self.report.unanswered = pump.unanswered()
+        self.report.unanswered = producer.in_flight_count()
         self._server.start()
-        pump.finish()
+        producer.finish()
         self.report.recovery_s = time.monotonic() - self._server.started_s
 
-    def _count(self, pump: Pump) -> None:
+    def _count(self, producer: LineProducer) -> None:
         """Count every line with a group of transactional workers, one of which is killed."""
-        counts = count(self._server.address, TOPIC, pump.records)
-        missing = pump.records - (counts.lines - counts.twice)
+        counts = count_lines(self._server.address, TOPIC, producer.records)
+        missing = producer.records - (counts.lines - counts.twice)
         self.report.check(
             f"each line counted once by {WORKERS} workers, one of them killed",
             holds=(counts.lines, counts.size_bytes, counts.twice)
-            == (pump.records, pump.bytes_sent, 0),
+            == (producer.records, producer.bytes_sent, 0),
             problem=f"{missing:,} not counted, {counts.twice:,} twice",
         )
 
-    def _compare(self, pump: Pump, result: dict[str, Any]) -> None:
+    def _compare(self, producer: LineProducer, result: dict[str, Any]) -> None:
         report = self.report
         if not result:
             report.check("the second process finished", holds=False, problem="it did not")
             return
         report.consume_s = result["again_s"]
-        read, sent = result["records"], pump.records
+        read, sent = result["records"], producer.records
         report.check("nothing lost", holds=read >= sent, problem=f"{sent - read:,} records missing")
         report.check("nothing doubled", holds=read <= sent, problem=f"{read - sent:,} too many")
         report.check(
@@ -226,12 +228,12 @@ class Demo:
             if source.size_bytes
         }
         wrong = [key for key in expected if result["digests"].get(key) != expected[key]]
-        strange = result["digests"].keys() - expected.keys()
+        unexpected = result["digests"].keys() - expected.keys()
         named = ", ".join(bytes.fromhex(key).decode(errors="replace") for key in wrong[:3])
         report.check(
             "byte for byte the same, in order for each key",
-            holds=not wrong and not strange,
-            problem=f"{len(wrong)} keys differ ({named}), {len(strange)} are unexpected",
+            holds=not wrong and not unexpected,
+            problem=f"{len(wrong)} keys differ ({named}), {len(unexpected)} are unexpected",
         )
         report.check("killed with SIGKILL and recovered", holds=self._killed, problem="no")
 

@@ -49,7 +49,7 @@ class ServerProcess:
         self.address = address
         self._flags = flags
         self._prefix = prefix
-        self._requested = False
+        self._stop_requested = False
         self.started_s = 0.0
         self._data_dir = os.path.join(directory, "data")
         self._log_path = os.path.join(directory, "broker.log")
@@ -66,7 +66,7 @@ class ServerProcess:
 
     def launch(self) -> None:
         """Start the process, without waiting for it."""
-        self._requested = False
+        self._stop_requested = False
         command = [*self._prefix, *RUN_MODULE, "streambus_broker", "--data-dir", self._data_dir]
         command += ["--listen", self.address, "--http", "off", *self._flags]
         self.started_s = time.monotonic()
@@ -82,7 +82,7 @@ class ServerProcess:
         line = process.stdout.readline()
         if not line.startswith("listening on "):
             process.wait()
-            raise BrokerDiedError(f"the broker did not start:\n{self._log_end()}")
+            raise BrokerDiedError(f"the broker did not start:\n{self._log_tail()}")
         self.address = line.split()[-1]
 
     def kill(self) -> None:
@@ -106,8 +106,8 @@ class ServerProcess:
 
     def request_stop(self) -> None:
         """Send SIGTERM, without waiting for the exit."""
-        if self._process is not None and not self._requested:
-            self._requested = True  # a second signal would end it at once
+        if self._process is not None and not self._stop_requested:
+            self._stop_requested = True  # a second signal would end it at once
             self._process.terminate()
 
     def stop(self) -> None:
@@ -128,7 +128,7 @@ class ServerProcess:
             self.resume()
         self.stop()
 
-    def wait_ended(self, timeout_s: float) -> int:
+    def wait_for_exit(self, timeout_s: float) -> int:
         """Wait until the process exits; return its exit code.
 
         Raises:
@@ -162,7 +162,7 @@ class ServerProcess:
             BrokerDiedError: The process has exited.
         """
         if self._running().poll() is not None:
-            raise BrokerDiedError(f"the broker exited unexpectedly:\n{self._log_end()}")
+            raise BrokerDiedError(f"the broker exited unexpectedly:\n{self._log_tail()}")
 
     def _running(self) -> subprocess.Popen[str]:
         assert self._process is not None, "it was started"
@@ -173,6 +173,6 @@ class ServerProcess:
         if process.stdout is not None:
             process.stdout.close()
 
-    def _log_end(self) -> str:
+    def _log_tail(self) -> str:
         with open(self._log_path, encoding="utf-8", errors="replace") as log:
             return "".join(log.readlines()[-_LOG_LINES_SHOWN:])

@@ -18,7 +18,7 @@ RECORDS_MAX = 2_000
 GROUP = "counting"
 
 
-def place(record: Record) -> int:
+def partition_of(record: Record) -> int:
     """The partition of a record."""
     return record.partition
 
@@ -38,8 +38,8 @@ def main() -> None:
     ):
         while True:
             with producer.transaction(consumer) as transaction:
-                records = sorted(consumer.poll(RECORDS_MAX, timeout=0.5), key=place)
-                for _, run in itertools.groupby(records, key=place):
+                records = sorted(consumer.poll(RECORDS_MAX, timeout=0.5), key=partition_of)
+                for _, run in itertools.groupby(records, key=partition_of):
                     transaction.send(results, result_of(list(run)))
 
 

@@ -21,7 +21,7 @@ _WAIT_TIMEOUT_S = 120.0
 _QUIET_S = 0.5  # how long to wait for unexpected extra results
 
 
-class Counted(NamedTuple):
+class WorkerResult(NamedTuple):
     """One worker result: the total size of the lines in an offset range of a partition."""
 
     partition: int
@@ -44,7 +44,7 @@ class Counts(NamedTuple):
     twice: int
 
 
-def summed(results: Iterable[Counted]) -> Counts:
+def sum_results(results: Iterable[WorkerResult]) -> Counts:
     """Sum the workers' results, and count the lines that were processed more than once."""
     lines = size_bytes = twice = 0
     ends: dict[int, int] = {}
@@ -56,7 +56,7 @@ def summed(results: Iterable[Counted]) -> Counts:
     return Counts(lines, size_bytes, twice)
 
 
-def count(address: str, topic: str, total: int) -> Counts:
+def count_lines(address: str, topic: str, total: int) -> Counts:
     """Count the lines of a topic with workers, and kill one worker meanwhile.
 
     Args:
@@ -67,7 +67,7 @@ def count(address: str, topic: str, total: int) -> Counts:
     with Admin(address) as admin:
         admin.create_topic(RESULTS, partitions=1)
     command = [*RUN_MODULE, "streambus_broker.demo.worker", address, topic, RESULTS]
-    found: list[Counted] = []
+    found: list[WorkerResult] = []
     with ExitStack() as stack:
         reader = stack.enter_context(Consumer(address, RESULTS, start="earliest"))
         workers = []
@@ -75,13 +75,13 @@ def count(address: str, topic: str, total: int) -> Counts:
             workers.append(subprocess.Popen(command))  # noqa: S603 - our own interpreter and module
             stack.callback(workers[-1].wait)
             stack.callback(workers[-1].kill)
-        ends_s = time.monotonic() + _WAIT_TIMEOUT_S
-        while time.monotonic() < ends_s:
-            complete = summed(found).lines >= total
+        deadline_s = time.monotonic() + _WAIT_TIMEOUT_S
+        while time.monotonic() < deadline_s:
+            complete = sum_results(found).lines >= total
             records = reader.poll(timeout=_QUIET_S)
-            found += [Counted(*json.loads(record.value or b"")) for record in records]
+            found += [WorkerResult(*json.loads(record.value or b"")) for record in records]
             if found:
                 workers[0].kill()
             if complete and not records:
                 break
-    return summed(found)
+    return sum_results(found)

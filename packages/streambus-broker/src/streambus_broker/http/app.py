@@ -19,17 +19,17 @@ from starlette.requests import ClientDisconnect
 from starlette.responses import Response
 
 from streambus_broker.config.addresses import split_address
-from streambus_broker.http.auth import gated
+from streambus_broker.http.auth import make_auth_protocol
 from streambus_broker.http.console_mount import console_routes
 from streambus_broker.http.cross_site import HostCheck
 from streambus_broker.http.health import health_routes
 from streambus_broker.http.https import HttpsPort
 from streambus_broker.http.metrics.broker import metrics_routes
 from streambus_broker.http.protocol import HttpProtocol
-from streambus_broker.http.schemas import SchemaPaths
-from streambus_broker.http.view import is_open
-from streambus_broker.jobs import set_or_later
-from streambus_broker.telemetry.logs import LibraryMessages
+from streambus_broker.http.schemas import SchemaRegistryMiddleware
+from streambus_broker.http.view import allows_anonymous
+from streambus_broker.jobs import wait_and_clear
+from streambus_broker.telemetry.logs import LibraryLogHandler
 
 if TYPE_CHECKING:
     import socket
@@ -48,25 +48,25 @@ class _Server(uvicorn.Server):
     """A uvicorn server that lets the broker handle signals and accept TLS connections.
 
     Attributes:
-        ending: Set together with ``should_exit``, so that the server need not poll that flag.
+        stopping: Set together with ``should_exit``, so that the server need not poll that flag.
     """
 
     def __init__(self, config: uvicorn.Config) -> None:
         super().__init__(config)
-        self.ending = asyncio.Event()
+        self.stopping = asyncio.Event()
 
     async def main_loop(self) -> None:
         """Refresh the date header each second, until the server stops."""
         while not await self.on_tick(0):
-            await set_or_later(self.ending, _TICK_S)
+            await wait_and_clear(self.stopping, _TICK_S)
 
     def make_protocol(self) -> asyncio.Protocol:
         """Create the protocol for a new connection."""
-        kind: Any = self.config.http_protocol_class
-        made: asyncio.Protocol = kind(
+        protocol_class: Any = self.config.http_protocol_class
+        protocol: asyncio.Protocol = protocol_class(
             config=self.config, server_state=self.server_state, app_state=self.lifespan.state
         )
-        return made
+        return protocol
 
     @contextlib.contextmanager
     def capture_signals(self) -> Generator[None, None, None]:
@@ -90,8 +90,8 @@ async def serve_http(broker: BrokerView, listener: socket.socket) -> None:
         routes=[route for mount in MOUNTS for route in mount(broker)],
         exception_handlers={ClientDisconnect: _on_disconnect},
     )
-    app = SchemaPaths(app, broker)
-    if is_open(broker):
+    app = SchemaRegistryMiddleware(app, broker)
+    if allows_anonymous(broker):
         credentials = None  # a cluster that is migrating to TLS secures this port last
         if ip_address(listener.getsockname()[0]).is_loopback:
             app = HostCheck(app, split_address(broker.node.config.advertise or "localhost:0")[:1])
@@ -103,7 +103,7 @@ async def serve_http(broker: BrokerView, listener: socket.socket) -> None:
         ws="none",
         http=HttpProtocol
         if credentials is None
-        else gated(credentials, broker.node.state, audit, broker.logins),
+        else make_auth_protocol(credentials, broker.node.state, audit, broker.logins),
         limit_concurrency=100,
         timeout_keep_alive=5,
         server_header=False,
@@ -111,7 +111,7 @@ async def serve_http(broker: BrokerView, listener: socket.socket) -> None:
     )
     config.load()
     logger = logging.getLogger("uvicorn.error")
-    handler = LibraryMessages(broker.logger("http"))
+    handler = LibraryLogHandler(broker.logger("http"))
     logger.addHandler(handler)
     logger.propagate = False
     server = _Server(config)
@@ -125,7 +125,7 @@ async def serve_http(broker: BrokerView, listener: socket.socket) -> None:
         await asyncio.shield(serving)
     finally:
         server.should_exit = server.force_exit = True
-        server.ending.set()
+        server.stopping.set()
         if port is not None:
             port.close()
         with anyio.CancelScope(shield=True):

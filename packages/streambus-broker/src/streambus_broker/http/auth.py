@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, cast
 from starlette.responses import PlainTextResponse
 
 from streambus_broker.controller.acl_checks import is_allowed
-from streambus_broker.http.protocol import FREE, HttpProtocol
+from streambus_broker.http.protocol import PROBE_PATHS, HttpProtocol
 
 if TYPE_CHECKING:
     import asyncio
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
     from streambus_broker.controller.state import ClusterState
     from streambus_broker.controller.users import Users
-    from streambus_broker.requests.logins import Logins
+    from streambus_broker.requests.logins import Authenticator
     from streambus_broker.security.audit import AuditLog
     from streambus_broker.security.credentials import Credentials
     from streambus_broker.security.principal import Principal
@@ -55,7 +55,7 @@ class AuthMiddleware:
         state: ClusterState,
         transport: asyncio.Transport,
         audit: AuditLog | None,
-        logins: Logins,
+        logins: Authenticator,
     ) -> None:
         self._app = app
         self._credentials = credentials
@@ -64,13 +64,13 @@ class AuthMiddleware:
         self._audit = audit
         self._logins = logins
         self._address = str((transport.get_extra_info("peername") or ("",))[0])
-        self._known: tuple[bytes, Users, Principal] | None = None  # the last verified login
-        self._noted: Principal | None = None
+        self._cached_login: tuple[bytes, Users, Principal] | None = None  # the last verified login
+        self._audited_caller: Principal | None = None
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Serve one request."""
         app = self._app
-        if scope.get("path") in FREE:
+        if scope.get("path") in PROBE_PATHS:
             await app(scope, receive, send)
             return
         header = dict(scope.get("headers", ())).get(b"authorization")
@@ -80,13 +80,13 @@ class AuthMiddleware:
                 "present a client certificate of this cluster, or log in with a user's password\n"
             )
             app = PlainTextResponse(detail, status_code=401, headers=_CHALLENGE)
-            self._note("http without a login", None)
+            self._audit_refusal("http without a login", None)
         elif scope["path"].lstrip("/").partition("/")[0] in SELF_AUTHORIZING:
             scope["state"] = {**scope.get("state", {}), "caller": caller}
         elif not is_allowed(self._state, caller, "describe", "cluster"):
             detail = f"{caller.name} may not see this: `streambus grant {caller.name} monitor`\n"
             app = PlainTextResponse(detail, status_code=403)
-            self._note("http describe cluster", caller)
+            self._audit_refusal("http describe cluster", caller)
 
         async def send_while_known(message: Message) -> None:
             """Abort a stream once the caller's credential is no longer valid."""
@@ -99,45 +99,51 @@ class AuthMiddleware:
 
     async def _identify(self, header: bytes | None) -> Principal | None:
         """Identify the caller by certificate or header; audit a login if the identity changed."""
-        caller = self._caller() or (await self._read(header) if header else None)
-        if self._audit is not None and caller not in (None, self._noted):
-            self._noted = caller
-            self._audit.note("login", caller, self._address, "http")
+        caller = self._certificate_principal() or (
+            await self._authenticate_header(header) if header else None
+        )
+        if self._audit is not None and caller not in (None, self._audited_caller):
+            self._audited_caller = caller
+            self._audit.log_event("login", caller, self._address, "http")
         return caller
 
-    async def _read(self, header: bytes) -> Principal | None:
+    async def _authenticate_header(self, header: bytes) -> Principal | None:
         """Authenticate the user in an ``Authorization`` header.
 
         Loading a page sends many requests, and verifying a password is slow on purpose. So a
         verified password stays valid for its connection, until any user or password changes.
         """
         users = self._state.users
-        if self._known is not None and self._known[0] == header and self._known[1] is users:
-            return self._known[2]
-        caller = await self._logins.read_header(self._address, header.decode("latin-1"))
+        if (
+            self._cached_login is not None
+            and self._cached_login[0] == header
+            and self._cached_login[1] is users
+        ):
+            return self._cached_login[2]
+        caller = await self._logins.authenticate_header(self._address, header.decode("latin-1"))
         if caller is not None and header[:6].lower() == b"basic ":  # tokens expire: do not cache
-            self._known = (header, users, caller)
+            self._cached_login = (header, users, caller)
         return caller
 
-    def _caller(self) -> Principal | None:
+    def _certificate_principal(self) -> Principal | None:
         """The certificate's owner, while the certificate is valid."""
         certificate = self._transport.get_extra_info("peercert")
         caller = self._credentials.owner_of(certificate)
-        if caller is None or caller.domain != self._credentials.own.domain:
+        if caller is None or caller.domain != self._credentials.principal.domain:
             return None
         if not self._credentials.trusts(self._transport.get_extra_info("sslcontext")):
             self._transport.abort()  # a CA was dropped: force a new handshake
             return None
-        return caller if self._credentials.left_s(certificate) > 0 else None
+        return caller if self._credentials.remaining_validity_s(certificate) > 0 else None
 
-    def _note(self, what: str, caller: Principal | None) -> None:
+    def _audit_refusal(self, what: str, caller: Principal | None) -> None:
         """Write a refusal to the audit log, without the path, which the client controls."""
         if self._audit is not None:
-            self._audit.note("refusal", caller, self._address, what)
+            self._audit.log_event("refusal", caller, self._address, what)
 
 
-def gated(
-    credentials: Credentials, state: ClusterState, audit: AuditLog | None, logins: Logins
+def make_auth_protocol(
+    credentials: Credentials, state: ClusterState, audit: AuditLog | None, logins: Authenticator
 ) -> type[HttpProtocol]:
     """Create a protocol class that wraps each connection in `AuthMiddleware`."""
 

@@ -10,7 +10,7 @@ from prometheus_client.metrics_core import GaugeMetricFamily
 
 from streambus_broker.errors import RefusedError
 from streambus_broker.http.local_connection import LocalConnection
-from streambus_broker.network.calls import Turn
+from streambus_broker.network.calls import TimeSlice
 from streambus_broker.network.peers import PeerError
 from streambus_broker.status.reporter import redact_topics
 from streambus_client import ClusterFacts, assess_cluster
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from streambus_client import ClusterHealth
     from streambus_protocol import LinkDescription
 
-_RESPONSE_S = 3.0
+_REQUEST_TIMEOUT_S = 3.0
 
 
 async def cluster_health(
@@ -48,55 +48,57 @@ async def cluster_health(
         may_describe: Returns whether the caller may see a given topic's name in the report.
         topics: The only topics to assess; None for all.
     """
-    turn = Turn(broker.node.server, broker.node.steady_s)
+    turn = TimeSlice(broker.node.server, broker.node.steady_s)
     own = await turn.run(broker.status.status(BrokerStatusRequest(with_layout=True)))
-    await turn.wait_if_over()
+    await turn.yield_if_expired()
     own = redact_topics(own, may_describe)
-    await turn.wait_if_over()
+    await turn.yield_if_expired()
     layout = own.layout
     assert layout is not None
     statuses: dict[int, BrokerStatusResponse | HealthResponse] = {own.health.broker_id: own}
-    silent: dict[int, str] = {}
+    unreachable: dict[int, str] = {}
 
     async def ask(node_id: int) -> None:
         try:
-            statuses[node_id] = await _status_of(broker, node_id, may_describe)
+            statuses[node_id] = await _fetch_status(broker, node_id, may_describe)
         except PeerError as error:
-            silent[node_id] = str(error)
+            unreachable[node_id] = str(error)
 
     others = {*layout.voters, *(each.broker_id for each in layout.members)} - set(statuses)
     async with asyncio.TaskGroup() as group:
         for node_id in sorted(others):
             group.create_task(ask(node_id))
-        links = await _links(broker) if layout.has_links and topics is None else ()
-    return assess_cluster(ClusterFacts(layout, statuses, silent, links=links, topics=topics))
+        links = await _describe_links(broker) if layout.has_links and topics is None else ()
+    return assess_cluster(ClusterFacts(layout, statuses, unreachable, links=links, topics=topics))
 
 
-async def _status_of(
+async def _fetch_status(
     broker: BrokerView, node_id: int, may_describe: Callable[[str], bool]
 ) -> BrokerStatusResponse | HealthResponse:
     transport = broker.quorum.transport
     # A broker that has just registered may not be connected yet.
     is_expected = broker.quorum.has_quorum and node_id in broker.node.state.live_brokers
-    link = await transport.link_within(node_id, _RESPONSE_S / 2 if is_expected else 0)
+    link = await transport.wait_for_connection(
+        node_id, _REQUEST_TIMEOUT_S / 2 if is_expected else 0
+    )
     if link is None:
         raise PeerError(transport.problems.get(node_id, "there is no connection to it"))
     try:
         request = BrokerStatusRequest(with_layout=False)
-        status = await link.request(request, BrokerStatusResponse, _RESPONSE_S)
+        status = await link.request(request, BrokerStatusResponse, _REQUEST_TIMEOUT_S)
     except PeerError as error:
         if error.code != ErrorCode.UNSUPPORTED_VERSION:
             raise
-        return await link.request(HealthRequest(), HealthResponse, _RESPONSE_S)
+        return await link.request(HealthRequest(), HealthResponse, _REQUEST_TIMEOUT_S)
     return redact_topics(status, may_describe)
 
 
-async def _links(broker: BrokerView) -> tuple[LinkDescription, ...] | None:
+async def _describe_links(broker: BrokerView) -> tuple[LinkDescription, ...] | None:
     credentials = broker.node.server.credentials
-    itself = LocalConnection(broker, None if credentials is None else credentials.own, "")
+    connection = LocalConnection(broker, None if credentials is None else credentials.principal, "")
     try:
-        async with asyncio.timeout(_RESPONSE_S):
-            return (await itself.ask(DescribeLinksRequest(), DescribeLinksResponse)).links
+        async with asyncio.timeout(_REQUEST_TIMEOUT_S):
+            return (await connection.ask(DescribeLinksRequest(), DescribeLinksResponse)).links
     except (TimeoutError, RefusedError):
         return None
 

@@ -36,14 +36,14 @@ class _LazyConsole:
         await self._app(scope, receive, send)
 
 
-async def _front(request: Request) -> Response:
+async def _serve_root(request: Request) -> Response:
     """Redirect browsers to the console; return an empty JSON object to other clients."""
     if "text/html" in request.headers.get("accept", ""):
         return Response(status_code=303, headers={"Location": "console/"})
     return JSONResponse({})
 
 
-async def _folder(request: Request) -> Response:
+async def _redirect_to_slash(request: Request) -> Response:
     """Redirect to the path with a trailing slash, which relative URLs need."""
     del request
     return Response(status_code=303, headers={"Location": "console/"})
@@ -51,4 +51,8 @@ async def _folder(request: Request) -> Response:
 
 def console_routes(broker: BrokerView) -> Sequence[BaseRoute]:
     """Create the routes."""
-    return (Route("/", _front), Route(PATH, _folder), Mount(PATH, app=_LazyConsole(broker)))
+    return (
+        Route("/", _serve_root),
+        Route(PATH, _redirect_to_slash),
+        Mount(PATH, app=_LazyConsole(broker)),
+    )

@@ -18,7 +18,7 @@ from urllib.parse import urlsplit
 
 from starlette.responses import PlainTextResponse
 
-from streambus_broker.http.protocol import FREE
+from streambus_broker.http.protocol import PROBE_PATHS
 
 if TYPE_CHECKING:
     from collections.abc import Collection
@@ -43,7 +43,7 @@ def _hostname(header: bytes) -> str:
 
 
 @lru_cache(maxsize=16)
-def is_address(host: str) -> bool:
+def is_ip_or_localhost(host: str) -> bool:
     """Whether a host is an IP address or localhost, and so safe from DNS rebinding."""
     if host == "localhost" or host.endswith(".localhost"):
         return True
@@ -54,7 +54,7 @@ def is_address(host: str) -> bool:
     return True
 
 
-def is_from_page(scope: Scope) -> bool:
+def is_cross_site(scope: Scope) -> bool:
     """Whether a modifying request may come from another site's page.
 
     Browsers send ``Origin`` with every such request, but ``Sec-Fetch-Site`` only over secure
@@ -82,7 +82,11 @@ class HostCheck:
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Serve one request."""
         app, host = self._app, host_of(scope)
-        if scope["path"] not in FREE and not is_address(host) and host not in self._names:
+        if (
+            scope["path"] not in PROBE_PATHS
+            and not is_ip_or_localhost(host)
+            and host not in self._names
+        ):
             detail = (
                 f"untrusted host name {host!a:.300} (possible DNS rebinding): use localhost or"
                 " 127.0.0.1, also as the Host that a proxy sends, or name it in `advertise`\n"

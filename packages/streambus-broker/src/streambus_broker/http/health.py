@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 from starlette.responses import JSONResponse
 from starlette.routing import Route
 
-from streambus_broker.http.view import is_open
+from streambus_broker.http.view import allows_anonymous
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -26,20 +26,20 @@ if TYPE_CHECKING:
     from streambus_broker.telemetry.health import Health
 
 
-_COPYING_MS_MAX = 600_000
+_CATCH_UP_MS_MAX = 600_000
 
 
 def health_routes(broker: BrokerView) -> Sequence[Route]:
     """Create the routes."""
-    for_all = is_open(broker)
+    show_details = allows_anonymous(broker)
 
     async def live(_: Request) -> Response:
         assessed = broker.health()
-        return _status(assessed.live, assessed, for_all=for_all)
+        return _status(assessed.live, assessed, for_all=show_details)
 
     async def ready(_: Request) -> Response:
         assessed = broker.health()
-        return _status(assessed.ready, assessed, for_all=for_all)
+        return _status(assessed.ready, assessed, for_all=show_details)
 
     async def started(_: Request) -> Response:
         assessed, number = broker.health(), broker.node.config.node_id
@@ -48,10 +48,10 @@ def health_routes(broker: BrokerView) -> Sequence[Route]:
             for each in broker.node.replicas.values()
             if number not in each.record.proven
         ]
-        if assessed.ready and behind and assessed.uptime_ms < _COPYING_MS_MAX:
-            reason = f"{len(behind)} replicas are not in sync yet" + f": {behind[0]}" * for_all
+        if assessed.ready and behind and assessed.uptime_ms < _CATCH_UP_MS_MAX:
+            reason = f"{len(behind)} replicas are not in sync yet" + f": {behind[0]}" * show_details
             return JSONResponse({"ok": False, "reasons": [reason]}, status_code=503)
-        return _status(assessed.ready, assessed, for_all=for_all)
+        return _status(assessed.ready, assessed, for_all=show_details)
 
     async def health(_: Request) -> Response:
         assessed = broker.health()

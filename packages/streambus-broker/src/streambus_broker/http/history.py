@@ -9,21 +9,21 @@ from __future__ import annotations
 from collections import deque
 from typing import TYPE_CHECKING, Protocol
 
-from streambus_broker.network.calls import Turn
-from streambus_broker.network.steps import Steps, at_once, collected
+from streambus_broker.network.calls import TimeSlice
+from streambus_broker.network.steps import Steps, collect_in_steps, run_to_completion
 from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
-    from streambus_broker.coordinators.end_offsets import Ends
-    from streambus_broker.coordinators.service import Coordinators
+    from streambus_broker.coordinators.end_offsets import LagTracker
+    from streambus_broker.coordinators.service import CoordinatorService
     from streambus_broker.jobs import Jobs
     from streambus_broker.network.connection import ApiStats
     from streambus_broker.partitions.node import Node
     from streambus_broker.requests.table import Handlers
 
-STEP_S = 5.0
+SAMPLE_INTERVAL_S = 5.0
 _SAMPLES = 120
 _TIMED = ("produce", "fetch", "kafka_produce", "kafka_fetch")
 
@@ -58,8 +58,8 @@ class Sources(Protocol):
 
     node: Node
     handlers: Handlers
-    coordinators: Coordinators
-    ends: Ends
+    coordinators: CoordinatorService
+    ends: LagTracker
 
     @property
     def api_stats(self) -> Mapping[str, ApiStats]:
@@ -71,7 +71,7 @@ class History:
 
     Args:
         broker: The broker that is watched.
-        jobs: The job runner on which sampling is scheduled, every `STEP_S` seconds.
+        jobs: The job runner on which sampling is scheduled, every `SAMPLE_INTERVAL_S` seconds.
 
     Attributes:
         samples: The recorded samples, oldest first.
@@ -81,17 +81,17 @@ class History:
         self.samples: deque[Sample] = deque(maxlen=_SAMPLES)
         self._broker = broker
         self._before = self._totals()
-        jobs.every(STEP_S, "history", self._take_in_turns)
+        jobs.every(SAMPLE_INTERVAL_S, "history", self._sample_async)
 
     def take(self) -> None:
         """Take a sample now."""
-        at_once(self._take())
+        run_to_completion(self._sample_steps())
 
-    async def _take_in_turns(self) -> None:
+    async def _sample_async(self) -> None:
         node = self._broker.node
-        await Turn(node.server, node.steady_s).run(self._take())
+        await TimeSlice(node.server, node.steady_s).run(self._sample_steps())
 
-    def _take(self) -> Steps[None]:
+    def _sample_steps(self) -> Steps[None]:
         before, now = self._before, self._totals()
         took_s = now.at_s - before.at_s
         if took_s <= 0:
@@ -109,7 +109,7 @@ class History:
         )
 
     def _lag(self) -> Steps[int]:
-        lags = yield from collected(
+        lags = yield from collect_in_steps(
             self._broker.ends.lag(group.name, claim) or 0
             for group in self._broker.coordinators.groups()
             for claim in list(group.claims.values())

@@ -16,12 +16,12 @@ if TYPE_CHECKING:
     import ssl
     from collections.abc import Callable
 
-    from streambus_broker.network.admission import Arrival
+    from streambus_broker.network.admission import IncomingConnection
     from streambus_broker.network.server import DataServer
     from streambus_broker.security.credentials import Credentials
 
 HANDSHAKES_MAX = 100
-_PLAIN = b"this port speaks TLS: use https://\n"
+_USE_HTTPS = b"this port speaks TLS: use https://\n"
 _REFUSAL = b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\nContent-Length: %d\r\n\r\n%b"
 
 
@@ -49,12 +49,12 @@ class HttpsPort(TlsPort):
         self._credentials = credentials
         self._make = make
 
-    def admits(self, arrival: Arrival) -> bool:
+    def try_admit(self, arrival: IncomingConnection) -> bool:
         """Admit every connection, cancelling the oldest TLS handshake if too many are pending."""
         del arrival
-        if len(self.greeting) >= HANDSHAKES_MAX:
-            oldest = next(iter(self.greeting))
-            del self.greeting[oldest]
+        if len(self.handshake_tasks) >= HANDSHAKES_MAX:
+            oldest = next(iter(self.handshake_tasks))
+            del self.handshake_tasks[oldest]
             oldest.cancel()
         return True
 
@@ -66,13 +66,13 @@ class HttpsPort(TlsPort):
         """Return the current TLS context for HTTPS connections."""
         return self._credentials.http
 
-    def protocol(self, arrival: Arrival) -> asyncio.BaseProtocol:
+    def protocol(self, arrival: IncomingConnection) -> asyncio.BaseProtocol:
         """Create the HTTP protocol for a new connection."""
         del arrival
         return self._make()
 
-    def protocol_without_tls(self, accepted: socket.socket, arrival: Arrival) -> None:
+    def protocol_without_tls(self, accepted: socket.socket, arrival: IncomingConnection) -> None:
         """Answer a plaintext request with an error that a browser can show."""
         del arrival
         accepted.recv(64 * 1024)  # unread bytes would turn the response into a reset
-        accepted.send(_REFUSAL % (len(_PLAIN), _PLAIN))
+        accepted.send(_REFUSAL % (len(_USE_HTTPS), _USE_HTTPS))

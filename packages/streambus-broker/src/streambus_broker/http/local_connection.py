@@ -50,7 +50,7 @@ class _LocalCall(Call):
 
     def __init__(self, connection: LocalConnection, request: tuple[Any, ...]) -> None:
         api = api_of(type(request)).key
-        super().__init__(connection, api, APIS[api].version_max, 0, b"", _sized)
+        super().__init__(connection, api, APIS[api].version_max, 0, b"", _encode_for_size)
         self.found: Any = None
         self._request = request
         self._ready: asyncio.Future[None] = connection.server.loop.create_future()
@@ -91,7 +91,7 @@ class _LocalCall(Call):
             await asyncio.sleep(min(self.throttle_ms, self.pause_ms_max) / 1000)
 
 
-def _sized(message: Any, call: Call) -> bytes:
+def _encode_for_size(message: Any, call: Call) -> bytes:
     """Encode a response only to measure its size."""
     return encode_message(message, call.version)
 
@@ -136,7 +136,7 @@ class LocalConnection(Connection):
             ProtocolError: The request is malformed.
         """
         call = self._new_call(request)
-        if self._pipeline.pass_on(call, request) is None:
+        if self._pipeline.dispatch(call, request) is None:
             await call.wait()
         await call.pause()
         if isinstance(call.found, RefusedError):
@@ -144,37 +144,37 @@ class LocalConnection(Connection):
         assert isinstance(call.found, response)
         return call.found
 
-    def admit(self, request: tuple[Any, ...]) -> None:
+    def authorize(self, request: tuple[Any, ...]) -> None:
         """Check the access rules for a request that another broker will serve.
 
         Raises:
             RefusedError: The caller may not do this.
         """
-        self._pipeline.admit(_LocalCall(self, request), request)
+        self._pipeline.authorize_request(_LocalCall(self, request), request)
 
     async def delegate(
-        self, request: tuple[Any, ...], ask: Callable[[], Awaitable[_ResponseT]]
+        self, request: tuple[Any, ...], send: Callable[[], Awaitable[_ResponseT]]
     ) -> _ResponseT:
-        """Forward a request with ``ask``, applying this broker's quotas and audit log.
+        """Forward a request with ``send``, applying this broker's quotas and audit log.
 
         Raises:
-            RefusedError: The caller is not authorized, or ``ask`` raised this error.
+            RefusedError: The caller is not authorized, or ``send`` raised this error.
         """
         call = self._new_call(request)
-        self._pipeline.admit(call, request)
-        response: _ResponseT = await self._pipeline.carry_out(call, request, ask)
+        self._pipeline.authorize_request(call, request)
+        response: _ResponseT = await self._pipeline.execute_change(call, request, send)
         if call.meter is not None:
             Call.finish(call, response)
             await call.pause()
         return response
 
-    async def pay(self, limit: str, amount: int) -> None:
+    async def charge_quota(self, limit: str, amount: int) -> None:
         """Charge usage outside the pipeline to the caller's quota, and throttle if needed."""
         meter, now_s = self._pipeline.meter_of(self), self.server.loop.time()
         if meter is not None:
-            meter.spend(limit, amount, now_s)
+            meter.charge(limit, amount, now_s)
             wait_ms_max = WRITER_PAUSE_MS_MAX if limit == CHANGES else PAUSE_MS_MAX
-            await asyncio.sleep(min(meter.wait_ms(now_s), wait_ms_max) / 1000)
+            await asyncio.sleep(min(meter.throttle_time_ms(now_s), wait_ms_max) / 1000)
 
     def _new_call(self, request: tuple[Any, ...]) -> _LocalCall:
         """Begin a request.

@@ -30,10 +30,10 @@ if TYPE_CHECKING:
 
 HEAD_BYTES_MAX = 64 * 1024
 """The size limit for a request line with its headers, for a chunk header, and for trailers."""
-_PIECES_MAX, _PIECE_BYTES_MAX = 16, 4096
+_FEEDS_MAX, _FEED_BYTES_MAX = 16, 4096
 """Limits per event loop iteration, so that blank lines or tiny chunks cannot block the loop."""
 _BLANK_LINE = b"\r\n\r\n"
-_SEAM_BYTES = len(_BLANK_LINE) - 1
+_OVERLAP_BYTES = len(_BLANK_LINE) - 1
 
 
 class _HeadError(Exception):
@@ -56,11 +56,11 @@ class BoundedProtocol(HttpToolsProtocol):
     """An HTTP/1.1 connection that parses one request at a time, in bounded memory."""
 
     flow: _Flow
-    _is_put_off = False  # parsing resumes in the next iteration of the event loop
+    _is_deferred = False  # parsing resumes in the next iteration of the event loop
     _is_in_body = False
     _body_left_bytes = 0  # of a body with a Content-Length
     _framing_bytes = 0  # parsed since the last request or the last byte of a body
-    _seam = b""  # the last parsed bytes, in which a blank line may have begun
+    _overlap = b""  # the last parsed bytes, in which a blank line may have begun
 
     @property
     def is_idle(self) -> bool:
@@ -85,17 +85,17 @@ class BoundedProtocol(HttpToolsProtocol):
                 self.timeout_keep_alive, self.timeout_keep_alive_handler
             )
         self.flow.unparsed += data
-        self._go_on()
+        self._process_buffer()
 
     def on_response_complete(self) -> None:
         """Continue with the next request, if it has arrived."""
         super().on_response_complete()
         if self.flow.unparsed:
-            self._go_on()
+            self._process_buffer()
 
-    def _go_on(self) -> None:
+    def _process_buffer(self) -> None:
         """Parse buffered data, and pause reading if too much remains."""
-        if not self._is_put_off:
+        if not self._is_deferred:
             self._parse()
         if self.transport.is_closing():
             return
@@ -105,25 +105,25 @@ class BoundedProtocol(HttpToolsProtocol):
         else:
             self.flow.resume_reading()
 
-    def _go_on_in_next_turn(self) -> None:
-        self._is_put_off = False
-        self._go_on()
+    def _resume_parsing(self) -> None:
+        self._is_deferred = False
+        self._process_buffer()
 
     def _parse(self) -> None:
-        for _ in range(_PIECES_MAX):
+        for _ in range(_FEEDS_MAX):
             is_responding = not (self._is_in_body or self.is_idle)
             if is_responding or not self.flow.unparsed or self.transport.is_closing():
                 return
-            self._parse_piece()
-        self._is_put_off = True
-        self.loop.call_soon(self._go_on_in_next_turn)
+            self._feed_parser()
+        self._is_deferred = True
+        self.loop.call_soon(self._resume_parsing)
 
-    def _parse_piece(self) -> None:
+    def _feed_parser(self) -> None:
         if self._framing_bytes >= HEAD_BYTES_MAX:
             self._refuse(f"its headers have more than {HEAD_BYTES_MAX:,} bytes")
             return
         try:
-            self.parser.feed_data(self._take_piece())
+            self.parser.feed_data(self._take_request_bytes())
         except HttpParserUpgrade:
             self.flow.unparsed[:0] = self._head_without_upgrade()
             self.parser = HttpRequestParser(self)
@@ -131,14 +131,14 @@ class BoundedProtocol(HttpToolsProtocol):
             cause = error.__context__  # other errors of callbacks may quote a password in the URL
             self._refuse(str(cause if isinstance(cause, _HeadError) else error))
 
-    def _take_piece(self) -> bytearray:
+    def _take_request_bytes(self) -> bytearray:
         """Take the next bytes that certainly belong to the current request."""
         unparsed = self.flow.unparsed
         size = self._body_left_bytes
         if not size:
-            room = min(HEAD_BYTES_MAX - self._framing_bytes, _PIECE_BYTES_MAX)
-            size = _to_blank_line(self._seam, unparsed, room)
-            self._seam = (self._seam + unparsed[:size])[-_SEAM_BYTES:]
+            room = min(HEAD_BYTES_MAX - self._framing_bytes, _FEED_BYTES_MAX)
+            size = _to_blank_line(self._overlap, unparsed, room)
+            self._overlap = (self._overlap + unparsed[:size])[-_OVERLAP_BYTES:]
             self._framing_bytes += size
         piece = unparsed[:size]
         del unparsed[:size]
@@ -214,14 +214,14 @@ def _check_headers(headers: Sequence[tuple[bytes, bytes]], version: str) -> int:
     return size_bytes
 
 
-def _to_blank_line(seam: bytes, data: bytearray, bytes_max: int) -> int:
+def _to_blank_line(overlap: bytes, data: bytearray, bytes_max: int) -> int:
     """Count the bytes of ``data`` up to the end of the first blank line.
 
-    The blank line may begin in ``seam``, the last bytes of the preceding data.
+    The blank line may begin in ``overlap``, the last bytes of the preceding data.
     """
-    start = (seam + data[:_SEAM_BYTES]).find(_BLANK_LINE)
+    start = (overlap + data[:_OVERLAP_BYTES]).find(_BLANK_LINE)
     if start >= 0:
-        return min(start - len(seam) + len(_BLANK_LINE), bytes_max)
+        return min(start - len(overlap) + len(_BLANK_LINE), bytes_max)
     start = data.find(_BLANK_LINE, 0, bytes_max)
     return min(len(data), bytes_max) if start < 0 else start + len(_BLANK_LINE)
 

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
     from starlette.types import ASGIApp, Receive, Scope, Send
 
-FREE = frozenset({"/health/live", "/health/ready", "/health/started"})
+PROBE_PATHS = frozenset({"/health/live", "/health/ready", "/health/started"})
 """The health probes, which are served without authentication, even if the port is full."""
 
 
@@ -31,7 +31,7 @@ class _ProbesOnly:
         self._app = app
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        app: Any = self._app if scope["path"] in FREE else service_unavailable
+        app: Any = self._app if scope["path"] in PROBE_PATHS else service_unavailable
         await app(scope, receive, send)
 
 
@@ -44,13 +44,13 @@ class HttpProtocol(BoundedProtocol):
         """Evict an idle or stalled connection if the port is full."""
         super().connection_made(transport)
         self._opened_s = self.loop.time()
-        places, self.limit_concurrency = self.limit_concurrency, None  # uvicorn would reject probes
-        if places is None or len(self.connections) < places:
+        limit, self.limit_concurrency = self.limit_concurrency, None  # uvicorn would reject probes
+        if limit is None or len(self.connections) < limit:
             return
         others = (each for each in self.connections if isinstance(each, HttpProtocol))
-        held = [each for each in others if each is not self and each.waits_for_client]
-        if held:
-            oldest = min(held, key=lambda each: (not each.is_idle, each._opened_s))
+        evictable = [each for each in others if each is not self and each.waits_for_client]
+        if evictable:
+            oldest = min(evictable, key=lambda each: (not each.is_idle, each._opened_s))
             self.connections.discard(oldest)
             oldest.transport.abort()
         else:

@@ -14,10 +14,10 @@ from urllib.parse import unquote
 from starlette.datastructures import QueryParams
 from starlette.responses import StreamingResponse
 
-from streambus_broker.http.cross_site import is_from_page
+from streambus_broker.http.cross_site import is_cross_site
 from streambus_broker.http.local_connection import LocalConnection
 from streambus_broker.requests.meters import BYTES_IN, BYTES_OUT, CHANGES
-from streambus_broker.schemas.rest import ROOTS, Ask, Text, handle_request
+from streambus_broker.schemas.rest import ROOTS, RawText, RestRequest, handle_request
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
     from streambus_broker.http.view import BrokerView
 
-    Pay = Callable[[str, int], Awaitable[None]]
+    ChargeQuota = Callable[[str, int], Awaitable[None]]
 
 MEDIA_TYPE = "application/vnd.schemaregistry.v1+json"
 BODY_BYTES_MAX = 8 * 1024 * 1024
@@ -36,11 +36,11 @@ _CONTENT_TYPE = (b"content-type", MEDIA_TYPE.encode())
 _json = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode
 
 
-async def _pay_nothing(limit: str, amount: int) -> None:
+async def _skip_quota(limit: str, amount: int) -> None:
     """Skip quota accounting; used without authentication, because only users have quotas."""
 
 
-async def _in_parts(found: Sequence[Any], pay: Pay) -> AsyncIterator[str]:
+async def _stream_json_list(found: Sequence[Any], charge_quota: ChargeQuota) -> AsyncIterator[str]:
     """Stream a list as JSON, because all schemas together may take 256 MiB."""
     parts, size = ["["], 0
     for number, each in enumerate(found):
@@ -48,15 +48,15 @@ async def _in_parts(found: Sequence[Any], pay: Pay) -> AsyncIterator[str]:
         parts.append("," * (number > 0) + text)
         size += len(text)
         if size > _PART_CHARACTERS:
-            await pay(BYTES_OUT, size)
+            await charge_quota(BYTES_OUT, size)
             yield "".join(parts)
             parts, size = [], 0
             await asyncio.sleep(0)  # yield to other tasks even if the reader is fast
-    await pay(BYTES_OUT, size)
+    await charge_quota(BYTES_OUT, size)
     yield "".join((*parts, "]"))
 
 
-class SchemaPaths:
+class SchemaRegistryMiddleware:
     """Serves the registry's paths, and passes all others on.
 
     This bypasses starlette's router, which would add 10% to each call.
@@ -72,11 +72,11 @@ class SchemaPaths:
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Serve one request."""
-        is_own = scope["path"].removeprefix("/").partition("/")[0] in ROOTS
-        await (self._serve if is_own else self._app)(scope, receive, send)
+        is_registry_path = scope["path"].removeprefix("/").partition("/")[0] in ROOTS
+        await (self._serve if is_registry_path else self._app)(scope, receive, send)
 
     async def _serve(self, scope: Scope, receive: Receive, send: Send) -> None:
-        if scope["method"] != "GET" and is_from_page(scope):
+        if scope["method"] != "GET" and is_cross_site(scope):
             detail = "possible cross-site request: browsers may not change schemas"
             return await _refuse(send, 403, detail)
         body, has_more = bytearray(), True
@@ -91,26 +91,32 @@ class SchemaPaths:
                 return await _refuse(send, 413, detail, (b"connection", b"close"))
         address = scope["client"][0] if scope["client"] else ""
         caller = scope["state"].get("caller")
-        pay = _pay_nothing if caller is None else LocalConnection(self._broker, caller, address).pay
-        await pay(BYTES_IN, len(body))
+        charge_quota = (
+            _skip_quota
+            if caller is None
+            else LocalConnection(self._broker, caller, address).charge_quota
+        )
+        await charge_quota(BYTES_IN, len(body))
         # Split before unquoting, because a subject's name may contain a slash.
         path = scope["raw_path"].decode("latin-1").partition("?")[0]
         parts = path.strip("/").split("/")
-        ask = Ask(
+        request = RestRequest(
             scope["method"],
             tuple(map(unquote, parts) if "%" in path else parts),
             QueryParams(scope["query_string"]).multi_items() if scope["query_string"] else (),
             bytes(body),
             caller,
             address,
-            partial(pay, CHANGES, 1),
+            partial(charge_quota, CHANGES, 1),
         )
-        status, document = await handle_request(self._broker.schemas, ask)
+        status, document = await handle_request(self._broker.schemas, request)
         if isinstance(document, list):
-            response = StreamingResponse(_in_parts(document, pay), status, media_type=MEDIA_TYPE)
+            response = StreamingResponse(
+                _stream_json_list(document, charge_quota), status, media_type=MEDIA_TYPE
+            )
             return await response(scope, receive, send)
-        content = (document if isinstance(document, Text) else _json(document)).encode()
-        await pay(BYTES_OUT, len(content))
+        content = (document if isinstance(document, RawText) else _json(document)).encode()
+        await charge_quota(BYTES_OUT, len(content))
         return await _respond(send, status, content)
 
 

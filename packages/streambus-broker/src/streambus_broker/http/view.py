@@ -13,16 +13,16 @@ if TYPE_CHECKING:
     from prometheus_client.metrics_core import Metric
 
     from streambus_broker.backup.coordinator import BackupCoordinator
-    from streambus_broker.coordinators.end_offsets import Ends
-    from streambus_broker.coordinators.service import Coordinators
+    from streambus_broker.coordinators.end_offsets import LagTracker
+    from streambus_broker.coordinators.service import CoordinatorService
     from streambus_broker.http.history import History
     from streambus_broker.jobs import Jobs
-    from streambus_broker.liveness.control import Control
+    from streambus_broker.liveness.control import ControllerService
     from streambus_broker.network.connection import ApiStats
     from streambus_broker.partitions.node import Node
     from streambus_broker.quorum.metadata import MetadataQuorum
     from streambus_broker.requests.links import LinksApi
-    from streambus_broker.requests.logins import Logins
+    from streambus_broker.requests.logins import Authenticator
     from streambus_broker.requests.pipeline import Pipeline
     from streambus_broker.requests.table import Handlers
     from streambus_broker.schemas.registry import Registry
@@ -58,12 +58,12 @@ class BrokerView(Protocol):
 
     node: Node
     quorum: MetadataQuorum
-    control: Control
+    control: ControllerService
     pipeline: Pipeline
     handlers: Handlers
-    coordinators: Coordinators
-    ends: Ends
-    logins: Logins
+    coordinators: CoordinatorService
+    ends: LagTracker
+    logins: Authenticator
     schemas: Registry
     conductor: BackupCoordinator
     links: LinksApi
@@ -99,7 +99,7 @@ Mount = Callable[[BrokerView], Sequence[BaseRoute]]
 """Makes the routes of one part of the HTTP port."""
 
 
-def is_open(broker: BrokerView) -> bool:
+def allows_anonymous(broker: BrokerView) -> bool:
     """Whether the HTTP port requires no authentication.
 
     That is the case without certificates, and while a cluster migrates to TLS.

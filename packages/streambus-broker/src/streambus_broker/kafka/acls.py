@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 from streambus_broker.controller import acls as a
 from streambus_broker.controller.acl_checks import OPERATIONS, is_allowed
 from streambus_broker.controller.acls import Acl
-from streambus_broker.controller.grants import ADMIN, ROLE, Grant, is_holder
+from streambus_broker.controller.grants import ADMIN, ROLE, Grant, is_valid_grantee
 from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
@@ -36,7 +36,7 @@ _PERMISSIONS = {
 }
 """The permissions that the operation All is translated into."""
 _IMPLIED = {a.DESCRIBE, a.DESCRIBE_CONFIGS}
-_FREE = {a.CLUSTER_ACTION, a.IDEMPOTENT_WRITE}
+_NO_GRANT_NEEDED = {a.CLUSTER_ACTION, a.IDEMPOTENT_WRITE}
 """Kafka cluster operations that need no StreamBus grant.
 
 Brokers are authorized by their certificates, and every producer may use idempotence.
@@ -96,7 +96,7 @@ class Deletion(NamedTuple):
     remainder: set[Acl]
 
 
-class Wanted(NamedTuple):
+class GrantTranslation(NamedTuple):
     """The StreamBus grants that result from translating a set of new Kafka ACLs.
 
     Attributes:
@@ -109,7 +109,7 @@ class Wanted(NamedTuple):
     refused: dict[int, str]
 
 
-def acls_of(holder: str, grant: Grant) -> Iterator[Acl]:
+def grant_to_acls(holder: str, grant: Grant) -> Iterator[Acl]:
     """Express a user's grant as ACLs; yields nothing for roles or unmappable permissions."""
     principal = a.USER_PREFIX + holder
     operation = _WHOLE_CLUSTER.get(grant.right)
@@ -137,18 +137,18 @@ def authorized_operations(
     )
 
 
-def listed(state: ClusterState) -> set[Acl]:
+def list_acls(state: ClusterState) -> set[Acl]:
     """Return the stored ACLs, plus the StreamBus grants expressed as ACLs."""
     granted = (
         acl
         for holder, grants in state.grants.items()
         for grant in grants
-        for acl in acls_of(holder, grant)
+        for acl in grant_to_acls(holder, grant)
     )
     return {*state.acls, *granted}
 
 
-def problem_of(acl: Acl) -> str | None:
+def validation_error(acl: Acl) -> str | None:
     """The reason why an ACL cannot be stored; None if it is valid."""
     texts = (acl.resource_name, acl.principal)
     checks = (
@@ -171,14 +171,14 @@ def problem_of(acl: Acl) -> str | None:
     return next((problem for is_valid, problem in checks if not is_valid), None)
 
 
-def deletion(state: ClusterState, filters: Sequence[Filter]) -> Deletion:
+def plan_deletion(state: ClusterState, filters: Sequence[Filter]) -> Deletion:
     """Find the ACLs and grants that the filters of a DeleteAcls request match."""
     matches = [set(filter(each.matches, state.acls)) for each in filters]
     found = Deletion(matches, [], set())
     for holder, held in state.grants.items():
         for grant in held:
-            parts = set(acls_of(holder, grant))
-            candidates = (*parts, *_origins(grant, held, parts))
+            parts = set(grant_to_acls(holder, grant))
+            candidates = (*parts, *_source_acls(grant, held, parts))
             selected: set[Acl] = set()
             for each, matched in zip(filters, matches, strict=True):
                 # The ACL from which a grant was translated is not listed, so a filter must name its
@@ -194,8 +194,8 @@ def deletion(state: ClusterState, filters: Sequence[Filter]) -> Deletion:
     return found
 
 
-def _origins(grant: Grant, held: Sequence[Grant], parts: set[Acl]) -> Iterator[Acl]:
-    """Yield the All and AlterConfigs ACLs from which `wanted` may have created this grant.
+def _source_acls(grant: Grant, held: Sequence[Grant], parts: set[Acl]) -> Iterator[Acl]:
+    """Yield the All and AlterConfigs ACLs from which `acls_to_grants` may have created this grant.
 
     These ACLs do not appear in listings.
     """
@@ -208,52 +208,54 @@ def _origins(grant: Grant, held: Sequence[Grant], parts: set[Acl]) -> Iterator[A
         yield acl._replace(operation=a.ALTER_CONFIGS)
 
 
-def wanted(acls: Iterable[Acl]) -> Wanted:
+def acls_to_grants(acls: Iterable[Acl]) -> GrantTranslation:
     """Translate ACLs into StreamBus grants, for a cluster too old to store ACLs (`ACL_LEVEL`)."""
     refused: dict[int, str] = {}
-    alike: dict[tuple[str, int, str], dict[int, int]] = {}
-    for place, acl in enumerate(acls):
+    by_resource: dict[tuple[str, int, str], dict[int, int]] = {}
+    for index, acl in enumerate(acls):
         user = acl.principal.removeprefix(a.USER_PREFIX)
         if acl.permission_type != a.ALLOW:
-            refused[place] = "grants cannot deny access: revoke the grant that allows it"
+            refused[index] = "grants cannot deny access: revoke the grant that allows it"
         elif acl.host != "*":
-            refused[place] = "grants cannot be restricted to hosts"
+            refused[index] = "grants cannot be restricted to hosts"
         elif (
             not acl.principal.startswith(a.USER_PREFIX)
-            or not is_holder(user)
+            or not is_valid_grantee(user)
             or user.startswith(ROLE)
         ):
-            refused[place] = (
+            refused[index] = (
                 f"{acl.principal:.100} is not a user; grant access to a role, and the role to users"
             )
         elif acl.resource_type == a.CLUSTER:
-            if acl.operation not in _FREE:
-                refused[place] = "see `streambus grant` for monitor, operate and admin"
+            if acl.operation not in _NO_GRANT_NEEDED:
+                refused[index] = "see `streambus grant` for monitor, operate and admin"
         elif acl.resource_type not in _TYPES or acl.pattern_type not in (a.LITERAL, a.PREFIXED):
-            refused[place] = "grants need a literal or prefixed topic, group or transaction ACL"
+            refused[index] = "grants need a literal or prefixed topic, group or transaction ACL"
         elif "*" in acl.resource_name and (acl.resource_name, acl.pattern_type) != ("*", a.LITERAL):
-            refused[place] = "Kafka treats a * within a name literally: use a prefixed ACL"
+            refused[index] = "Kafka treats a * within a name literally: use a prefixed ACL"
         else:
             name = acl.resource_name + "*" * (acl.pattern_type == a.PREFIXED)
-            alike.setdefault((user, acl.resource_type, name), {})[place] = acl.operation
+            by_resource.setdefault((user, acl.resource_type, name), {})[index] = acl.operation
     grants: dict[str, list[Grant]] = {}
-    for (user, kind, name), operations in alike.items():
+    for (user, kind, name), operations in by_resource.items():
         requested = set(operations.values())
-        rights = [
+        permissions = [
             right
             for right in _PERMISSIONS[kind]
             if a.ALL in requested or _OPERATIONS[right] <= requested
         ]
-        covered = {a.ALL, *(each for right in rights for each in _OPERATIONS[right])}
-        if rights:
+        covered = {a.ALL, *(each for right in permissions for each in _OPERATIONS[right])}
+        if permissions:
             covered |= _IMPLIED
-        if "manage" in rights:
+        if "manage" in permissions:
             covered.add(a.ALTER_CONFIGS)
-        for place, operation in operations.items():
+        for index, operation in operations.items():
             if operation not in covered:
-                refused[place] = (
+                refused[index] = (
                     "no grant allows only this operation: `manage` combines create, delete and"
                     " alter, and every grant implies describe"
                 )
-        grants.setdefault(user, []).extend(Grant(right, _TYPES[kind], name) for right in rights)
-    return Wanted({user: each for user, each in grants.items() if each}, refused)
+        grants.setdefault(user, []).extend(
+            Grant(right, _TYPES[kind], name) for right in permissions
+        )
+    return GrantTranslation({user: each for user, each in grants.items() if each}, refused)

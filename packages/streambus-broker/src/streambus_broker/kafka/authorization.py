@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from streambus_broker.kafka.admin.configs import TOPIC
 from streambus_broker.kafka.topic_ids import UNKNOWN, names_by_id
-from streambus_broker.network.duplicate_entries import refuse_repeats
+from streambus_broker.network.duplicate_entries import check_duplicates
 from streambus_broker.requests.authorizer import CLUSTER, Resource
 from streambus_protocol import NamedTuple
 
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     Find = Callable[[Any, Node], Resource]
 
 
-class Parts(NamedTuple):
+class ItemFields(NamedTuple):
     """The fields of an API's messages that hold separately authorized items.
 
     Attributes:
@@ -37,7 +37,7 @@ class Parts(NamedTuple):
     resource: Find
 
 
-class Refused(NamedTuple):
+class DeniedItems(NamedTuple):
     """The items of a request, such as topics or groups, that failed authorization.
 
     Attributes:
@@ -65,9 +65,9 @@ class Refused(NamedTuple):
         return response._replace(**{self.answered: merged})
 
 
-def split(
+def split_by_authorization(
     key: int, request: Any, node: Node, authorize: Callable[[Resource], RefusedError | None]
-) -> tuple[Any, Refused | None]:
+) -> tuple[Any, DeniedItems | None]:
     """Split a request's items, such as topics, into authorized and unauthorized items.
 
     Args:
@@ -79,38 +79,38 @@ def split(
     Raises:
         RefusedError: Every part of the request is refused.
     """
-    parts = next((each for each in _PARTS.get(key, ()) if getattr(request, each.asked)), None)
+    parts = next((each for each in _ITEM_FIELDS.get(key, ()) if getattr(request, each.asked)), None)
     if parts is None:
         return request, None
     requested: Sequence[Any] = getattr(request, parts.asked)
     errors = [authorize(parts.resource(each, node)) for each in requested]
-    places = tuple(each is not None for each in errors)
+    denied = tuple(each is not None for each in errors)
     first = next((each for each in errors if each is not None), None)
     if first is None:
         return request, None
-    if all(places):
+    if all(denied):
         raise first
 
     def half(refused: bool) -> Any:
         chosen = (
             each
-            for each, is_refused in zip(requested, places, strict=True)
+            for each, is_refused in zip(requested, denied, strict=True)
             if is_refused is refused
         )
         return request._replace(**{parts.asked: tuple(chosen)})
 
-    return half(False), Refused(half(True), first, places, parts.answered)
+    return half(False), DeniedItems(half(True), first, denied, parts.answered)
 
 
-def refuse_repeated_parts(key: int, request: Any) -> None:
+def reject_duplicate_items(key: int, request: Any) -> None:
     """Reject a request with too many duplicate groups, partitions or resources.
 
     Raises:
         RefusedError: It repeats too many names.
     """
-    named = _DESCRIBED.get(key)
+    named = _DUPLICATE_KEYS.get(key)
     if named is not None:
-        refuse_repeats(named(request))
+        check_duplicates(named(request))
 
 
 def _topic(item: Any, _: Node) -> Resource:
@@ -119,17 +119,17 @@ def _topic(item: Any, _: Node) -> Resource:
     return Resource("topic", name)
 
 
-def _identified(item: Any, node: Node) -> Resource:
+def _topic_by_name_or_id(item: Any, node: Node) -> Resource:
     """Return the topic resource for an item's name or id; an unknown id matches no topic."""
     return Resource("topic", item.name or names_by_id(node).get(item.topic_id, UNKNOWN))
 
 
-def _setting(item: Any, _: Node) -> Resource:
+def _config_resource(item: Any, _: Node) -> Resource:
     """Return the resource to authorize: the topic for topic configs, otherwise the cluster."""
     return Resource("topic", item.resource_name) if item.resource_type == TOPIC else CLUSTER
 
 
-def _named(item: str, _: Node) -> Resource:
+def _topic_by_name(item: str, _: Node) -> Resource:
     return Resource("topic", item)
 
 
@@ -154,7 +154,7 @@ def _requested_offsets(request: Any) -> list[Hashable]:
     ]
 
 
-_DESCRIBED: dict[int, Callable[[Any], Sequence[Hashable]]] = {
+_DUPLICATE_KEYS: dict[int, Callable[[Any], Sequence[Hashable]]] = {
     9: _requested_offsets,
     15: lambda request: request.groups,
     32: lambda request: [(each.resource_type, each.resource_name) for each in request.resources],
@@ -162,24 +162,27 @@ _DESCRIBED: dict[int, Callable[[Any], Sequence[Hashable]]] = {
 }
 """For each Kafka API key, a function that lists the request entries with large responses."""
 
-_PARTS: dict[int, tuple[Parts, ...]] = {
-    1: (Parts("topics", "responses", _topic),),
-    2: (Parts("topics", "topics", _topic),),
-    3: (Parts("topics", "topics", _identified),),
-    9: (Parts("groups", "groups", _group),),
-    15: (Parts("groups", "groups", _group),),
-    19: (Parts("topics", "topics", _topic),),
-    20: (Parts("topics", "responses", _identified), Parts("topic_names", "responses", _named)),
-    21: (Parts("topics", "topics", _topic),),
-    23: (Parts("topics", "topics", _topic),),
-    32: (Parts("resources", "results", _setting),),
-    33: (Parts("resources", "responses", _setting),),
-    37: (Parts("topics", "results", _topic),),
-    42: (Parts("groups_names", "results", _group),),
-    61: (Parts("topics", "topics", _topic),),
-    69: (Parts("group_ids", "groups", _group),),
-    75: (Parts("topics", "topics", _topic),),
-    44: (Parts("resources", "responses", _setting),),
+_ITEM_FIELDS: dict[int, tuple[ItemFields, ...]] = {
+    1: (ItemFields("topics", "responses", _topic),),
+    2: (ItemFields("topics", "topics", _topic),),
+    3: (ItemFields("topics", "topics", _topic_by_name_or_id),),
+    9: (ItemFields("groups", "groups", _group),),
+    15: (ItemFields("groups", "groups", _group),),
+    19: (ItemFields("topics", "topics", _topic),),
+    20: (
+        ItemFields("topics", "responses", _topic_by_name_or_id),
+        ItemFields("topic_names", "responses", _topic_by_name),
+    ),
+    21: (ItemFields("topics", "topics", _topic),),
+    23: (ItemFields("topics", "topics", _topic),),
+    32: (ItemFields("resources", "results", _config_resource),),
+    33: (ItemFields("resources", "responses", _config_resource),),
+    37: (ItemFields("topics", "results", _topic),),
+    42: (ItemFields("groups_names", "results", _group),),
+    61: (ItemFields("topics", "topics", _topic),),
+    69: (ItemFields("group_ids", "groups", _group),),
+    75: (ItemFields("topics", "topics", _topic),),
+    44: (ItemFields("resources", "responses", _config_resource),),
 }
 """For each Kafka API key, the message fields that list separately authorized items.
 

@@ -38,7 +38,7 @@ TRANSLATED_BYTES_MAX = 16 * 1024 * 1024
 The native batch that reaches the limit is still included.
 """
 _RECORD_BYTES = 50  # translating a record costs about as much as this many bytes
-_LEADERS_FROM = 16
+_LEADER_HINT_VERSION = 16
 _CONTROL = int(BatchFlags.CONTROL)
 _CODES = {KafkaErrorCode.LEADER_NOT_AVAILABLE: KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION}
 """Replaces the error for an unknown topic: Java's consumer raises on LEADER_NOT_AVAILABLE."""
@@ -116,7 +116,7 @@ class FetchTranslation(Translation):
             response = response._replace(node_endpoints=nodes)
         return response
 
-    def refused(self, code: ErrorCode, detail: str) -> Any:
+    def rejection_response(self, code: ErrorCode, detail: str) -> Any:
         """Refuse every partition."""
         return [(code, detail, -1, -1, b"", -1, -1)] * len(self.native.partitions)
 
@@ -125,12 +125,12 @@ class ResultConverter:
     """Converts the per-partition results of one fetch response to Kafka's format.
 
     Attributes:
-        room_bytes: The unused part of `TRANSLATED_BYTES_MAX`.
+        remaining_bytes: The unused part of `TRANSLATED_BYTES_MAX`.
         hints: The new leaders that the results name.
     """
 
     def __init__(self, node: Node, version: int) -> None:
-        self.room_bytes = TRANSLATED_BYTES_MAX
+        self.remaining_bytes = TRANSLATED_BYTES_MAX
         self.hints = LeaderHints(node)
         self._node = node
         self._version = version
@@ -138,7 +138,7 @@ class ResultConverter:
 
     def reset(self) -> None:
         """Reset the converter for the next response of a fetch session."""
-        self.room_bytes = TRANSLATED_BYTES_MAX
+        self.remaining_bytes = TRANSLATED_BYTES_MAX
         self.hints.endpoints.clear()
 
     def convert(
@@ -151,19 +151,21 @@ class ResultConverter:
             if topic == COORDINATION_TOPIC:
                 batches, next_offset = self._offsets.translate(batches)
             if batches:
-                records, self.room_bytes = kafka_records(batches, self.room_bytes)
+                records, self.remaining_bytes = to_kafka_batches(batches, self.remaining_bytes)
             # Batches may be omitted once the budget is used up.
-            if next_offset >= 0 and self.room_bytes > 0 and not error:
-                records += kafka_records(_skip_to(next_offset))[0]
+            if next_offset >= 0 and self.remaining_bytes > 0 and not error:
+                records += to_kafka_batches(_gap_batch(next_offset))[0]
         except BatchError as damage:
             error = damage.code
         if not error:
             log = self._node.logs.get((topic, partition))
-            if log is not None and log.transactions.matters:
+            if log is not None and log.transactions.needs_filtering:
                 return 0, log.high_watermark, log.stable_offset, records, None
             return 0, watermark, watermark, records, None
         code = kafka_code(error) if topic else KafkaErrorCode.UNKNOWN_TOPIC_ID
-        leader = self.hints.of(topic, partition, code) if self._version >= _LEADERS_FROM else None
+        leader = (
+            self.hints.of(topic, partition, code) if self._version >= _LEADER_HINT_VERSION else None
+        )
         if code == KafkaErrorCode.OFFSET_OUT_OF_RANGE and is_restoring(self._node.state):
             code = KafkaErrorCode.NOT_LEADER_OR_FOLLOWER  # retry, and do not reset
         return _CODES.get(code, code), watermark, watermark, b"", leader
@@ -173,12 +175,14 @@ def _bytes_max(topic: str, requested: int) -> int:
     return max(0, min(requested, FETCH_BYTES_MAX) if topic == COORDINATION_TOPIC else requested)
 
 
-def _skip_to(next_offset: int) -> bytes:
+def _gap_batch(next_offset: int) -> bytes:
     """An empty batch that moves a consumer's position past omitted batches."""
     return encode_batch([b""], base_timestamp_ms=0, flags=_CONTROL, base_offset=next_offset - 1)
 
 
-def kafka_records(batches: bytes, room_bytes: int = TRANSLATED_BYTES_MAX) -> tuple[bytes, int]:
+def to_kafka_batches(
+    batches: bytes, remaining_bytes: int = TRANSLATED_BYTES_MAX
+) -> tuple[bytes, int]:
     """Convert stored batches to Kafka's format, within a response's conversion budget.
 
     Batches stored in Kafka's format do not count against the budget. The budget is needed because a
@@ -191,11 +195,11 @@ def kafka_records(batches: bytes, room_bytes: int = TRANSLATED_BYTES_MAX) -> tup
     Raises:
         BatchError: A batch is corrupt.
     """
-    pieces: list[bytes | memoryview] = []
-    at = restore_record_batches(batches, 0, pieces)
-    while at < len(batches) and room_bytes > 0:
+    chunks: list[bytes | memoryview] = []
+    at = restore_record_batches(batches, 0, chunks)
+    while at < len(batches) and remaining_bytes > 0:
         header = read_batch_header(batches, at)
-        room_bytes -= header.columns_length + _RECORD_BYTES * header.record_count
-        pieces.append(unwrap_record_batch(memoryview(batches)[at:], verify=False))
-        at = restore_record_batches(batches, at + header.length, pieces)
-    return b"".join(pieces), room_bytes
+        remaining_bytes -= header.columns_length + _RECORD_BYTES * header.record_count
+        chunks.append(unwrap_record_batch(memoryview(batches)[at:], verify=False))
+        at = restore_record_batches(batches, at + header.length, chunks)
+    return b"".join(chunks), remaining_bytes

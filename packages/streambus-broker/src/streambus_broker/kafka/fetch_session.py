@@ -19,14 +19,14 @@ from typing import TYPE_CHECKING, Any
 from streambus_broker.errors import RefusedError
 from streambus_broker.kafka.fetch import ResultConverter
 from streambus_broker.kafka.fetch_wire import NO_SESSION, UnusualRequestError, fetch_wire
-from streambus_broker.kafka.offsets_topic import other_name
+from streambus_broker.kafka.offsets_topic import map_topic_name
 from streambus_broker.kafka.ordered_call import OrderedCall
 from streambus_broker.kafka.topic_ids import UNKNOWN, names_by_id
 from streambus_broker.kafka.translation import READ_COMMITTED
 from streambus_broker.partitions.consumer_sessions import (
     RACK_CHARACTERS_MAX,
+    CachedPartition,
     ConsumerSession,
-    Entry,
 )
 from streambus_broker.requests.session_fetch import SessionFetch, access_of
 from streambus_protocol import ApiKey, FetchPartition, ProtocolError, kafka
@@ -38,11 +38,11 @@ if TYPE_CHECKING:
     from streambus_broker.kafka.fetch_wire import FetchWire, Position
     from streambus_broker.network.calls import Call
     from streambus_broker.network.connection import Connection
-    from streambus_broker.partitions.consumer_sessions import FetchResult, Wanted
+    from streambus_broker.partitions.consumer_sessions import FetchPosition, FetchResult
     from streambus_broker.partitions.node import Node
     from streambus_broker.requests.pipeline import Pipeline
 
-_KEPT_BYTES_MAX = 1024
+_CACHED_TRAILER_BYTES_MAX = 1024
 _IDLE_BYTES = 40
 """The approximate size of an idle partition in a response."""
 _IDLE_BYTES_PER_S = 4_000_000
@@ -67,7 +67,7 @@ def serve_in_session(
     try:
         _, version, correlation_id, _, at = kafka.read_request_header(frame)
         wire = fetch_wire(version)
-        limits, topics, rest = wire.split(frame, at, entries_max)
+        limits, topics, trailer = wire.split(frame, at, entries_max)
         wait_ms, bytes_min, bytes_max, isolation, session_id, epoch = limits
         committed = isolation == READ_COMMITTED
         if epoch <= 0 and not (topics and epoch >= NO_SESSION):
@@ -78,18 +78,18 @@ def serve_in_session(
             kind = ImplicitSession if epoch == NO_SESSION else IncrementalSession
             session = kind(node, connection, wire, committed)
         session.begin_request(node.loop.time())
-        added = session.apply(topics, rest, entries_max)
+        added = session.apply(topics, trailer, entries_max)
         call = OrderedCall(connection, ApiKey.FETCH, version, correlation_id, b"", session.encode)
         call.request_bytes = len(frame)
         request = SessionFetch(max(0, wait_ms), bytes_min, max(0, bytes_max), added, session)
-        pipeline.count_time(connection, began_s)
-        call.frame = pipeline.pass_on(call, request)
+        pipeline.charge_time(connection, began_s)
+        call.frame = pipeline.dispatch(call, request)
     except Exception as error:  # noqa: BLE001 - the general path answers instead
         if not isinstance(error, UnusualRequestError | RefusedError | ProtocolError):
-            node.server.unexpected(ApiKey.FETCH, error)
+            node.server.log_unexpected(ApiKey.FETCH, error)
         if session is not None:
             session.close()
-        pipeline.count_time(connection, began_s)
+        pipeline.charge_time(connection, began_s)
         return None
     return call
 
@@ -112,12 +112,12 @@ class _Topic:
         self.block = b""
 
 
-class _Entry(Entry):
+class _Entry(CachedPartition):
     """A partition in a Kafka fetch session, with a reference to its topic."""
 
     __slots__ = ("topic",)
 
-    def __init__(self, wanted: Wanted, topic: _Topic) -> None:
+    def __init__(self, wanted: FetchPosition, topic: _Topic) -> None:
         super().__init__(wanted, -1)
         self.topic = topic
 
@@ -136,7 +136,7 @@ class KafkaSession(ConsumerSession):
         self._wire = wire
         self._topics: dict[bytes, _Topic] = {}
         self._metadata_index = node.state.index
-        self._rest: bytes | None = None  # the last request's bytes after its topics
+        self._trailer: bytes | None = None  # the last request's bytes after its topics
         self._converter = ResultConverter(node, wire.version)
 
     def continues(self, wire: FetchWire, committed: bool, session_id: int, epoch: int) -> bool:
@@ -164,8 +164,8 @@ class KafkaSession(ConsumerSession):
         Raises:
             UnusualRequestError, ProtocolError: The session cannot go on.
         """
-        if rest != self._rest:
-            self._take_rest(rest, entries_max)
+        if rest != self._trailer:
+            self._apply_trailer(rest, entries_max)
         added = []
         for key, block in topics.items():
             topic = self._topics.get(key)
@@ -173,7 +173,7 @@ class KafkaSession(ConsumerSession):
                 topic = self._add_topic(key, len(block) // self._wire.position_bytes)
                 added.append(FetchPartition(topic.name, 0, 0, -1, 0))
             if block != topic.block:
-                self._take_block(topic, block)
+                self._apply_partitions(topic, block)
         if self.sent:  # Kafka resends records until the client advances its fetch offset
             self.due.update(dict.fromkeys(self.sent))
             self.sent.clear()
@@ -183,9 +183,9 @@ class KafkaSession(ConsumerSession):
         """Reset the per-response limit on bytes converted to Kafka's batch format."""
         self._converter.reset()
 
-    def convert(self, entry: Entry, result: FetchResult) -> tuple[bytes, bytes] | None:
+    def convert(self, entry: CachedPartition, result: FetchResult) -> tuple[bytes, bytes] | None:
         """Encode a partition's result; return it with and without its records."""
-        if result[4] and self._converter.room_bytes <= 0:
+        if result[4] and self._converter.remaining_bytes <= 0:
             return None
         wire, topic, number = self._wire, entry.wanted[0], entry.wanted[1]
         code, end, stable, records, leader = self._converter.convert(topic, number, result)
@@ -195,20 +195,20 @@ class KafkaSession(ConsumerSession):
         tags = wire.tags if leader is None else wire.leader_tags(leader)
         return b"".join((head, wire.length(len(records)), records, tags)), head + wire.no_records
 
-    def response(self, found: dict[Entry, Any]) -> bytes:
+    def response(self, found: dict[CachedPartition, Any]) -> bytes:
         """Return the encoded response body, starting at its topics array."""
-        pieces, endpoints = self._arrange(found), self._converter.hints.endpoints
-        pieces.append(
+        chunks, endpoints = self._encode_topics(found), self._converter.hints.endpoints
+        chunks.append(
             self._wire.endpoint_tags(endpoints.values()) if endpoints else self._wire.tags
         )
         found.clear()  # frees the records before the frame copies them
-        return b"".join(pieces)
+        return b"".join(chunks)
 
     def encode(self, body: bytes, call: Call) -> bytes:
         """Build the frame around the result of `response`."""
-        return self._wire.frame(call.correlation_id, call.throttle_ms, self._id, body)
+        return self._wire.encode_frame(call.correlation_id, call.throttle_ms, self._id, body)
 
-    def remove(self, entry: Entry) -> None:
+    def remove(self, entry: CachedPartition) -> None:
         """Remove a partition from the session and from its topic's entries."""
         assert isinstance(entry, _Entry)
         super().remove(entry)
@@ -220,11 +220,11 @@ class KafkaSession(ConsumerSession):
         for topic in self._topics.values():
             topic.entries.clear()
 
-    def _take_block(self, topic: _Topic, block: bytes) -> None:
+    def _apply_partitions(self, topic: _Topic, block: bytes) -> None:
         """Update the session from the encoded partitions that a request lists for a topic."""
         raise NotImplementedError
 
-    def _arrange(self, found: dict[Any, tuple[bytes, bytes]]) -> list[bytes]:
+    def _encode_topics(self, found: dict[Any, tuple[bytes, bytes]]) -> list[bytes]:
         """Return the byte strings that make up the response's topics array."""
         raise NotImplementedError
 
@@ -238,14 +238,14 @@ class KafkaSession(ConsumerSession):
         name = self._name_of(key)
         if (
             name == UNKNOWN
-            or other_name(name) != name
-            or not self.cache.has_room(count, self.used_s)
+            or map_topic_name(name) != name
+            or not self.cache.has_capacity(count, self.used_s)
         ):
             raise UnusualRequestError
         topic = self._topics[key] = _Topic(name, self._wire.topic(key))
         return topic
 
-    def _take_positions(self, topic: _Topic, positions: Iterable[Position]) -> None:
+    def _apply_positions(self, topic: _Topic, positions: Iterable[Position]) -> None:
         for number, leader_epoch, offset, bytes_max in positions:
             wanted = (topic.name, number, offset, leader_epoch, bytes_max if bytes_max > 0 else 0)
             entry = topic.entries.get(number)
@@ -253,21 +253,21 @@ class KafkaSession(ConsumerSession):
                 self.move(entry, wanted)
                 continue
             count = len(self._node.state.topics[topic.name].partitions)
-            if not (0 <= number < count and self.cache.has_room(1, self.used_s)):
+            if not (0 <= number < count and self.cache.has_capacity(1, self.used_s)):
                 raise UnusualRequestError
             entry = topic.entries[number] = _Entry(wanted, topic)
             self.add(entry)
 
-    def _take_rest(self, rest: bytes, entries_max: int) -> None:
+    def _apply_trailer(self, trailer: bytes, entries_max: int) -> None:
         """Apply the request fields after the topics: the rack id and the forgotten topics."""
         wire = self._wire
-        body = wire.without_topics(rest)
+        body = wire.without_topics(trailer)
         request = kafka.decode_message(FetchRequest, body, wire.version, entries_max=entries_max)
         rack, forgotten = request.rack_id or None, request.forgotten_topics_data
         if len(request.rack_id) > RACK_CHARACTERS_MAX or (self.entries and rack != self.rack):
             raise UnusualRequestError
         self.rack = rack
-        self._rest = None if forgotten or len(rest) > _KEPT_BYTES_MAX else rest
+        self._trailer = None if forgotten or len(trailer) > _CACHED_TRAILER_BYTES_MAX else trailer
         for name, topic_id, numbers in forgotten if self._id else ():
             key = bytes(topic_id) if wire.has_ids else name.encode()
             if topic := self._topics.get(key):
@@ -286,18 +286,18 @@ class IncrementalSession(KafkaSession):
         super().__init__(node, connection, wire, committed)
         self._id = self.cache.new_id()
 
-    def _take_block(self, topic: _Topic, block: bytes) -> None:
-        self._take_positions(topic, self._wire.positions(block))
+    def _apply_partitions(self, topic: _Topic, block: bytes) -> None:
+        self._apply_positions(topic, self._wire.positions(block))
 
-    def _arrange(self, found: dict[Any, tuple[bytes, bytes]]) -> list[bytes]:
+    def _encode_topics(self, found: dict[Any, tuple[bytes, bytes]]) -> list[bytes]:
         wire = self._wire
         topics: dict[_Topic, list[bytes]] = {}
         for entry, (whole, _) in found.items():
             topics.setdefault(entry.topic, []).append(whole)
-        pieces = [wire.length(len(topics))]
+        chunks = [wire.length(len(topics))]
         for topic, partitions in topics.items():
-            pieces += (topic.encoded, wire.length(len(partitions)), *partitions, wire.tags)
-        return pieces
+            chunks += (topic.encoded, wire.length(len(partitions)), *partitions, wire.tags)
+        return chunks
 
 
 class ImplicitSession(KafkaSession):
@@ -320,39 +320,39 @@ class ImplicitSession(KafkaSession):
         added = super().apply(topics, rest, entries_max)
         if len(self._topics) > len(topics):
             for key in self._topics.keys() - topics:
-                self._take_block(self._topics.pop(key), b"")
+                self._apply_partitions(self._topics.pop(key), b"")
         return added
 
-    def _take_block(self, topic: _Topic, block: bytes) -> None:
-        moved, removed = self._wire.changes(topic.block, block)
+    def _apply_partitions(self, topic: _Topic, block: bytes) -> None:
+        moved, removed = self._wire.diff_positions(topic.block, block)
         if removed or len(block) != len(topic.block):
             self._is_laid_out = False
         topic.block = block
         for number in removed:
             self.remove(topic.entries[number])
-        self._take_positions(topic, moved)
+        self._apply_positions(topic, moved)
 
-    def _arrange(self, found: dict[Any, tuple[bytes, bytes]]) -> list[bytes]:
+    def _encode_topics(self, found: dict[Any, tuple[bytes, bytes]]) -> list[bytes]:
         if not self._is_laid_out:
             self._lay_out()
-        pieces = self._idle.copy()
+        chunks = self._idle.copy()
         excess_bytes = _IDLE_BYTES * len(self.entries)
         for entry, (whole, idle) in found.items():
-            pieces[entry.slot], self._idle[entry.slot] = whole, idle
+            chunks[entry.slot], self._idle[entry.slot] = whole, idle
             excess_bytes -= len(whole)
         pace_s = min(excess_bytes / _IDLE_BYTES_PER_S, _PACE_S_MAX)
         is_paced = pace_s >= _PACE_S_MIN and found and not self.due
         self.paced_until_s = self._node.loop.time() + pace_s if is_paced else 0.0
-        return pieces
+        return chunks
 
     def _lay_out(self) -> None:
         """Recompute each partition's index in the response after additions or removals."""
         wire = self._wire
-        pieces = [wire.length(len(self._topics))]
+        chunks = [wire.length(len(self._topics))]
         for topic in self._topics.values():
-            pieces.append(topic.encoded + wire.length(len(topic.entries)))
+            chunks.append(topic.encoded + wire.length(len(topic.entries)))
             for entry in topic.entries.values():
-                pieces.append(self._idle[entry.slot] if entry.slot >= 0 else b"")
-                entry.slot = len(pieces) - 1
-            pieces.append(wire.tags)
-        self._idle, self._is_laid_out = pieces, True
+                chunks.append(self._idle[entry.slot] if entry.slot >= 0 else b"")
+                entry.slot = len(chunks) - 1
+            chunks.append(wire.tags)
+        self._idle, self._is_laid_out = chunks, True

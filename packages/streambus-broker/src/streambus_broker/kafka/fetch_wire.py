@@ -112,9 +112,9 @@ class FetchWire:
             topics[key] += b"".join(blocks)
         return limits if self.version >= _SESSIONS else (*limits, 0, NO_SESSION), topics, frame[at:]
 
-    def without_topics(self, rest: bytes) -> bytes:
-        """Build a Fetch body without topics, so that the general codec can decode ``rest``."""
-        return bytes(self._limits.size) + self.length(0) + rest
+    def without_topics(self, trailer: bytes) -> bytes:
+        """Build a Fetch body without topics, so that the general codec can decode ``trailer``."""
+        return bytes(self._limits.size) + self.length(0) + trailer
 
     def positions(self, block: bytes) -> Iterable[Position]:
         """Decode a topic's partitions.
@@ -130,7 +130,7 @@ class FetchWire:
             return found
         return [(number, -1, offset, bytes_max) for number, offset, bytes_max in found]
 
-    def changes(self, old: bytes, new: bytes) -> tuple[Iterable[Position], Collection[int]]:
+    def diff_positions(self, old: bytes, new: bytes) -> tuple[Iterable[Position], Collection[int]]:
         """Compare a topic's partitions in two full requests.
 
         Returns:
@@ -139,7 +139,7 @@ class FetchWire:
         Raises:
             UnusualRequestError: A partition is repeated, or has tagged fields.
         """
-        if len(old) == len(new) and (moved := self._moved_in_place(old, new)) is not None:
+        if len(old) == len(new) and (moved := self._diff_same_order(old, new)) is not None:
             return moved, ()
         known, positions = set(self.positions(old)), list(self.positions(new))
         numbers = set(map(_number, positions))
@@ -147,7 +147,7 @@ class FetchWire:
             raise UnusualRequestError
         return filterfalse(known.__contains__, positions), set(map(_number, known)) - numbers
 
-    def _moved_in_place(self, old: bytes, new: bytes) -> list[Position] | None:
+    def _diff_same_order(self, old: bytes, new: bytes) -> list[Position] | None:
         """Decode only the partition ranges whose bytes differ between two full requests.
 
         Returns None if the order of the partitions has changed.
@@ -222,7 +222,9 @@ class FetchWire:
         before = kafka.encode_message(FetchResponse(), self.version).removesuffix(self.tags)
         return kafka.encode_message(response, self.version).removeprefix(before)
 
-    def frame(self, correlation_id: int, throttle_ms: int, session_id: int, body: bytes) -> bytes:
+    def encode_frame(
+        self, correlation_id: int, throttle_ms: int, session_id: int, body: bytes
+    ) -> bytes:
         """Build a response's frame; ``body`` begins with the topics."""
         length = self._head.size - _LENGTH_BYTES + len(body)
         if self.version >= _SESSIONS:

@@ -12,10 +12,10 @@ from __future__ import annotations
 
 from streambus_protocol import NamedTuple
 
-_REMEMBERED_MAX = 10_000
+_PENDING_MAX = 10_000
 
 
-class Stream(NamedTuple):
+class ProducerPartition(NamedTuple):
     """The batches of one producer epoch for one partition."""
 
     topic: str
@@ -24,21 +24,21 @@ class Stream(NamedTuple):
     epoch: int
 
 
-class FirstBatches:
+class PendingFirstBatches:
     """Tracks, per producer epoch and partition, first batches received but not acknowledged."""
 
     def __init__(self) -> None:
-        self._streams: dict[Stream, None] = {}
+        self._streams: dict[ProducerPartition, None] = {}
 
-    def __contains__(self, stream: Stream) -> bool:
+    def __contains__(self, stream: ProducerPartition) -> bool:
         return stream in self._streams
 
-    def arrived(self, stream: Stream) -> None:
+    def add(self, stream: ProducerPartition) -> None:
         """Record the arrival of a batch with sequence number 0; if full, evict the oldest entry."""
         self._streams[stream] = None
-        if len(self._streams) > _REMEMBERED_MAX:
+        if len(self._streams) > _PENDING_MAX:
             del self._streams[next(iter(self._streams))]
 
-    def stored(self, stream: Stream) -> None:
+    def stored(self, stream: ProducerPartition) -> None:
         """Record that the first batch is in the log."""
         self._streams.pop(stream, None)

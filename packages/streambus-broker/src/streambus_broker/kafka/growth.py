@@ -19,7 +19,7 @@ _BROKERS_MIN = 3
 _CHECK_S = 1.0
 
 
-async def announce_growth(node: Node) -> None:
+async def disconnect_on_growth(node: Node) -> None:
     """Disconnect Kafka clients whenever the cluster grows to three brokers.
 
     This makes the clients refresh their metadata and discover the other brokers.
@@ -28,7 +28,9 @@ async def announce_growth(node: Node) -> None:
     while True:
         brokers = node.state.brokers.values()
         if len(brokers) < _BROKERS_MIN:
-            was_small |= node.me is not None  # before that, the metadata may be incomplete
+            was_small |= (
+                node.registration is not None
+            )  # before that, the metadata may be incomplete
         elif was_small and sum(not each.fenced for each in brokers) >= _BROKERS_MIN:
             was_small = False
             await _disconnect(node)
@@ -40,15 +42,15 @@ async def _disconnect(node: Node) -> None:
 
     A producer with ``acks=0`` would lose its unread requests, and so keeps its connection.
     """
-    left = [
+    remaining = [
         each
         for each in node.server.connections
         if isinstance(each, KafkaConnection) and not each.sends_without_acks
     ]
-    for connection in left:
+    for connection in remaining:
         connection.hold_requests()
-    while left := [each for each in left if not each.transport.is_closing()]:
-        answered = [each for each in left if not each.pending]
+    while remaining := [each for each in remaining if not each.transport.is_closing()]:
+        drained = [each for each in remaining if not each.pending]
         await asyncio.sleep(_CHECK_S / 4)  # closing with unread requests may discard responses
-        for connection in answered:
+        for connection in drained:
             connection.close()

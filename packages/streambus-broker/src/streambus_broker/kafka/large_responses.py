@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.kafka.translation import Translation
-from streambus_broker.network.steps import at_once
+from streambus_broker.network.steps import run_to_completion
 
 if TYPE_CHECKING:
     from streambus_broker.network.steps import Steps
@@ -17,13 +17,13 @@ _ENTRIES_MAX = 1_000
 class SlicedTranslation(Translation):
     """A request translation that yields to the event loop while building its response."""
 
-    def steps(self, found: Any, throttle_ms: int) -> Steps[Any]:
+    def response_steps(self, found: Any, throttle_ms: int) -> Steps[Any]:
         """Convert the native response into Kafka's response."""
         raise NotImplementedError
 
     def to_response(self, found: Any, throttle_ms: int) -> Any:
-        """Build Kafka's response by running `steps` without yielding to the event loop."""
-        return at_once(self.steps(found, throttle_ms))
+        """Build Kafka's response by running `response_steps` without yielding to the event loop."""
+        return run_to_completion(self.response_steps(found, throttle_ms))
 
 
 def is_large(message: Any) -> bool:

@@ -10,7 +10,7 @@ from streambus_protocol.kafka import KafkaErrorCode
 if TYPE_CHECKING:
     from streambus_broker.partitions.node import Node
 
-_ELSEWHERE = (KafkaErrorCode.NOT_LEADER_OR_FOLLOWER, KafkaErrorCode.FENCED_LEADER_EPOCH)
+_LEADERSHIP_ERRORS = (KafkaErrorCode.NOT_LEADER_OR_FOLLOWER, KafkaErrorCode.FENCED_LEADER_EPOCH)
 
 
 class Endpoint(NamedTuple):
@@ -41,7 +41,7 @@ class LeaderHints:
 
         Returns None if the error is unrelated to leadership, or if no other leader is known.
         """
-        if code not in _ELSEWHERE:
+        if code not in _LEADERSHIP_ERRORS:
             return None
         state = self._node.state
         known = state.topics.get(topic)

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from streambus_broker.partitions.node import Node
 
 
-def _reachable(node: Node) -> Iterator[BrokerRecord]:
+def _kafka_brokers(node: Node) -> Iterator[BrokerRecord]:
     """The live brokers that listen for Kafka clients."""
     for broker in node.state.brokers.values():
         if broker.kafka_port and not broker.fenced:
@@ -48,19 +48,19 @@ class MetadataTranslation(SlicedTranslation):
             self.native = MetadataRequest(None)
             return
         by_id = names_by_id(node)
-        once: dict[str | bytes, tuple[str | None, bytes]] = {}  # deduplicated, as in Kafka
+        unique: dict[str | bytes, tuple[str | None, bytes]] = {}  # deduplicated, as in Kafka
         for topic in request.topics:
             name = topic.name or by_id.get(topic.topic_id)
-            once.setdefault(name or topic.topic_id, (name, topic.topic_id))
-        self._names = list(once.values())
+            unique.setdefault(name or topic.topic_id, (name, topic.topic_id))
+        self._names = list(unique.values())
         wanted = [name for name, _ in self._names if name is not None]
-        self.named = MetadataRequest(tuple(wanted))
+        self.request_to_authorize = MetadataRequest(tuple(wanted))
         create = request.allow_auto_topic_creation
         self.native = MetadataRequest(tuple(wanted), create)
 
-    def steps(self, found: Any, throttle_ms: int) -> Steps[metadata.MetadataResponse]:
+    def response_steps(self, found: Any, throttle_ms: int) -> Steps[metadata.MetadataResponse]:
         """Report the partitions' leaders, and the brokers' addresses for Kafka clients."""
-        brokers = {one.broker_id: one for one in _reachable(self.node)}
+        brokers = {one.broker_id: one for one in _kafka_brokers(self.node)}
         topics = {one.name: one for one in found.topics}
         names = [(name, NO_ID) for name in topics] if self.native.topics is None else self._names
         responses = []
@@ -81,7 +81,9 @@ class MetadataTranslation(SlicedTranslation):
             found.cluster_id,
             self.node.config.node_id,  # every broker serves the requests meant for a controller
             tuple(responses),
-            self.operations("cluster", asked=self.request.include_cluster_authorized_operations),
+            self.authorized_operations(
+                "cluster", asked=self.request.include_cluster_authorized_operations
+            ),
         )
 
     def _topic(
@@ -102,21 +104,21 @@ class MetadataTranslation(SlicedTranslation):
             )
         code = kafka_code(topic.error) if topic.error else KafkaErrorCode.NONE
         if code is KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION:
-            code = _unknown(topic.name)
+            code = _unknown_topic_code(topic.name)
         return metadata.MetadataResponseTopic(
             code,
             topic.name,
             topic.topic_id or NO_ID,
             is_internal=topic.name == COORDINATION_TOPIC,  # patterns skip internal topics
             partitions=tuple(partitions),
-            topic_authorized_operations=self.operations(
+            topic_authorized_operations=self.authorized_operations(
                 "topic",
                 topic.name,
                 asked=self.request.include_topic_authorized_operations and not code,
             ),
         )
 
-    def refused(self, code: ErrorCode, detail: str) -> Any:
+    def rejection_response(self, code: ErrorCode, detail: str) -> Any:
         """Return an error for each topic, or unknown leaders if this broker's lease expired.
 
         After a topic error, clients drop the topic's partitions and may not refresh for minutes. A
@@ -149,7 +151,7 @@ class MetadataTranslation(SlicedTranslation):
         return MetadataResponse(self.node.state.cluster.cluster_id, -1, (), topics)
 
 
-def _unknown(name: str) -> KafkaErrorCode:
+def _unknown_topic_code(name: str) -> KafkaErrorCode:
     """The error for a missing topic; an invalid name makes producers fail immediately."""
     try:
         check_topic_name(name)
@@ -159,7 +161,7 @@ def _unknown(name: str) -> KafkaErrorCode:
 
 
 def _missing(name: str | None, topic_id: bytes) -> metadata.MetadataResponseTopic:
-    code = _unknown(name) if name else KafkaErrorCode.UNKNOWN_TOPIC_ID
+    code = _unknown_topic_code(name) if name else KafkaErrorCode.UNKNOWN_TOPIC_ID
     return metadata.MetadataResponseTopic(code, name or "", topic_id)
 
 
@@ -178,7 +180,7 @@ class DescribeClusterTranslation(Translation):
             describe_cluster.DescribeClusterBroker(
                 one.broker_id, one.kafka_host, one.kafka_port, one.rack
             )
-            for one in _reachable(self.node)
+            for one in _kafka_brokers(self.node)
         )
         if isinstance(found, ErrorCode):
             return describe_cluster.DescribeClusterResponse(throttle_ms, kafka_code(found))
@@ -187,12 +189,12 @@ class DescribeClusterTranslation(Translation):
             cluster_id=found.cluster_id,
             controller_id=self.node.config.node_id,
             brokers=brokers,
-            cluster_authorized_operations=self.operations(
+            cluster_authorized_operations=self.authorized_operations(
                 "cluster", asked=self.request.include_cluster_authorized_operations
             ),
         )
 
-    def refused(self, code: ErrorCode, detail: str) -> Any:
+    def rejection_response(self, code: ErrorCode, detail: str) -> Any:
         """Return the error code unchanged."""
         del detail
         return code

@@ -25,9 +25,9 @@ if TYPE_CHECKING:
     from streambus_broker.network.steps import Steps
     from streambus_broker.partitions.node import Node
 
-_EPOCHS_FROM = 4
+_LEADER_EPOCH_VERSION = 4
 _EARLIEST, _EARLIEST_LOCAL = -2, -4
-_ELSEWHERE = (-5, -6)
+_TIERED_TIMESTAMPS = (-5, -6)
 """Tiered storage queries: the latest remote offset, and the earliest not yet uploaded."""
 
 
@@ -54,17 +54,19 @@ class ListOffsetsTranslation(SlicedTranslation):
             committed=request.isolation_level == READ_COMMITTED,
         )
 
-    def steps(self, found: Any, throttle_ms: int) -> Steps[list_offsets.ListOffsetsResponse]:
+    def response_steps(
+        self, found: Any, throttle_ms: int
+    ) -> Steps[list_offsets.ListOffsetsResponse]:
         """Put the offsets into the request's order."""
         outcomes = iter(found.partitions)
-        with_epoch = self.version >= _EPOCHS_FROM
+        with_epoch = self.version >= _LEADER_EPOCH_VERSION
         topics = []
         for topic in self.request.topics:
             responses = []
             for one in topic.partitions:
                 yield
                 error, _, offset, timestamp_ms, epoch = next(outcomes)
-                if error == ErrorCode.INVALID_REQUEST and one.timestamp in _ELSEWHERE:
+                if error == ErrorCode.INVALID_REQUEST and one.timestamp in _TIERED_TIMESTAMPS:
                     error = 0  # there is no remote storage
                 responses.append(
                     list_offsets.ListOffsetsPartitionResponse(
@@ -78,13 +80,13 @@ class ListOffsetsTranslation(SlicedTranslation):
             topics.append(list_offsets.ListOffsetsTopicResponse(topic.name, tuple(responses)))
         return list_offsets.ListOffsetsResponse(throttle_ms, tuple(topics))
 
-    def refused(self, code: ErrorCode, detail: str) -> Any:
+    def rejection_response(self, code: ErrorCode, detail: str) -> Any:
         """Refuse every partition."""
         failed = FoundOffset(code, detail, -1, -1, -1)
         return ListOffsetsResponse((failed,) * len(self.native.partitions))
 
 
-class EpochEndsTranslation(SlicedTranslation):
+class OffsetForLeaderEpochTranslation(SlicedTranslation):
     """Looks up the end offsets of leader epochs (KIP-320)."""
 
     api = ApiKey.OFFSET_FOR_LEADER_EPOCH
@@ -99,7 +101,7 @@ class EpochEndsTranslation(SlicedTranslation):
             )
         )
 
-    def steps(
+    def response_steps(
         self, found: Any, throttle_ms: int
     ) -> Steps[offset_for_leader_epoch.OffsetForLeaderEpochResponse]:
         """Put the end offsets into the request's order."""
@@ -114,7 +116,10 @@ class EpochEndsTranslation(SlicedTranslation):
                 if not error and (log is None or not log.leads or is_restoring(self.node.state)):
                     error, epoch, end_offset = ErrorCode.NOT_LEADER, -1, -1
                 if not error and epoch < 0 <= one.leader_epoch:
-                    epoch, end_offset = one.leader_epoch, self._start(topic.topic, one.partition)
+                    epoch, end_offset = (
+                        one.leader_epoch,
+                        self._first_epoch_start(topic.topic, one.partition),
+                    )
                 responses.append(
                     offset_for_leader_epoch.EpochEndOffset(
                         kafka_code(error), one.partition, epoch, end_offset
@@ -125,7 +130,7 @@ class EpochEndsTranslation(SlicedTranslation):
             )
         return offset_for_leader_epoch.OffsetForLeaderEpochResponse(throttle_ms, tuple(topics))
 
-    def _start(self, topic: str, partition: int) -> int:
+    def _first_epoch_start(self, topic: str, partition: int) -> int:
         """Return the start offset of the first leader epoch that has records.
 
         This is also the end offset of every earlier epoch.
@@ -137,7 +142,7 @@ class EpochEndsTranslation(SlicedTranslation):
         starts = self.node.replicas[log.partition_id].stored.epochs.starts
         return starts[0] if starts else log.next_offset
 
-    def refused(self, code: ErrorCode, detail: str) -> Any:
+    def rejection_response(self, code: ErrorCode, detail: str) -> Any:
         """Refuse every partition."""
         failed = EpochEndOffset(code, detail, -1, -1)
         return OffsetForLeaderEpochResponse((failed,) * len(self.native.partitions))

@@ -52,24 +52,28 @@ _OFFSET_KEY, _GROUP_KEY, _OFFSET_VALUE = b"\0\1", b"\0\2", b"\0\3"
 _TEXT_BYTES_MAX = 2**15 - 1
 
 
-def other_name(topic: str) -> str:
+def map_topic_name(topic: str) -> str:
     """Map a topic name between Kafka and StreamBus; only the offsets topic differs."""
     return _OTHER_NAME.get(topic, topic)
 
 
-def may_name_it(frame: bytes) -> bool:
-    """Whether a frame may contain the offsets topic's name, and so needs `renamed`."""
+def mentions_offsets_topic(frame: bytes) -> bool:
+    """Whether a frame may contain the offsets topic's name, and so needs `map_topic_names`."""
     return _EITHER_NAME.search(frame) is not None
 
 
-def renamed(value: Any, field: str = "") -> Any:
+def map_topic_names(value: Any, field: str = "") -> Any:
     """Swap ``__consumer_offsets`` and `COORDINATION_TOPIC` in a message or a field value."""
     if isinstance(value, str):
-        return other_name(value) if field in _NAME_FIELDS else value
+        return map_topic_name(value) if field in _NAME_FIELDS else value
     if hasattr(value, "_fields"):
-        return value._make(map(renamed, value, value._fields)) if _may_be_topic(value) else value
+        return (
+            value._make(map(map_topic_names, value, value._fields))
+            if _may_be_topic(value)
+            else value
+        )
     if isinstance(value, tuple | list):
-        return tuple(renamed(each, field) for each in value)
+        return tuple(map_topic_names(each, field) for each in value)
     return value
 
 
@@ -88,7 +92,7 @@ class OffsetRecords:
 
     def __init__(self, state: ClusterState) -> None:
         self._state = state
-        self._places: dict[str | int, tuple[str, int]] | None = None
+        self._partitions_by_id: dict[str | int, tuple[str, int]] | None = None
 
     def translate(self, batches: bytes) -> tuple[bytes, int]:
         """Return native batches with Kafka's keys and values, at the entries' offsets.
@@ -99,7 +103,7 @@ class OffsetRecords:
         Raises:
             BatchError: A batch is corrupt.
         """
-        pieces, gap_end = [], -1
+        chunks, gap_end = [], -1
         for header, view in iterate_batches(batches):
             end = gap_end = header.base_offset + header.last_offset_delta + 1
             if header.flags & BatchFlags.CONTROL:
@@ -119,9 +123,9 @@ class OffsetRecords:
                     offset_deltas=[each - offsets[0] for each in offsets],
                     base_offset=offsets[0], leader_epoch=header.leader_epoch,
                 )  # fmt: skip
-                pieces.append(batch)
+                chunks.append(batch)
                 gap_end = -1 if offsets[-1] + 1 == end else end
-        return b"".join(pieces), gap_end
+        return b"".join(chunks), gap_end
 
     def _record(self, entry: Entry) -> tuple[bytes, bytes | None] | None:
         """Kafka's key and value for a committed offset, a deleted offset or a deleted group."""
@@ -129,31 +133,41 @@ class OffsetRecords:
         if isinstance(value, ClaimValue):
             key = _offset_key(group, value.topic, value.partition)
             return key, _offset_value(value) if value.offset >= 0 else None
-        if kind == Kind.CLAIM and (place := self._place_of(part)):
-            return _offset_key(group, *place), None
+        if kind == Kind.CLAIM and (topic_partition := self._topic_partition(part)):
+            return _offset_key(group, *topic_partition), None
         if kind == Kind.GROUP and value is None:
-            return _GROUP_KEY + _text(group), None
+            return _GROUP_KEY + _encode_string(group), None
         return None
 
-    def _place_of(self, partition_id: str | int) -> tuple[str, int] | None:
-        if self._places is None:
-            self._places = {
+    def _topic_partition(self, partition_id: str | int) -> tuple[str, int] | None:
+        if self._partitions_by_id is None:
+            self._partitions_by_id = {
                 partition.partition_id: (topic.name, number)
                 for topic in self._state.topics.values()
                 for number, partition in enumerate(topic.partitions)
             }
-        return self._places.get(partition_id)
+        return self._partitions_by_id.get(partition_id)
 
 
 def _offset_key(group: str, topic: str, partition: int) -> bytes:
-    return _OFFSET_KEY + _text(group) + _text(other_name(topic)) + struct.pack(">i", partition)
+    return (
+        _OFFSET_KEY
+        + _encode_string(group)
+        + _encode_string(map_topic_name(topic))
+        + struct.pack(">i", partition)
+    )
 
 
 def _offset_value(claim: ClaimValue) -> bytes:
     position = struct.pack(">qi", claim.offset, claim.leader_epoch)
-    return _OFFSET_VALUE + position + _text(claim.metadata) + struct.pack(">q", claim.committed_ms)
+    return (
+        _OFFSET_VALUE
+        + position
+        + _encode_string(claim.metadata)
+        + struct.pack(">q", claim.committed_ms)
+    )
 
 
-def _text(text: str) -> bytes:
+def _encode_string(text: str) -> bytes:
     encoded = text.encode()[:_TEXT_BYTES_MAX]
     return struct.pack(">h", len(encoded)) + encoded

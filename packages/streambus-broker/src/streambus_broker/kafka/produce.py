@@ -8,13 +8,13 @@ from typing import TYPE_CHECKING, Any
 from weakref import WeakKeyDictionary
 
 from streambus_broker.errors import RefusedError
-from streambus_broker.kafka.first_batches import FirstBatches, Stream
+from streambus_broker.kafka.first_batches import PendingFirstBatches, ProducerPartition
 from streambus_broker.kafka.leader_hints import LeaderHints
-from streambus_broker.kafka.offsets_topic import other_name
+from streambus_broker.kafka.offsets_topic import map_topic_name
 from streambus_broker.kafka.ordered_call import OrderedCall
 from streambus_broker.kafka.topic_ids import UNKNOWN, names_by_id
 from streambus_broker.kafka.translation import kafka_code
-from streambus_broker.network.calls import TURN_S, Call
+from streambus_broker.network.calls import TIME_SLICE_S, Call
 from streambus_broker.requests.authorizer import Resource
 from streambus_protocol import (
     ACKS_LEADER,
@@ -57,11 +57,11 @@ _PRODUCE = ApiKey.PRODUCE
 _REFUSED = (ErrorCode.INTERNAL, None, -1, -1, -1)
 """The placeholder result for a batch that the native produce handler did not process."""
 _ERROR_OF, _PARTITION_OF = itemgetter(0), itemgetter(0, 1)
-_JOINED_MAX = 32  # requests and batches together
+_MERGED_MAX = 32  # requests and batches together
 _new_tuple = tuple.__new__  # bypasses the NamedTuple constructor's extra call
-_LEADERS_FROM = 10
-_TRANSACTIONS_V2_FROM = 12
-_FIRST_BATCHES: WeakKeyDictionary[Node, FirstBatches] = WeakKeyDictionary()
+_LEADER_HINT_VERSION = 10
+_TRANSACTIONS_V2_VERSION = 12
+_FIRST_BATCHES: WeakKeyDictionary[Node, PendingFirstBatches] = WeakKeyDictionary()
 _EXPANSION_MAX = 4  # as for native batches: consumers allocate the decompressed size
 _RECORD_ERRORS_MAX = 10_000  # the records of a full batch of librdkafka
 
@@ -84,7 +84,7 @@ class ProduceCall(OrderedCall):
         "_checked",
         "_codec",
         "_count",
-        "_firsts",
+        "_first_batches",
         "_keyed",
         "_next",
         "_node",
@@ -106,7 +106,7 @@ class ProduceCall(OrderedCall):
         self._checked: list[ProducePartition] = []
         # These maps are keyed by the index of a batch in the request.
         self._refused: dict[int, tuple[KafkaErrorCode, str]] = {}
-        self._firsts: dict[int, Stream] = {}
+        self._first_batches: dict[int, ProducerPartition] = {}
         self._keyed: dict[int, memoryview] = {}  # batches whose topics require keys
 
     # --- the request ---------------------------------------------------------------------------
@@ -119,7 +119,7 @@ class ProduceCall(OrderedCall):
         """
         codec, outlines = self._codec, self._outlines
         partitions = set(map(_PARTITION_OF, self._batches))
-        while frames and len(outlines) + self._count < _JOINED_MAX and codec.reads(frames[0]):
+        while frames and len(outlines) + self._count < _MERGED_MAX and codec.reads(frames[0]):
             try:
                 batches, outline = codec.read(frames[0])
             except ProtocolError:
@@ -140,12 +140,12 @@ class ProduceCall(OrderedCall):
             RefusedError: Every batch is refused.
         """
         errors: dict[str | bytes, RefusedError | None] = {}
-        for place, (topic, _, _) in enumerate(self._batches):
+        for index, (topic, _, _) in enumerate(self._batches):
             if topic not in errors:
                 resource = Resource("topic", self._name_of(topic))
                 errors[topic] = pipeline.authorise_one(self.connection, _PRODUCE, None, resource)
             if (error := errors[topic]) is not None:
-                self._refused[place] = (self._code_of(topic, error.code), error.detail)
+                self._refused[index] = (self._code_of(topic, error.code), error.detail)
                 if len(self._refused) == self._count:
                     raise error
 
@@ -157,24 +157,24 @@ class ProduceCall(OrderedCall):
             requests and call this method again.
         """
         node, batches, checked = self._node, self._batches, self._checked
-        stop_s = node.steady_s() + TURN_S
-        for place in range(self._next, self._count):
-            named, partition, records = batches[place]
-            if place in self._refused:
+        deadline_s = node.steady_s() + TIME_SLICE_S
+        for index in range(self._next, self._count):
+            named, partition, records = batches[index]
+            if index in self._refused:
                 continue
             topic = self._name_of(named)
             try:
-                batch = self._stored(place, topic, partition, records)
+                batch = self._validate_and_wrap(index, topic, partition, records)
             except BatchError as error:
                 unknown = isinstance(error, UnsupportedBatchError)
                 code = KafkaErrorCode.INVALID_RECORD if unknown else kafka_code_of(error.code)
-                self._refused[place] = (code, str(error))
+                self._refused[index] = (code, str(error))
             except RefusedError as error:
-                self._refused[place] = (kafka_code(error.code), error.detail)
+                self._refused[index] = (kafka_code(error.code), error.detail)
             else:
                 checked.append(_new_tuple(ProducePartition, (topic, partition, batch)))
-            if place + 1 < self._count and node.steady_s() >= stop_s:
-                self._next = place + 1
+            if index + 1 < self._count and node.steady_s() >= deadline_s:
+                self._next = index + 1
                 return None
         self._batches, self._checked = [], []  # free the memory while the request awaits its sync
         codec = self._codec
@@ -185,10 +185,12 @@ class ProduceCall(OrderedCall):
     def _name_of(self, topic: str | bytes) -> str:
         """StreamBus's name of the topic that a client gives by name or by id."""
         if isinstance(topic, str):
-            return other_name(topic)
+            return map_topic_name(topic)
         return names_by_id(self._node).get(topic, UNKNOWN)
 
-    def _stored(self, place: int, topic: str, partition: int, records: memoryview) -> bytes:
+    def _validate_and_wrap(
+        self, index: int, topic: str, partition: int, records: memoryview
+    ) -> bytes:
         """Validate a partition's batch, and prepend StreamBus's header.
 
         Raises:
@@ -208,25 +210,27 @@ class ProduceCall(OrderedCall):
                 decompressed_bytes_max=_EXPANSION_MAX * log.settings.max_message_bytes,
             )
             if log.rewrite is not None and log.settings.compacts:
-                self._keyed[place] = records
+                self._keyed[index] = records
         producer_id = header.producer_id
         if producer_id >= 0 and (log is None or log.producers.epoch_of(producer_id) < 0):
-            stream = Stream(topic, partition, producer_id, header.producer_epoch)
+            stream = ProducerPartition(topic, partition, producer_id, header.producer_epoch)
             leads = log is not None and log.leads
-            self._check_unknown(place, stream, header.base_sequence, leads=leads)
+            self._check_unknown_producer(index, stream, header.base_sequence, leads=leads)
         return stored
 
-    def _check_unknown(self, place: int, stream: Stream, sequence: int, *, leads: bool) -> None:
+    def _check_unknown_producer(
+        self, index: int, stream: ProducerPartition, sequence: int, *, leads: bool
+    ) -> None:
         """Check a batch of a producer that the partition does not know; see `first_batches`.
 
         Raises:
             RefusedError: The producer's first batch is still missing.
         """
-        firsts = _FIRST_BATCHES.setdefault(self._node, FirstBatches())
-        is_v2 = self.version >= _TRANSACTIONS_V2_FROM and self._codec.is_transactional
+        firsts = _FIRST_BATCHES.setdefault(self._node, PendingFirstBatches())
+        is_v2 = self.version >= _TRANSACTIONS_V2_VERSION and self._codec.is_transactional
         if sequence == 0:
-            firsts.arrived(stream)
-            self._firsts[place] = stream
+            firsts.add(stream)
+            self._first_batches[index] = stream
         elif leads and (is_v2 or stream in firsts):
             detail = f"producer {stream.producer_id} has to send sequence number 0 first"
             raise RefusedError(ErrorCode.OUT_OF_ORDER_SEQUENCE, detail)
@@ -236,16 +240,18 @@ class ProduceCall(OrderedCall):
     def answered(self, results: list[Any]) -> bytes:
         """Build the response from the results of the native request."""
         if len(results) < self._count:
-            served, places = iter(results), range(self._count)
-            results = [_REFUSED if at in self._refused else next(served, _REFUSED) for at in places]
-        for place, stream in self._firsts.items():
-            if not results[place][0]:
+            served, indexes = iter(results), range(self._count)
+            results = [
+                _REFUSED if at in self._refused else next(served, _REFUSED) for at in indexes
+            ]
+        for index, stream in self._first_batches.items():
+            if not results[index][0]:
                 _FIRST_BATCHES[self._node].stored(stream)
         has_failed = any(map(_ERROR_OF, results))
         if self._codec.acks == ACKS_NONE:
             if has_failed:
                 detail = "a batch sent with acks=0 was refused"
-                self.connection.server.close_for(self.connection, "unacknowledged", detail)
+                self.connection.server.close_with_reason(self.connection, "unacknowledged", detail)
             return b""
         frames = []
         for outline, start, stop in self._outlines:
@@ -270,22 +276,24 @@ class ProduceCall(OrderedCall):
         hints, outcomes = LeaderHints(self._node), enumerate(results, start)
 
         def completed(topic: str | bytes, one: PartitionProduceResponse) -> Any:
-            place, (error, detail, *_) = next(outcomes)
+            index, (error, detail, *_) = next(outcomes)
             if not error:
                 return one
-            code, detail = self._refused.get(place) or (self._code_of(topic, error), detail)
+            code, detail = self._refused.get(index) or (self._code_of(topic, error), detail)
             failed = PartitionProduceResponse(one.partition_index, code, -1, error_message=detail)
-            if error == ErrorCode.MISSING_KEY and place in self._keyed:
-                failed = failed._replace(record_errors=_without_key(self._keyed[place]))
-            if self.version >= _LEADERS_FROM and (
+            if error == ErrorCode.MISSING_KEY and index in self._keyed:
+                failed = failed._replace(record_errors=_missing_key_errors(self._keyed[index]))
+            if self.version >= _LEADER_HINT_VERSION and (
                 leader := hints.of(self._name_of(topic), one.partition_index, code)
             ):
                 failed = failed._replace(current_leader=LeaderIdAndEpoch(*leader))
             return failed
 
         topics = tuple(
-            TopicProduceResponse(name, id_, tuple(completed(name or id_, one) for one in several))
-            for name, id_, several in response.responses
+            TopicProduceResponse(
+                name, id_, tuple(completed(name or id_, one) for one in partitions)
+            )
+            for name, id_, partitions in response.responses
         )
         nodes = tuple(NodeEndpoint(*one) for one in hints.endpoints.values())
         response = ProduceResponse(topics, self.throttle_ms, nodes)
@@ -300,14 +308,14 @@ def _encode(results: list[Any], call: Call) -> bytes:
     try:
         return call.answered(results)
     except Exception as error:  # noqa: BLE001 - one bad response must not affect others
-        call.connection.server.unexpected(call.api, error)
+        call.connection.server.log_unexpected(call.api, error)
         return call.refusal(ErrorCode.INTERNAL, ErrorCode.INTERNAL.advice)
 
 
-def _without_key(batch: memoryview) -> tuple[BatchIndexAndErrorMessage, ...]:
+def _missing_key_errors(batch: memoryview) -> tuple[BatchIndexAndErrorMessage, ...]:
     """List the records that lack a key (KIP-467), so that the client can retry the rest."""
     columns = decode_record_batch(batch, verify=False)
     keys = columns.keys or (None,) * len(columns.values)
     detail = "a record of a compacted topic needs a key"
-    places = islice((place for place, key in enumerate(keys) if key is None), _RECORD_ERRORS_MAX)
-    return tuple(BatchIndexAndErrorMessage(place, detail) for place in places)
+    indexes = islice((index for index, key in enumerate(keys) if key is None), _RECORD_ERRORS_MAX)
+    return tuple(BatchIndexAndErrorMessage(index, detail) for index in indexes)

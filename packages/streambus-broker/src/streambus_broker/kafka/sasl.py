@@ -44,12 +44,12 @@ class SaslAuthenticate(Translation):
         code = kafka_code(found.error)
         return SaslAuthenticateResponse(code, found.detail, found.data, max(found.session_ms, 0))
 
-    def refused(self, code: ErrorCode, detail: str) -> Any:
+    def rejection_response(self, code: ErrorCode, detail: str) -> Any:
         """Build a native authentication response with the given error."""
         return AuthenticateResponse(code, detail, b"", -1)
 
 
-def choose(connection: Connection, mechanism: str) -> SaslHandshakeResponse:
+def handle_handshake(connection: Connection, mechanism: str) -> SaslHandshakeResponse:
     """Handle SaslHandshake."""
     if connection.server.credentials is None:
         return SaslHandshakeResponse(KafkaErrorCode.ILLEGAL_SASL_STATE, ())
@@ -58,6 +58,6 @@ def choose(connection: Connection, mechanism: str) -> SaslHandshakeResponse:
     return SaslHandshakeResponse(code, served)
 
 
-def is_login(api_key: int) -> bool:
+def is_sasl_api(api_key: int) -> bool:
     """Whether an API is allowed before authentication."""
     return api_key in (SASL_HANDSHAKE, SASL_AUTHENTICATE)

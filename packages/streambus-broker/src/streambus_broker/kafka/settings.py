@@ -2,7 +2,7 @@
 
 Kafka's settings fall into three groups. `SHARED` ones are translated. `FIXED` ones control a
 feature that StreamBus lacks, so only the value that turns the feature off is accepted. Those
-`WITHOUT_EFFECT` change nothing that producers or consumers see, so any value is accepted. Only
+`IGNORED` change nothing that producers or consumers see, so any value is accepted. Only
 shared settings are stored; deleting any other one therefore succeeds and changes nothing.
 """
 
@@ -83,7 +83,7 @@ FIXED = {
         "false", "an unclean leader election happens only when an operator requests it"
     ),
 }
-WITHOUT_EFFECT = frozenset(
+IGNORED = frozenset(
     {
         # These tune how Kafka writes and cleans its files.
         *("compression.gzip.level", "compression.lz4.level", "compression.zstd.level"),
@@ -138,7 +138,7 @@ def _problem(name: str, value: str | None) -> str | None:
     # Accept the deletion of any name: MirrorMaker deletes every setting that is unset in its
     # source. Native StreamBus names are the exception, because such a setting would silently stay
     # in effect.
-    if name in WITHOUT_EFFECT or (value is None and name not in settings_of(TopicSettings)):
+    if name in IGNORED or (value is None and name not in settings_of(TopicSettings)):
         return None
     fixed = FIXED.get(name)
     if fixed is None or value is None:

@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.kafka.admin.acl_requests import CreateAcls, DeleteAcls, DescribeAcls
 from streambus_broker.kafka.admin.configs import (
-    ChangeConfigsTranslation,
+    AlterConfigsTranslation,
     DescribeConfigsTranslation,
-    ReplaceConfigsTranslation,
+    IncrementalAlterConfigsTranslation,
 )
 from streambus_broker.kafka.admin.delete_records import DeleteRecords
 from streambus_broker.kafka.admin.inspection import (
@@ -54,7 +54,7 @@ from streambus_broker.kafka.group.classic_requests import (
 from streambus_broker.kafka.group.consumer_requests import ConsumerHeartbeat, DescribeConsumerGroups
 from streambus_broker.kafka.group.offsets import FindCoordinator, OffsetCommit, OffsetFetch
 from streambus_broker.kafka.metadata import DescribeClusterTranslation, MetadataTranslation
-from streambus_broker.kafka.offsets import EpochEndsTranslation, ListOffsetsTranslation
+from streambus_broker.kafka.offsets import ListOffsetsTranslation, OffsetForLeaderEpochTranslation
 from streambus_broker.kafka.sasl import SASL_AUTHENTICATE, SASL_HANDSHAKE, SaslAuthenticate
 from streambus_broker.kafka.transactions import (
     AddOffsetsToTxn,
@@ -79,7 +79,7 @@ API_VERSIONS = 18
 _API_VERSIONS_MAX = 4
 
 
-class Served(NamedTuple):
+class ApiSpec(NamedTuple):
     """A Kafka API that this broker supports, with its version range and handler.
 
     Attributes:
@@ -112,12 +112,12 @@ def _row(
     offered_min: int | None = None,
     *,
     is_costly: bool = False,
-) -> Served:
+) -> ApiSpec:
     first = version_min if offered_min is None else offered_min
-    return Served(key, name, version_min, version_max, translation, first, is_costly)
+    return ApiSpec(key, name, version_min, version_max, translation, first, is_costly)
 
 
-SERVED: dict[int, Served] = {
+SUPPORTED_APIS: dict[int, ApiSpec] = {
     row.key: row
     for row in (
         # Old versions of librdkafka compress only if version 0 is on offer (KAFKA-18659).
@@ -147,13 +147,20 @@ SERVED: dict[int, Served] = {
         _row(65, "kafka_describe_transactions", 0, 0, DescribeTransactions),
         _row(66, "kafka_list_transactions", 0, 2, ListTransactions),
         _row(SASL_AUTHENTICATE, "kafka_sasl_authenticate", 0, 2, SaslAuthenticate),
-        _row(23, "kafka_offset_for_leader_epoch", 2, 4, EpochEndsTranslation, is_costly=True),
+        _row(
+            23,
+            "kafka_offset_for_leader_epoch",
+            2,
+            4,
+            OffsetForLeaderEpochTranslation,
+            is_costly=True,
+        ),
         _row(32, "kafka_describe_configs", 1, 4, DescribeConfigsTranslation),
         _row(42, "kafka_delete_groups", 0, 3, DeleteGroups),
-        _row(33, "kafka_alter_configs", 0, 2, ReplaceConfigsTranslation),
+        _row(33, "kafka_alter_configs", 0, 2, AlterConfigsTranslation),
         _row(47, "kafka_offset_delete", 0, 0, DeleteOffsets),
         _row(37, "kafka_create_partitions", 0, 3, CreatePartitionsTranslation),
-        _row(44, "kafka_incremental_alter_configs", 0, 1, ChangeConfigsTranslation),
+        _row(44, "kafka_incremental_alter_configs", 0, 1, IncrementalAlterConfigsTranslation),
         _row(29, "kafka_describe_acls", 1, 3, DescribeAcls),
         _row(30, "kafka_create_acls", 1, 3, CreateAcls),
         _row(31, "kafka_delete_acls", 1, 3, DeleteAcls),
@@ -173,8 +180,8 @@ SERVED: dict[int, Served] = {
     )
 }
 
-_OFFERED = (
-    *(ApiVersion(row.key, row.offered_min, row.version_max) for row in SERVED.values()),
+_ADVERTISED = (
+    *(ApiVersion(row.key, row.offered_min, row.version_max) for row in SUPPORTED_APIS.values()),
     ApiVersion(API_VERSIONS, 0, _API_VERSIONS_MAX),
     ApiVersion(SASL_HANDSHAKE, 0, 1),
 )
@@ -184,7 +191,7 @@ _FEATURES = {"transaction.version": 2, "group.version": 1}
 Clients enable transactions v2 based on ``transaction.version``, not on API versions (KIP-890).
 """
 _VERSIONS = ApiVersionsResponse(
-    api_keys=_OFFERED,
+    api_keys=_ADVERTISED,
     supported_features=tuple(SupportedFeatureKey(name, n, n) for name, n in _FEATURES.items()),
     finalized_features_epoch=1,
     finalized_features=tuple(FinalizedFeatureKey(name, n, n) for name, n in _FEATURES.items()),

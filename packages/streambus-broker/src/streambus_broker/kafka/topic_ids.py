@@ -22,7 +22,7 @@ UNKNOWN = ""
 """The topic name for an unknown id."""
 
 
-class _Topics(NamedTuple):
+class _TopicFields(NamedTuple):
     """Where a request lists its topics and their names, and the first version with topic ids."""
 
     topics: str
@@ -32,25 +32,25 @@ class _Topics(NamedTuple):
 
 _OFFSET_FETCH = 9
 _BY_ID = {
-    1: _Topics("topics", "topic", 13),
-    8: _Topics("topics", "name", 10),
-    _OFFSET_FETCH: _Topics("topics", "name", 10),
+    1: _TopicFields("topics", "topic", 13),
+    8: _TopicFields("topics", "name", 10),
+    _OFFSET_FETCH: _TopicFields("topics", "name", 10),
 }
 """The topic fields of the requests that can use topic ids, by Kafka API key."""
-_KNOWN: WeakKeyDictionary[Node, tuple[int, dict[bytes, str]]] = WeakKeyDictionary()
+_NAME_CACHE: WeakKeyDictionary[Node, tuple[int, dict[bytes, str]]] = WeakKeyDictionary()
 
 
 def names_by_id(node: Node) -> Mapping[bytes, str]:
     """The name of each topic by its id. Rebuilt whenever the metadata has changed."""
     index = node.state.index
-    known = _KNOWN.get(node)
+    known = _NAME_CACHE.get(node)
     if known is None or known[0] != index:
         names = {topic.topic_id: topic.name for topic in node.state.topics.values()}
-        known = _KNOWN[node] = (index, names)
+        known = _NAME_CACHE[node] = (index, names)
     return known[1]
 
 
-def with_names(node: Node, key: int, version: int, request: Any) -> Any:
+def resolve_topic_ids(node: Node, key: int, version: int, request: Any) -> Any:
     """Fill in the names of topics that a request gives by id; `UNKNOWN` for unknown ids.
 
     Args:
@@ -64,14 +64,14 @@ def with_names(node: Node, key: int, version: int, request: Any) -> Any:
         return request
     if key == _OFFSET_FETCH:
         groups = (
-            group if group.topics is None else _named(node, group, where)
+            group if group.topics is None else _fill_names(node, group, where)
             for group in request.groups
         )
         return request._replace(groups=tuple(groups))
-    return _named(node, request, where)
+    return _fill_names(node, request, where)
 
 
-def _named(node: Node, holder: Any, where: _Topics) -> Any:
+def _fill_names(node: Node, holder: Any, where: _TopicFields) -> Any:
     names = names_by_id(node)
     topics = (
         topic._replace(**{where.name: names.get(bytes(topic.topic_id), UNKNOWN)})

@@ -13,9 +13,9 @@ from streambus_broker.config.table import DAY_MS
 from streambus_broker.controller.acl_checks import is_allowed
 from streambus_broker.coordinators.entries import Participant
 from streambus_broker.coordinators.txn.limits import owner_of
-from streambus_broker.coordinators.txn.state import EPOCHS_END
+from streambus_broker.coordinators.txn.state import FENCING_EPOCH
 from streambus_broker.errors import RefusedError
-from streambus_broker.kafka.group.classic_requests import GroupRequest
+from streambus_broker.kafka.group.classic_requests import DirectHandler
 from streambus_broker.kafka.group.offsets import OffsetCommit
 from streambus_broker.kafka.group.service import group_code
 from streambus_broker.requests.producer_ids import ProducerIdentity
@@ -55,10 +55,10 @@ _OFFSET_CODES: dict[int, int] = {
     KafkaErrorCode.STALE_MEMBER_EPOCH: KafkaErrorCode.ILLEGAL_GENERATION,
 }
 """Replaces codes that clients do not expect from TxnOffsetCommit, and treat as fatal."""
-_BUMPS_FROM = 5
+_EPOCH_BUMP_VERSION = 5
 
 
-class TransactionRequest(GroupRequest):
+class TransactionRequest(DirectHandler):
     """A request that the coordinator of a ``transactional.id`` serves."""
 
     api = ApiKey.INIT_PRODUCER_ID
@@ -77,10 +77,10 @@ class TransactionRequest(GroupRequest):
             RefusedError: The caller may not use the transactional id, or another broker coordinates
                 it.
         """
-        check_name(self, call, self.name)
+        authorize_transactional_id(self, call, self.name)
         return self.groups.coordinators.of(self.name)
 
-    async def spare_id(self) -> int:
+    async def allocate_producer_id(self) -> int:
         """Allocate an unused producer id that maps to this transactional id's coordinator."""
         identity = await self.groups.producer_ids.take()
         return transaction_id(identity.producer_id, 0, coordination_partition(self.name))
@@ -92,7 +92,7 @@ class TransactionRequest(GroupRequest):
             return None
         return Participant(known.partitions[partition].partition_id, topic, partition)
 
-    def refused(self, code: ErrorCode, detail: str) -> Any:
+    def rejection_response(self, code: ErrorCode, detail: str) -> Any:
         """Build an error response for the whole request."""
         del detail
         if code is ErrorCode.INVALID_PRODUCER_EPOCH and self.version < self._fenced_from:
@@ -100,7 +100,7 @@ class TransactionRequest(GroupRequest):
         return self.failed(_CODES.get(code) or group_code(code))
 
 
-def check_name(translation: GroupRequest, call: Any, name: str) -> None:
+def authorize_transactional_id(translation: DirectHandler, call: Any, name: str) -> None:
     """Check that a caller may use a ``transactional.id``.
 
     Raises:
@@ -108,7 +108,7 @@ def check_name(translation: GroupRequest, call: Any, name: str) -> None:
     """
     state = translation.node.state
     if not is_allowed(state, call.connection.principal, "write", "transaction", name):
-        call.note_refusal(f"transaction {name}")
+        call.audit_denial(f"transaction {name}")
         detail = f"the caller needs the grant `write transaction:{name}`"
         raise RefusedError(ErrorCode.NOT_ALLOWED, detail)
 
@@ -127,12 +127,12 @@ class InitProducerId(TransactionRequest):
         if request.transactional_id is None:
             identity = await (ids.take() if claimed is None else ids.after(claimed))
             return init_producer_id.InitProducerIdResponse(0, 0, *identity)
-        timeout_ms, spare_id = request.transaction_timeout_ms, await self.spare_id()
+        timeout_ms, spare_id = request.transaction_timeout_ms, await self.allocate_producer_id()
         transactor = self.coordinator(call).transactor
         if not 0 < timeout_ms <= DAY_MS:
             return self.failed(KafkaErrorCode.INVALID_TRANSACTION_TIMEOUT)
         owner = owner_of(user_of(call.connection.principal), call.connection.address)
-        given = await transactor.initialize(self.name, claimed, spare_id, timeout_ms, owner)
+        given = await transactor.init_producer(self.name, claimed, spare_id, timeout_ms, owner)
         return init_producer_id.InitProducerIdResponse(0, 0, *given)
 
     def failed(self, code: KafkaErrorCode) -> Any:
@@ -220,10 +220,16 @@ class EndTxn(TransactionRequest):
         request = self.request
         claimed = (request.producer_id, request.producer_epoch)
         # Allocating an id may need the controller, so an ordinary commit skips it.
-        spare_id = await self.spare_id() if request.producer_epoch + 1 >= EPOCHS_END else -1
-        await self.groups.coordinators.commits.allowed()
-        following = await self.coordinator(call).transactor.end_named(
-            self.name, claimed, spare_id, commit=request.committed, bump=self.version >= _BUMPS_FROM
+        spare_id = (
+            await self.allocate_producer_id() if request.producer_epoch + 1 >= FENCING_EPOCH else -1
+        )
+        await self.groups.coordinators.commit_gate.wait_open()
+        following = await self.coordinator(call).transactor.end_by_transactional_id(
+            self.name,
+            claimed,
+            spare_id,
+            commit=request.committed,
+            bump=self.version >= _EPOCH_BUMP_VERSION,
         )
         return end_txn.EndTxnResponse(0, 0, *following)
 
@@ -238,11 +244,11 @@ class TxnOffsetCommit(OffsetCommit):
     async def serve(self, call: Any) -> Any:
         """Store the offsets as pending until the transaction ends."""
         request = self.request
-        check_name(self, call, request.transactional_id)
+        authorize_transactional_id(self, call, request.transactional_id)
         producer = (request.producer_id, request.producer_epoch)
         coordinator = self.groups.of(request.group_id).coordinator
         user = user_of(call.connection.principal)
-        await coordinator.transactor.take_part(request.group_id, *producer, user)
+        await coordinator.transactor.add_offsets_partition(request.group_id, *producer, user)
         # The member is checked after the wait: a successor may have read the offsets meanwhile.
         group = self.groups.of(request.group_id)
         known = coordinator.shard.groups.get(group.name)
@@ -250,7 +256,7 @@ class TxnOffsetCommit(OffsetCommit):
             problem = self._problem(group.classic, known)
             if problem not in (0, KafkaErrorCode.REBALANCE_IN_PROGRESS):
                 return self.failed(KafkaErrorCode(problem))
-        codes, kept = self._chosen(call, known)
+        codes, kept = self._validate_offsets(call, known)
         coordinator.transactor.hold(group.name, *producer, kept)
         await coordinator.committed()
         return self._response(codes)
@@ -271,7 +277,7 @@ class TxnOffsetCommit(OffsetCommit):
         )
         return txn_offset_commit.TxnOffsetCommitResponse(topics=topics)
 
-    def refused(self, code: ErrorCode, detail: str) -> Any:
+    def rejection_response(self, code: ErrorCode, detail: str) -> Any:
         """Return the same error code for every partition."""
         del detail
         return self.failed(_CODES.get(code) or group_code(code))

@@ -33,15 +33,15 @@ class Translation:
         api: The native API that serves the request.
         operation: The Kafka ACL operation to check, if it differs from the native API's.
         native: The native request.
-        named: The request to authorize, with every resource that the client names; None if
-            ``native`` already has them all.
+        request_to_authorize: The request to authorize, with every resource that the client names;
+            None if ``native`` already has them all.
         caller: The authenticated caller; set before the request is served.
     """
 
     api: ClassVar[ApiKey]
     operation: ClassVar[Operation | None] = None
     native: Any
-    named: Any = None
+    request_to_authorize: Any = None
     caller: Principal | None = None
 
     def __init__(self, request: Any, version: int, node: Node) -> None:
@@ -49,7 +49,7 @@ class Translation:
         self.version = version
         self.node = node
 
-    def operations(self, kind: str, name: str = "", *, asked: bool) -> int:
+    def authorized_operations(self, kind: str, name: str = "", *, asked: bool) -> int:
         """The response field that lists the caller's authorised operations on a resource."""
         if not asked:
             return _NOT_REQUESTED
@@ -59,7 +59,7 @@ class Translation:
         """Convert the native response into Kafka's response."""
         raise NotImplementedError
 
-    def refused(self, code: ErrorCode, detail: str) -> Any:
+    def rejection_response(self, code: ErrorCode, detail: str) -> Any:
         """Build a native response with the same error for every item of the request."""
         raise NotImplementedError
 

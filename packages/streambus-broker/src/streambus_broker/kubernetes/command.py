@@ -8,8 +8,8 @@ import typer
 
 from streambus_broker.errors import BrokerError
 from streambus_broker.kubernetes.documents import documents
-from streambus_broker.kubernetes.values import chosen
-from streambus_broker.kubernetes.yaml_writer import Only, resolve, write
+from streambus_broker.kubernetes.values import resolve_values
+from streambus_broker.kubernetes.yaml_writer import IfSet, resolve, write
 from streambus_client.errors import InputError
 from streambus_client.inputs import options
 from streambus_client.inputs.documents import check_depth, parse_json
@@ -35,11 +35,11 @@ def manifests(given: dict[str, Any], name: str, namespace: str) -> list[dict[str
         UnknownValueError: There is no such value.
         InvalidValueError: A value has the wrong type, or contradicts another value.
     """
-    values = chosen(given)
+    values = resolve_values(given)
     return [
         resolve(document, values, name, namespace)
         for document in documents()
-        if not isinstance(document, Only) or values[document.name]
+        if not isinstance(document, IfSet) or values[document.name]
     ]
 
 

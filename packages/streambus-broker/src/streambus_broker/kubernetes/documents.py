@@ -4,7 +4,14 @@ from __future__ import annotations
 
 from typing import Any
 
-from streambus_broker.kubernetes.yaml_writer import NAME, NAMESPACE, Either, Only, Text, Value
+from streambus_broker.kubernetes.yaml_writer import (
+    NAME,
+    NAMESPACE,
+    IfElse,
+    IfSet,
+    StringValue,
+    Value,
+)
 
 CLIENTS, HTTP = 9092, 9192
 DATA = "/var/lib/streambus"
@@ -12,12 +19,12 @@ SCRATCH = "/tmp"  # noqa: S108 - the pod's own
 SCRIPTS = "/etc/streambus/scripts"
 FILES = "/etc/streambus/files"
 CERTIFICATES = "/etc/streambus/certificates"
-STOP_S = 60
+TERMINATION_GRACE_S = 60
 LABELS = {"app.kubernetes.io/name": "streambus", "app.kubernetes.io/instance": NAME}
-EACH = {"app.kubernetes.io/component": "brokers"}
+HEADLESS_LABELS = {"app.kubernetes.io/component": "brokers"}
 """Marks the service that gives each broker a DNS name; monitors select this service."""
 
-START = """\
+START_SCRIPT = """\
 # Starts the broker that this pod is; pod NAME-0 is broker 1.
 set -eu
 number=$(( ${POD_NAME##*-} + 1 ))
@@ -61,43 +68,43 @@ exec streambus "$@"
 def documents() -> list[Any]:
     """Return all resources, in the order in which they are applied."""
     return [
-        _named("ConfigMap", "v1", f"{NAME}-scripts", {"start.sh": START}, "data"),
+        _resource("ConfigMap", "v1", f"{NAME}-scripts", {"start.sh": START_SCRIPT}, "data"),
         _service(
             f"{NAME}-brokers",
             # Brokers need to resolve each other's addresses in order to become ready.
             {"clusterIP": "None", "publishNotReadyAddresses": True},
-            EACH,
+            HEADLESS_LABELS,
         ),
         _service(NAME, {}, {}),
-        _disruptions(),
-        _network(),
-        _brokers(),
-        Only("serviceMonitor", _monitor()),
+        _disruption_budget(),
+        _network_policy(),
+        _stateful_set(),
+        IfSet("serviceMonitor", _service_monitor()),
     ]
 
 
-def _named(kind: str, version: str, name: str, spec: Any, key: str = "spec") -> dict[str, Any]:
-    about = {"name": name, "namespace": NAMESPACE, "labels": LABELS}
-    return {"apiVersion": version, "kind": kind, "metadata": about, key: spec}
+def _resource(kind: str, version: str, name: str, spec: Any, key: str = "spec") -> dict[str, Any]:
+    metadata = {"name": name, "namespace": NAMESPACE, "labels": LABELS}
+    return {"apiVersion": version, "kind": kind, "metadata": metadata, key: spec}
 
 
 def _service(name: str, more: dict[str, Any], labels: dict[str, str]) -> dict[str, Any]:
     ports = [{"name": "clients", "port": CLIENTS}, {"name": "http", "port": HTTP}]
-    service = _named("Service", "v1", name, {**more, "selector": LABELS, "ports": ports})
+    service = _resource("Service", "v1", name, {**more, "selector": LABELS, "ports": ports})
     service["metadata"]["labels"] = LABELS | labels
     return service
 
 
-def _disruptions() -> dict[str, Any]:
+def _disruption_budget() -> dict[str, Any]:
     """Build the PodDisruptionBudget, which allows one unavailable broker at a time.
 
     A pod counts as available once its replicas are in sync (`_probes`).
     """
     spec = {"maxUnavailable": 1, "selector": {"matchLabels": LABELS}}
-    return _named("PodDisruptionBudget", "policy/v1", NAME, spec)
+    return _resource("PodDisruptionBudget", "policy/v1", NAME, spec)
 
 
-def _network() -> dict[str, Any]:
+def _network_policy() -> dict[str, Any]:
     brokers = {"podSelector": {"matchLabels": LABELS}}
     spec = {
         "podSelector": {"matchLabels": LABELS},
@@ -108,10 +115,10 @@ def _network() -> dict[str, Any]:
             {"from": Value("monitors"), "ports": [{"port": HTTP}]},
         ],
     }
-    return _named("NetworkPolicy", "networking.k8s.io/v1", NAME, spec)
+    return _resource("NetworkPolicy", "networking.k8s.io/v1", NAME, spec)
 
 
-def _monitor() -> dict[str, Any]:
+def _service_monitor() -> dict[str, Any]:
     """Build the Prometheus monitor, with the job labels that alerts and dashboards expect.
 
     Without them, the job label would be the service name.
@@ -121,18 +128,18 @@ def _monitor() -> dict[str, Any]:
         {
             "port": "http",
             "path": page,
-            "scheme": Either("securitySecret", "https", "http"),
+            "scheme": IfElse("securitySecret", "https", "http"),
             "interval": "15s",
             "relabelings": [{"targetLabel": "job", "replacement": name}],
         }
         for page, name in (("/metrics", job), ("/metrics/kafka", f"{job}-groups"))
     ]
-    spec = {"selector": {"matchLabels": LABELS | EACH}, "endpoints": endpoints}
-    return _named("ServiceMonitor", "monitoring.coreos.com/v1", NAME, spec)
+    spec = {"selector": {"matchLabels": LABELS | HEADLESS_LABELS}, "endpoints": endpoints}
+    return _resource("ServiceMonitor", "monitoring.coreos.com/v1", NAME, spec)
 
 
 def _probe(path: str, **more: int) -> dict[str, Any]:
-    scheme = Either("securitySecret", "HTTPS", "HTTP")
+    scheme = IfElse("securitySecret", "HTTPS", "HTTP")
     return {
         "httpGet": {"path": path, "port": "http", "scheme": scheme},
         "timeoutSeconds": 5,
@@ -156,7 +163,7 @@ def _probes() -> dict[str, Any]:
 
 
 def _container() -> dict[str, Any]:
-    facts = {
+    env = {
         "RELEASE": NAME,
         "DOMAIN": f"{NAME}-brokers.{NAMESPACE}.svc",
         "DATA_ROOT": DATA,
@@ -177,12 +184,12 @@ def _container() -> dict[str, Any]:
         "imagePullPolicy": Value("imagePullPolicy"),
         "command": ["/bin/sh", f"{SCRIPTS}/start.sh"],
         "env": [
-            *({"name": name, "value": value} for name, value in facts.items()),
+            *({"name": name, "value": value} for name, value in env.items()),
             *(
                 {"name": name, "valueFrom": {"fieldRef": {"fieldPath": path}}}
                 for name, path in fields.items()
             ),
-            {"name": "VOTERS", "value": Text("voters")},
+            {"name": "VOTERS", "value": StringValue("voters")},
         ],
         "envFrom": Value("envFrom"),
         "ports": [
@@ -203,8 +210,8 @@ def _container() -> dict[str, Any]:
             {"name": "data", "mountPath": DATA},
             {"name": "scripts", "mountPath": SCRIPTS},
             {"name": "tmp", "mountPath": SCRATCH},
-            Only("filesSecret", {"name": "files", "mountPath": FILES}),
-            Only("securitySecret", {"name": "certificates", "mountPath": CERTIFICATES}),
+            IfSet("filesSecret", {"name": "files", "mountPath": FILES}),
+            IfSet("securitySecret", {"name": "certificates", "mountPath": CERTIFICATES}),
         ],
     }
 
@@ -218,14 +225,14 @@ def _spread(key: str) -> dict[str, Any]:
     }
 
 
-def _brokers() -> dict[str, Any]:
+def _stateful_set() -> dict[str, Any]:
     pod = {
         "serviceAccountName": Value("serviceAccount"),
         "automountServiceAccountToken": False,
         # A service called "streambus" would set STREAMBUS_PORT, which looks like a setting.
         "enableServiceLinks": False,
         "imagePullSecrets": Value("imagePullSecrets"),
-        "terminationGracePeriodSeconds": STOP_S,
+        "terminationGracePeriodSeconds": TERMINATION_GRACE_S,
         "securityContext": {
             "runAsNonRoot": True,
             "runAsUser": 10001,
@@ -244,9 +251,9 @@ def _brokers() -> dict[str, Any]:
         "containers": [_container()],
         "volumes": [
             {"name": "scripts", "configMap": {"name": f"{NAME}-scripts"}},
-            Only("filesSecret", {"name": "files", "secret": {"secretName": Value("filesSecret")}}),
+            IfSet("filesSecret", {"name": "files", "secret": {"secretName": Value("filesSecret")}}),
             {"name": "tmp", "emptyDir": {}},
-            Only(
+            IfSet(
                 "securitySecret",
                 {"name": "certificates", "secret": {"secretName": Value("securitySecret")}},
             ),
@@ -267,4 +274,4 @@ def _brokers() -> dict[str, Any]:
                      "spec": pod},
         "volumeClaimTemplates": [{"metadata": {"name": "data"}, "spec": claim}],
     }  # fmt: skip
-    return _named("StatefulSet", "apps/v1", NAME, spec)
+    return _resource("StatefulSet", "apps/v1", NAME, spec)

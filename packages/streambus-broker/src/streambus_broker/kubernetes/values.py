@@ -144,7 +144,7 @@ def defaults() -> dict[str, Any]:
     return {name: choice.default for name, choice in CHOICES.items()}
 
 
-def chosen(given: dict[str, Any]) -> dict[str, Any]:
+def resolve_values(given: dict[str, Any]) -> dict[str, Any]:
     """Merge the given values over the defaults; maps merge key by key, as in Helm.
 
     Raises:
@@ -157,7 +157,7 @@ def chosen(given: dict[str, Any]) -> dict[str, Any]:
             raise UnknownValueError(f"there is no value {name!r}; known values: {known}")
         if not type_of(name).accepts(value):
             raise InvalidValueError(f"{name} must be {type_of(name).description}: {value!r:.100}")
-    values = _merged(defaults(), given)
+    values = _deep_merge(defaults(), given)
     values["voters"] = int(values["voters"])
     replicas = 1 if values["replicas"] is None else values["replicas"]  # Kubernetes' default
     if 0 < replicas < values["voters"]:
@@ -165,10 +165,10 @@ def chosen(given: dict[str, Any]) -> dict[str, Any]:
     return values
 
 
-def _merged(below: dict[str, Any], above: dict[str, Any]) -> dict[str, Any]:
-    merged = dict(below)
-    for name, value in above.items():
+def _deep_merge(base: dict[str, Any], overrides: dict[str, Any]) -> dict[str, Any]:
+    merged = dict(base)
+    for name, value in overrides.items():
         old = merged.get(name)
         both = isinstance(old, dict) and isinstance(value, dict)
-        merged[name] = _merged(old, value) if both else value  # type: ignore[arg-type]  # both are
+        merged[name] = _deep_merge(old, value) if both else value  # type: ignore[arg-type]  # both are
     return merged

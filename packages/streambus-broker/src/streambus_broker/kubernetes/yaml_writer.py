@@ -24,13 +24,13 @@ class Value(NamedTuple):
     name: str
 
 
-class Text(NamedTuple):
+class StringValue(NamedTuple):
     """A placeholder for a chart value that Kubernetes requires as a string."""
 
     name: str
 
 
-class Either(NamedTuple):
+class IfElse(NamedTuple):
     """Renders as ``given`` if the chart value ``name`` is set and not empty, else ``missing``."""
 
     name: str
@@ -38,7 +38,7 @@ class Either(NamedTuple):
     missing: str
 
 
-class Only(NamedTuple):
+class IfSet(NamedTuple):
     """A map entry, list item or document that is present only if a chart value is set."""
 
     name: str
@@ -53,23 +53,23 @@ def resolve(part: Any, values: Mapping[str, Any], name: str, namespace: str) -> 
 
     if isinstance(part, Value):
         return values[part.name]
-    if isinstance(part, Text):
+    if isinstance(part, StringValue):
         return str(values[part.name])
-    if isinstance(part, Either):
+    if isinstance(part, IfElse):
         return part.given if values[part.name] else part.missing
-    if isinstance(part, Only):
+    if isinstance(part, IfSet):
         return inner(part.content)
     if isinstance(part, dict):
-        return {inner(key): inner(each) for key, each in part.items() if _is_there(each, values)}
+        return {inner(key): inner(each) for key, each in part.items() if _is_included(each, values)}
     if isinstance(part, list):
-        return [inner(each) for each in part if _is_there(each, values)]
+        return [inner(each) for each in part if _is_included(each, values)]
     if isinstance(part, str):
         return part.replace(NAME, name).replace(NAMESPACE, namespace)
     return part
 
 
-def _is_there(part: Any, values: Mapping[str, Any]) -> bool:
-    return not isinstance(part, Only) or bool(values[part.name])
+def _is_included(part: Any, values: Mapping[str, Any]) -> bool:
+    return not isinstance(part, IfSet) or bool(values[part.name])
 
 
 def write(documents: list[Any]) -> str:
@@ -79,7 +79,7 @@ def write(documents: list[Any]) -> str:
     """
     lines: list[str] = []
     for document in documents:
-        if isinstance(document, Only):
+        if isinstance(document, IfSet):
             lines += [f"{{{{- if .Values.{document.name} }}}}", "---"]
             lines += [*_lines(document.content, 0), "{{- end }}"]
         else:
@@ -94,8 +94,8 @@ def _lines(part: Any, depth: int) -> Iterator[str]:
     entries = part.items() if isinstance(part, dict) else (("-", each) for each in part)
     for key, each in entries:
         head = f"{margin}{key}" + ("" if key == "-" else ":")
-        content = each.content if isinstance(each, Only) else each
-        if isinstance(each, Only):
+        content = each.content if isinstance(each, IfSet) else each
+        if isinstance(each, IfSet):
             yield f"{margin}{{{{- if .Values.{each.name} }}}}"
         if isinstance(content, dict | list) and content and key == "-":
             first, *rest = _lines(content, depth + 1)
@@ -108,16 +108,16 @@ def _lines(part: Any, depth: int) -> Iterator[str]:
             yield from (f"{margin}  {line}".rstrip() for line in content.splitlines())
         else:
             yield f"{head} {_scalar(content)}"
-        if isinstance(each, Only):
+        if isinstance(each, IfSet):
             yield f"{margin}{{{{- end }}}}"
 
 
 def _scalar(part: Any) -> str:
     if isinstance(part, Value):
         return f"{{{{ toJson .Values.{part.name} }}}}"
-    if isinstance(part, Text):
+    if isinstance(part, StringValue):
         return f"{{{{ .Values.{part.name} | toString | toJson }}}}"
-    if isinstance(part, Either):
+    if isinstance(part, IfElse):
         test = f"{{{{ if .Values.{part.name} }}}}"
         return f"{test}{part.given}{{{{ else }}}}{part.missing}{{{{ end }}}}"
     return json.dumps(part)

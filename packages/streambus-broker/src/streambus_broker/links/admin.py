@@ -18,11 +18,11 @@ from streambus_broker.controller.link_records import (
 )
 from streambus_broker.errors import RefusedError, UncertainError
 from streambus_broker.links.lag import UNKNOWN
-from streambus_broker.links.local import finish_all
+from streambus_broker.links.local import await_all
 from streambus_broker.links.planner import Link, check_patterns, matches
 from streambus_broker.links.reconciler import plan_for, promotion_blocker
-from streambus_broker.links.schemas import PROBLEM
-from streambus_broker.links.source import Listing, open_source
+from streambus_broker.links.schemas import PROBLEM_PREFIX
+from streambus_broker.links.source import SourceMetadata, open_source
 from streambus_client import ClientError
 from streambus_protocol import (
     CopyDescription,
@@ -37,18 +37,18 @@ from streambus_protocol import (
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
-    from streambus_broker.controller.link_records import CopyRecord, TopicCheckpoint
+    from streambus_broker.controller.link_records import MirrorRecord, TopicCheckpoint
     from streambus_broker.controller.records import TopicRecord
     from streambus_broker.controller.state import ClusterState
-    from streambus_broker.links.local import Survey
+    from streambus_broker.links.local import LinkProgressReport
     from streambus_broker.partitions.node import Node
     from streambus_protocol import AlterLinkRequest
 
 LINKS_MAX = 64
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,99}")
 _TOPIC_PATTERN = re.compile(r"[A-Za-z0-9._*-]{1,249}")
-_NEW = LinkRecord("", ("*",), ("*",), "")
-_SOURCE_S = 2.5
+_DEFAULT_LINK = LinkRecord("", ("*",), ("*",), "")
+_SOURCE_TIMEOUT_S = 2.5
 """The timeout for requests to the source cluster.
 
 It is shorter than the timeout of the admin client's first attempt. The resulting error therefore
@@ -56,7 +56,7 @@ names the source cluster, not the controller, as unresponsive.
 """
 _SCHEMAS = "(schemas)"
 """A placeholder name for the schemas in a list of topics; it is not a valid topic name."""
-_AT_ONCE = "`--now` promotes the copies without the missing data"
+_FORCE_HINT = "`--now` promotes the copies without the missing data"
 
 
 async def alter_link(node: Node, request: AlterLinkRequest, schema_problem: str | None) -> None:
@@ -73,45 +73,51 @@ async def alter_link(node: Node, request: AlterLinkRequest, schema_problem: str 
     """
     _check(request)
     name, action = request.name, request.action
-    known = node.state.links.get(name)
+    existing = node.state.links.get(name)
     record: LinkRecord | None
     if action in ("create", "reverse"):
-        record = await _created(node, request, known)
-    elif known is None:
+        record = await _build_link(node, request, existing)
+    elif existing is None:
         raise RefusedError(ErrorCode.UNKNOWN_LINK, ErrorCode.UNKNOWN_LINK.advice)
     elif action == "delete":
-        _check_deletable(node.state, Link(name, known))
+        _check_deletable(node.state, Link(name, existing))
         record = None
-    elif action in ("promote", "promote_now") and known.state == PROMOTED:
+    elif action in ("promote", "promote_now") and existing.state == PROMOTED:
         _check_still_open(node.state, name)
-        record = known
+        record = existing
     elif action == "promote_now":
-        record = known._replace(state=SEALED) if known.copies else known
+        record = existing._replace(state=SEALED) if existing.is_mirroring else existing
     elif action == "promote":
-        if schema_problem and known.state == FOLLOWING:
-            raise _invalid(f"{schema_problem}; {_AT_ONCE}")
-        record = await _draining(node, Link(name, known)) if known.state == FOLLOWING else known
+        if schema_problem and existing.state == FOLLOWING:
+            raise _invalid(f"{schema_problem}; {_FORCE_HINT}")
+        record = (
+            await _start_draining(node, Link(name, existing))
+            if existing.state == FOLLOWING
+            else existing
+        )
     elif action not in ("alter", "cancel"):
         raise _invalid(f"action {action!r:.40} is unknown")
-    elif not known.copies:
+    elif not existing.is_mirroring:
         raise _invalid("the link is promoted: run `streambus link reverse` on the other cluster")
     elif action == "cancel":
-        record = known._replace(state=FOLLOWING)
-    elif request.atomic is False and _with(known, request) == known:
-        record, action = known, "disable atomic"  # works without the source
+        record = existing._replace(state=FOLLOWING)
+    elif request.atomic is False and _apply_settings(existing, request) == existing:
+        record, action = existing, "disable atomic"  # works without the source
     else:
-        record = await _verified(node, name, _with(known, request))
-    atomic = await _atomic_change(node, request, known, record)
-    if record != known or atomic is not None:
-        await node.propose(SetLink(name, 0 if known is None else known.revision, record, atomic))
+        record = await _verify_link(node, name, _apply_settings(existing, request))
+    atomic = await _atomic_change(node, request, existing, record)
+    if record != existing or atomic is not None:
+        await node.propose(
+            SetLink(name, 0 if existing is None else existing.revision, record, atomic)
+        )
         node.cluster_logger.info("link", "link changed", link=name, action=action)
     if action in ("create", "reverse", "alter"):
         with contextlib.suppress(RefusedError, UncertainError):  # the next round retries
-            await _create_copies(node, name)
+            await _create_mirrors(node, name)
 
 
 async def _atomic_change(
-    node: Node, request: AlterLinkRequest, known: LinkRecord | None, record: LinkRecord | None
+    node: Node, request: AlterLinkRequest, existing: LinkRecord | None, record: LinkRecord | None
 ) -> bool | None:
     """Decide the change to a link's ``atomic`` setting, and check that the source supports it."""
     if record is None or request.action not in ("create", "reverse", "alter"):
@@ -119,21 +125,30 @@ async def _atomic_change(
     was_atomic = request.name in node.state.checkpoints
     if not (was_atomic if request.atomic is None else request.atomic):
         return False if was_atomic else None
-    if was_atomic and known is not None and known.copies and known.topics == record.topics:
+    if (
+        was_atomic
+        and existing is not None
+        and existing.is_mirroring
+        and existing.topics == record.topics
+    ):
         return None  # the checkpoint is still valid
     try:
         async with open_source(node, record) as client:
-            await client.ask(LinkCheckpointRequest((), ()), LinkCheckpointResponse, _SOURCE_S)
+            await client.ask(
+                LinkCheckpointRequest((), ()), LinkCheckpointResponse, _SOURCE_TIMEOUT_S
+            )
     except ClientError as error:
         raise _invalid(f"the source cannot be used for an atomic link: {error}") from error
     return True
 
 
-async def _create_copies(node: Node, name: str) -> None:
+async def _create_mirrors(node: Node, name: str) -> None:
     """Create the link's local topic copies before reporting success to the operator."""
-    if (record := node.state.links.get(name)) is not None and record.copies:
-        listing = Listing(await _ask(node, record, LinkTopicsRequest(record.topics)))
-        await finish_all(map(node.propose, plan_for(node, Link(name, record), listing).commands))
+    if (record := node.state.links.get(name)) is not None and record.is_mirroring:
+        listing = SourceMetadata(
+            await _list_source_topics(node, record, LinkTopicsRequest(record.topics))
+        )
+        await await_all(map(node.propose, plan_for(node, Link(name, record), listing).commands))
 
 
 def _check(request: AlterLinkRequest) -> None:
@@ -164,7 +179,7 @@ def _check_deletable(state: ClusterState, link: Link) -> None:
     """Refuse to delete a link during a rollback, or before it has rewound group offsets."""
     if link.record.state == SEALED and link.name in state.checkpoints:
         raise _invalid("the link is being promoted: wait, or delete the topics that block it")
-    for topic, copy in link.copies(state):
+    for topic, copy in link.mirror_topics(state):
         if copy.state == REWINDING and any(cut.shortens for cut in copy.cuts.values()):
             raise _invalid(
                 f"the link has just truncated topic {topic.name!r}, whose groups would skip new"
@@ -173,43 +188,47 @@ def _check_deletable(state: ClusterState, link: Link) -> None:
             )
 
 
-def _with(record: LinkRecord, request: AlterLinkRequest) -> LinkRecord:
+def _apply_settings(record: LinkRecord, request: AlterLinkRequest) -> LinkRecord:
     """Return the link's record, updated with the settings given in the request."""
     given = {key: getattr(request, key) for key in ("source", "topics", "groups", "profile")}
     return record._replace(**{key: value for key, value in given.items() if value is not None})
 
 
-async def _created(node: Node, request: AlterLinkRequest, known: LinkRecord | None) -> LinkRecord:
+async def _build_link(
+    node: Node, request: AlterLinkRequest, existing: LinkRecord | None
+) -> LinkRecord:
     reverses = request.action == "reverse"
-    if known is not None and not (reverses and known.state == PROMOTED):
-        same_mode = known.reverses == reverses and request.atomic in (
+    if existing is not None and not (reverses and existing.state == PROMOTED):
+        same_mode = existing.reverses == reverses and request.atomic in (
             None,
             request.name in node.state.checkpoints,
         )
-        if known.copies and same_mode and _with(known, request) == known:
-            return known
+        if existing.is_mirroring and same_mode and _apply_settings(existing, request) == existing:
+            return existing
         raise _invalid("the link exists: change it with `streambus link alter`, or delete it first")
-    if known is None and len(node.state.links) >= LINKS_MAX:
+    if existing is None and len(node.state.links) >= LINKS_MAX:
         raise _invalid(f"too many links: a cluster has {LINKS_MAX} links at most; delete one")
-    record = _with(_NEW._replace(reverses=reverses), request)
+    record = _apply_settings(_DEFAULT_LINK._replace(reverses=reverses), request)
     if reverses and request.topics is None:
-        response = await _ask(node, record, LinkTopicsRequest((), request.name))
+        response = await _list_source_topics(node, record, LinkTopicsRequest((), request.name))
         record = record._replace(topics=response.patterns, groups=response.group_patterns)
-    return await _verified(node, request.name, _with(record, request))
+    return await _verify_link(node, request.name, _apply_settings(record, request))
 
 
-async def _verified(node: Node, name: str, record: LinkRecord) -> LinkRecord:
+async def _verify_link(node: Node, name: str, record: LinkRecord) -> LinkRecord:
     """Validate a link; return its record with the source's cluster id and brokers."""
-    response = await _ask(node, record._replace(brokers=()), LinkTopicsRequest(record.topics))
+    response = await _list_source_topics(
+        node, record._replace(brokers=()), LinkTopicsRequest(record.topics)
+    )
     if response.cluster_id == node.state.cluster.cluster_id:
         raise _invalid(
             f"{record.source} is this cluster: run the command on the destination cluster"
         )
-    link, listing = Link(name, record), Listing(response)
+    link, listing = Link(name, record), SourceMetadata(response)
     commands, problems = plan_for(node, link, listing)
     if record.reverses and any(each.forks for each in commands):
         problems = {}  # a topic that both sites created meanwhile must not block the others
-    for topic, copy in link.copies(node.state):
+    for topic, copy in link.mirror_topics(node.state):
         source = listing.topics.get(topic.name)
         if not record.cluster_id and source is not None and source.topic_id != copy.source_id:
             problems[topic.name] = "it is the copy of another topic: check --from, or delete it"
@@ -224,20 +243,24 @@ async def _verified(node: Node, name: str, record: LinkRecord) -> LinkRecord:
     return record._replace(cluster_id=response.cluster_id, brokers=brokers)
 
 
-async def _draining(node: Node, link: Link) -> LinkRecord:
+async def _start_draining(node: Node, link: Link) -> LinkRecord:
     try:
-        response = await _ask(node, link.record, LinkTopicsRequest(link.record.topics))
+        response = await _list_source_topics(
+            node, link.record, LinkTopicsRequest(link.record.topics)
+        )
     except RefusedError as error:
-        raise _invalid(f"{error.detail}; {_AT_ONCE}") from error
-    if problem := promotion_blocker(node, link, Listing(response)):
-        raise _invalid(f"{problem}; {_AT_ONCE}")
+        raise _invalid(f"{error.detail}; {_FORCE_HINT}") from error
+    if problem := promotion_blocker(node, link, SourceMetadata(response)):
+        raise _invalid(f"{problem}; {_FORCE_HINT}")
     return link.record._replace(state=DRAINING)
 
 
-async def _ask(node: Node, record: LinkRecord, request: LinkTopicsRequest) -> LinkTopicsResponse:
+async def _list_source_topics(
+    node: Node, record: LinkRecord, request: LinkTopicsRequest
+) -> LinkTopicsResponse:
     try:
         async with open_source(node, record) as client:
-            return await client.ask(request, LinkTopicsResponse, _SOURCE_S)
+            return await client.ask(request, LinkTopicsResponse, _SOURCE_TIMEOUT_S)
     except ClientError as error:
         raise _invalid(f"the source cannot be used: {error}") from error
 
@@ -250,18 +273,22 @@ def _invalid(detail: str) -> RefusedError:
 
 
 def describe_link(
-    state: ClusterState, link: Link, survey: Survey, conflicts: Mapping[str, str], now_ms: int
+    state: ClusterState,
+    link: Link,
+    survey: LinkProgressReport,
+    conflicts: Mapping[str, str],
+    now_ms: int,
 ) -> LinkDescription:
     """Summarise a link from the metadata and the brokers' reports."""
     name, record = link
     copies = {
-        topic.name: _describe_copy(topic, topic.copy, survey, link.checkpoint_of(state, topic))
+        topic.name: _describe_mirror(topic, topic.copy, survey, link.checkpoint_of(state, topic))
         for topic in state.topics.values()
         if topic.copy is not None
         and topic.copy.link == name
-        and (topic.read_only_copy is not None or not record.copies)
+        and (topic.read_only_copy is not None or not record.is_mirroring)
     }
-    for topic in state.topics if record.reverses and record.copies else ():
+    for topic in state.topics if record.reverses and record.is_mirroring else ():
         writable = state.topics[topic].read_only_copy is None and not topic.startswith("__")
         if writable and matches(topic, record.topics):
             copies[topic] = _not_copied(topic, "local", None)
@@ -269,8 +296,10 @@ def describe_link(
         copies[topic] = _not_copied(topic, "conflict", why)
     problems = []
     for problem in survey.problems:
-        if problem.startswith(PROBLEM):  # as with a name conflict, waiting does not help
-            copies[_SCHEMAS] = _not_copied(_SCHEMAS, "conflict", problem.removeprefix(PROBLEM))
+        if problem.startswith(PROBLEM_PREFIX):  # as with a name conflict, waiting does not help
+            copies[_SCHEMAS] = _not_copied(
+                _SCHEMAS, "conflict", problem.removeprefix(PROBLEM_PREFIX)
+            )
         else:
             problems.append(problem)
     checkpoint_ms = state.checkpoints.get(name, NO_CHECKPOINT).time_ms
@@ -286,8 +315,11 @@ def _not_copied(topic: str, state: str, problem: str | None) -> CopyDescription:
     return CopyDescription(topic, state, 0, UNKNOWN, UNKNOWN, UNKNOWN, False, problem, 0, ())
 
 
-def _describe_copy(
-    topic: TopicRecord, copy: CopyRecord, survey: Survey, checkpoint: TopicCheckpoint | None
+def _describe_mirror(
+    topic: TopicRecord,
+    copy: MirrorRecord,
+    survey: LinkProgressReport,
+    checkpoint: TopicCheckpoint | None,
 ) -> CopyDescription:
     found = [survey.partitions.get(each.partition_id) for each in topic.partitions]
     problems = (

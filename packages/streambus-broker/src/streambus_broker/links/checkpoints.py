@@ -30,9 +30,9 @@ from streambus_protocol import (
 if TYPE_CHECKING:
     from collections.abc import Collection, Sequence
 
-    from streambus_broker.links.local import Survey
+    from streambus_broker.links.local import LinkProgressReport
     from streambus_broker.links.planner import Link
-    from streambus_broker.links.source import Listing
+    from streambus_broker.links.source import SourceMetadata
     from streambus_broker.partitions.node import Node
     from streambus_client import AsyncLinkClient
     from streambus_protocol import CheckpointPartition, LinkProgress
@@ -62,7 +62,8 @@ class _Pending(NamedTuple):
 class Checkpointer:
     """Advances a link's checkpoint: the source offsets to which a forced promotion rolls back.
 
-    An instance serves one revision of the link's settings. Methods raise the errors in `FAILURES`.
+    An instance serves one revision of the link's settings. Methods raise the errors in
+    `RETRIABLE_ERRORS`.
 
     Args:
         node: This broker, the controller.
@@ -88,7 +89,11 @@ class Checkpointer:
             await self._store(NO_CHECKPOINT._replace(number=self.stored.number + 1))
 
     async def store_if_copied(
-        self, client: AsyncLinkClient, listing: Listing, survey: Survey, active: Collection[bytes]
+        self,
+        client: AsyncLinkClient,
+        listing: SourceMetadata,
+        survey: LinkProgressReport,
+        active: Collection[bytes],
     ) -> None:
         """Store the pending checkpoint once the local copies have reached its offsets.
 
@@ -110,20 +115,24 @@ class Checkpointer:
         if (
             pending.follows != self.stored.number
             or any(
-                copy and copy.compacted_to > checkpoint.topics[each.topic].stable(each.partition)
+                copy
+                and copy.compacted_to > checkpoint.topics[each.topic].stable_offset(each.partition)
                 for each, copy in progress
             )
-            or await listing.has_lost(client, positions)
+            or await listing.has_diverged(client, positions)
         ):
             self._pending = None
         elif all(copy and copy.high_watermark >= each.end.offset for each, copy in progress):
             self._pending = None
             await self._store(checkpoint)
 
-    async def request_if_due(self, client: AsyncLinkClient, survey: Survey) -> None:
+    async def request_if_due(self, client: AsyncLinkClient, survey: LinkProgressReport) -> None:
         """Request the next checkpoint unless one is pending; report a stale stored checkpoint."""
         node, link, stored = self._node, self._link, self.stored
-        now_ms, copies = node.own_time_ms(), [topic for topic, _ in link.copies(node.state)]
+        now_ms, copies = (
+            node.local_time_ms(),
+            [topic for topic, _ in link.mirror_topics(node.state)],
+        )
         # A leader that has responded knows that the link is atomic, and tags the batches it copies.
         is_ready = all(
             each.partition_id in survey.partitions for topic in copies for each in topic.partitions
@@ -141,7 +150,9 @@ class Checkpointer:
                 " topic here, and for a long transaction in the source",
             )
 
-    def _progress(self, source: CheckpointPartition, survey: Survey) -> LinkProgress | None:
+    def _progress(
+        self, source: CheckpointPartition, survey: LinkProgressReport
+    ) -> LinkProgress | None:
         topic = self._node.state.topics.get(source.topic)
         if topic is None or topic.copy is None or source.partition >= len(topic.partitions):
             return None
@@ -154,10 +165,10 @@ class Checkpointer:
         by_topic: dict[str, list[CheckpointPartition]] = {one: [] for one in sorted(pending.topics)}
         for each in sorted(partitions):
             by_topic[each.topic].append(each)
-        here = self._node.state.topics
+        local_topics = self._node.state.topics
         topics = {
             name: TopicCheckpoint(
-                here[name].topic_id if name in here else b"",
+                local_topics[name].topic_id if name in local_topics else b"",
                 tuple(each.end.offset for each in own),
                 tuple(each.undecided for each in own),
             )

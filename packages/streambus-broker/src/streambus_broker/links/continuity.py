@@ -17,7 +17,7 @@ from streambus_protocol import ErrorCode, check_batch, detach_batch, read_batch_
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from streambus_broker.log.compaction import Mark
+    from streambus_broker.log.compaction import CompactionMark
     from streambus_broker.partitions.epochs import LeaderEpochs
     from streambus_protocol import BatchHeader, LinkData, LogEnd
 
@@ -30,13 +30,13 @@ def common_offset(epochs: LeaderEpochs, log_end: int, copy: LogEnd) -> int:
     return diverging.end_offset if diverging.epoch == copy.source_epoch else 0
 
 
-def why_broken(offset: int, cleaned_to: int | None, data: LinkData) -> str | None:
+def find_discontinuity(offset: int, cleaned_to: int | None, data: LinkData) -> str | None:
     """Describe a gap or divergence between the source log and its copy; None if none is found.
 
     Args:
         offset: The copy's log end offset. A new copy has offset 0, and starts at the source's log
             start offset.
-        cleaned_to: The partition's entry in `CopyRecord.cleaned`, if any.
+        cleaned_to: The partition's entry in `MirrorRecord.cleaned`, if any.
         data: The source's response.
     """
     if data.error == ErrorCode.IMPORT_CONFLICT:
@@ -51,7 +51,7 @@ def why_broken(offset: int, cleaned_to: int | None, data: LinkData) -> str | Non
     return None
 
 
-def detached(
+def detach_batches(
     data: LinkData, *, atomic: bool, compaction_limit: int | None
 ) -> Iterator[tuple[BatchHeader, bytes]]:
     """Yield the source's batches without producer state and transaction markers, for storage.
@@ -80,7 +80,7 @@ def detached(
                 continue
             no_producers = ProducerStates().encode(header.base_offset)
             mark = encode_mark(
-                _limited(found[0], compaction_limit), no_producers, header.max_timestamp_ms
+                _clamp_mark(found[0], compaction_limit), no_producers, header.max_timestamp_ms
             )
             batch = stamp_batch(mark, header.base_offset, header.leader_epoch)
         settled = data.settled and header.producer_id >= 0 and header.base_offset < data.cleaning_to
@@ -89,7 +89,7 @@ def detached(
         yield read_batch_header(kept), kept
 
 
-def _limited(mark: Mark, limit: int | None) -> Mark:
+def _clamp_mark(mark: CompactionMark, limit: int | None) -> CompactionMark:
     if limit is None:
         return mark
     return mark._replace(
@@ -99,7 +99,7 @@ def _limited(mark: Mark, limit: int | None) -> Mark:
     )
 
 
-class QuietPoint:
+class TransactionBoundaryFinder:
     """Finds the last offset of a log at which no transaction was open.
 
     Truncating the log inside a transaction would keep the transaction's records but remove its

@@ -13,10 +13,10 @@ from typing import TYPE_CHECKING
 from streambus_broker.config.table import KIB, MIB
 from streambus_broker.controller.link_records import FOLLOWING
 from streambus_broker.errors import RefusedError
-from streambus_broker.jobs import set_or_later
-from streambus_broker.links.continuity import detached, why_broken
-from streambus_broker.links.lag import Lag
-from streambus_broker.links.source import FAILURES, TIMEOUT_S, open_source
+from streambus_broker.jobs import wait_and_clear
+from streambus_broker.links.continuity import detach_batches, find_discontinuity
+from streambus_broker.links.lag import LagTracker
+from streambus_broker.links.source import RETRIABLE_ERRORS, TIMEOUT_S, open_source
 from streambus_broker.partitions.import_path import append_imported
 from streambus_broker.partitions.node import call_when_committed
 from streambus_protocol import (
@@ -46,11 +46,11 @@ _PAUSE_S_PER_PARTITION = 0.000_2
 
 Each fetch lists every partition, so without a pause even low traffic could saturate a core.
 """
-_FETCH_S = 15.0
+_FETCH_TIMEOUT_S = 15.0
 _BYTES_MIN, _BYTES_MAX = 64 * KIB, 8 * MIB
 
 
-class LedCopy:
+class MirrorPartition:
     """The state of a partition that a link copies, while this broker leads it in one epoch.
 
     Args:
@@ -62,9 +62,9 @@ class LedCopy:
         lag: The copy's lag behind the source.
         problem: Why the last attempt to copy it failed; None after a success.
         retry_at_s: When to try again after a failure, by the loop's clock.
-        served_s: When the copy last received records.
-        must_commit: The end offset of the second to last append. The high watermark must reach this
-            offset before the partition is fetched again.
+        last_append_s: When the copy last received records.
+        required_watermark: The end offset of the second to last append. The high watermark must
+            reach this offset before the partition is fetched again.
         is_consistent: Whether a forced promotion has found nothing to roll back: copying has ended,
             and no transactional record is beyond the link's checkpoint.
     """
@@ -76,11 +76,11 @@ class LedCopy:
         self.replica = replica
         # Until the copy catches up under this leader, estimate the lag from its newest record.
         newest_ms = replica.stored.log.max_timestamp_ms
-        age_ms = 0 if newest_ms < 0 else max(0, node.own_time_ms() - newest_ms)
-        self.lag = Lag(node.steady_s() - age_ms / 1000)
+        age_ms = 0 if newest_ms < 0 else max(0, node.local_time_ms() - newest_ms)
+        self.lag = LagTracker(node.steady_s() - age_ms / 1000)
         self.problem: str | None = None
-        self.retry_at_s = self.served_s = 0.0
-        self.must_commit = 0
+        self.retry_at_s = self.last_append_s = 0.0
+        self.required_watermark = 0
         self.is_consistent = False
         self._compacted_to = -1
         self._leading = replica.leading
@@ -90,7 +90,7 @@ class LedCopy:
         self._end = LogEnd(-1, -1)
 
     @property
-    def is_led(self) -> bool:
+    def is_leader(self) -> bool:
         """Whether this broker still leads the partition in the same epoch."""
         return self.replica.leading is self._leading
 
@@ -114,7 +114,7 @@ class LedCopy:
     def end_before(self, offset: int) -> LogEnd:
         """Return the end of the last batch before an offset; raises the same errors as `end`."""
         log, store = self.replica.stored.log, self.replica.stored.store
-        end, _, _ = store.end_before(log, offset)
+        end, _, _ = store.end_after_truncation(log, offset)
         last = next(store.headers(log, end - 1, end), None) if end else None
         return LogEnd(end, self._source_epoch(last))
 
@@ -125,12 +125,12 @@ class LedCopy:
         """
         return -1 if batch is None or batch.leader_epoch < self._first_epoch else batch.source_epoch
 
-    def check_led(self) -> None:
-        """Raise `RefusedError` unless `is_led`."""
-        if not self.is_led:
+    def check_leader(self) -> None:
+        """Raise `RefusedError` unless `is_leader`."""
+        if not self.is_leader:
             raise RefusedError(ErrorCode.NOT_LEADER, "this broker no longer leads the partition")
 
-    def note_compaction(self, data: LinkData) -> None:
+    def track_compaction(self, data: LinkData) -> None:
         """Track how far the source had compacted records before they were copied.
 
         The offset in the first fetch response also serves as an upper bound for the records that
@@ -139,9 +139,9 @@ class LedCopy:
         if data.settled or self._compacted_to < 0:
             self._compacted_to = max(self._compacted_to, data.cleaning_to)
 
-    def reached(self, end: LogEnd) -> None:
+    def on_appended(self, end: LogEnd) -> None:
         """Record the log's end after an append."""
-        self.must_commit, self._end = self._end.offset, end
+        self.required_watermark, self._end = self._end.offset, end
 
     def position(self) -> LinkPosition:
         """Return the fetch position; raises the same errors as `end`."""
@@ -167,15 +167,17 @@ class LinkFetcher:
         node: This broker.
         link: The link.
         address: The address of the source's broker.
-        copies: The partitions that this broker leads locally and that the broker at ``address``
+        mirrors: The partitions that this broker leads locally and that the broker at ``address``
             leads in the source cluster.
     """
 
-    def __init__(self, node: Node, link: Link, address: str, copies: Sequence[LedCopy]) -> None:
+    def __init__(
+        self, node: Node, link: Link, address: str, mirrors: Sequence[MirrorPartition]
+    ) -> None:
         self._node = node
         self._link = link
         self._address = address
-        self._copies = copies
+        self._mirrors = mirrors
         self._is_atomic = link.name in node.state.checkpoints
         self._committed = asyncio.Event()
         self._bytes_max = _BYTES_MIN
@@ -187,82 +189,84 @@ class LinkFetcher:
                 async with open_source(self._node, self._link.record) as client:
                     while True:
                         await self._fetch(client)
-            except (*FAILURES, StorageError) as error:
-                for copy in self._copies:
-                    self._failed(copy, error)
+            except (*RETRIABLE_ERRORS, StorageError) as error:
+                for mirror in self._mirrors:
+                    self._on_error(mirror, error)
             self._bytes_max = _BYTES_MIN
             await asyncio.sleep(RETRY_S)
 
     async def _fetch(self, client: AsyncLinkClient) -> None:
         node, now_s = self._node, self._node.loop.time()
-        awake = [each for each in self._copies if each.is_led and each.retry_at_s <= now_s]
-        ready = [each for each in awake if each.high_watermark >= each.must_commit]
+        eligible = [each for each in self._mirrors if each.is_leader and each.retry_at_s <= now_s]
+        ready = [each for each in eligible if each.high_watermark >= each.required_watermark]
         if not ready:
-            await set_or_later(self._committed, RETRY_S)
+            await wait_and_clear(self._committed, RETRY_S)
             return
-        ready.sort(key=lambda each: each.served_s)
+        ready.sort(key=lambda each: each.last_append_s)
         positions = tuple(each.position() for each in ready)
-        wait_ms = _WAIT_MS if len(ready) == len(awake) else _SHORT_WAIT_MS
+        wait_ms = _WAIT_MS if len(ready) == len(eligible) else _SHORT_WAIT_MS
         requested_s = node.steady_s()
         request = LinkFetchRequest(wait_ms, self._bytes_max, positions, self._is_atomic)
-        response = await client.ask(request, LinkFetchResponse, _FETCH_S, self._address)
+        response = await client.ask(request, LinkFetchResponse, _FETCH_TIMEOUT_S, self._address)
         # On a slow network a smaller response still arrives in time.
-        slow = node.steady_s() - requested_s > _FETCH_S / 4
+        slow = node.steady_s() - requested_s > _FETCH_TIMEOUT_S / 4
         wanted_bytes = self._bytes_max // 2 if slow else self._bytes_max * 4
         self._bytes_max = max(_BYTES_MIN, min(wanted_bytes, _BYTES_MAX))
-        for copy, requested, data in zip(ready, positions, response.partitions, strict=True):
+        for mirror, requested, data in zip(ready, positions, response.partitions, strict=True):
             try:
-                if await self._admits(copy, requested.offset, data):
-                    await self._take(copy, data, requested_s)
-            except (*FAILURES, ProtocolError, StorageError) as error:
-                self._failed(copy, error)
+                if await self._may_append(mirror, requested.offset, data):
+                    await self._append(mirror, data, requested_s)
+            except (*RETRIABLE_ERRORS, ProtocolError, StorageError) as error:
+                self._on_error(mirror, error)
         if sum(len(each.batches) for each in response.partitions) < _BYTES_MIN:
             await asyncio.sleep(len(ready) * _PAUSE_S_PER_PARTITION)
 
-    async def _admits(self, copy: LedCopy, offset: int, data: LinkData) -> bool:
+    async def _may_append(self, copy: MirrorPartition, offset: int, data: LinkData) -> bool:
         """Whether fetched records may be appended now; a gap or divergence stops the copying."""
         node, link, number = self._node, self._link, copy.replica.partition
         moved = copy.replica.stored.log.next_offset != offset
-        if moved or not copy.is_led or node.state.links.get(link.name) != link.record:
+        if moved or not copy.is_leader or node.state.links.get(link.name) != link.record:
             copy.retry_at_s = node.loop.time() + RETRY_S  # until this task is cancelled
             return False
         topic = node.state.topics[copy.replica.topic]
         if topic.copy is None or topic.copy.state != FOLLOWING:
             raise RefusedError(ErrorCode.TOPIC_NOT_IMPORTING, "the copy has stopped")
         cleaned_to = topic.copy.cleaned.get(number)
-        if why := why_broken(offset, cleaned_to, data):
+        if why := find_discontinuity(offset, cleaned_to, data):
             await node.propose(link.stop(topic, f"partition {number}: {why}"))
             return False
         if data.error:
             raise RefusedError(ErrorCode.NOT_LEADER, f"the source reports: {data.detail}")
         begins_at_0 = not (data.high_watermark or data.closed)  # an import may begin anywhere
         if not offset and cleaned_to is None and (data.cleaned_to or begins_at_0):
-            await node.propose(link.change(topic, FOLLOWING, cleaned=((number, data.cleaned_to),)))
+            await node.propose(
+                link.change_command(topic, FOLLOWING, cleaned=((number, data.cleaned_to),))
+            )
             return False
         if max(offset, data.cleaned_to) < (cleaned_to or 0):
             detail = "the source's new leader has not finished compacting"
             raise RefusedError(ErrorCode.OFFSET_NOT_AVAILABLE, detail)
         return True
 
-    async def _take(self, copy: LedCopy, data: LinkData, requested_s: float) -> None:
+    async def _append(self, copy: MirrorPartition, data: LinkData, requested_s: float) -> None:
         node, replica = self._node, copy.replica
         log = replica.stored.log
         copy.lag.committed(copy.high_watermark)
         copy.lag.observe(data.high_watermark, data.behind_bytes, requested_s)
-        copy.note_compaction(data)
+        copy.track_compaction(data)
         start = min(data.log_start_offset, copy.high_watermark)
         if start > log.log_start_offset:
-            node.store.cut_head(log, start)
+            node.store.advance_log_start(log, start)
         before = log.next_offset
         if data.end.offset > before:
-            copy.served_s = now_s = node.loop.time()
+            copy.last_append_s = now_s = node.loop.time()
             try:
                 limit = self._compaction_limit(replica)
-                batches = detached(data, atomic=self._is_atomic, compaction_limit=limit)
+                batches = detach_batches(data, atomic=self._is_atomic, compaction_limit=limit)
                 await append_imported(node, replica, batches, data.end, now_s + TIMEOUT_S)
-                copy.reached(data.end)
+                copy.on_appended(data.end)
             finally:  # a single replica syncs only if there is a waiter
-                if copy.is_led and log.next_offset > max(before, copy.high_watermark):
+                if copy.is_leader and log.next_offset > max(before, copy.high_watermark):
                     call_when_committed(node, replica, log.next_offset, self._wake)
         copy.problem = None
 
@@ -277,7 +281,7 @@ class LinkFetcher:
     def _wake(self, _: str | None) -> None:
         self._committed.set()
 
-    def _failed(self, copy: LedCopy, error: Exception) -> None:
+    def _on_error(self, copy: MirrorPartition, error: Exception) -> None:
         if isinstance(error, StorageError):
             self._node.storage.failed("link", error)
         copy.problem = str(error)

@@ -34,7 +34,7 @@ async def scan_headers(stored: ReplicaLog, start: int, stop: int) -> AsyncIterat
         await asyncio.sleep(0)
 
 
-class Ranges:
+class RangeCollector:
     """Merges consecutive selected batches into ranges.
 
     Attributes:

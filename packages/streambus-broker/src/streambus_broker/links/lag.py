@@ -10,42 +10,42 @@ from __future__ import annotations
 from collections import deque
 
 UNKNOWN = -1
-_GOALS_MAX = 64
+_SAMPLES_MAX = 64
 
 
-class Lag:
+class LagTracker:
     """Tracks how far one partition's copy is behind its source.
 
     Args:
-        complete_s: An estimate of when the copy was last caught up, on the monotonic clock.
+        caught_up_s: An estimate of when the copy was last caught up, on the monotonic clock.
 
     Attributes:
         behind_bytes: Bytes that the source had not sent at its last response; UNKNOWN before the
             first response.
         measured: Whether the copy has caught up at least once, so that the time lag is measured
-            instead of estimated from ``complete_s``.
+            instead of estimated from ``caught_up_s``.
     """
 
-    def __init__(self, complete_s: float) -> None:
+    def __init__(self, caught_up_s: float) -> None:
         self.behind_bytes = UNKNOWN
         self.measured = False
         self._source_end = UNKNOWN
-        self._complete_s = complete_s
-        self._goals: deque[tuple[int, float]] = deque()
+        self._caught_up_s = caught_up_s
+        self._samples: deque[tuple[int, float]] = deque()
 
     def observe(self, source_end: int, behind_bytes: int, requested_s: float) -> None:
         """Record the source's high watermark, fetched by a request sent at ``requested_s``."""
         self._source_end, self.behind_bytes = source_end, behind_bytes
-        if self._goals and self._goals[-1][0] == source_end:
-            self._goals.pop()
-        elif len(self._goals) >= _GOALS_MAX:  # dropping samples can only overstate the lag
-            self._goals = deque(list(self._goals)[::2])
-        self._goals.append((source_end, requested_s))
+        if self._samples and self._samples[-1][0] == source_end:
+            self._samples.pop()
+        elif len(self._samples) >= _SAMPLES_MAX:  # dropping samples can only overstate the lag
+            self._samples = deque(list(self._samples)[::2])
+        self._samples.append((source_end, requested_s))
 
     def committed(self, high_watermark: int) -> None:
         """Update the lag from the local copy's high watermark."""
-        while self._goals and self._goals[0][0] <= high_watermark:
-            _, self._complete_s = self._goals.popleft()
+        while self._samples and self._samples[0][0] <= high_watermark:
+            _, self._caught_up_s = self._samples.popleft()
             self.measured = True
 
     def records(self, high_watermark: int) -> int:
@@ -55,4 +55,4 @@ class Lag:
     def time_ms(self, high_watermark: int, now_s: float) -> int:
         """The time lag: the age of the latest source state that the copy has fully committed."""
         self.committed(high_watermark)
-        return max(0, round((now_s - self._complete_s) * 1000))
+        return max(0, round((now_s - self._caught_up_s) * 1000))

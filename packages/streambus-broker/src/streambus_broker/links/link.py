@@ -15,13 +15,19 @@ from typing import TYPE_CHECKING, Any
 from streambus_broker.controller.link_records import DRAINING, FOLLOWING, REWINDING, SEALED, STOPPED
 from streambus_broker.errors import RefusedError
 from streambus_broker.links.checkpoints import Checkpointer
-from streambus_broker.links.fetcher import RETRY_S, LedCopy, LinkFetcher
+from streambus_broker.links.fetcher import RETRY_S, LinkFetcher, MirrorPartition
 from streambus_broker.links.offsets import OffsetBarrier
-from streambus_broker.links.planner import MISSING, Link
-from streambus_broker.links.reconciler import Reconciliation, moved_elsewhere, plan_for
+from streambus_broker.links.planner import MISSING_TOPIC_MESSAGE, Link
+from streambus_broker.links.reconciler import Reconciliation, find_moved_topic, plan_for
 from streambus_broker.links.rollback import roll_back
 from streambus_broker.links.schemas import SchemaCopier
-from streambus_broker.links.source import FAILURES, TIMEOUT_S, Listing, open_source, profile_stamp
+from streambus_broker.links.source import (
+    RETRIABLE_ERRORS,
+    TIMEOUT_S,
+    SourceMetadata,
+    open_source,
+    profile_file_times,
+)
 from streambus_broker.links.truncation import Truncator
 from streambus_protocol import ApiKey, LinkTopicsRequest, LinkTopicsResponse, ProtocolError
 from streambus_storage import StorageError
@@ -29,12 +35,12 @@ from streambus_storage import StorageError
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Hashable
 
-    from streambus_broker.controller.link_records import CopyRecord
-    from streambus_broker.links.local import Local
+    from streambus_broker.controller.link_records import MirrorRecord
+    from streambus_broker.links.local import LocalCluster
 
     Work = Callable[[], Coroutine[Any, Any, None]]
 
-ROUND_S, _QUICK_ROUND_S = 1.0, 0.1
+POLL_INTERVAL_S, _DRAIN_POLL_INTERVAL_S = 1.0, 0.1
 
 
 class RunningLink:
@@ -46,7 +52,7 @@ class RunningLink:
         begin: Starts a background task, which is cancelled when the broker stops.
 
     Attributes:
-        led: The copied partitions that this broker leads, by id.
+        mirrors: The copied partitions that this broker leads, by id.
         conflicts: For each source topic that cannot be copied, the reason, by topic name.
         group_count: The number of consumer groups that the source last reported to this broker; -1
             for unknown.
@@ -55,11 +61,11 @@ class RunningLink:
 
     def __init__(
         self,
-        local: Local,
+        local: LocalCluster,
         name: str,
         begin: Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]],
     ) -> None:
-        self.led: dict[int, LedCopy] = {}
+        self.mirrors: dict[int, MirrorPartition] = {}
         self.conflicts: dict[str, str] = {}
         self.problem: str | None = None
         self.group_count = -1
@@ -68,87 +74,87 @@ class RunningLink:
         self._name = name
         self._schemas = SchemaCopier(local.registry)
         self._barrier = OffsetBarrier()
-        self._begin = begin
+        self._spawn = begin
         self._link: Link | None = None
-        self._listing: Listing | None = None
+        self._listing: SourceMetadata | None = None
         self._tasks: dict[Hashable, asyncio.Task[None]] = {}
 
-    def arrange(self) -> None:
+    def reconcile_tasks(self) -> None:
         """Start and stop tasks to match the metadata and the source's topic list."""
         record = self._node.state.links.get(self._name)
         link = None if record is None or self._node.closing else Link(self._name, record)
         if link != self._link:
             self._link, self._listing, self.problem, self.conflicts = link, None, None, {}
             self._barrier = OffsetBarrier()
-        wanted = {} if link is None else self._wanted(link)
+        wanted = {} if link is None else self._desired_tasks(link)
         for key in [each for each in self._tasks if each not in wanted]:
             self._tasks.pop(key).cancel()
         for key, work in wanted.items():
             if key not in self._tasks:
-                self._tasks[key] = self._begin(self._keep(work))
+                self._tasks[key] = self._spawn(self._supervise(work))
 
-    def _wanted(self, link: Link) -> dict[Hashable, Work]:
-        node, before, self.led = self._node, self.led, {}
+    def _desired_tasks(self, link: Link) -> dict[Hashable, Work]:
+        node, before, self.mirrors = self._node, self.mirrors, {}
         wanted: dict[Hashable, Work] = {}
-        by_leader: dict[str, list[LedCopy]] = {}
-        for topic, copy in link.copies(node.state):
+        by_leader: dict[str, list[MirrorPartition]] = {}
+        for topic, copy in link.mirror_topics(node.state):
             for number, record in enumerate(topic.partitions):
                 replica = node.replicas.get(record.partition_id)
                 if replica is None or replica.leading is None:
                     continue
-                led = before.get(record.partition_id)
-                if led is None or not led.is_led:
-                    led = LedCopy(node, replica)
-                self.led[record.partition_id] = led
-                if copy.state == REWINDING and number not in copy.cuts and link.record.copies:
+                mirror = before.get(record.partition_id)
+                if mirror is None or not mirror.is_leader:
+                    mirror = MirrorPartition(node, replica)
+                self.mirrors[record.partition_id] = mirror
+                if copy.state == REWINDING and number not in copy.cuts and link.record.is_mirroring:
                     wanted[link, REWINDING] = partial(self._rewind, link)
                 elif link.record.state == SEALED:
                     wanted[link, SEALED] = partial(self._roll_back, link)
-                elif copy.state == FOLLOWING and (address := self._leader_of(led, copy)):
-                    by_leader.setdefault(address, []).append(led)
+                elif copy.state == FOLLOWING and (address := self._leader_of(mirror, copy)):
+                    by_leader.setdefault(address, []).append(mirror)
         for address, copies in by_leader.items():
             wanted[link, address, *copies] = LinkFetcher(node, link, address, copies).run
-        if link.record.copies:
-            wanted[link] = partial(self._watch, link)
+        if link.record.is_mirroring:
+            wanted[link] = partial(self._poll_source, link)
             wanted[link, SchemaCopier] = partial(self._copy_schemas, link)
         elif link.record.state == SEALED:
             wanted[link] = partial(self._promote, link)
         return wanted
 
-    def _leader_of(self, led: LedCopy, copy: CopyRecord) -> str | None:
+    def _leader_of(self, mirror: MirrorPartition, copy: MirrorRecord) -> str | None:
         """The address of a partition's leader in the source; None while none is known."""
         if self._listing is None:
             return None
-        source = self._listing.topics.get(led.replica.topic)
+        source = self._listing.topics.get(mirror.replica.topic)
         if source is None or source.topic_id != copy.source_id:
-            led.problem = MISSING
-        elif led.replica.partition < len(source.leaders):
+            mirror.problem = MISSING_TOPIC_MESSAGE
+        elif mirror.replica.partition < len(source.leaders):
             try:
-                return self._listing.address(source.leaders[led.replica.partition])
+                return self._listing.address(source.leaders[mirror.replica.partition])
             except RefusedError as error:
-                led.problem = error.detail
+                mirror.problem = error.detail
         return None
 
-    async def _keep(self, work: Work) -> None:
+    async def _supervise(self, work: Work) -> None:
         """Repeat a task until it is cancelled. A link's failure never stops the broker."""
         while True:
             try:
                 await work()
-            except FAILURES as error:
-                self._note(str(error))
+            except RETRIABLE_ERRORS as error:
+                self._set_problem(str(error))
             except Exception as error:  # noqa: BLE001 - a bug, or a malformed response
-                self._node.server.unexpected(ApiKey.LINK_FETCH, error)
-                self._note(repr(error))
+                self._node.server.log_unexpected(ApiKey.LINK_FETCH, error)
+                self._set_problem(repr(error))
             await asyncio.sleep(RETRY_S)
 
     @property
     def schema_problem(self) -> str | None:
         """Why an active link cannot copy a schema; available only on the controller."""
-        follows = self._link is not None and self._link.record.copies
+        follows = self._link is not None and self._link.record.is_mirroring
         return self._schemas.problem if follows and self._local.quorum.is_controller else None
 
     @property
-    def obstacle(self) -> str | None:
+    def first_problem(self) -> str | None:
         """The first reason why the link, or one of its topics, is not copied here."""
         copies = ((name, each.copy) for name, each in self._node.state.topics.items())
         stopped = (
@@ -156,18 +162,18 @@ class RunningLink:
             for name, copy in copies
             if copy is not None and copy.link == self._name and copy.state == STOPPED
         )
-        taken = (f"topic {name!r}: {why}" for name, why in self.conflicts.items())
-        failing = (each.problem for each in self.led.values() if each.problem)
-        return self.problem or next(chain(stopped, taken, failing), self.schema_problem)
+        conflicts = (f"topic {name!r}: {why}" for name, why in self.conflicts.items())
+        failing = (each.problem for each in self.mirrors.values() if each.problem)
+        return self.problem or next(chain(stopped, conflicts, failing), self.schema_problem)
 
-    def _note(self, problem: str | None) -> None:
+    def _set_problem(self, problem: str | None) -> None:
         if problem is not None and self.problem is None:
             self._node.cluster_logger.warning(
                 "link", problem, category="cluster", link=self._name, sparse=True
             )
         self.problem = problem
 
-    async def _watch(self, link: Link) -> None:
+    async def _poll_source(self, link: Link) -> None:
         """Poll the source's topic list; the controller reconciles after each poll.
 
         Returns when the credential files change, so that the caller reconnects. Outdated
@@ -177,40 +183,48 @@ class RunningLink:
         request = LinkTopicsRequest(link.record.topics)
         is_atomic = link.name in self._node.state.checkpoints
         checkpointer = Checkpointer(self._node, link) if is_atomic else None
-        stamp = profile_stamp(self._node, link.record)
+        file_times = profile_file_times(self._node, link.record)
         async with open_source(self._node, link.record) as client:
-            while stamp == profile_stamp(self._node, link.record):
-                listing = Listing(await client.ask(request, LinkTopicsResponse, TIMEOUT_S))
+            while file_times == profile_file_times(self._node, link.record):
+                listing = SourceMetadata(await client.ask(request, LinkTopicsResponse, TIMEOUT_S))
                 self._listing = listing
                 self.conflicts = plan_for(self._node, link, listing).conflicts
-                self.arrange()
-                pause_s, problem = ROUND_S, moved_elsewhere(self._node, listing)
+                self.reconcile_tasks()
+                pause_s, problem = POLL_INTERVAL_S, find_moved_topic(self._node, listing)
                 group_count = -1
                 if self._local.quorum.is_controller:
                     try:
                         current = Reconciliation(
                             self._local, link, self._schemas, self._barrier, checkpointer
                         )
-                        group_count = await current.follow(client, listing)
-                        pause_s = _QUICK_ROUND_S if link.record.state == DRAINING else ROUND_S
-                    except FAILURES as error:
+                        group_count = await current.reconcile(client, listing)
+                        pause_s = (
+                            _DRAIN_POLL_INTERVAL_S
+                            if link.record.state == DRAINING
+                            else POLL_INTERVAL_S
+                        )
+                    except RETRIABLE_ERRORS as error:
                         problem = str(error)
                 self.group_count = group_count
-                self._note(problem)
+                self._set_problem(problem)
                 await asyncio.sleep(pause_s)
 
     async def _copy_schemas(self, link: Link) -> None:
         """Copy schemas separately from reconciliation, because a large registry is slow."""
         node = self._node
         if not self._local.quorum.is_controller:
-            await asyncio.sleep(ROUND_S)
+            await asyncio.sleep(POLL_INTERVAL_S)
             return
-        stamp = profile_stamp(node, link.record)
+        file_times = profile_file_times(node, link.record)
 
         def is_current() -> bool:
-            return self._local.quorum.is_controller and stamp == profile_stamp(node, link.record)
+            return self._local.quorum.is_controller and file_times == profile_file_times(
+                node, link.record
+            )
 
-        with contextlib.suppress(*FAILURES):  # `_watch` reports a source that cannot be used
+        with contextlib.suppress(
+            *RETRIABLE_ERRORS
+        ):  # `_poll_source` reports a source that cannot be used
             await self._schemas.reserve_ids(link.record)
             async with open_source(node, link.record) as client:
                 while is_current():
@@ -220,35 +234,41 @@ class RunningLink:
     async def _promote(self, link: Link) -> None:
         if self._local.quorum.is_controller:
             await Reconciliation(self._local, link, self._schemas, self._barrier).promote()
-        self._note(None)
+        self._set_problem(None)
 
     async def _roll_back(self, link: Link) -> None:
         """Roll the partitions that this broker leads back to the checkpoint, if there is one."""
         node = self._node
-        for led in list(self.led.values()):
-            if not led.is_led or led.is_consistent:
+        for mirror in list(self.mirrors.values()):
+            if not mirror.is_leader or mirror.is_consistent:
                 continue
-            if checkpoint := link.checkpoint_of(node.state, node.state.topics[led.replica.topic]):
+            if checkpoint := link.checkpoint_of(
+                node.state, node.state.topics[mirror.replica.topic]
+            ):
                 try:
-                    await roll_back(node, link, led, checkpoint)
-                    led.problem = None
-                except (*FAILURES, StorageError, ProtocolError, OSError) as error:
-                    led.problem = str(error)
+                    await roll_back(node, link, mirror, checkpoint)
+                    mirror.problem = None
+                except (*RETRIABLE_ERRORS, StorageError, ProtocolError, OSError) as error:
+                    mirror.problem = str(error)
 
     async def _rewind(self, link: Link) -> None:
         """Truncate the partitions that this broker leads for a link reversal, one at a time."""
         node = self._node
         async with open_source(node, link.record) as client:
-            for led in list(self.led.values()):
-                name, number, listing = led.replica.topic, led.replica.partition, self._listing
-                copy = node.state.topics[name].copy if led.is_led else None
+            for mirror in list(self.mirrors.values()):
+                name, number, listing = (
+                    mirror.replica.topic,
+                    mirror.replica.partition,
+                    self._listing,
+                )
+                copy = node.state.topics[name].copy if mirror.is_leader else None
                 if copy is None or copy.state != REWINDING or number in copy.cuts:
                     continue
-                if listing is None or self._leader_of(led, copy) is None:
+                if listing is None or self._leader_of(mirror, copy) is None:
                     continue
                 try:
-                    ends = await listing.ends(client, [(listing.topics[name], number)])
+                    ends = await listing.fetch_end_offsets(client, [(listing.topics[name], number)])
                     dropped = {each.partition: each for each in listing.topics[name].dropped}
-                    await Truncator(node, led).run(link, ends[name, number], dropped.get(number))
-                except (*FAILURES, StorageError, ProtocolError, OSError) as error:
-                    led.problem = str(error)
+                    await Truncator(node, mirror).run(link, ends[name, number], dropped.get(number))
+                except (*RETRIABLE_ERRORS, StorageError, ProtocolError, OSError) as error:
+                    mirror.problem = str(error)

@@ -6,7 +6,7 @@ import asyncio
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from streambus_broker.errors import RefusedError
-from streambus_broker.links.source import FAILURES, TIMEOUT_S
+from streambus_broker.links.source import RETRIABLE_ERRORS, TIMEOUT_S
 from streambus_broker.network.peers import PeerError
 from streambus_protocol import ErrorCode, LinkProgressRequest, LinkProgressResponse, NamedTuple
 
@@ -22,7 +22,7 @@ _CATCH_UP_S = 2.0
 _ResponseT = TypeVar("_ResponseT", bound=tuple[Any, ...])
 
 
-class Survey(NamedTuple):
+class LinkProgressReport(NamedTuple):
     """The status of a cluster link, as reported by the brokers of the local cluster.
 
     Attributes:
@@ -37,7 +37,7 @@ class Survey(NamedTuple):
     group_count: int
 
 
-class Local(NamedTuple):
+class LocalCluster(NamedTuple):
     """A link's access to this broker and to the other brokers of its cluster.
 
     Attributes:
@@ -77,7 +77,7 @@ class Local(NamedTuple):
         if not await self.quorum.catch_up(_CATCH_UP_S):
             raise RefusedError(ErrorCode.NO_QUORUM, "this broker cannot reach the controller")
 
-    async def survey(self, name: str) -> Survey:
+    async def survey(self, name: str) -> LinkProgressReport:
         """Collect the named link's progress and problems from every live broker."""
         state = self.node.state
         request = LinkProgressRequest(self.node.config.node_id, state.index, name)
@@ -85,19 +85,19 @@ class Local(NamedTuple):
         async def ask(broker_id: int) -> LinkProgressResponse:
             try:
                 return await self.ask(broker_id, request, LinkProgressResponse)
-            except FAILURES:
+            except RETRIABLE_ERRORS:
                 return LinkProgressResponse(None, ())
 
         brokers = sorted(state.live_brokers, key=lambda each: each != self.quorum.controller)
         responses = await asyncio.gather(*map(ask, brokers))
-        return Survey(
+        return LinkProgressReport(
             {each.partition_id: each for response in responses for each in response.partitions},
             [response.problem for response in responses if response.problem],
             max((response.group_count for response in responses), default=-1),
         )
 
 
-async def finish_all(tasks: Iterable[Awaitable[object]]) -> None:
+async def await_all(tasks: Iterable[Awaitable[object]]) -> None:
     """Await all tasks, then raise the first error, so that one failure blocks no other task."""
     for outcome in await asyncio.gather(*tasks, return_exceptions=True):
         if isinstance(outcome, BaseException):

@@ -22,7 +22,7 @@ from streambus_broker.coordinators.entries import (
     Kind,
     group_key,
 )
-from streambus_broker.coordinators.group.offsets import USE_NOTED_MS
+from streambus_broker.coordinators.group.offsets import LAST_USE_INTERVAL_MS
 from streambus_protocol import LinkOffset, OffsetRange
 
 if TYPE_CHECKING:
@@ -78,12 +78,14 @@ def committed_offsets(group: Group, topic_ids: Mapping[int, bytes]) -> Iterator[
             )  # fmt: skip
 
 
-def within(offset: LinkOffset, end: int) -> LinkOffset:
+def clamp_offset(offset: LinkOffset, end: int) -> LinkOffset:
     """Clamp an offset committed in the source cluster to the end of the local copy."""
-    return offset._replace(offset=min(offset.offset, end), finished=_below(offset.finished, end))
+    return offset._replace(
+        offset=min(offset.offset, end), finished=_clamp_ranges(offset.finished, end)
+    )
 
 
-def follow(group: Group, offsets: Mapping[int, LinkOffset], now_ms: int) -> list[Entry]:
+def sync_offsets(group: Group, offsets: Mapping[int, LinkOffset], now_ms: int) -> list[Entry]:
     """Build the log entries that copy the source's offsets to a group without members.
 
     ``offsets`` is keyed by partition id.
@@ -106,12 +108,12 @@ def follow(group: Group, offsets: Mapping[int, LinkOffset], now_ms: int) -> list
             new.committed_ms, new.metadata,
         )  # fmt: skip
         entries.append(Entry(Key(Kind.CLAIM, group.name, partition_id), claim))
-    if not entries and now_ms - value.emptied_ms < USE_NOTED_MS:
+    if not entries and now_ms - value.emptied_ms < LAST_USE_INTERVAL_MS:
         return []
     return [Entry(group_key(group.name), value._replace(epoch=epoch, emptied_ms=now_ms)), *entries]
 
 
-def set_back(group: Group, common: Mapping[int, int]) -> list[Entry]:
+def clamp_offsets(group: Group, common: Mapping[int, int]) -> list[Entry]:
     """Build the log entries that rewind a group after a truncation, so it skips no new records.
 
     Args:
@@ -126,7 +128,7 @@ def set_back(group: Group, common: Mapping[int, int]) -> list[Entry]:
             # Records that are copied again get other leader epochs.
             new = old._replace(
                 offset=min(old.offset, end),
-                finished=_below(old.finished, end),
+                finished=_clamp_ranges(old.finished, end),
                 leader_epoch=-1,
                 committed_ms=min(old.committed_ms, 0),
             )
@@ -135,5 +137,5 @@ def set_back(group: Group, common: Mapping[int, int]) -> list[Entry]:
     return entries
 
 
-def _below(finished: Iterable[tuple[int, int]], end: int) -> tuple[OffsetRange, ...]:
+def _clamp_ranges(finished: Iterable[tuple[int, int]], end: int) -> tuple[OffsetRange, ...]:
     return tuple(OffsetRange(start, min(stop, end)) for start, stop in finished if start < end)

@@ -8,21 +8,21 @@ from xxhash import xxh3_128_digest
 
 from streambus_broker.config.topics import SINGLE_TOPIC_SETTINGS, parse_topic_settings
 from streambus_broker.controller.commands import ChangeCopy, CopyTopic
-from streambus_broker.controller.link_records import OWN_SETTINGS, STOPPED
+from streambus_broker.controller.link_records import LOCAL_SETTINGS, STOPPED
 from streambus_broker.errors import RefusedError
 from streambus_protocol import ErrorCode, NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
-    from streambus_broker.controller.link_records import CopyRecord, LinkRecord, TopicCheckpoint
+    from streambus_broker.controller.link_records import LinkRecord, MirrorRecord, TopicCheckpoint
     from streambus_broker.controller.records import TopicRecord
     from streambus_broker.controller.state import ClusterState
     from streambus_protocol import LogEnd, SourceTopic
 
 PATTERNS_MAX = 256
-_NOT_COPIED = OWN_SETTINGS | SINGLE_TOPIC_SETTINGS
-MISSING = (
+_NOT_COPIED = LOCAL_SETTINGS | SINGLE_TOPIC_SETTINGS
+MISSING_TOPIC_MESSAGE = (
     "the source does not list this topic: it was deleted, or the link may not read it any more;"
     " delete the copy if it is not needed"
 )
@@ -34,7 +34,7 @@ class Link(NamedTuple):
     name: str
     record: LinkRecord
 
-    def copies(self, state: ClusterState) -> Iterator[tuple[TopicRecord, CopyRecord]]:
+    def mirror_topics(self, state: ClusterState) -> Iterator[tuple[TopicRecord, MirrorRecord]]:
         """Return the local topics that this link copies and that are not yet promoted."""
         for topic in list(state.topics.values()):
             copy = topic.read_only_copy
@@ -46,9 +46,9 @@ class Link(NamedTuple):
         checkpoint = state.checkpoints.get(self.name)
         if checkpoint is None or topic.copy is None:
             return None
-        return checkpoint.covering(topic.name, topic.topic_id, topic.copy)
+        return checkpoint.rollback_target(topic.name, topic.topic_id, topic.copy)
 
-    def change(
+    def change_command(
         self,
         topic: TopicRecord,
         after: str,
@@ -67,7 +67,7 @@ class Link(NamedTuple):
     def stop(self, topic: TopicRecord, why: str) -> ChangeCopy:
         """Create the metadata command that stops copying a topic, and records the reason."""
         remedy = f"to copy it from the beginning: `streambus topic delete {topic.name}` here"
-        return self.change(topic, STOPPED, f"{why}; {remedy}")
+        return self.change_command(topic, STOPPED, f"{why}; {remedy}")
 
 
 class Plan(NamedTuple):
@@ -84,10 +84,10 @@ class Plan(NamedTuple):
 
 def matches(name: str, patterns: Iterable[str]) -> bool:
     """Whether any pattern matches the name; the only wildcard is ``*``, for any text."""
-    return any(_covers(each, name) for each in patterns)
+    return any(_glob_match(each, name) for each in patterns)
 
 
-def _covers(pattern: str, name: str) -> bool:
+def _glob_match(pattern: str, name: str) -> bool:
     """Match without a regular expression: compiling a caller's patterns would stall the broker."""
     if "*" not in pattern:
         return name == pattern
@@ -127,28 +127,32 @@ def plan(
     """
     planned = Plan([], {})
     for source in listed:
-        here = state.topics.get(source.name)
-        copy = None if here is None else here.read_only_copy
+        local_topic = state.topics.get(source.name)
+        copy = None if local_topic is None else local_topic.read_only_copy
         if source.origin_cluster_id == state.cluster.cluster_id:
             continue  # that topic is itself a mirror of one in this cluster
-        if here is None:
-            planned.commands.append(_copy(state, link, source, factor, partitions_max))
-        elif copy is not None and copy.link == link.name and (why := _why_obsolete(copy, source)):
+        if local_topic is None:
+            planned.commands.append(_copy_command(state, link, source, factor, partitions_max))
+        elif (
+            copy is not None
+            and copy.link == link.name
+            and (reason := _obsolete_reason(copy, source))
+        ):
             if copy.state != STOPPED:
-                planned.commands.append(link.stop(here, why))
-        elif conflict := _conflict(state, link, here, source):
+                planned.commands.append(link.stop(local_topic, reason))
+        elif conflict := _conflict(state, link, local_topic, source):
             planned.conflicts[source.name] = conflict
         elif (
             copy is None
             or copy.link != link.name
-            or len(source.leaders) > len(here.partitions)
-            or not _settings(source).items() <= here.overrides.items()
+            or len(source.leaders) > len(local_topic.partitions)
+            or not _settings(source).items() <= local_topic.overrides.items()
         ):
-            planned.commands.append(_copy(state, link, source, 0, partitions_max))
+            planned.commands.append(_copy_command(state, link, source, 0, partitions_max))
     return planned
 
 
-def _why_obsolete(copy: CopyRecord, source: SourceTopic) -> str:
+def _obsolete_reason(copy: MirrorRecord, source: SourceTopic) -> str:
     """Explain why a copy can no longer follow its source topic; empty if it still can."""
     if copy.source_id != source.topic_id:
         return "the source has deleted this topic, and created another with the same name"
@@ -157,44 +161,44 @@ def _why_obsolete(copy: CopyRecord, source: SourceTopic) -> str:
     return ""
 
 
-def _conflict(state: ClusterState, link: Link, here: TopicRecord, source: SourceTopic) -> str:
+def _conflict(
+    state: ClusterState, link: Link, local_topic: TopicRecord, source: SourceTopic
+) -> str:
     """Explain why a topic of this cluster cannot follow the source's topic; empty if it can."""
-    copy = here.read_only_copy
+    copy = local_topic.read_only_copy
     if copy is not None and copy.link != link.name and copy.link in state.links:
         return f"link {copy.link!r} copies a topic of this name already"
     if copy is not None and copy.source_id == source.topic_id:
         return ""
-    former = here.copy
+    former = local_topic.copy
     if former and former.source_id == source.topic_id and former.generation > source.generation:
         return "it was promoted here: run `streambus link reverse` on the other cluster"
-    if copy is not None or source.origin_id != here.topic_id or not source.forks:
+    if copy is not None or source.origin_id != local_topic.topic_id or not source.forks:
         return "another topic of this name exists here: leave it out, or save and delete it"
     if not link.record.reverses:
         return "the source holds its promoted copy: follow that with `streambus link reverse`"
-    if len(here.partitions) > len(source.leaders):
-        return (
-            f"it has {len(here.partitions)} partitions here: add partitions to the source to match"
-        )
+    if len(local_topic.partitions) > len(source.leaders):
+        return f"it has {len(local_topic.partitions)} partitions here: add partitions to the source to match"
     return ""
 
 
-def _copy(
+def _copy_command(
     state: ClusterState, link: Link, source: SourceTopic, factor: int, partitions_max: int
 ) -> CopyTopic:
-    here = state.topics.get(source.name)
+    local_topic = state.topics.get(source.name)
     unique = f"{state.cluster.cluster_id} {state.index} {source.name}".encode()
     return CopyTopic(
         link.name,
         link.record.revision,
         source.name,
-        xxh3_128_digest(unique) if here is None else here.topic_id,
+        xxh3_128_digest(unique) if local_topic is None else local_topic.topic_id,
         source.topic_id,
         source.generation + 1,
         len(source.leaders),
         factor,
         _settings(source),
         partitions_max,
-        source.forks if here is not None and here.read_only_copy is None else (),
+        source.forks if local_topic is not None and local_topic.read_only_copy is None else (),
     )
 
 

@@ -28,12 +28,12 @@ from streambus_broker.controller.link_records import (
     SEALED,
     STOPPED,
 )
-from streambus_broker.coordinators.topic import creation
+from streambus_broker.coordinators.topic import create_topic_command
 from streambus_broker.errors import RefusedError
-from streambus_broker.links.local import finish_all
-from streambus_broker.links.offsets import within
-from streambus_broker.links.planner import MISSING, plan
-from streambus_broker.links.source import FAILURES, TIMEOUT_S, address_text
+from streambus_broker.links.local import await_all
+from streambus_broker.links.offsets import clamp_offset
+from streambus_broker.links.planner import MISSING_TOPIC_MESSAGE, plan
+from streambus_broker.links.source import RETRIABLE_ERRORS, TIMEOUT_S, format_address
 from streambus_protocol import (
     COORDINATION_TOPIC,
     AlterTopicsRequest,
@@ -53,11 +53,11 @@ if TYPE_CHECKING:
     from streambus_broker.controller.link_records import LinkRecord
     from streambus_broker.controller.records import TopicRecord
     from streambus_broker.links.checkpoints import Checkpointer
-    from streambus_broker.links.local import Local, Survey
+    from streambus_broker.links.local import LinkProgressReport, LocalCluster
     from streambus_broker.links.offsets import OffsetBarrier
     from streambus_broker.links.planner import Link, Plan
     from streambus_broker.links.schemas import SchemaCopier
-    from streambus_broker.links.source import Listing
+    from streambus_broker.links.source import SourceMetadata
     from streambus_broker.partitions.node import Node
     from streambus_client import AsyncLinkClient
     from streambus_protocol import LinkOffset, LogEnd, SourceTopic
@@ -68,28 +68,29 @@ _OFFSETS_MAX = 1_000
 """The most offsets per request to a coordinator, to stay within the request limits."""
 
 
-def plan_for(node: Node, link: Link, listing: Listing) -> Plan:
+def plan_for(node: Node, link: Link, listing: SourceMetadata) -> Plan:
     """Plan the changes to a link's topic copies, using this broker's metadata and limits."""
     factor, limit = node.default_replication_factor(), node.config.partitions_max
     return plan(node.state, link, listing.topics.values(), factor, limit)
 
 
-def promotion_blocker(node: Node, link: Link, listing: Listing) -> str | None:
+def promotion_blocker(node: Node, link: Link, listing: SourceMetadata) -> str | None:
     """Name a topic that keeps a link from being promoted without loss, if any."""
     problems = plan_for(node, link, listing).conflicts
-    for topic, copy in link.copies(node.state):
+    for topic, copy in link.mirror_topics(node.state):
         if copy.problem or topic.name not in listing.topics:
-            problems[topic.name] = copy.problem or MISSING
+            problems[topic.name] = copy.problem or MISSING_TOPIC_MESSAGE
         elif listing.topics[topic.name].origin_cluster_id:
             problems[topic.name] = "the source's topic is a copy itself: promote its link first"
-        elif _is_filled(listing.topics[topic.name]):
+        elif _is_importing(listing.topics[topic.name]):
             problems[topic.name] = "a migration or a restore is still writing to the source's topic"
     return next(
-        (f"topic {name!r}: {why}" for name, why in problems.items()), moved_elsewhere(node, listing)
+        (f"topic {name!r}: {why}" for name, why in problems.items()),
+        find_moved_topic(node, listing),
     )
 
 
-def moved_elsewhere(node: Node, listing: Listing) -> str | None:
+def find_moved_topic(node: Node, listing: SourceMetadata) -> str | None:
     """Describe a source topic that is closed because it moved to a third cluster, if any."""
     for name, source in listing.topics.items():
         origin = source.settings["imported_from"]
@@ -99,7 +100,7 @@ def moved_elsewhere(node: Node, listing: Listing) -> str | None:
     return None
 
 
-def _is_filled(source: SourceTopic) -> bool:
+def _is_importing(source: SourceTopic) -> bool:
     """Whether a topic is being imported into, so that it grows although it rejects producers."""
     origin = source.settings["imported_from"]
     return source.settings["importing"] == "true" and origin != "" and MOVED_TO not in origin
@@ -108,7 +109,7 @@ def _is_filled(source: SourceTopic) -> bool:
 class Reconciliation:
     """One round in which the controller updates a link's topics and groups from the source.
 
-    Methods raise an error from `FAILURES` if the next round must retry.
+    Methods raise an error from `RETRIABLE_ERRORS` if the next round must retry.
 
     Args:
         local: This cluster, of which this broker is the controller.
@@ -121,7 +122,7 @@ class Reconciliation:
 
     def __init__(
         self,
-        local: Local,
+        local: LocalCluster,
         link: Link,
         schemas: SchemaCopier,
         barrier: OffsetBarrier,
@@ -136,7 +137,7 @@ class Reconciliation:
         self._groups: set[str] = set()
         self._unstable = False
 
-    async def follow(self, client: AsyncLinkClient, listing: Listing) -> int:
+    async def reconcile(self, client: AsyncLinkClient, listing: SourceMetadata) -> int:
         """Bring topics and groups in line with the source, and continue with a promotion.
 
         Returns:
@@ -145,14 +146,14 @@ class Reconciliation:
         node, link = self._node, self._link
         brokers = tuple(sorted(listing.addresses.values()))
         if brokers != link.record.brokers:
-            await self._set(link.record._replace(brokers=brokers))
+            await self._update_link(link.record._replace(brokers=brokers))
             return -1
         commands = plan_for(node, link, listing).commands
-        await finish_all(
+        await await_all(
             (
                 *map(node.propose, commands),
                 self._end_rewinding(),
-                self._follow_groups(client, listing, settled=not commands),
+                self._sync_groups(client, listing, settled=not commands),
             )
         )
         return len(self._groups)
@@ -161,9 +162,9 @@ class Reconciliation:
         """Finish a promotion: open each topic to producers once all its records are committed."""
         node, link = self._node, self._link
         await self._schemas.reserve_ids(link.record)
-        survey, opening, waiting = await self._local.survey(link.name), [], []
-        for topic, _ in link.copies(node.state):
-            found = [survey.partitions.get(each.partition_id) for each in topic.partitions]
+        status, opening, waiting = await self._local.survey(link.name), [], []
+        for topic, _ in link.mirror_topics(node.state):
+            found = [status.partitions.get(each.partition_id) for each in topic.partitions]
             ends = tuple(each.end for each in found if each and each.high_watermark >= each.end[0])
             pending = [each for each in found if each and not each.consistent]
             if len(ends) < len(found):
@@ -172,64 +173,68 @@ class Reconciliation:
                 why = next((f": {each.problem}" for each in pending if each.problem), "")
                 waiting.append(f"topic {topic.name!r} is being rolled back{why}")
             else:
-                opening.append(self._open(topic, ends))
-        await finish_all(opening)
+                opening.append(self._promote_topic(topic, ends))
+        await await_all(opening)
         if waiting:
-            raise _waits(waiting[0])
+            raise _promotion_blocked(waiting[0])
         if problem := self._schemas.problem:
             node.cluster_logger.error("link", problem, category="cluster", link=link.name)
-        await self._set(link.record._replace(state=PROMOTED))
+        await self._update_link(link.record._replace(state=PROMOTED))
 
-    async def _open(self, topic: TopicRecord, ends: tuple[LogEnd, ...]) -> None:
+    async def _promote_topic(self, topic: TopicRecord, ends: tuple[LogEnd, ...]) -> None:
         if topic.copy is not None and topic.copy.state == REWINDING and topic.copy.cuts:
             await self._notify_coordinators((), (topic.name,))
         checkpoint = self._node.state.checkpoints.get(self._link.name, NO_CHECKPOINT)
         offsets = [
-            within(each, ends[each.partition].offset)
+            clamp_offset(each, ends[each.partition].offset)
             for each in checkpoint.offsets
             if each.topic == topic.name and each.partition < len(ends)
         ]
         await self._notify_coordinators(offsets, ())
-        await self._node.propose(self._link.change(topic, PROMOTED, forks=ends))
+        await self._node.propose(self._link.change_command(topic, PROMOTED, forks=ends))
 
-    async def _set(self, record: LinkRecord) -> None:
+    async def _update_link(self, record: LinkRecord) -> None:
         await self._node.propose(SetLink(self._link.name, record.revision, record))
 
     async def _end_rewinding(self) -> None:
         """Rewind group offsets for topics that a reversal has truncated, then resume copying."""
         done = [
             topic
-            for topic, copy in self._link.copies(self._node.state)
+            for topic, copy in self._link.mirror_topics(self._node.state)
             if copy.state == REWINDING and len(copy.cuts) == len(topic.partitions)
         ]
         if done:
             await self._notify_coordinators((), tuple(each.name for each in done))
-            await finish_all(
-                self._node.propose(self._link.change(each, FOLLOWING)) for each in done
+            await await_all(
+                self._node.propose(self._link.change_command(each, FOLLOWING)) for each in done
             )
 
     # --- a promotion without loss --------------------------------------------------------------
 
-    async def _is_drained(self, client: AsyncLinkClient, listing: Listing, survey: Survey) -> bool:
+    async def _is_drained(
+        self, client: AsyncLinkClient, listing: SourceMetadata, survey: LinkProgressReport
+    ) -> bool:
         """Close the source to producers once the lag is small; return whether all is copied."""
         node, link = self._node, self._link
         if problem := promotion_blocker(node, link, listing):
-            raise _waits(problem)
+            raise _promotion_blocked(problem)
         sources, copied = [], {}
-        for topic, copy in link.copies(node.state):
+        for topic, copy in link.mirror_topics(node.state):
             sources.append(listing.topics[topic.name])
             for number, record in enumerate(topic.partitions):
                 found = survey.partitions.get(record.partition_id)
                 if copy.state != FOLLOWING or found is None or found.problem:
-                    raise _waits(f"{topic.name}[{number}] is not being copied")
+                    raise _promotion_blocked(f"{topic.name}[{number}] is not being copied")
                 if not found.measured or found.lag_ms > CLOSE_LAG_MS_MAX:
-                    raise _waits(f"{topic.name}[{number}] has not caught up yet")
+                    raise _promotion_blocked(f"{topic.name}[{number}] has not caught up yet")
                 copied[topic.name, number] = found.high_watermark
         if writable := [each for each in sources if each.settings["importing"] != "true"]:
             await self._copy_schemas(client)
-            await self._close(client, writable)
+            await self._fence_source_topics(client, writable)
             return False  # the next poll detects any partitions that were added meanwhile
-        ends = await listing.ends(client, ((listing.topics[name], n) for name, n in copied))
+        ends = await listing.fetch_end_offsets(
+            client, ((listing.topics[name], n) for name, n in copied)
+        )
         if not all(end.closed and end.high_watermark == copied[key] for key, end in ends.items()):
             return False
         await self._copy_schemas(client)
@@ -238,21 +243,25 @@ class Reconciliation:
     async def _copy_schemas(self, client: AsyncLinkClient) -> None:
         await self._schemas.copy(client, self._link.record)
         if self._schemas.problem:
-            raise _waits(self._schemas.problem)
+            raise _promotion_blocked(self._schemas.problem)
 
-    async def _close(self, client: AsyncLinkClient, topics: Sequence[SourceTopic]) -> None:
+    async def _fence_source_topics(
+        self, client: AsyncLinkClient, topics: Sequence[SourceTopic]
+    ) -> None:
         """Make the source refuse producers, and tell them where the topics have moved."""
-        here = f"{address_text(*self._node.advertised)} (id {self._node.state.cluster.cluster_id})"
+        here = (
+            f"{format_address(*self._node.advertised)} (id {self._node.state.cluster.cluster_id})"
+        )
         settings: dict[str, str | None] = {"importing": "true", "imported_from": MOVED_TO + here}
         changes = tuple(TopicAlteration(each.name, -1, settings) for each in topics)
         request = AlterTopicsRequest(changes, int(TIMEOUT_S * 1000), validate_only=False)
         try:
             response = await client.ask(request, AlterTopicsResponse, TIMEOUT_S)
             problem = next((each.detail for each in response.topics if each.error), None)
-        except FAILURES as error:
+        except RETRIABLE_ERRORS as error:
             problem = str(error)
         if problem is not None:
-            raise _waits(
+            raise _promotion_blocked(
                 f"the link cannot close the source's topics ({problem}); to do it by hand, run"
                 f" `streambus topic alter {topics[0].name} -c importing=true --unset"
                 " imported_from` there"
@@ -260,28 +269,35 @@ class Reconciliation:
 
     # --- groups --------------------------------------------------------------------------------
 
-    async def _follow_groups(
-        self, client: AsyncLinkClient, listing: Listing, *, settled: bool
+    async def _sync_groups(
+        self, client: AsyncLinkClient, listing: SourceMetadata, *, settled: bool
     ) -> None:
         """Copy the groups' offsets from the source.
 
         If a promotion had already copied all records, also seal the link, which stops the copying.
         """
-        record, survey = self._link.record, await self._local.survey(self._link.name)
+        record, status = self._link.record, await self._local.survey(self._link.name)
         try:
             drains = settled and record.state == DRAINING
-            drained = drains and await self._is_drained(client, listing, survey)
-        except FAILURES:
-            await self._advance(client, listing, survey, drained=False)
+            drained = drains and await self._is_drained(client, listing, status)
+        except RETRIABLE_ERRORS:
+            await self._advance(client, listing, status, drained=False)
             raise
-        await self._advance(client, listing, survey, drained=drained)
+        await self._advance(client, listing, status, drained=drained)
         if drained and self._unstable:
-            raise _waits("transactions of the source still hold offsets; stop its consumers")
+            raise _promotion_blocked(
+                "transactions of the source still hold offsets; stop its consumers"
+            )
         if drained:
-            await self._set(record._replace(state=SEALED))
+            await self._update_link(record._replace(state=SEALED))
 
     async def _advance(
-        self, client: AsyncLinkClient, listing: Listing, survey: Survey, *, drained: bool
+        self,
+        client: AsyncLinkClient,
+        listing: SourceMetadata,
+        survey: LinkProgressReport,
+        *,
+        drained: bool,
     ) -> None:
         """Advance the checkpoint of an atomic link, and then the groups' offsets."""
         checkpointer = self._checkpointer
@@ -292,19 +308,24 @@ class Reconciliation:
                 active = {topic.topic_id for topic, _ in self._copied_partitions(listing)}
                 await checkpointer.store_if_copied(client, listing, survey, active)
                 await checkpointer.request_if_due(client, survey)
-        except FAILURES:
+        except RETRIABLE_ERRORS:
             await self._copy_offsets(client, listing, survey)
             raise
         await self._copy_offsets(client, listing, survey, drained=drained)
 
     async def _copy_offsets(
-        self, client: AsyncLinkClient, listing: Listing, survey: Survey, *, drained: bool = False
+        self,
+        client: AsyncLinkClient,
+        listing: SourceMetadata,
+        survey: LinkProgressReport,
+        *,
+        drained: bool = False,
     ) -> None:
         record = self._link.record
         waiting: list[LinkOffset] = []
         ends = {
             (copy.source_id, number): survey.partitions[each.partition_id].high_watermark
-            for topic, copy in self._link.copies(self._node.state)
+            for topic, copy in self._link.mirror_topics(self._node.state)
             for number, each in enumerate(topic.partitions)
             if copy.state == FOLLOWING and each.partition_id in survey.partitions
         }
@@ -321,7 +342,7 @@ class Reconciliation:
 
         async def store(committed: Iterable[LinkOffset]) -> None:
             offsets = [
-                within(each, ends[each.topic_id, each.partition])
+                clamp_offset(each, ends[each.topic_id, each.partition])
                 for each in committed
                 if (each.topic_id, each.partition) in ends
             ]
@@ -333,19 +354,21 @@ class Reconciliation:
         copied = {(each.topic_id, n): ends.get((each.topic_id, n), 0) for each, n in outputs}
         checkpointer = self._checkpointer
         await store(checkpointer.stored.offsets if checkpointer else self._barrier.release(copied))
-        await finish_all(copy_from(*each) for each in _by_leader(listing.coordinators).items())
+        await await_all(copy_from(*each) for each in _by_leader(listing.coordinators).items())
         if waiting and self._barrier.is_empty and not checkpointer:
-            found = await listing.ends(client, outputs)
+            found = await listing.fetch_end_offsets(client, outputs)
             source_ends = {
                 (each.topic_id, n): found[each.name, n].high_watermark for each, n in outputs
             }
             self._barrier.hold(waiting, source_ends)
             await store(self._barrier.release(copied))
 
-    def _copied_partitions(self, listing: Listing) -> list[tuple[SourceTopic, int]]:
+    def _copied_partitions(self, listing: SourceMetadata) -> list[tuple[SourceTopic, int]]:
         """The source's partitions that this link copies, or is about to."""
         state = self._node.state
-        active = {topic.name for topic, copy in self._link.copies(state) if copy.state != STOPPED}
+        active = {
+            topic.name for topic, copy in self._link.mirror_topics(state) if copy.state != STOPPED
+        }
         return [
             (source, number)
             for name, source in listing.topics.items()
@@ -360,7 +383,7 @@ class Reconciliation:
         if COORDINATION_TOPIC not in state.topics:
             if not offsets:
                 return
-            await node.propose(creation(node))
+            await node.propose(create_topic_command(node))
         leaders = [each.leader for each in state.topics[COORDINATION_TOPIC].partitions]
 
         async def report(leader: int, numbers: tuple[int, ...]) -> None:
@@ -372,7 +395,7 @@ class Reconciliation:
                 part = request._replace(offsets=own[start : start + _OFFSETS_MAX])
                 await self._local.ask(leader, part, LinkResponse)
 
-        await finish_all(report(*each) for each in _by_leader(leaders).items())
+        await await_all(report(*each) for each in _by_leader(leaders).items())
 
 
 def _by_leader(leaders: Sequence[int]) -> dict[int, tuple[int, ...]]:
@@ -383,5 +406,5 @@ def _by_leader(leaders: Sequence[int]) -> dict[int, tuple[int, ...]]:
     }
 
 
-def _waits(why: str) -> RefusedError:
+def _promotion_blocked(why: str) -> RefusedError:
     return RefusedError(ErrorCode.OFFSET_NOT_AVAILABLE, f"the promotion waits: {why}")

@@ -16,39 +16,41 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.controller.commands import DropRecords
 from streambus_broker.errors import RefusedError
-from streambus_broker.links.header_scan import Ranges, in_ranges, scan_headers
+from streambus_broker.links.header_scan import RangeCollector, in_ranges, scan_headers
 from streambus_broker.links.source import TIMEOUT_S
 from streambus_broker.log.transactions import CONTROL
 from streambus_broker.partitions.import_path import append_imported
-from streambus_broker.partitions.node import committed
-from streambus_broker.partitions.truncated_records import CutRecords
+from streambus_broker.partitions.node import wait_for_commit
+from streambus_broker.partitions.truncated_records import TruncatedRecords
 from streambus_protocol import ErrorCode
 
 if TYPE_CHECKING:
     from streambus_broker.controller.link_records import TopicCheckpoint
-    from streambus_broker.links.fetcher import LedCopy
+    from streambus_broker.links.fetcher import MirrorPartition
     from streambus_broker.links.planner import Link
     from streambus_broker.partitions.node import Node
     from streambus_broker.partitions.replica_log import ReplicaLog
     from streambus_protocol import OffsetRange
 
 
-async def roll_back(node: Node, link: Link, copy: LedCopy, checkpoint: TopicCheckpoint) -> None:
+async def roll_back(
+    node: Node, link: Link, copy: MirrorPartition, checkpoint: TopicCheckpoint
+) -> None:
     """Drop a copied partition's records that the link's checkpoint does not cover, if any.
 
     Raises:
         RefusedError, UncertainError: The caller must retry.
         StorageError, ProtocolError, OSError: The log cannot be read, or the file written.
     """
-    copy.check_led()
+    copy.check_leader()
     replica, log, end = copy.replica, copy.replica.stored.log, copy.end()
     topic_id, first_epoch = node.state.topics[log.topic].topic_id, log.leader_epoch + 1
     # A follower with a longer log could be elected later, and bring unchecked records back.
     is_final = replica.leading is not None and replica.leading.all_have_truncated()
     if not is_final or copy.high_watermark < end.offset:
         raise RefusedError(ErrorCode.OFFSET_NOT_AVAILABLE, "waiting for the in-sync replicas")
-    ranges, kept_to = await _select(replica.stored, checkpoint)
-    copy.check_led()
+    ranges, kept_to = await _ranges_to_drop(replica.stored, checkpoint)
+    copy.check_leader()
     if not ranges:
         copy.is_consistent = True
         return
@@ -56,9 +58,9 @@ async def roll_back(node: Node, link: Link, copy: LedCopy, checkpoint: TopicChec
     if stop == end.offset:  # a log ends with its last batch, so an empty one must follow the gap
         padded = end._replace(offset=stop + 1)
         await append_imported(node, replica, (), padded, node.loop.time() + TIMEOUT_S)
-        if problem := await committed(node, replica, padded.offset):
+        if problem := await wait_for_commit(node, replica, padded.offset):
             raise RefusedError(ErrorCode.NOT_LEADER, problem)
-    records = CutRecords(node, log, copy.check_led)
+    records = TruncatedRecords(node, log, copy.check_leader)
     count, file = await records.save(start, stop, "dropped", partial(in_ranges, ranges))
     fork, kept_end = copy.end_before(start), copy.end_before(max(start, kept_to))
     await node.propose(
@@ -69,15 +71,17 @@ async def roll_back(node: Node, link: Link, copy: LedCopy, checkpoint: TopicChec
     )  # fmt: skip
 
 
-async def _select(
+async def _ranges_to_drop(
     stored: ReplicaLog, checkpoint: TopicCheckpoint
 ) -> tuple[tuple[OffsetRange, ...], int]:
     """Return the offset ranges to drop, and the end offset of the last scanned batch to keep."""
-    log, dropped = stored.log, Ranges()
+    log, dropped = stored.log, RangeCollector()
     end, undecided = checkpoint.of(log.partition)
     marks = {each.offset for each in log.compaction.marks}
     is_tail, kept_to = False, 0
-    async for header in scan_headers(stored, checkpoint.stable(log.partition), log.next_offset):
+    async for header in scan_headers(
+        stored, checkpoint.stable_offset(log.partition), log.next_offset
+    ):
         if header.base_offset in marks:  # a rebuilt replica must compact like the others
             dropped.add(header, selected=False)
         elif not header.flags & CONTROL:

@@ -19,16 +19,16 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Mapping, Sequence
 
     from streambus_broker.controller.schemas import Schemas, VersionRecord
-    from streambus_broker.schemas.contents import Sent
+    from streambus_broker.schemas.contents import SubmittedSchema
 
-    Versions = Mapping[tuple[str, int], Sent]
+    Versions = Mapping[tuple[str, int], SubmittedSchema]
     """Schemas of the source, by subject and version."""
 
 RANGE_IDS = 1_000_000
 """The size of a schema id range; linked clusters allocate their ids from different ranges."""
 
 
-def next_own_id(schemas: Schemas, source_ids: Collection[int], *, is_greater: bool) -> int:
+def next_local_id(schemas: Schemas, source_ids: Collection[int], *, is_greater: bool) -> int:
     """The next id for this cluster's own schemas.
 
     Args:
@@ -47,7 +47,7 @@ def next_own_id(schemas: Schemas, source_ids: Collection[int], *, is_greater: bo
     return first if first + RANGE_IDS <= ID_MAX else next_id
 
 
-def to_copy(versions: Versions, topics: Sequence[str]) -> list[tuple[str, int]]:
+def select_versions(versions: Versions, topics: Sequence[str]) -> list[tuple[str, int]]:
     """Choose the schema versions to copy; referenced versions precede those that use them.
 
     A subject is copied if it belongs to one of the link's topics, or is not named after any topic.
@@ -57,19 +57,21 @@ def to_copy(versions: Versions, topics: Sequence[str]) -> list[tuple[str, int]]:
         for key in sorted(versions, reverse=True)
         if (topic := topic_of(key[0])) is None or matches(topic, topics)
     ]
-    entered, ordered = set(), []
+    visited, ordered = set(), []
     while waiting:
         key, is_ready = waiting.pop()
         if is_ready:
             ordered.append(key)
-        elif key in versions and key not in entered:
-            entered.add(key)
+        elif key in versions and key not in visited:
+            visited.add(key)
             waiting.append((key, True))
             waiting += [((each.subject, each.version), False) for each in versions[key].references]
     return ordered
 
 
-def counterpart(schemas: Schemas, subject: str, sent: Sent) -> VersionRecord | None:
+def find_local_version(
+    schemas: Schemas, subject: str, sent: SubmittedSchema
+) -> VersionRecord | None:
     """Return the local schema version that corresponds to a source version; None if missing."""
     known = schemas.subjects.get(subject)
     by_number = {each.number: each for each in known.versions} if known else {}
@@ -79,15 +81,17 @@ def counterpart(schemas: Schemas, subject: str, sent: Sent) -> VersionRecord | N
     return next((each for each in by_number.values() if each.schema_id == sent.schema_id), None)
 
 
-def localized(schemas: Schemas, subject: str, sent: Sent, versions: Versions) -> Sent | None:
+def to_local_schema(
+    schemas: Schemas, subject: str, sent: SubmittedSchema, versions: Versions
+) -> SubmittedSchema | None:
     """Translate a source schema to local version numbers; None if a reference is missing."""
     references = []
     for each in sent.references:
         target = versions.get((each.subject, each.version))
-        here = None if target is None else counterpart(schemas, each.subject, target)
-        if here is None:
+        local = None if target is None else find_local_version(schemas, each.subject, target)
+        if local is None:
             return None
-        references.append(each._replace(version=here.number))
+        references.append(each._replace(version=local.number))
     known = schemas.subjects.get(subject)
     is_taken = known is not None and any(each.number == sent.version for each in known.versions)
     return sent._replace(references=tuple(references), version=0 if is_taken else sent.version)

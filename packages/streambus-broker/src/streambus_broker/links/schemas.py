@@ -14,10 +14,15 @@ from urllib.parse import quote
 
 from streambus_broker.controller.commands import ChangeSchemas
 from streambus_broker.errors import RefusedError, SchemaError
-from streambus_broker.links.schema_plan import counterpart, localized, next_own_id, to_copy
+from streambus_broker.links.schema_plan import (
+    find_local_version,
+    next_local_id,
+    select_versions,
+    to_local_schema,
+)
 from streambus_broker.links.source import TIMEOUT_S
 from streambus_broker.schemas import changes
-from streambus_broker.schemas.contents import read_sent
+from streambus_broker.schemas.contents import parse_schema_request
 from streambus_protocol import ErrorCode, SchemasRequest, SchemasResponse
 
 if TYPE_CHECKING:
@@ -25,11 +30,11 @@ if TYPE_CHECKING:
 
     from streambus_broker.controller.link_records import LinkRecord
     from streambus_broker.links.schema_plan import Versions
-    from streambus_broker.schemas.contents import Sent
+    from streambus_broker.schemas.contents import SubmittedSchema
     from streambus_broker.schemas.registry import Registry
     from streambus_client import AsyncLinkClient
 
-PROBLEM = "schemas: "
+PROBLEM_PREFIX = "schemas: "
 """The prefix of every schema problem message."""
 _PAGE = 250
 _PAUSE_S_MIN, _PAUSE_S_MAX = 1.0, 60.0
@@ -41,7 +46,7 @@ _OK, _NOT_FOUND = 200, 404
 class SchemaCopier:
     """Copies the schemas of one link; used on the controller.
 
-    Methods raise one of `source.FAILURES` if a later call must retry.
+    Methods raise one of `source.RETRIABLE_ERRORS` if a later call must retry.
 
     Args:
         registry: This cluster's registry.
@@ -54,7 +59,7 @@ class SchemaCopier:
         self.problem: str | None = None
         self._registry = registry
         self._node = registry.node
-        self._copying = asyncio.Lock()
+        self._lock = asyncio.Lock()
         self._read_bytes = 0
 
     @property
@@ -67,18 +72,18 @@ class SchemaCopier:
         is_greater = self._node.state.cluster.cluster_id > link.cluster_id
         while True:
             schemas = self._registry.schemas
-            next_id = next_own_id(schemas, source_ids, is_greater=is_greater)
+            next_id = next_local_id(schemas, source_ids, is_greater=is_greater)
             if next_id == schemas.next_id:
                 return
             await self._node.propose(ChangeSchemas(schemas.revision, next_id=next_id))
 
     async def copy(self, client: AsyncLinkClient, link: LinkRecord) -> None:
         """Copy the source's current schemas, and set `problem`."""
-        async with self._copying:
+        async with self._lock:
             self._read_bytes = 0
             versions = await self._list(client, deleted=True)
             await self.reserve_ids(link, {each.schema_id for each in versions.values()})
-            chosen, problems = to_copy(versions, link.topics), []
+            chosen, problems = select_versions(versions, link.topics), []
             for subject, number in chosen:
                 try:
                     await self._add(client, subject, versions[subject, number], versions)
@@ -87,12 +92,12 @@ class SchemaCopier:
             alive = await self._list(client, deleted=False) if chosen else {}
             for subject, number in chosen:
                 if (subject, number) not in alive:
-                    await self._hide(client, subject, versions[subject, number])
+                    await self._soft_delete(client, subject, versions[subject, number])
             more = f" (and {len(problems) - 1} more)" if len(problems) > 1 else ""
-            self.problem = f"{PROBLEM}cannot copy {problems[0]}{more}" if problems else None
+            self.problem = f"{PROBLEM_PREFIX}cannot copy {problems[0]}{more}" if problems else None
 
     async def _add(
-        self, client: AsyncLinkClient, subject: str, sent: Sent, versions: Versions
+        self, client: AsyncLinkClient, subject: str, sent: SubmittedSchema, versions: Versions
     ) -> None:
         """Add a source schema version to the local registry, unless it already exists.
 
@@ -103,15 +108,15 @@ class SchemaCopier:
         while True:
             schemas = self._registry.schemas
             revision, record = schemas.revision, schemas.records.get(sent.schema_id)
-            is_there = counterpart(schemas, subject, sent) is not None
-            own = localized(schemas, subject, sent, versions)
+            exists = find_local_version(schemas, subject, sent) is not None
+            own = to_local_schema(schemas, subject, sent, versions)
             if own is None:
                 detail = (
                     "a referenced schema was not copied; check that the link's user may read it"
                 )
                 raise SchemaError(changes.NOT_PERMITTED, detail)
             content = (own.kind, own.text, own.references)
-            if is_there and record and (record.kind, record.text, record.references) == content:
+            if exists and record and (record.kind, record.text, record.references) == content:
                 return
             digest = (await self._registry.read(own)).digest
             if record is not None and record.digest != digest:
@@ -120,7 +125,7 @@ class SchemaCopier:
                     " records would be decoded wrongly here"
                 )
                 raise SchemaError(changes.NOT_PERMITTED, detail)
-            if is_there:
+            if exists:
                 return
             rules = await self._get(client, f"/config/{quote(subject, safe='')}") or {}
             change, _ = changes.register(self._registry.schemas, subject, own, digest, own.text)
@@ -131,30 +136,34 @@ class SchemaCopier:
             if await self._node.propose(change):
                 return
 
-    async def _hide(self, client: AsyncLinkClient, subject: str, sent: Sent) -> None:
+    async def _soft_delete(
+        self, client: AsyncLinkClient, subject: str, sent: SubmittedSchema
+    ) -> None:
         """Soft-delete a schema version after confirming that the source has deleted it.
 
         The confirmation is needed because a paginated listing can miss an entry.
         """
-        here = counterpart(self._registry.schemas, subject, sent)
-        if here is None or here.deleted:
+        local = find_local_version(self._registry.schemas, subject, sent)
+        if local is None or local.deleted:
             return
         path = f"/subjects/{quote(subject, safe='')}/versions?deletedOnly=true"
         if sent.version in (await self._get(client, path) or ()):
             schemas = self._registry.schemas
             if (known := schemas.subjects.get(subject)) is not None:
-                hidden = here._replace(deleted=True)
-                versions = tuple(hidden if each == here else each for each in known.versions)
+                hidden = local._replace(deleted=True)
+                versions = tuple(hidden if each == local else each for each in known.versions)
                 after = known._replace(versions=versions)
                 await self._node.propose(ChangeSchemas(schemas.revision, (), {subject: after}))
 
     async def _list(self, client: AsyncLinkClient, *, deleted: bool) -> Versions:
-        found: dict[tuple[str, int], Sent] = {}
+        found: dict[tuple[str, int], SubmittedSchema] = {}
         offset = 0
         while True:
             path = f"/schemas?deleted={json.dumps(deleted)}&offset={offset}&limit={_PAGE}"
             page = await self._get(client, path) or ()
-            found |= {(each["subject"], each["version"]): read_sent(each) for each in page}
+            found |= {
+                (each["subject"], each["version"]): parse_schema_request(each) for each in page
+            }
             if len(page) < _PAGE:
                 return found
             offset += _PAGE

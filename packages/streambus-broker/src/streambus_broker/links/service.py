@@ -9,8 +9,8 @@ from streambus_broker.coordinators.shard import Group
 from streambus_broker.errors import RefusedError
 from streambus_broker.links.admin import alter_link, describe_link
 from streambus_broker.links.link import RunningLink
-from streambus_broker.links.local import Local
-from streambus_broker.links.offsets import follow, set_back
+from streambus_broker.links.local import LocalCluster
+from streambus_broker.links.offsets import clamp_offsets, sync_offsets
 from streambus_broker.links.planner import Link
 from streambus_broker.links.source_handlers import SourceHandlers
 from streambus_protocol import (
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 
     from streambus_broker.controller.records import TopicRecord
     from streambus_broker.coordinators.coordinator import Coordinator
-    from streambus_broker.coordinators.service import Coordinators
+    from streambus_broker.coordinators.service import CoordinatorService
     from streambus_broker.jobs import Jobs
     from streambus_broker.network.calls import Call
     from streambus_broker.partitions.node import Node
@@ -62,7 +62,7 @@ class LinkService:
         self,
         node: Node,
         quorum: MetadataQuorum,
-        coordinators: Coordinators,
+        coordinators: CoordinatorService,
         registry: Registry,
         jobs: Jobs,
     ) -> None:
@@ -70,17 +70,17 @@ class LinkService:
         self._node = node
         self._coordinators = coordinators
         self._jobs = jobs
-        self._local = Local(node, quorum, registry, self._serve_broker)
-        self._serving = SourceHandlers(self._local, coordinators)
+        self._local = LocalCluster(node, quorum, registry, self._serve_broker)
+        self._source_handlers = SourceHandlers(self._local, coordinators)
 
-    def arrange(self) -> None:
+    def reconcile_links(self) -> None:
         """Start and stop links to match the metadata, once the metadata log has been replayed."""
         links = self._node.state.links
-        for name in links if self._node.knows_latest else ():
+        for name in links if self._node.is_caught_up else ():
             if name not in self.running:
                 self.running[name] = RunningLink(self._local, name, self._jobs.begin)
         for name, running in list(self.running.items()):
-            running.arrange()
+            running.reconcile_tasks()
             if name not in links:
                 del self.running[name]
 
@@ -88,13 +88,13 @@ class LinkService:
         """Dispatch a link request to its handler."""
         match request:
             case LinkFetchRequest():
-                return await self._serving.fetch(call, request)
+                return await self._source_handlers.fetch(call, request)
             case LinkTopicsRequest():
-                return await self._serving.topics(call, request)
+                return await self._source_handlers.topics(call, request)
             case LinkGroupsRequest():
-                return await self._serving.groups(call, request)
+                return await self._source_handlers.groups(call, request)
             case LinkCheckpointRequest():
-                return await self._serving.checkpoint(call, request)
+                return await self._source_handlers.checkpoint(call, request)
             case DescribeLinksRequest():
                 return await self._describe()
             case AlterLinkRequest():
@@ -113,11 +113,11 @@ class LinkService:
     async def _describe(self) -> DescribeLinksResponse:
         state, found = self._node.state, []
         for name in sorted(state.links):
-            survey = await self._local.survey(name)
+            status = await self._local.survey(name)
             if name in state.links:
                 conflicts = self.running[name].conflicts if name in self.running else {}
-                link, now_ms = Link(name, state.links[name]), self._node.own_time_ms()
-                found.append(describe_link(state, link, survey, conflicts, now_ms))
+                link, now_ms = Link(name, state.links[name]), self._node.local_time_ms()
+                found.append(describe_link(state, link, status, conflicts, now_ms))
         return DescribeLinksResponse(tuple(found))
 
     # --- between brokers -----------------------------------------------------------------------
@@ -128,26 +128,26 @@ class LinkService:
         if self._node.state.index < request.metadata_index:
             await self._local.catch_up()
         if isinstance(request, LinkPauseRequest):
-            return await self._serving.checkpoints.step(request)
+            return await self._source_handlers.checkpoints.step(request)
         if isinstance(request, LinkProgressRequest):
             return self._progress(request.link)
         for number in request.coordinators:
             own = [each for each in request.offsets if coordination_partition(each.group) == number]
             if own or request.rewound:
-                coordinator = await self._coordinators.loaded(number)
-                self._set_back(coordinator, request.rewound)
-                self._follow(coordinator, own)
+                coordinator = await self._coordinators.wait_loaded(number)
+                self._clamp_offsets(coordinator, request.rewound)
+                self._sync_offsets(coordinator, own)
                 await coordinator.committed()
         return LinkResponse(0, None)
 
     def _progress(self, name: str) -> LinkProgressResponse:
         node = self._node
-        self.arrange()  # cancels a sealed link's tasks, so its end offsets are final
+        self.reconcile_links()  # cancels a sealed link's tasks, so its end offsets are final
         running = self.running.get(name)
-        if running is None or node.closing or node.lapsed():
+        if running is None or node.closing or node.is_lease_expired():
             return LinkProgressResponse(None, ())
         try:
-            found = tuple(each.progress(node.steady_s()) for each in running.led.values())
+            found = tuple(each.progress(node.steady_s()) for each in running.mirrors.values())
         except StorageError as error:
             raise RefusedError(*node.storage.failed("link", error)) from error
         problem = running.problem or running.schema_problem
@@ -158,7 +158,7 @@ class LinkService:
         topic = self._node.state.topics.get(name)
         return topic if topic and topic.copy and topic.copy.state == state else None
 
-    def _follow(self, coordinator: Coordinator, offsets: Sequence[LinkOffset]) -> None:
+    def _sync_offsets(self, coordinator: Coordinator, offsets: Sequence[LinkOffset]) -> None:
         by_group: dict[str, dict[int, LinkOffset]] = {}
         for each in offsets:
             topic = self._topic(each.topic, FOLLOWING)
@@ -168,11 +168,11 @@ class LinkService:
         for name, own in by_group.items():
             group = coordinator.shard.groups.get(name) or Group(name)
             if not _has_members(coordinator, group):
-                coordinator.store(follow(group, own, self._node.own_time_ms()))
+                coordinator.store(sync_offsets(group, own, self._node.local_time_ms()))
 
-    def _set_back(self, coordinator: Coordinator, names: Sequence[str]) -> None:
-        sealed = {name for name, link in self._node.state.links.items() if not link.copies}
-        common, shortened = dict[int, int](), dict[int, int]()
+    def _clamp_offsets(self, coordinator: Coordinator, names: Sequence[str]) -> None:
+        sealed = {name for name, link in self._node.state.links.items() if not link.is_mirroring}
+        common, truncated = dict[int, int](), dict[int, int]()
         for name in names:
             if (topic := self._topic(name, REWINDING)) and topic.copy:
                 for number, cut in topic.copy.cuts.items():
@@ -180,10 +180,10 @@ class LinkService:
                     # After a promotion, truncated common records are not copied again.
                     common[key] = cut.offset if topic.copy.link in sealed else cut.common_offset
                     if cut.shortens:
-                        shortened[key] = common[key]
+                        truncated[key] = common[key]
         for group in list(coordinator.shard.groups.values()):
             has_members = _has_members(coordinator, group)
-            if has_members and shortened.keys() & group.claims:
+            if has_members and truncated.keys() & group.claims:
                 detail = (
                     "a reversal has truncated records: stop the consumers of group"
                     f" {group.name!r} here"
@@ -191,7 +191,7 @@ class LinkService:
                 raise RefusedError(ErrorCode.GROUP_NOT_EMPTY, detail)
             # A transactional group may have lost output, even if its input is intact.
             resets_all = group.value and group.value.transactional and not has_members
-            coordinator.store(set_back(group, common if resets_all else shortened))
+            coordinator.store(clamp_offsets(group, common if resets_all else truncated))
 
 
 def _has_members(coordinator: Coordinator, group: Group) -> bool:

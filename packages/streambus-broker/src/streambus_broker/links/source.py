@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from streambus_protocol import LinkData, LinkTopicsResponse, SourceTopic
 
 TIMEOUT_S = 5.0
-FAILURES = (ClientError, PeerError, RefusedError, UncertainError)
+RETRIABLE_ERRORS = (ClientError, PeerError, RefusedError, UncertainError)
 """Errors of either cluster that the link reports and retries."""
 
 
@@ -52,7 +52,7 @@ def _profile_folder(node: Node, link: LinkRecord) -> str:
     return os.path.join(profiles, link.profile)
 
 
-def profile_stamp(node: Node, link: LinkRecord) -> dict[str, int]:
+def profile_file_times(node: Node, link: LinkRecord) -> dict[str, int]:
     """Return the modification times of a link's credential files; empty if none can be read."""
     if link.profile:
         with contextlib.suppress(OSError), os.scandir(_profile_folder(node, link)) as files:
@@ -60,12 +60,12 @@ def profile_stamp(node: Node, link: LinkRecord) -> dict[str, int]:
     return {}
 
 
-def address_text(host: str, port: int) -> str:
+def format_address(host: str, port: int) -> str:
     """Format an address as ``host:port``, with brackets for IPv6."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
-class Listing:
+class SourceMetadata:
     """The source's response to LINK_TOPICS, arranged for look-ups.
 
     Attributes:
@@ -78,7 +78,7 @@ class Listing:
     def __init__(self, response: LinkTopicsResponse) -> None:
         self.topics = {each.name: each for each in response.topics}
         self.addresses = {
-            one.broker_id: address_text(one.host, one.port) for one in response.brokers
+            one.broker_id: format_address(one.host, one.port) for one in response.brokers
         }
         self.coordinators = response.coordinators
 
@@ -92,7 +92,7 @@ class Listing:
             raise RefusedError(ErrorCode.LEADER_NOT_AVAILABLE, "the source has offline partitions")
         return self.addresses[leader]
 
-    async def ends(
+    async def fetch_end_offsets(
         self, client: AsyncLinkClient, partitions: Iterable[tuple[SourceTopic, int]]
     ) -> dict[tuple[str, int], LinkData]:
         """Fetch the partitions' current start and end offsets from the source's leaders.
@@ -103,10 +103,12 @@ class Listing:
         positions = (LinkPosition(one.name, one.topic_id, n, 0, -1) for one, n in partitions)
         return await self._probe(client, positions)
 
-    async def has_lost(self, client: AsyncLinkClient, positions: Iterable[LinkPosition]) -> bool:
+    async def has_diverged(
+        self, client: AsyncLinkClient, positions: Iterable[LinkPosition]
+    ) -> bool:
         """Whether the source has lost records that were copied before one of these positions.
 
-        Raises the same errors as `ends`.
+        Raises the same errors as `fetch_end_offsets`.
         """
         found = await self._probe(client, positions, ErrorCode.IMPORT_CONFLICT)
         return any(each.error for each in found.values())

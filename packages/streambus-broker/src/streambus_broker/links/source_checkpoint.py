@@ -19,12 +19,12 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.controller.link_records import ATOMIC_LEVEL
 from streambus_broker.errors import RefusedError
-from streambus_broker.links.header_scan import Ranges, scan_headers
-from streambus_broker.links.local import finish_all
+from streambus_broker.links.header_scan import RangeCollector, scan_headers
+from streambus_broker.links.local import await_all
 from streambus_broker.links.offsets import committed_offsets
 from streambus_broker.log.transactions import CONTROL, TRANSACTIONAL
 from streambus_broker.network.peers import PeerError
-from streambus_broker.partitions.append import leading_of
+from streambus_broker.partitions.append import require_leader
 from streambus_protocol import (
     COORDINATION_TOPIC,
     CheckpointPartition,
@@ -39,8 +39,8 @@ from streambus_storage import StorageError
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
 
-    from streambus_broker.coordinators.service import Coordinators
-    from streambus_broker.links.local import Local
+    from streambus_broker.coordinators.service import CoordinatorService
+    from streambus_broker.links.local import LocalCluster
     from streambus_broker.partitions.replica import Replica
     from streambus_protocol import LinkOffset
 
@@ -59,7 +59,7 @@ class SourceCheckpoints:
         coordinators: This broker's coordinators.
     """
 
-    def __init__(self, local: Local, coordinators: Coordinators) -> None:
+    def __init__(self, local: LocalCluster, coordinators: CoordinatorService) -> None:
         self._local = local
         self._node = local.node
         self._coordinators = coordinators
@@ -82,16 +82,16 @@ class SourceCheckpoints:
         leaders = self._leaders(topics)
         brokers = sorted({leader for leader, _ in leaders.values()})
         if brokers[0] < 0:
-            raise _failed("a partition is offline")
+            raise _checkpoint_error("a partition is offline")
         pause_id = node.random.getrandbits(62)
         request = LinkPauseRequest(node.config.node_id, node.state.index, pause_id, "", topics, ())
         try:
             checkpoint = await self._run_steps(brokers, request)
         except PeerError as error:
-            raise _failed(str(error)) from error
+            raise _checkpoint_error(str(error)) from error
         await self._local.catch_up()
         if leaders != self._leaders(filter(is_linked, node.state.topics)):
-            raise _failed("a topic or a leader has changed")
+            raise _checkpoint_error("a topic or a leader has changed")
         return checkpoint
 
     def _leaders(self, names: Iterable[str]) -> dict[int, tuple[int, int]]:
@@ -112,15 +112,15 @@ class SourceCheckpoints:
             own = request._replace(step=step, partitions=latest[broker_id].partitions)
             latest[broker_id] = await self._local.ask(broker_id, own, LinkCheckpointResponse)
 
-        await finish_all(send(each, "prepare") for each in brokers)
+        await await_all(send(each, "prepare") for each in brokers)
         try:
-            await finish_all(send(each, "pause") for each in brokers)
-            await finish_all(send(each, "read") for each in brokers)
+            await await_all(send(each, "pause") for each in brokers)
+            await await_all(send(each, "read") for each in brokers)
         except (PeerError, RefusedError):
             await asyncio.gather(*(send(one, "resume") for one in brokers), return_exceptions=True)
             raise
         offsets = tuple(each for response in latest.values() for each in response.offsets)
-        await finish_all(send(each, "resume") for each in brokers)
+        await await_all(send(each, "resume") for each in brokers)
         partitions = tuple(each for response in latest.values() for each in response.partitions)
         return LinkCheckpointResponse(partitions, offsets)
 
@@ -132,26 +132,28 @@ class SourceCheckpoints:
         Raises:
             RefusedError: The step failed, which invalidates the checkpoint.
         """
-        commits = self._coordinators.commits
+        commits = self._coordinators.commit_gate
         match request.step:
             case "prepare":
-                self._ends(request.topics)
+                self._log_ends(request.topics)
             case "pause":
                 if not await commits.pause(_PAUSE_S_MAX, request.pause_id):
-                    raise _failed("transaction markers are still being written")
+                    raise _checkpoint_error("transaction markers are still being written")
             case "read":
-                ends = self._ends(request.topics)
+                ends = self._log_ends(request.topics)
                 return LinkCheckpointResponse(ends, await self._offsets(request.topics))
             case "resume":
                 if not commits.resume(request.pause_id):
-                    raise _failed(f"the brokers took longer than {_PAUSE_S_MAX} s")
-                located = [await self._locate_undecided(each) for each in request.partitions]
+                    raise _checkpoint_error(f"the brokers took longer than {_PAUSE_S_MAX} s")
+                located = [
+                    await self._locate_open_transactions(each) for each in request.partitions
+                ]
                 return LinkCheckpointResponse(tuple(located), ())
             case _:
                 raise RefusedError(ErrorCode.INVALID_REQUEST, f"unknown step {request.step!r:.40}")
         return _EMPTY
 
-    def _led(self, name: str) -> Iterator[int]:
+    def _leader_partitions(self, name: str) -> Iterator[int]:
         topic = self._node.state.topics.get(name)
         for number, record in enumerate(topic.partitions if topic else ()):
             if record.leader == self._node.config.node_id:
@@ -160,19 +162,21 @@ class SourceCheckpoints:
     def _replica(self, name: str, number: int) -> Replica:
         log = self._node.logs.get((name, number))
         if log is None:
-            raise RefusedError(*self._node.why_not(name, number))
+            raise RefusedError(*self._node.partition_error(name, number))
         return self._node.replicas[log.partition_id]
 
-    def _ends(self, names: Iterable[str]) -> tuple[CheckpointPartition, ...]:
+    def _log_ends(self, names: Iterable[str]) -> tuple[CheckpointPartition, ...]:
         found = []
         for topic in map(self._node.state.topic, names):
             if topic.read_only_copy is not None:
                 continue  # its transactions belong to a third cluster
-            for number in self._led(topic.name):
-                leading, stored = leading_of(self._node, self._replica(topic.name, number))
+            for number in self._leader_partitions(topic.name):
+                leading, stored = require_leader(self._node, self._replica(topic.name, number))
                 offset = leading.high_watermark
-                if offset < leading.epoch_start or not stored.knows_producers:
-                    raise _failed(f"the leader of {topic.name}[{number}] has just changed")
+                if offset < leading.epoch_start or not stored.has_producer_state:
+                    raise _checkpoint_error(
+                        f"the leader of {topic.name}[{number}] has just changed"
+                    )
                 end = LogEnd(offset, stored.epochs.epoch_before(offset))
                 starts = tuple(map(TransactionStart._make, stored.log.transactions.open.items()))
                 found.append(CheckpointPartition(topic.name, topic.topic_id, number, end, starts))
@@ -181,7 +185,9 @@ class SourceCheckpoints:
     async def _offsets(self, names: Iterable[str]) -> tuple[LinkOffset, ...]:
         topics = map(self._node.state.topic, names)
         topic_ids = {each.partition_id: one.topic_id for one in topics for each in one.partitions}
-        coordinators = [self._coordinators.at(each) for each in self._led(COORDINATION_TOPIC)]
+        coordinators = [
+            self._coordinators.at(each) for each in self._leader_partitions(COORDINATION_TOPIC)
+        ]
         offsets = tuple(
             offset
             for coordinator in coordinators
@@ -189,10 +195,12 @@ class SourceCheckpoints:
             if group.value and group.value.transactional
             for offset in committed_offsets(group, topic_ids)
         )
-        await finish_all(each.committed() for each in coordinators)
+        await await_all(each.committed() for each in coordinators)
         return offsets
 
-    async def _locate_undecided(self, partition: CheckpointPartition) -> CheckpointPartition:
+    async def _locate_open_transactions(
+        self, partition: CheckpointPartition
+    ) -> CheckpointPartition:
         """Find the offset ranges of the batches that belong to open transactions.
 
         The target cluster cannot find them itself, because copied batches have no producer ids.
@@ -201,7 +209,7 @@ class SourceCheckpoints:
         if not starts:
             return partition
         stored = self._replica(partition.topic, partition.partition).stored
-        first, undecided = min(starts.values()), Ranges()
+        first, undecided = min(starts.values()), RangeCollector()
         try:
             async for header in scan_headers(stored, first, end):
                 if not header.flags & CONTROL:
@@ -210,9 +218,11 @@ class SourceCheckpoints:
         except StorageError as error:
             raise RefusedError(*self._node.storage.failed("link", error)) from error
         if max(stored.log.compaction.cleaning_to, stored.log.log_start_offset) > first:
-            raise _failed(f"compaction or retention has changed topic {partition.topic!r}")
+            raise _checkpoint_error(
+                f"compaction or retention has changed topic {partition.topic!r}"
+            )
         return partition._replace(undecided=tuple(undecided.found))
 
 
-def _failed(why: str) -> RefusedError:
+def _checkpoint_error(why: str) -> RefusedError:
     return RefusedError(ErrorCode.OFFSET_NOT_AVAILABLE, f"no checkpoint is possible now: {why}")

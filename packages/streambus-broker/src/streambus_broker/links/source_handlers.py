@@ -6,22 +6,22 @@ import asyncio
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from streambus_broker.config.table import MIB, setting_text, settings_of
+from streambus_broker.config.table import MIB, format_setting, settings_of
 from streambus_broker.config.topics import TopicSettings
 from streambus_broker.controller.acl_checks import is_allowed
 from streambus_broker.controller.link_records import PROMOTED
 from streambus_broker.errors import RefusedError
-from streambus_broker.jobs import set_or_later
+from streambus_broker.jobs import wait_and_clear
 from streambus_broker.links.continuity import common_offset
 from streambus_broker.links.header_scan import MarkerSearch
 from streambus_broker.links.offsets import committed_offsets
 from streambus_broker.links.planner import check_patterns, matches
 from streambus_broker.links.source_checkpoint import SourceCheckpoints
-from streambus_broker.log.delayed_fetch import Wait
-from streambus_broker.log.transactions import committed_only
-from streambus_broker.network.duplicate_entries import refuse_repeated_partitions
-from streambus_broker.partitions.append import leading_of
-from streambus_broker.partitions.node import committed
+from streambus_broker.log.delayed_fetch import DelayedFetch
+from streambus_broker.log.transactions import filter_committed
+from streambus_broker.network.duplicate_entries import check_duplicate_partitions
+from streambus_broker.partitions.append import require_leader
+from streambus_broker.partitions.node import wait_for_commit
 from streambus_protocol import (
     COORDINATION_TOPIC,
     BrokerInfo,
@@ -40,8 +40,8 @@ from streambus_storage import StorageError
 
 if TYPE_CHECKING:
     from streambus_broker.controller.records import TopicRecord
-    from streambus_broker.coordinators.service import Coordinators
-    from streambus_broker.links.local import Local
+    from streambus_broker.coordinators.service import CoordinatorService
+    from streambus_broker.links.local import LocalCluster
     from streambus_broker.network.calls import Call
     from streambus_broker.partitions.replica import Replica
     from streambus_broker.partitions.replica_log import ReplicaLog
@@ -68,18 +68,20 @@ class SourceHandlers:
         checkpoints: Takes the checkpoints of atomic links.
     """
 
-    def __init__(self, local: Local, coordinators: Coordinators) -> None:
+    def __init__(self, local: LocalCluster, coordinators: CoordinatorService) -> None:
         self.checkpoints = SourceCheckpoints(local, coordinators)
         self._local = local
         self._node = local.node
         self._searches: dict[int, MarkerSearch] = {}  # by partition id
         self._coordinators = coordinators
 
-    def _may(self, call: Call, operation: str, kind: str, name: str) -> bool:
+    def _is_authorized(self, call: Call, operation: str, kind: str, name: str) -> bool:
         return is_allowed(self._node.state, call.connection.principal, operation, kind, name)
 
     def _is_linked(self, call: Call, topic: str, patterns: tuple[str, ...]) -> bool:
-        is_readable = not topic.startswith("__") and self._may(call, "read", "topic", topic)
+        is_readable = not topic.startswith("__") and self._is_authorized(
+            call, "read", "topic", topic
+        )
         return is_readable and matches(topic, patterns)
 
     async def topics(self, call: Call, request: LinkTopicsRequest) -> LinkTopicsResponse:
@@ -105,15 +107,15 @@ class SourceHandlers:
             patterns,
             groups,
             tuple(
-                self._listed(topic)
+                self._describe_topic(topic)
                 for name, topic in state.topics.items()
                 if self._is_linked(call, name, patterns)
             ),
         )
 
-    def _listed(self, topic: TopicRecord) -> SourceTopic:
+    def _describe_topic(self, topic: TopicRecord) -> SourceTopic:
         settings = self._node.topic_settings(topic)
-        texts = {key: setting_text(getattr(settings, key)) for key in settings_of(TopicSettings)}
+        texts = {key: format_setting(getattr(settings, key)) for key in settings_of(TopicSettings)}
         leaders = tuple(each.leader for each in topic.partitions)
         listed, copy = SourceTopic(topic.name, topic.topic_id, leaders, texts), topic.copy
         if copy is None:
@@ -131,15 +133,17 @@ class SourceHandlers:
         readable = {
             record.partition_id: topic.topic_id
             for name, topic in self._node.state.topics.items()
-            if self._may(call, "read", "topic", name) and matches(name, request.topics)
+            if self._is_authorized(call, "read", "topic", name) and matches(name, request.topics)
             for record in topic.partitions
         }
         offsets: list[LinkOffset] = []
         unstable, transactional = False, set[str]()
         for number in dict.fromkeys(request.coordinators):
-            coordinator = await self._coordinators.loaded(number)
+            coordinator = await self._coordinators.wait_loaded(number)
             for name, group in coordinator.shard.groups.items():
-                if self._may(call, "describe", "group", name) and matches(name, request.groups):
+                if self._is_authorized(call, "describe", "group", name) and matches(
+                    name, request.groups
+                ):
                     offsets += committed_offsets(group, readable)
             groups = coordinator.shard.groups.values()
             transactional |= {
@@ -162,7 +166,7 @@ class SourceHandlers:
         offsets = (
             each
             for each in taken.offsets
-            if self._may(call, "describe", "group", each.group)
+            if self._is_authorized(call, "describe", "group", each.group)
             and matches(each.group, request.groups)
         )
         return taken._replace(offsets=tuple(offsets))
@@ -171,7 +175,7 @@ class SourceHandlers:
 
     async def fetch(self, call: Call, request: LinkFetchRequest) -> LinkFetchResponse:
         """Handle LINK_FETCH; a link far over its quota gets only the end offsets."""
-        refuse_repeated_partitions(request.partitions, self._node.logs)
+        check_duplicate_partitions(request.partitions, self._node.logs)
         found = await self._read_all(call, request)
         if request.wait_max_ms and all(
             not data.error and data.end.offset == requested.offset
@@ -183,13 +187,13 @@ class SourceHandlers:
 
     async def _wait(self, request: LinkFetchRequest) -> None:
         """Wait until a partition has new records, or the request times out."""
-        node, grown = self._node, asyncio.Event()
+        node, has_data = self._node, asyncio.Event()
         ids = {node.logs[each.topic, each.partition].partition_id for each in request.partitions}
-        wait = Wait(grown.set, 1, tuple(ids))
+        wait = DelayedFetch(has_data.set, 1, tuple(ids))
         node.waits.add(wait)
         try:
             wait_ms = min(request.wait_max_ms, node.config.fetch_wait_ms_max)
-            await set_or_later(grown, wait_ms / 1000)
+            await wait_and_clear(has_data, wait_ms / 1000)
         finally:
             node.waits.remove(wait)
 
@@ -204,20 +208,22 @@ class SourceHandlers:
             await self._search_markers(request)
         problems = await self._sync(request) if wants_records else {}
         requested_bytes = 0 if call.withholds_records else request.bytes_max
-        room_bytes = bytes_max = min(requested_bytes, node.config.fetch_bytes_max, _BYTES_MAX)
+        remaining_bytes = bytes_max = min(requested_bytes, node.config.fetch_bytes_max, _BYTES_MAX)
         for requested in request.partitions:
             try:
                 if problem := problems.get(requested):
                     raise RefusedError(ErrorCode.NOT_LEADER, problem)
                 replica = self._replica(requested)
-                data = self._read(replica, requested, room_bytes, first=room_bytes == bytes_max)
+                data = self._read(
+                    replica, requested, remaining_bytes, first=remaining_bytes == bytes_max
+                )
                 if request.atomic and requested.offset < data.cleaning_to:
                     data = self._with_settled(replica, requested, data)
             except RefusedError as error:
                 data = LinkData(error.code, error.detail)
             except StorageError as error:
                 data = LinkData(*node.storage.failed("read", error))
-            room_bytes -= len(data.batches)
+            remaining_bytes -= len(data.batches)
             found.append(data)
         return found
 
@@ -253,31 +259,33 @@ class SourceHandlers:
         for requested in dict.fromkeys(request.partitions):
             with suppress(RefusedError):  # `_read_all` reports the error
                 replica = self._replica(requested)
-                _, stored = leading_of(self._node, replica)
+                _, stored = require_leader(self._node, replica)
                 if stored.log.stable_offset > max(requested.offset, stored.durable):
-                    unsynced[requested] = committed(self._node, replica, stored.log.stable_offset)
+                    unsynced[requested] = wait_for_commit(
+                        self._node, replica, stored.log.stable_offset
+                    )
         return dict(zip(unsynced, await asyncio.gather(*unsynced.values()), strict=True))
 
     def _replica(self, requested: LinkPosition) -> Replica:
         node = self._node
         log = node.logs.get((requested.topic, requested.partition))
         if log is None:
-            raise RefusedError(*node.why_not(requested.topic, requested.partition))
+            raise RefusedError(*node.partition_error(requested.topic, requested.partition))
         if node.state.topic(requested.topic).topic_id != requested.topic_id:
             raise RefusedError(ErrorCode.UNKNOWN_TOPIC, "the topic was deleted and recreated")
         return node.replicas[log.partition_id]
 
     def _read(
-        self, replica: Replica, requested: LinkPosition, room_bytes: int, *, first: bool
+        self, replica: Replica, requested: LinkPosition, remaining_bytes: int, *, first: bool
     ) -> LinkData:
-        leading, stored = leading_of(self._node, replica)
+        leading, stored = require_leader(self._node, replica)
         log, store = stored.log, stored.store
         end = LogEnd(requested.offset, requested.source_epoch)
         copy = self._node.state.topic(requested.topic).copy
         forks = copy.forks if copy is not None and copy.state == PROMOTED else ()
         is_forked = requested.partition < len(forks)
         if _diverges(stored, end) or (
-            is_forked and _replaced(stored, end, forks[requested.partition])
+            is_forked and _lost_mirrored_records(stored, end, forks[requested.partition])
         ):
             raise RefusedError(ErrorCode.IMPORT_CONFLICT, "the logs diverge")
         if log.high_watermark < leading.epoch_start and log.high_watermark <= end.offset:
@@ -286,8 +294,10 @@ class SourceHandlers:
             end = LogEnd(log.log_start_offset, -1)
         stable, batches = log.stable_offset, b""
         stop = min(stable, max(stored.durable, leading.high_watermark))  # the rest is not synced
-        if room_bytes > 0 and end.offset < stop:
-            batches = store.read(log, end.offset, room_bytes, at_least_one=first, stop_offset=stop)
+        if remaining_bytes > 0 and end.offset < stop:
+            batches = store.read(
+                log, end.offset, remaining_bytes, at_least_one=first, stop_offset=stop
+            )
             for header, _ in iterate_batches(batches):
                 if header.base_offset < end.offset:
                     raise RefusedError(
@@ -295,8 +305,8 @@ class SourceHandlers:
                         "the copy's end offset is not at a batch boundary",
                     )
                 end = LogEnd(header.next_offset, header.leader_epoch)
-            if log.transactions.matters:
-                batches = committed_only(log.transactions, batches, stable).batches
+            if log.transactions.needs_filtering:
+                batches = filter_committed(log.transactions, batches, stable).batches
         return LinkData(
             0, None, log.log_start_offset, log.high_watermark, log.compaction.cleaned_to,
             log.compaction.forgetting_to, log.settings.importing and stable == log.next_offset, end,
@@ -314,12 +324,12 @@ def _diverges(stored: ReplicaLog, copy: LogEnd) -> bool:
         return False
     # A rebuilt replica knows no epochs of records that retention or compaction had removed. So only
     # a batch in the disputed range proves that the logs differ.
-    end = stored.epochs.end_of(copy.source_epoch, log.next_offset).end_offset
+    end = stored.epochs.end_offset_for(copy.source_epoch, log.next_offset).end_offset
     disputed = max(0, min(end, copy.offset - 1))
     return any(True for _ in stored.store.headers(log, disputed, copy.offset))
 
 
-def _replaced(stored: ReplicaLog, copy: LogEnd, fork: LogEnd) -> bool:
+def _lost_mirrored_records(stored: ReplicaLog, copy: LogEnd, fork: LogEnd) -> bool:
     """Whether a promoted log has lost copied records that its former source still has.
 
     Leader epochs cannot be compared until the former source has copied a batch from this log.

@@ -15,16 +15,20 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from streambus_broker.controller.commands import CutCopy
-from streambus_broker.controller.link_records import Cut
+from streambus_broker.controller.link_records import LinkTruncation
 from streambus_broker.errors import RefusedError
-from streambus_broker.links.continuity import QuietPoint, common_offset, why_broken
+from streambus_broker.links.continuity import (
+    TransactionBoundaryFinder,
+    common_offset,
+    find_discontinuity,
+)
 from streambus_broker.links.header_scan import in_ranges
 from streambus_broker.log.transactions import is_marker
-from streambus_broker.partitions.truncated_records import CutRecords
+from streambus_broker.partitions.truncated_records import TruncatedRecords
 from streambus_protocol import ErrorCode, iterate_batches
 
 if TYPE_CHECKING:
-    from streambus_broker.links.fetcher import LedCopy
+    from streambus_broker.links.fetcher import MirrorPartition
     from streambus_broker.links.planner import Link
     from streambus_broker.partitions.node import Node
     from streambus_protocol import DroppedRanges, LinkData
@@ -38,11 +42,11 @@ class Truncator:
         copy: The partition.
     """
 
-    def __init__(self, node: Node, copy: LedCopy) -> None:
+    def __init__(self, node: Node, copy: MirrorPartition) -> None:
         self._node = node
-        self._copy = copy
+        self._mirror = copy
         self._log = copy.replica.stored.log
-        self._records = CutRecords(node, self._log, copy.check_led)
+        self._records = TruncatedRecords(node, self._log, copy.check_leader)
 
     async def run(self, link: Link, source: LinkData, dropped: DroppedRanges | None) -> None:
         """Save the tail, and propose the truncation. A failure leaves no partial truncation.
@@ -57,13 +61,13 @@ class Truncator:
             StorageError, ProtocolError, OSError: The log cannot be read, or the file written.
         """
         node, log, epoch = self._node, self._log, self._log.leader_epoch
-        self._copy.check_led()
+        self._mirror.check_leader()
         if log.stable_offset < log.next_offset:
             detail = "waiting for the last records to commit and open transactions to end"
             raise RefusedError(ErrorCode.OFFSET_NOT_AVAILABLE, detail)
         topic = node.state.topics[log.topic]
         assert topic.copy is not None
-        epochs = self._copy.replica.stored.epochs
+        epochs = self._mirror.replica.stored.epochs
         fork = 0  # the partition was added after the promotion
         if log.partition < len(topic.copy.forks):
             fork = common_offset(epochs, log.next_offset, topic.copy.forks[log.partition])
@@ -74,31 +78,33 @@ class Truncator:
         def is_lost(base_offset: int) -> bool:
             return base_offset >= common or in_ranges(gaps, base_offset)
 
-        offset = await self._cut_offset(fork, source)
+        offset = await self._truncation_offset(fork, source)
         count, file = await self._records.save(fork, log.next_offset, "jsonl", is_lost)
         _, common_file = await self._records.save(
             max(offset, source.log_start_offset), common, "common", lambda each: not is_lost(each)
         )
-        cut = Cut(offset, epoch + 1, common, offset < log.next_offset, count, file, common_file)
+        cut = LinkTruncation(
+            offset, epoch + 1, common, offset < log.next_offset, count, file, common_file
+        )
         await node.propose(
             CutCopy(link.name, link.record.revision, log.topic, topic.topic_id, log.partition, cut)
         )
 
-    async def _cut_offset(self, common: int, source: LinkData) -> int:
+    async def _truncation_offset(self, common: int, source: LinkData) -> int:
         log, offset = self._log, common
         if await self._has_marker(common):
-            quiet = QuietPoint(min(common, log.log_start_offset))
+            boundary = TransactionBoundaryFinder(min(common, log.log_start_offset))
             async for batches in self._records.slices(0, common):
                 for header, _ in iterate_batches(batches):
-                    quiet.take(header)
-            offset = quiet.offset
+                    boundary.take(header)
+            offset = boundary.offset
         if offset < log.next_offset:
-            offset, _, _ = self._node.store.end_before(log, offset)
+            offset, _, _ = self._node.store.end_after_truncation(log, offset)
         # Compaction may have removed a common record in favour of one that is now truncated.
         compacted = any(mark.clean_to > offset for mark in log.compaction.marks)
         # Retention here may have deleted records that the new source keeps.
         shorter = log.log_start_offset > offset
-        return 0 if compacted or shorter or why_broken(offset, 0, source) else offset
+        return 0 if compacted or shorter or find_discontinuity(offset, 0, source) else offset
 
     async def _has_marker(self, start: int) -> bool:
         found = False

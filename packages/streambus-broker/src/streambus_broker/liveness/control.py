@@ -12,12 +12,12 @@ from typing import TYPE_CHECKING
 from streambus_broker.controller import commands as c
 from streambus_broker.controller.common_time import UNKNOWN_MS
 from streambus_broker.controller.failure_detector import FailureDetector
-from streambus_broker.controller.lease import Leadership
-from streambus_broker.controller.replication_growth import more_replicas
-from streambus_broker.controller.votes import answers, strangers
+from streambus_broker.controller.lease import ControllerLease
+from streambus_broker.controller.replication_growth import plan_factor_increases
+from streambus_broker.controller.votes import is_reachable, stale_members
 from streambus_broker.errors import BrokerError, RefusedError, UncertainError
-from streambus_broker.jobs import set_or_later
-from streambus_broker.liveness.upgrade_finalizer import Finalizing
+from streambus_broker.jobs import wait_and_clear
+from streambus_broker.liveness.upgrade_finalizer import UpgradeFinalizer
 from streambus_protocol import ErrorCode, KeepaliveRequest, KeepaliveResponse
 from streambus_raft.errors import RaftError
 
@@ -31,28 +31,28 @@ KEEPALIVE_S = 0.2
 """The longest interval between keepalives; most are sent with Raft's heartbeats, every 0.15 s."""
 REQUEST_TIMEOUT_S = 1.0
 _CHECK_INTERVAL_S_MIN = 0.05
-_STEP_S = 0.5
+_CHECK_INTERVAL_S = 0.5
 """The interval of the controller's checks, unless a keepalive deadline comes earlier."""
 _IDLE_S = 1.0
 """The check interval on a broker that is not the controller, or is the only broker.
 
 A change of controller triggers a check immediately.
 """
-_AWAY_S = 5.0
+_REMOVAL_GRACE_S = 5.0
 """How long a removed broker must be silent before it is dropped from the Raft group.
 
 A broker that is rejoining responds within this time, and must not be dropped again.
 """
 _SUSPECT_S = 0.4
 """The keepalive timeout of a broker that is suspected dead; long enough for two keepalives."""
-_GROWN_MAX = 16
+_REPLICATION_CHANGES_MAX = 16
 """The most topics whose replication factor is raised in one round of the controller.
 
 More would delay the fencing of dead brokers.
 """
 
 
-class Control:
+class ControllerService:
     """The controller role, active while this broker leads the metadata quorum.
 
     Args:
@@ -70,42 +70,42 @@ class Control:
         timeout_s = node.config.broker_timeout_ms / 1000
         self.elections = 0
         self.failure_detector = FailureDetector(timeout_s, min(_SUSPECT_S, timeout_s / 4))
-        self.leadership = Leadership(timeout_s)
-        self._finalizing = Finalizing(node)
+        self.leadership = ControllerLease(timeout_s)
+        self._upgrade_finalizer = UpgradeFinalizer(node)
         self.keepalive_s = min(KEEPALIVE_S, timeout_s / 10)
         self._node = node
         self._quorum = quorum
         self._term = 0
-        self._began_s = 0.0  # when this broker became the controller
+        self._elected_s = 0.0  # when this broker became the controller
         self._confirmed_term = 0  # confirmed by a majority, with all earlier entries applied
         self._predecessor: tuple[int | None, int] = (None, 0)
-        self._away_since_s: dict[int, float] = {}
-        self._gone_in: dict[int, int] = {}  # by broker: the epoch in which it died
-        self._due = asyncio.Event()
+        self._silent_since_s: dict[int, float] = {}
+        self._dead_epochs: dict[int, int] = {}  # by broker: the epoch in which it died
+        self._wakeup = asyncio.Event()
 
     def check_now(self) -> None:
         """Check the brokers now: the quorum's leader has changed, or a broker has died."""
-        self._due.set()
+        self._wakeup.set()
 
     @property
     def is_only_broker(self) -> bool:
         """Whether this is the cluster's only broker, so that no keepalives are needed."""
-        return self._quorum.is_alone and len(self._node.state.brokers) <= 1
+        return self._quorum.is_sole_voter and len(self._node.state.brokers) <= 1
 
-    async def confirm(self) -> float | None:
+    async def confirm_leadership(self) -> float | None:
         """Return when a majority last confirmed this controller; None without confirmation."""
         node, quorum = self._node, self._quorum
         try:
             term = quorum.term
-            known_s = await self._leadership_confirmed_s(term)
+            confirmed_s = await self._leadership_confirmed_s(term)
         except (TimeoutError, RaftError):
             return None
         if not quorum.is_controller or quorum.term != term:
             return None
-        node.common_time.set_agreed(self._common_time_ms(), node.steady_s())
+        node.common_time.set_median(self._common_time_ms(), node.steady_s())
         self._confirmed_term = term
-        self.leadership.confirmed(known_s)
-        return known_s
+        self.leadership.confirm(confirmed_s)
+        return confirmed_s
 
     async def _leadership_confirmed_s(self, term: int) -> float:
         """Return the last time at which a majority followed this controller, in this term.
@@ -127,7 +127,7 @@ class Control:
             await server.read(None)
         return now_s
 
-    def keepalive_came(self, call: Call, request: KeepaliveRequest) -> KeepaliveResponse:
+    def handle_keepalive(self, call: Call, request: KeepaliveRequest) -> KeepaliveResponse:
         """Handle KEEPALIVE: record that a broker is alive, and grant its lease."""
         del call
         node = self._node
@@ -145,37 +145,39 @@ class Control:
         node.common_time.observe(request.broker_id, request.time_ms, now_s)
         # A broker that is being fenced gets no lease, even before the metadata shows the fencing:
         # other leaders are elected as soon as it does.
-        goes_on = self.failure_detector.observe(request.broker_id, now_s)
-        grant_s = self.leadership.grant_s(now_s) if goes_on else 0.0
+        is_alive = self.failure_detector.observe(request.broker_id, now_s)
+        grant_s = self.leadership.grant_duration_s(now_s) if is_alive else 0.0
         return KeepaliveResponse(0, None, int(grant_s * 1000), self._common_time_ms())
 
     def _common_time_ms(self) -> int:
         """Return the median wall-clock time of all brokers, as seen by the controller."""
         node, now_s = self._node, self._node.steady_s()
-        node.common_time.observe(node.config.node_id, node.own_time_ms(), now_s)
+        node.common_time.observe(node.config.node_id, node.local_time_ms(), now_s)
         time, brokers = node.common_time, set(node.state.brokers)
-        return UNKNOWN_MS if time.is_tied(brokers) else time.agreed_ms(brokers, now_s)
+        return UNKNOWN_MS if time.is_tied(brokers) else time.median_ms(brokers, now_s)
 
-    def process_gone(self, broker_id: int) -> None:
+    def on_broker_down(self, broker_id: int) -> None:
         """Suspect a broker whose connection broke and whose address refuses connections."""
         record = self._node.state.brokers.get(broker_id)
         if record is not None:
-            self._gone_in[broker_id] = record.epoch
+            self._dead_epochs[broker_id] = record.epoch
         self._quorum.server.leader_gone(broker_id)
         if self._quorum.is_controller:
             self.failure_detector.suspect(broker_id, self._node.steady_s())
-            self._due.set()
+            self._wakeup.set()
 
     async def run(self) -> None:
         """Do the controller's work while this broker is the controller, forever."""
         node, quorum = self._node, self._quorum
         balanced_s = stepped_s = node.steady_s()
         while True:
-            pause_s = _IDLE_S if self.is_only_broker or not quorum.is_controller else _STEP_S
+            pause_s = (
+                _IDLE_S if self.is_only_broker or not quorum.is_controller else _CHECK_INTERVAL_S
+            )
             if quorum.is_controller:
-                left_s = self.failure_detector.next_end_s() - node.steady_s()
+                left_s = self.failure_detector.next_deadline_s() - node.steady_s()
                 pause_s = min(max(left_s, _CHECK_INTERVAL_S_MIN), pause_s)
-            await set_or_later(self._due, pause_s)
+            await wait_and_clear(self._wakeup, pause_s)
             now_s = node.steady_s()
             if not quorum.is_controller:
                 self._resign()
@@ -184,27 +186,31 @@ class Control:
                 continue
             if self._term != quorum.term:
                 self._resign()
-            self.failure_detector.follow(node.state.registrations, now_s)
+            self.failure_detector.set_brokers(node.state.registrations, now_s)
             if not self._term:
                 self._term, balanced_s = quorum.term, now_s
-                self._began_s = now_s
+                self._elected_s = now_s
                 node.cluster_logger.info(
                     "control", "this broker is the controller", term=quorum.term
                 )
-                self._suspect_at_first(now_s)
+                self._suspect_on_election(now_s)
             if self.leadership.holds(now_s):
                 await self._fence_dead(now_s)
-                if now_s - stepped_s >= _STEP_S:
+                if now_s - stepped_s >= _CHECK_INTERVAL_S:
                     stepped_s = now_s
                     self._watch_removed(now_s)
-                    await quorum.take_step(
-                        {each for each, s in self._away_since_s.items() if now_s - s > _AWAY_S}
+                    await quorum.reconcile_membership(
+                        {
+                            each
+                            for each, s in self._silent_since_s.items()
+                            if now_s - s > _REMOVAL_GRACE_S
+                        }
                     )
-                    await self._finalizing.check(now_s)
-                    await self._grow()
+                    await self._upgrade_finalizer.check(now_s)
+                    await self._raise_replication_factors()
             if now_s - balanced_s > node.config.leader_balance_ms / 1000:
                 balanced_s = now_s
-                await self._balance()
+                await self._elect_preferred_leaders()
 
     def _resign(self) -> None:
         if self._term:
@@ -216,23 +222,25 @@ class Control:
             self._term = 0
             self._predecessor = (None, 0)
             self.failure_detector.clear()
-            self._finalizing.left()
-            self._node.common_time.left()
-            self.leadership.left()
+            self._upgrade_finalizer.reset()
+            self._node.common_time.on_step_down()
+            self.leadership.on_step_down()
 
-    def _suspect_at_first(self, now_s: float) -> None:
+    def _suspect_on_election(self, now_s: float) -> None:
         """Shorten the timeout of brokers that are likely dead when this controller starts.
 
         A broker that this controller has heard from is exempt: it has come back, and has a lease
         from this controller.
         """
-        for gone in self._quorum.transport.gone:
+        for gone in self._quorum.transport.down_peers:
             record = self._node.state.brokers.get(gone)
-            dead = record is not None and record.epoch == self._gone_in.get(gone)
-            if dead and self.failure_detector.is_silent(gone):  # else it has registered again since
+            dead = record is not None and record.epoch == self._dead_epochs.get(gone)
+            if dead and self.failure_detector.is_uncontacted(
+                gone
+            ):  # else it has registered again since
                 self.failure_detector.suspect(gone, now_s)
         broker_id, former = self._predecessor
-        if broker_id is None or not self.failure_detector.is_silent(broker_id):
+        if broker_id is None or not self.failure_detector.is_uncontacted(broker_id):
             return
         if self._quorum.no_confirmed_leader_between(former, self._term):
             # The predecessor was silent for an election timeout, and holds a controller's short
@@ -245,18 +253,18 @@ class Control:
         status = self._quorum.server.metrics().status
         away = {
             each
-            for each in strangers(self._node.state, status.membership)
-            if not answers(status, each)
+            for each in stale_members(self._node.state, status.membership)
+            if not is_reachable(status, each)
         }
-        self._away_since_s = {each: self._away_since_s.get(each, now_s) for each in away}
+        self._silent_since_s = {each: self._silent_since_s.get(each, now_s) for each in away}
 
     async def _fence_dead(self, now_s: float) -> None:
         node = self._node
-        for broker_id in self.failure_detector.over(now_s):
+        for broker_id in self.failure_detector.expired_brokers(now_s):
             record = node.state.brokers.get(broker_id)
             if record is None or record.fenced or self._may_have_longer_lease(record, now_s):
                 continue
-            self.failure_detector.follow(node.state.registrations, node.steady_s())
+            self.failure_detector.set_brokers(node.state.registrations, node.steady_s())
             if not self.failure_detector.end(broker_id, node.steady_s()):
                 continue  # it sent a keepalive or re-registered meanwhile
             event = "a broker's registration has expired"
@@ -278,9 +286,9 @@ class Control:
     def _may_have_longer_lease(self, record: BrokerRecord, now_s: float) -> bool:
         """Whether a lease from an earlier controller may outlast this controller's timeout."""
         timeout_s = self._node.state.topic_defaults.timeout_s(record.broker_id)
-        is_dead = self._gone_in.get(record.broker_id) == record.epoch
+        is_dead = self._dead_epochs.get(record.broker_id) == record.epoch
         return not is_dead and timeout_s > max(
-            self.failure_detector.timeout_s, now_s - self._began_s
+            self.failure_detector.timeout_s, now_s - self._elected_s
         )
 
     def _log_failure(self, broker_id: int, error: BrokerError) -> None:
@@ -288,7 +296,7 @@ class Control:
             "fence", str(error), category="cluster", broker=broker_id, sparse=True
         )
 
-    async def _grow(self) -> None:
+    async def _raise_replication_factors(self) -> None:
         """Raise the replication factor of topics that were created when the cluster was smaller."""
         node, quorum = self._node, self._quorum
         factor = node.default_replication_factor()
@@ -297,18 +305,18 @@ class Control:
             with suppress(RefusedError, UncertainError):  # retried in the next round
                 await quorum.propose(command)
 
-        if commands := more_replicas(node.state, quorum.membership.voters, factor):
-            await asyncio.gather(*map(propose, commands[:_GROWN_MAX]))
+        if commands := plan_factor_increases(node.state, quorum.membership.voters, factor):
+            await asyncio.gather(*map(propose, commands[:_REPLICATION_CHANGES_MAX]))
 
-    async def _balance(self) -> None:
+    async def _elect_preferred_leaders(self) -> None:
         """Move leadership back to the preferred leaders that are in sync again."""
-        able = self._node.state.able
+        eligible = self._node.state.eligible_brokers
         due = tuple(
             (topic.name, number)
             for topic in self._node.state.topics.values()
             for number, record in enumerate(topic.partitions)
             if record.leader != record.replicas[0]
-            and record.replicas[0] in able
+            and record.replicas[0] in eligible
             and record.replicas[0] in record.proven
         )
         if due:

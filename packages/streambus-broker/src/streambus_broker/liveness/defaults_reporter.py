@@ -6,7 +6,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from streambus_broker.controller.commands import LEVEL_OF, ReportTopicDefaults
-from streambus_broker.controller.topic_defaults import SETTING_NAMES, Value, in_force
+from streambus_broker.controller.topic_defaults import SETTING_NAMES, Value, effective_defaults
 from streambus_broker.errors import RefusedError, UncertainError
 
 if TYPE_CHECKING:
@@ -32,10 +32,10 @@ class DefaultsReporter:
 
     async def check(self) -> float | None:
         """Publish the settings if the metadata lacks them; return seconds until the next check."""
-        node, me = self._node, self._node.me
+        node, me = self._node, self._node.registration
         if me is None or node.state.cluster.level < LEVEL_OF[ReportTopicDefaults]:
             return _IDLE_INTERVAL_S
-        flags, timeout_ms = node.flags, node.config.broker_timeout_ms
+        flags, timeout_ms = node.local_defaults, node.config.broker_timeout_ms
         reported = node.state.topic_defaults.reports.get(me.broker_id)
         if reported == (me.storage_id, flags, timeout_ms):
             self._log_differences()
@@ -49,9 +49,11 @@ class DefaultsReporter:
 
     def _log_differences(self) -> None:
         node = self._node
-        cluster = in_force(node.state.settings, node.state.topic_defaults)
+        cluster = effective_defaults(node.state.settings, node.state.topic_defaults)
         differing = {
-            key: cluster.get(key) for key, own in node.flags.items() if cluster.get(key) != own
+            key: cluster.get(key)
+            for key, own in node.local_defaults.items()
+            if cluster.get(key) != own
         }
         for key, value in differing.items() - self._logged.items():
             name = SETTING_NAMES[key]
@@ -62,7 +64,7 @@ class DefaultsReporter:
             )
             node.cluster_logger.warning(
                 "topic_defaults",
-                f"{name} is {node.flags[key]} on this broker, but {fact}; change it for all"
+                f"{name} is {node.local_defaults[key]} on this broker, but {fact}; change it for all"
                 f" brokers with `streambus cluster settings -c {name}=VALUE`",
                 category="cluster",
             )

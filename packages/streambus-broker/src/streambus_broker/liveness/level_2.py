@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING
 
-from streambus_broker.liveness.log_comparison import end_of, query_log_ends
+from streambus_broker.liveness.log_comparison import query_log_ends, replica_log_end
 from streambus_broker.partitions.epochs import NO_EPOCH
 
 if TYPE_CHECKING:
@@ -28,21 +28,21 @@ _STAMP_S = 10.0
 
 async def find_short_logs(node: Node, quorum: MetadataQuorum) -> tuple[int, ...]:
     """Return the ids of the partitions in which this broker is behind all responding ISR peers."""
-    mine = node.config.node_id
-    held = [each for each in node.replicas.values() if mine in each.record.in_sync]
+    local_id = node.config.node_id
+    replicas = [each for each in node.replicas.values() if local_id in each.record.in_sync]
 
     async def ask(peer: int) -> dict[int, LogEnd]:
-        await quorum.transport.link_within(
+        await quorum.transport.wait_for_connection(
             peer, _CONNECT_S if peer in node.state.live_brokers else 0.0
         )
-        shared = [each.partition_id for each in held if peer in each.record.in_sync]
+        shared = [each.partition_id for each in replicas if peer in each.record.in_sync]
         return await query_log_ends(node, quorum, peer, shared)
 
-    quorum.follow_addresses()
-    peers = {peer for each in held for peer in each.record.in_sync} - {mine}
+    quorum.update_peer_addresses()
+    peers = {peer for each in replicas for peer in each.record.in_sync} - {local_id}
     responses = await asyncio.gather(*map(ask, sorted(peers)))
     short = []
-    for replica in held:
+    for replica in replicas:
         others = [each[replica.partition_id] for each in responses if replica.partition_id in each]
         if others and all(_is_behind(replica, each) for each in others):
             short.append(replica.partition_id)
@@ -50,7 +50,7 @@ async def find_short_logs(node: Node, quorum: MetadataQuorum) -> tuple[int, ...]
 
 
 def _is_behind(replica: Replica, other: LogEnd) -> bool:
-    end, epoch = end_of(replica)
+    end, epoch = replica_log_end(replica)
     if NO_EPOCH in (epoch, other.last_epoch):  # retention may have emptied a log
         return end < other.end_offset
     return (epoch, end) < (other.last_epoch, other.end_offset)
@@ -63,9 +63,11 @@ async def stamp_periodically(node: Node, quorum: MetadataQuorum) -> None:
     3.
     """
     end_offsets = None
-    while not node.knows_latest or node.state.cluster.level <= LEVEL:
+    while not node.is_caught_up or node.state.cluster.level <= LEVEL:
         now = sum(each.stored.log.next_offset for each in node.replicas.values())
-        is_due = node.state.cluster.level == LEVEL and not quorum.is_alone and now != end_offsets
-        if is_due and await node.stamps.note():
+        is_due = (
+            node.state.cluster.level == LEVEL and not quorum.is_sole_voter and now != end_offsets
+        )
+        if is_due and await node.stamps.publish():
             end_offsets = now
-        await asyncio.sleep(_STAMP_S if node.knows_latest else _CONNECT_S)
+        await asyncio.sleep(_STAMP_S if node.is_caught_up else _CONNECT_S)

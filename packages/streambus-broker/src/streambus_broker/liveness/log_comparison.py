@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.controller.commands import ElectByLogs
 from streambus_broker.controller.election import NO_LEADER, PROOF_LEVEL, LogEnd, choose_leader
-from streambus_broker.controller.state import Placed
+from streambus_broker.controller.state import PartitionRef
 from streambus_broker.errors import RefusedError, UncertainError
 from streambus_broker.liveness.control import REQUEST_TIMEOUT_S
 from streambus_broker.network.peers import PeerError
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 CHECK_INTERVAL_S = 0.1
 _IDLE_INTERVAL_S = 1.0
 _NO_REPLICA = -1
-_ELECTED_AT_ONCE = 2_000
+_ELECTION_BATCH_MAX = 2_000
 """The most partitions in one election command, which is then about a hundred kilobytes."""
 
 
@@ -46,7 +46,7 @@ class LogComparison:
         self._node = node
         self._quorum = quorum
         self._index = -1
-        self._waiting: list[Placed] = []
+        self._waiting: list[PartitionRef] = []
 
     async def check(self) -> float | None:
         """Run all pending log comparisons; return the seconds until the next check."""
@@ -66,15 +66,15 @@ class LogComparison:
                     (topic.name, number, record.partition_id, record.partition_epoch, ends)
                 )
         with contextlib.suppress(RefusedError, UncertainError):  # retried at the next check
-            for first in range(0, len(compared), _ELECTED_AT_ONCE):
-                command = ElectByLogs(tuple(compared[first : first + _ELECTED_AT_ONCE]))
+            for first in range(0, len(compared), _ELECTION_BATCH_MAX):
+                command = ElectByLogs(tuple(compared[first : first + _ELECTION_BATCH_MAX]))
                 count = await self._quorum.propose(command)
                 node.cluster_logger.info(
                     "elect", "leaders elected by comparing replica logs", partitions=count
                 )
         return None
 
-    def _find_waiting(self) -> list[Placed]:
+    def _find_waiting(self) -> list[PartitionRef]:
         """Find leaderless partitions that have enough live ISR members for a log comparison.
 
         A warning is logged for leaderless partitions that have too few.
@@ -87,7 +87,7 @@ class LogComparison:
                     continue
                 needed = min(state.min_in_sync(topic, number), len(record.in_sync))
                 if len(alive.intersection(record.in_sync)) >= needed:
-                    waiting.append(Placed(topic, number, record))
+                    waiting.append(PartitionRef(topic, number, record))
                 else:
                     absent |= set(record.in_sync) - alive
         if absent:
@@ -99,7 +99,7 @@ class LogComparison:
             )  # fmt: skip
         return waiting
 
-    async def _collect(self, waiting: Sequence[Placed]) -> dict[int, list[LogEnd]]:
+    async def _collect(self, waiting: Sequence[PartitionRef]) -> dict[int, list[LogEnd]]:
         """Query the log ends of all live ISR members in parallel; return them by partition id."""
         requested: dict[int, list[int]] = {
             each: [] for each in sorted(self._node.state.live_brokers)
@@ -148,18 +148,18 @@ async def report_log_ends(
     deposed leader.
     """
     if node.state.index < request.metadata_index and not await quorum.catch_up(REQUEST_TIMEOUT_S):
-        return ReplicaEndsResponse(ErrorCode.NO_QUORUM, quorum.why_no_quorum(), (), ())
+        return ReplicaEndsResponse(ErrorCode.NO_QUORUM, quorum.no_quorum_reason(), (), ())
     if node.storage.is_final:
         return ReplicaEndsResponse(ErrorCode.STORAGE_FAILED, str(node.storage.error), (), ())
-    if node.me is None and node.state.cluster.level >= PROOF_LEVEL:
+    if node.registration is None and node.state.cluster.level >= PROOF_LEVEL:
         # This broker may still report lost records when it registers.
         return ReplicaEndsResponse(ErrorCode.STALE_BROKER_EPOCH, "not registered yet", (), ())
-    ends = [end_of(node.replicas.get(each)) for each in request.partition_ids]
+    ends = [replica_log_end(node.replicas.get(each)) for each in request.partition_ids]
     offsets, epochs = tuple(end for end, _ in ends), tuple(epoch for _, epoch in ends)
     return ReplicaEndsResponse(0, None, offsets, epochs)
 
 
-def end_of(replica: Replica | None) -> tuple[int, int]:
+def replica_log_end(replica: Replica | None) -> tuple[int, int]:
     """Return the end offset and last leader epoch of a replica's possibly committed records."""
     if replica is None:
         return _NO_REPLICA, NO_EPOCH

@@ -16,7 +16,7 @@ from streambus_broker.controller.election import PROOF_LEVEL
 from streambus_broker.errors import RefusedError
 from streambus_broker.liveness import level_2
 from streambus_broker.liveness.control import REQUEST_TIMEOUT_S
-from streambus_broker.log.keys import CLEAN_STOP_KEY, partition_of
+from streambus_broker.log.keys import CLEAN_SHUTDOWN_KEY, partition_of
 from streambus_protocol import ErrorCode
 from streambus_storage import StorageError
 
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from streambus_broker.quorum.metadata import MetadataQuorum
 
 
-def note_clean_stop(node: Node) -> None:
+def write_clean_shutdown(node: Node) -> None:
     """Write the clean-shutdown marker.
 
     Call this after the broker has stopped acknowledging writes, and sync afterwards.
@@ -34,11 +34,11 @@ def note_clean_stop(node: Node) -> None:
     Raises:
         StorageError: The marker could not be written.
     """
-    if node.knows_latest and not node.storage.is_final:
-        node.store.tree.put(CLEAN_STOP_KEY, node.incarnation)
+    if node.is_caught_up and not node.storage.is_final:
+        node.store.tree.put(CLEAN_SHUTDOWN_KEY, node.incarnation)
 
 
-async def with_losses(
+async def add_recovery_info(
     node: Node, quorum: MetadataQuorum, command: RegisterBroker
 ) -> RegisterBroker:
     """Add the proof of a clean stop, and any known data loss, to a registration.
@@ -46,14 +46,14 @@ async def with_losses(
     Raises:
         RefusedError: The current metadata cannot be fetched now; a retry may succeed.
     """
-    is_only_member = quorum.is_alone and not quorum.membership.learners
-    is_intact = not (node.repaired.ids or quorum.vote_floor.is_log_short)
-    if is_intact and (is_only_member or not quorum.machine.history_end):
+    is_only_member = quorum.is_sole_voter and not quorum.membership.learners
+    is_intact = not (node.repaired.ids or quorum.vote_floor.has_lost_entries)
+    if is_intact and (is_only_member or not quorum.machine.replay_end_index):
         return command  # no other replica exists; or the directory is new
     if not await quorum.catch_up(REQUEST_TIMEOUT_S):
-        raise RefusedError(ErrorCode.NO_QUORUM, quorum.why_no_quorum())
+        raise RefusedError(ErrorCode.NO_QUORUM, quorum.no_quorum_reason())
     level = node.state.cluster.level
-    if node.knows_latest:
+    if node.is_caught_up:
         return command  # the same process registers again
     node.repaired.expand(node.replicas)
     if not is_only_member and level >= level_2.LEVEL and _has_lost_records(node):
@@ -72,7 +72,7 @@ async def with_losses(
         highest_id = 0 if last is None else int.from_bytes(partition_of(last[0]))
         if highest_id >= node.state.cluster.next_partition_id:
             command = replace(command, unknown_id_max=highest_id)
-        command = replace(command, stopped_cleanly=tree.get(CLEAN_STOP_KEY) or b"")
+        command = replace(command, stopped_cleanly=tree.get(CLEAN_SHUTDOWN_KEY) or b"")
         if not command.is_older_copy:  # a new generation number would hide the loss at restart
             command = replace(command, stamp=await node.stamps.write())
     return command
@@ -81,5 +81,5 @@ async def with_losses(
 def _has_lost_records(node: Node) -> bool:
     """Whether the data directory is an outdated copy, or has a repaired log still in an ISR."""
     repaired = (node.replicas[each] for each in node.repaired.ids & node.replicas.keys())
-    mine = node.config.node_id
-    return node.stamps.is_older_copy or any(mine in each.record.in_sync for each in repaired)
+    local_id = node.config.node_id
+    return node.stamps.is_older_copy or any(local_id in each.record.in_sync for each in repaired)

@@ -17,22 +17,22 @@ WAIT_S_MAX = 5.0
 """How long an outage must last to be logged; elections and restarts are shorter."""
 
 
-def why_apart(node: Node, quorum: MetadataQuorum) -> str | None:
+def outage_reason(node: Node, quorum: MetadataQuorum) -> str | None:
     """Why this running broker cannot participate in the cluster, or None."""
     if quorum.full is not None:
         return f"no disk space for metadata: {quorum.full}"
     if not quorum.has_quorum:
-        return quorum.why_no_quorum()
-    if node.me is None:
+        return quorum.no_quorum_reason()
+    if node.registration is None:
         return "this broker is not registered with the controller"
-    if node.me.read_only:
+    if node.registration.read_only:
         return "its storage refuses writes, or has not passed a trial write yet"
-    if node.lapsed():
+    if node.is_lease_expired():
         return "the controller has not responded for too long"
     return None
 
 
-class Outage:
+class OutageLogger:
     """Logs the start and the end of each outage.
 
     Args:

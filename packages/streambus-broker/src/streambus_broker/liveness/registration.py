@@ -12,12 +12,12 @@ import math
 from typing import TYPE_CHECKING
 
 from streambus_broker.controller import commands as c
-from streambus_broker.controller.describe import ANSWERING
-from streambus_broker.controller.lease import CONTROLLER_SHARE, Lease
+from streambus_broker.controller.describe import ACTIVE_STATES
+from streambus_broker.controller.lease import CONTROLLER_LEASE_FRACTION, Lease
 from streambus_broker.errors import BrokerError, RefusedError, UncertainError
-from streambus_broker.jobs import set_or_later
+from streambus_broker.jobs import wait_and_clear
 from streambus_broker.liveness.control import REQUEST_TIMEOUT_S
-from streambus_broker.liveness.losses import with_losses
+from streambus_broker.liveness.losses import add_recovery_info
 from streambus_broker.network.peers import PeerError
 from streambus_protocol import (
     AlterMemberRequest,
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from random import Random
 
     from streambus_broker.controller.brokers import BrokerRecord
-    from streambus_broker.liveness.control import Control
+    from streambus_broker.liveness.control import ControllerService
     from streambus_broker.partitions.node import Node
     from streambus_broker.quorum.metadata import MetadataQuorum
 
@@ -89,7 +89,7 @@ class Registration:
     """
 
     def __init__(
-        self, node: Node, quorum: MetadataQuorum, control: Control, storage_id: bytes
+        self, node: Node, quorum: MetadataQuorum, control: ControllerService, storage_id: bytes
     ) -> None:
         self.lease = Lease()
         self._node = node
@@ -99,8 +99,8 @@ class Registration:
         self._timeout_s = control.failure_detector.timeout_s
         self._refused_since_s: float | None = None
         self._next_check_s = 0.0
-        self._due = asyncio.Event()  # set when the quorum's leader changes
-        self._early_s = 0.0
+        self._wakeup = asyncio.Event()  # set when the quorum's leader changes
+        self._earliest_keepalive_s = 0.0
 
     async def run(self) -> None:
         """Register this broker and keep renewing its lease, until cancelled.
@@ -111,9 +111,9 @@ class Registration:
             RemovedBrokerError: This broker was removed from the cluster.
         """
         node = self._node
-        if self._quorum.is_alone and self._quorum.controller is None:
+        if self._quorum.is_sole_voter and self._quorum.controller is None:
             # This broker elects itself in a moment. An earlier proposal would wait for a tick.
-            await set_or_later(self._due, _PAUSE_S)
+            await wait_and_clear(self._wakeup, _PAUSE_S)
         while True:
             is_removed = node.state.removed.get(node.config.node_id) == self._storage_id
             if is_removed or self._quorum.transport.was_removed:
@@ -121,23 +121,23 @@ class Registration:
             if self._quorum.is_controller:
                 # Needed even while unregistered: other brokers depend on this controller's leases.
                 await self._renew_own_lease()
-            if node.me is None and not node.closing and not self._storage_failed():
+            if node.registration is None and not node.closing and not self._storage_failed():
                 await self._try_to_register()
                 continue
             await self._keepalive()
             pause_s = self._control.keepalive_s
-            self._early_s = node.loop.time() + pause_s * _EARLY_SHARE
+            self._earliest_keepalive_s = node.loop.time() + pause_s * _EARLY_SHARE
             if self._control.is_only_broker:
                 pause_s = self._timeout_s / 4
-            await set_or_later(self._due, pause_s)
+            await wait_and_clear(self._wakeup, pause_s)
 
     def send_if_due(self) -> None:
         """Send the next keepalive early if it is nearly due; called on each Raft heartbeat.
 
         An idle broker then wakes up only once for the heartbeat and the keepalive.
         """
-        if self._node.loop.time() >= self._early_s:
-            self._due.set()
+        if self._node.loop.time() >= self._earliest_keepalive_s:
+            self._wakeup.set()
 
     async def _try_to_register(self) -> None:
         """Try once to register, and back off on a failure; permanent errors raise as in `run`."""
@@ -151,14 +151,14 @@ class Registration:
             if error.code == ErrorCode.UNSUPPORTED_VERSION:
                 raise IncompatibleReleaseError(error.detail) from error
             if error.code == ErrorCode.DUPLICATE_BROKER:
-                self._refuse_double(error.detail)
+                self._on_duplicate_id(error.detail)
             elif error.code == ErrorCode.NO_QUORUM:
                 await self._query_peers()
         except UncertainError:
             await self._query_peers()
         await asyncio.sleep(_PAUSE_S)
 
-    def _refuse_double(self, detail: str) -> None:
+    def _on_duplicate_id(self, detail: str) -> None:
         """Tolerate a duplicate node id for a while: it may be this broker's previous process.
 
         Raises:
@@ -185,27 +185,27 @@ class Registration:
         node = self._node
         for link in self._quorum.transport.links():
             try:
-                found = await link.request(
+                response = await link.request(
                     DescribeClusterRequest(), DescribeClusterResponse, REQUEST_TIMEOUT_S
                 )
             except PeerError:
                 continue
-            if self._was_removed(found):
+            if self._was_removed(response):
                 raise RemovedBrokerError(node.config.node_id)
-            if found.controller < 0:
+            if response.controller < 0:
                 continue
-            self._find_controller(found)
-            number, here = node.config.node_id, node.advertised
-            for each in found.members:
-                alive = each.broker_id == number and each.state in ANSWERING
-                if alive and (each.host, each.port) != here:
-                    self._refuse_double(
-                        f"broker {number} is already here, at {each.host}:{each.port};"
+            self._find_controller(response)
+            node_id, address = node.config.node_id, node.advertised
+            for each in response.members:
+                alive = each.broker_id == node_id and each.state in ACTIVE_STATES
+                if alive and (each.host, each.port) != address:
+                    self._on_duplicate_id(
+                        f"broker {node_id} is already here, at {each.host}:{each.port};"
                         " give each broker a node id and a data directory of its own"
                     )
                     return
-                if each.broker_id == number and (each.host, each.port) != here:
-                    await self._announce_address(found.controller)
+                if each.broker_id == node_id and (each.host, each.port) != address:
+                    await self._announce_address(response.controller)
             break
         self._refused_since_s = None
 
@@ -242,14 +242,14 @@ class Registration:
         metadata at least up to that registration. A broker that has never registered is new, not
         removed.
         """
-        number = self._node.config.node_id
-        mine = self.own_record()
+        node_id = self._node.config.node_id
+        record = self.own_record()
         return (
-            mine is not None
+            record is not None
             and found.error == 0
             and found.cluster_id == self._node.state.cluster.cluster_id
-            and found.applied >= mine.epoch
-            and all(each.broker_id != number for each in found.members)
+            and found.applied >= record.epoch
+            and all(each.broker_id != node_id for each in found.members)
         )
 
     def _storage_failed(self) -> bool:
@@ -269,25 +269,25 @@ class Registration:
             rack,
             c.LEVEL_MIN,
             c.LEVEL_MAX,
-            quorum.is_alone,
+            quorum.is_sole_voter,
             *node.kafka_advertised,
         )
-        command = await with_losses(node, quorum, command)
-        forming: list[c.Command] = []
+        command = await add_recovery_info(node, quorum, command)
+        bootstrap: list[c.Command] = []
         if not node.state.cluster.cluster_id:
-            forming.append(_bootstrap_command(node.random))
+            bootstrap.append(_bootstrap_command(node.random))
         # Proposed together, they share one write to the disk.
-        *_, epoch = await asyncio.gather(*map(quorum.propose, [*forming, command]))
+        *_, epoch = await asyncio.gather(*map(quorum.propose, [*bootstrap, command]))
         quorum.vote_floor.caught_up()
-        quorum.note_cluster_id()
-        quorum.follow_addresses()
+        quorum.store_cluster_id()
+        quorum.update_peer_addresses()
         node.cluster_logger.info("register", "broker registered", epoch=epoch)
         if command.is_older_copy:
             node.stamps.hold(*node.replicas)
 
     async def _keepalive(self) -> None:
         node, quorum = self._node, self._quorum
-        me = node.me
+        me = node.registration
         if me is None or quorum.is_controller or self._storage_failed():
             return
         link = quorum.transport.link(quorum.controller or -1)
@@ -295,7 +295,7 @@ class Registration:
             await self._check_if_isolated()
             return
         request = KeepaliveRequest(
-            me.broker_id, me.epoch, me.incarnation, node.state.index, node.own_time_ms()
+            me.broker_id, me.epoch, me.incarnation, node.state.index, node.local_time_ms()
         )
         requested_s = node.steady_s()
         try:
@@ -305,18 +305,18 @@ class Registration:
             # died silently. Reconnect.
             link.close()
             return
-        if not response.error and node.me is me:
-            node.common_time.set_agreed(response.time_ms, node.steady_s())
+        if not response.error and node.registration is me:
+            node.common_time.set_median(response.time_ms, node.steady_s())
             has_lease = response.lease_ms >= 0  # an older controller sends no lease duration
             lease_s = min(response.lease_ms / 1000 if has_lease else math.inf, self._lease_s_max)
             # Ignore the grant if this broker has become the controller meanwhile: its successor
             # would not wait for a lease that long.
-            self._use_lease(requested_s, 0.0 if quorum.controller == me.broker_id else lease_s)
-        if response.error == ErrorCode.STALE_BROKER_EPOCH and node.me is me:
-            self.lease.ended()
+            self._extend_lease(requested_s, 0.0 if quorum.controller == me.broker_id else lease_s)
+        if response.error == ErrorCode.STALE_BROKER_EPOCH and node.registration is me:
+            self.lease.revoke()
             node.leads_until_s = self.lease.until_s
             await asyncio.sleep(_PAUSE_S)  # the fencing is not applied here yet
-            if node.me is me:
+            if node.registration is me:
                 await self._reregister()
 
     async def _check_if_isolated(self) -> None:
@@ -326,7 +326,7 @@ class Registration:
         forever.
         """
         now_s = self._node.steady_s()
-        if now_s >= self._next_check_s and self._node.lapsed():
+        if now_s >= self._next_check_s and self._node.is_lease_expired():
             self._next_check_s = now_s + self._timeout_s
             await self._query_peers()
 
@@ -336,7 +336,7 @@ class Registration:
         reported_s = self._node.state.topic_defaults.timeout_s(self._node.config.node_id)
         return min(self._timeout_s, reported_s or math.inf)
 
-    def _use_lease(self, requested_s: float, lasts_s: float) -> None:
+    def _extend_lease(self, requested_s: float, lasts_s: float) -> None:
         self.lease.granted(requested_s, lasts_s)
         self._node.leads_until_s = self.lease.until_s
 
@@ -347,21 +347,23 @@ class Registration:
         metadata. But its own registration and lease end, as any other broker's would.
         """
         node, control = self._node, self._control
-        known_s = await control.confirm()
-        if known_s is None:
+        confirmed_s = await control.confirm_leadership()
+        if confirmed_s is None:
             return
-        lives = node.me is not None and not self._storage_failed()
-        has_contact = lives and control.failure_detector.observe(node.config.node_id, known_s)
-        if self._quorum.is_alone:
-            self._use_lease(known_s, math.inf)  # no other broker could lead
+        is_alive = node.registration is not None and not self._storage_failed()
+        has_contact = is_alive and control.failure_detector.observe(
+            node.config.node_id, confirmed_s
+        )
+        if self._quorum.is_sole_voter:
+            self._extend_lease(confirmed_s, math.inf)  # no other broker could lead
         elif has_contact:
-            self._use_lease(known_s, self._lease_s_max * CONTROLLER_SHARE)
+            self._extend_lease(confirmed_s, self._lease_s_max * CONTROLLER_LEASE_FRACTION)
 
-    def another_votes(self) -> None:
+    def before_second_voter(self) -> None:
         """Replace a sole voter's unlimited lease by a finite one before a second voter is added."""
-        self.lease.shortened(self._node.steady_s(), self._control.leadership.own_lease_s)
+        self.lease.shorten(self._node.steady_s(), self._control.leadership.own_lease_s)
         self._node.leads_until_s = self.lease.until_s
-        self._due.set()  # to renew the lease in time
+        self._wakeup.set()  # to renew the lease in time
 
     async def watch_leadership(self) -> None:
         """React to every change of the controller, until cancelled.
@@ -373,11 +375,11 @@ class Registration:
         with contextlib.suppress(StoppedError):  # `Broker` handles a stopped Raft server
             async with contextlib.aclosing(self._quorum.server.watch_leadership()) as changes:
                 async for leadership in changes:
-                    if leadership.is_leader and not self._quorum.is_alone:
-                        self.lease.shortened(node.steady_s(), self._control.leadership.own_lease_s)
+                    if leadership.is_leader and not self._quorum.is_sole_voter:
+                        self.lease.shorten(node.steady_s(), self._control.leadership.own_lease_s)
                         node.leads_until_s = self.lease.until_s
                     if leadership.leader is not None:
-                        self._due.set()
+                        self._wakeup.set()
                         self._control.check_now()
 
     async def _reregister(self) -> None:
@@ -388,7 +390,7 @@ class Registration:
 
     async def leave(self) -> None:
         """Transfer leadership before a shutdown; give up if the quorum does not respond."""
-        me = self._node.me
+        me = self._node.registration
         if me is None or not self._quorum.has_quorum:
             return
         try:

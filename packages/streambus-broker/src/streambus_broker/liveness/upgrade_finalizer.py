@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from streambus_broker.controller.cluster_version import highest
+from streambus_broker.controller.cluster_version import highest_supported
 from streambus_broker.controller.commands import LEVEL_MAX, SetLevel
-from streambus_broker.controller.settings import in_force
+from streambus_broker.controller.settings import effective_value
 from streambus_broker.errors import RefusedError, UncertainError
 
 if TYPE_CHECKING:
@@ -16,7 +16,7 @@ _KEY = "finalize_upgrade_after_ms"
 NEVER = -1
 
 
-class Finalizing:
+class UpgradeFinalizer:
     """Finalizes an upgrade automatically, by raising the cluster level after a delay.
 
     The delay starts when this controller first sees that every broker supports a higher level. A
@@ -30,20 +30,20 @@ class Finalizing:
         self._node = node
         self._since_s: float | None = None
 
-    def left(self) -> None:
+    def reset(self) -> None:
         """Reset the timer: this broker is no longer the controller."""
         self._since_s = None
 
     async def check(self, now_s: float) -> None:
         """Raise the level if it is due; the next call retries a failure."""
         node = self._node
-        level = min(highest(node.state), LEVEL_MAX)
+        level = min(highest_supported(node.state), LEVEL_MAX)
         if level <= node.state.cluster.level:
             self._since_s = None
             return
         if self._since_s is None:
             self._since_s = now_s
-        after_ms = in_force(node.state.settings, node.config, _KEY)
+        after_ms = effective_value(node.state.settings, node.config, _KEY)
         if after_ms == NEVER or now_s - self._since_s < after_ms / 1000:
             return
         try:

@@ -20,11 +20,11 @@ from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 
 from streambus_broker.log.compaction import is_control
 from streambus_broker.log.compaction_filter import (
-    LastOffsets,
-    count_deletions,
-    superseded,
-    thinned,
-    without_deletions,
+    OffsetMap,
+    count_tombstones,
+    encode_retained,
+    mask_superseded,
+    mask_tombstones,
 )
 from streambus_broker.log.keys import (
     TOTALS,
@@ -55,10 +55,10 @@ SLICE_COST = 600
 
 This much work takes well under a millisecond on an idle core.
 """
-_PART_SLICES = 20
+_SLICES_PER_SCAN = 20
 _BATCH_COST = 20  # for a batch's header, its lookup and its write
 _BYTES_PER_RECORD = 500  # this many bytes cost as much as one record
-_ASIDE_COST = 2_000
+_OFFLOAD_COST = 2_000
 """A batch that costs more than this is compacted in a thread, as it cannot be split into steps."""
 _RANGE_BATCHES = 128
 """Above this many adjacent batches, a range delete is cheaper than single deletes."""
@@ -82,23 +82,25 @@ def clean(tree: LSMTree, log: PartitionLog) -> Run[None]:
         BatchError: A batch is corrupt; it stays as it is.
     """
     while (stop := log.compaction.mark(log.high_watermark).clean_to) > log.compaction.cleaned_to:
-        last = LastOffsets()
-        stop = yield from _note(tree, log, last, stop)
-        sweep = _Sweep(tree, log, partial(superseded, last=last.by_key), forgets=False)
+        offset_map = OffsetMap()
+        stop = yield from _build_offset_map(tree, log, offset_map, stop)
+        sweep = _CleanerPass(
+            tree, log, partial(mask_superseded, last=offset_map.by_key), forgets=False
+        )
         yield from sweep.run(log.log_start_offset, stop)
         log.compaction = log.compaction._replace(
             cleaned_to=stop,
-            deletions=sweep.kept_deletions,
+            deletions=sweep.kept_tombstones,
             clean_position=_position(tree, log, stop),
             clean_bytes=sweep.kept_bytes,
         )
-        yield from _save(tree, log)
+        yield from _save_progress(tree, log)
     stop, start = log.compaction.mark(log.high_watermark).forget_to, log.compaction.forgotten_to
     if stop > start:
-        sweep = _Sweep(tree, log, partial(without_deletions, stop=stop), forgets=True)
+        sweep = _CleanerPass(tree, log, partial(mask_tombstones, stop=stop), forgets=True)
         if log.compaction.deletions:
             log.compaction = log.compaction._replace(forgetting_to=stop)
-            yield from _save(tree, log)  # before any removal: see `Copies`
+            yield from _save_progress(tree, log)  # before any removal: see `Copies`
             yield from sweep.run(start, stop)
         known = log.compaction
         log.compaction = known._replace(
@@ -106,10 +108,10 @@ def clean(tree: LSMTree, log: PartitionLog) -> Run[None]:
             deletions=max(0, known.deletions - sweep.removed_records),
             clean_bytes=max(0, known.clean_bytes - sweep.removed_bytes),
         )
-        yield from _save(tree, log)
+        yield from _save_progress(tree, log)
 
 
-class _Found(NamedTuple):
+class _StoredBatch(NamedTuple):
     """One batch as stored in the tree."""
 
     key: bytes
@@ -127,8 +129,10 @@ class _Found(NamedTuple):
         return decode_columns(memoryview(self.value)[TOTALS_BYTES:])
 
 
-def _part(tree: LSMTree, log: PartitionLog, start: int, stop: int) -> Iterator[_Found]:
-    """Read batches between two offsets, enough for at most `_PART_SLICES` compaction steps.
+def _scan_batches(
+    tree: LSMTree, log: PartitionLog, start: int, stop: int
+) -> Iterator[_StoredBatch]:
+    """Read batches between two offsets, enough for at most `_SLICES_PER_SCAN` compaction steps.
 
     Starting a scan is costly, but a scan that stays open keeps obsolete files on the disk.
     """
@@ -136,10 +140,10 @@ def _part(tree: LSMTree, log: PartitionLog, start: int, stop: int) -> Iterator[_
     cost = 0
     try:
         for key, value in found:
-            batch = _Found(bytes(key), value, read_batch_header(value, TOTALS_BYTES))
+            batch = _StoredBatch(bytes(key), value, read_batch_header(value, TOTALS_BYTES))
             yield batch
             cost += batch.cost
-            if cost >= _PART_SLICES * SLICE_COST:
+            if cost >= _SLICES_PER_SCAN * SLICE_COST:
                 return
     finally:
         found.close()
@@ -154,14 +158,14 @@ def _position(tree: LSMTree, log: PartitionLog, offset: int) -> int:
         found.close()
 
 
-def _do(batch: _Found, work: Work) -> Run[Any]:
+def _run_or_offload(batch: _StoredBatch, work: Work) -> Run[Any]:
     """Process a batch inline, or in a thread if it is large."""
-    if batch.cost <= _ASIDE_COST:
+    if batch.cost <= _OFFLOAD_COST:
         return work()
     return (yield work)
 
 
-def _note(tree: LSMTree, log: PartitionLog, last: LastOffsets, stop: int) -> Run[int]:
+def _build_offset_map(tree: LSMTree, log: PartitionLog, last: OffsetMap, stop: int) -> Run[int]:
     """Map each key in the uncompacted part of the log to its last offset.
 
     Returns the offset that was reached within the memory limit.
@@ -169,10 +173,10 @@ def _note(tree: LSMTree, log: PartitionLog, last: LastOffsets, stop: int) -> Run
     position, cost = log.compaction.cleaned_to, 0
     while position < stop:
         before = position
-        for found in _part(tree, log, position, stop):
+        for found in _scan_batches(tree, log, position, stop):
             position = found.header.next_offset
             if not is_control(found.header) and not _is_aborted(log, found.header):
-                yield from _do(found, partial(_add, last, found))
+                yield from _run_or_offload(found, partial(_index_batch, last, found))
             if last.is_full:
                 return position
             cost += found.cost
@@ -191,7 +195,7 @@ def _is_aborted(log: PartitionLog, header: BatchHeader) -> bool:
     )
 
 
-def _add(last: LastOffsets, found: _Found) -> None:
+def _index_batch(last: OffsetMap, found: _StoredBatch) -> None:
     last.add(found.open())
 
 
@@ -206,14 +210,14 @@ def _write(tree: LSMTree, writes: WriteBatch) -> Run[None]:
             return
 
 
-def _save(tree: LSMTree, log: PartitionLog) -> Run[None]:
+def _save_progress(tree: LSMTree, log: PartitionLog) -> Run[None]:
     """Store the compaction's progress; unsaved work is repeated after a crash."""
     writes = WriteBatch()
     writes.put(compaction_key(log.partition_id), log.compaction.encode())
     yield from _write(tree, writes)
 
 
-class _Sweep:
+class _CleanerPass:
     """One compaction pass over a range of a log.
 
     It removes the records that ``evaluate`` rejects, and the control batches of old compactions.
@@ -222,7 +226,7 @@ class _Sweep:
 
     Attributes:
         kept_bytes: Bytes of the batches that stay.
-        kept_deletions: Records without a value that stay.
+        kept_tombstones: Records without a value that stay.
         removed_bytes: Bytes removed.
         removed_records: Records removed.
     """
@@ -235,13 +239,13 @@ class _Sweep:
         *,
         forgets: bool,
     ) -> None:
-        self.kept_bytes = self.kept_deletions = 0
+        self.kept_bytes = self.kept_tombstones = 0
         self.removed_bytes = self.removed_records = 0
         self._tree = tree
         self._log = log
-        self._validate = evaluate
-        self._forgets = forgets
-        self._gone: list[bytes] = []  # keys of adjacent emptied batches, not deleted yet
+        self._filter = evaluate
+        self._drops_tombstones = forgets
+        self._emptied_keys: list[bytes] = []  # keys of adjacent emptied batches, not deleted yet
         self._writes = WriteBatch()
         self._cost = 0  # work done in the current slice
 
@@ -249,26 +253,28 @@ class _Sweep:
         """Compact the batches between two offsets."""
         while position < stop:
             before = position
-            for found in _part(self._tree, self._log, position, stop):
+            for found in _scan_batches(self._tree, self._log, position, stop):
                 position = found.header.next_offset
-                self._take(found, (yield from _do(found, partial(self._thin, found))))
+                self._queue_write(
+                    found, (yield from _run_or_offload(found, partial(self._clean_batch, found)))
+                )
                 self._cost += found.cost
                 if self._cost >= SLICE_COST:
                     yield from self._flush()
             if position == before:
                 break  # no more batches
-        self._delete_gone(batch_key(self._log.partition_id, stop))
+        self._delete_emptied(batch_key(self._log.partition_id, stop))
         yield from self._flush()
 
-    def _take(self, found: _Found, left: bytes | None) -> None:
-        """Queue the write or the delete for a batch that `_thin` has processed."""
-        if left is None:
-            if len(self._gone) <= _RANGE_BATCHES:
-                self._gone.append(found.key)  # a range delete needs only the first key
+    def _queue_write(self, found: _StoredBatch, cleaned: bytes | None) -> None:
+        """Queue the write or the delete for a batch that `_clean_batch` has processed."""
+        if cleaned is None:
+            if len(self._emptied_keys) <= _RANGE_BATCHES:
+                self._emptied_keys.append(found.key)  # a range delete needs only the first key
             return
-        self._delete_gone(found.key)
-        if left:
-            self._writes.put(found.key, bytes(found.value[:TOTALS_BYTES]) + left)
+        self._delete_emptied(found.key)
+        if cleaned:
+            self._writes.put(found.key, bytes(found.value[:TOTALS_BYTES]) + cleaned)
 
     def _flush(self) -> Run[None]:
         """Apply the queued writes, and yield to the event loop."""
@@ -276,30 +282,32 @@ class _Sweep:
         yield from _write(self._tree, writes)
         yield None
 
-    def _thin(self, found: _Found) -> bytes | None:
+    def _clean_batch(self, found: _StoredBatch) -> bytes | None:
         """Return the compacted batch: b"" if it is unchanged, None if it is removed entirely."""
         header = found.header
-        left: bytes | None = None
+        cleaned: bytes | None = None
         if is_marker(header):
-            if not self._forgets:
-                self.kept_deletions += 1
+            if not self._drops_tombstones:
+                self.kept_tombstones += 1
                 self.kept_bytes += header.length
                 return b""
             self.removed_records += 1
         elif not is_control(header) and not _is_aborted(self._log, header):
             columns = found.open()
-            kept = self._validate(columns)
-            self.kept_deletions += count_deletions(columns, kept)
+            kept = self._filter(columns)
+            self.kept_tombstones += count_tombstones(columns, kept)
             if kept is None and not header.flags & TRANSACTIONAL:
                 self.kept_bytes += header.length
                 return b""
-            left = self._settled(found, columns, kept)
-        length = 0 if left is None else len(left)
+            cleaned = self._rewrite_batch(found, columns, kept)
+        length = 0 if cleaned is None else len(cleaned)
         self.kept_bytes += length
         self.removed_bytes += header.length - length
-        return left
+        return cleaned
 
-    def _settled(self, found: _Found, columns: Columns, kept: list[bool] | None) -> bytes | None:
+    def _rewrite_batch(
+        self, found: _StoredBatch, columns: Columns, kept: list[bool] | None
+    ) -> bytes | None:
         """Encode a batch's retained records; a committed batch becomes non-transactional."""
         header = found.header
         if kept is None:
@@ -308,13 +316,13 @@ class _Sweep:
             kept = [True] * header.record_count  # re-encode: updating Kafka's CRC needs a library
         self.removed_records += kept.count(False)
         plain = header._replace(flags=header.flags & ~TRANSACTIONAL)
-        return thinned(columns._replace(header=plain), kept)
+        return encode_retained(columns._replace(header=plain), kept)
 
-    def _delete_gone(self, stop: bytes) -> None:
+    def _delete_emptied(self, stop: bytes) -> None:
         """Delete the run of emptied batches; ``stop`` is the first key after it."""
-        if len(self._gone) > _RANGE_BATCHES:
-            self._writes.delete_range(self._gone[0], stop)
+        if len(self._emptied_keys) > _RANGE_BATCHES:
+            self._writes.delete_range(self._emptied_keys[0], stop)
         else:
-            for key in self._gone:
+            for key in self._emptied_keys:
                 self._writes.delete(key)
-        self._gone = []
+        self._emptied_keys = []

@@ -41,11 +41,11 @@ This keeps the stored history small, and retains tombstones for at most one extr
 """
 
 DIRTY_BYTES_MIN = 16 * 1024
-DIRTY_SHARE = 0.15
+DIRTY_RATIO_MIN = 0.15
 """A log is compacted when its new bytes reach this share of its compacted bytes."""
 
 
-class Mark(NamedTuple):
+class CompactionMark(NamedTuple):
     """A compaction instruction, as stored in the log.
 
     Attributes:
@@ -61,10 +61,10 @@ class Mark(NamedTuple):
     history: tuple[tuple[int, int], ...]
 
 
-NO_MARK = Mark(-1, 0, 0, ())
+NO_MARK = CompactionMark(-1, 0, 0, ())
 
 
-class Compaction(NamedTuple):
+class CompactionState(NamedTuple):
     """The state of one log's compaction on this broker.
 
     Attributes:
@@ -78,7 +78,7 @@ class Compaction(NamedTuple):
         clean_bytes: Bytes of the batches below ``cleaned_to``.
     """
 
-    marks: tuple[Mark, ...] = ()
+    marks: tuple[CompactionMark, ...] = ()
     cleaned_to: int = 0
     forgetting_to: int = 0
     forgotten_to: int = 0
@@ -91,7 +91,7 @@ class Compaction(NamedTuple):
         """The offset below which compaction has changed batches, or may change them soon."""
         return max(self.cleaned_to, self.marks[-1].clean_to if self.marks else 0)
 
-    def mark(self, high_watermark: int) -> Mark:
+    def mark(self, high_watermark: int) -> CompactionMark:
         """Return the newest committed compaction instruction, or NO_MARK if there is none."""
         return next(
             (each for each in reversed(self.marks) if each.offset < high_watermark), NO_MARK
@@ -102,7 +102,7 @@ class Compaction(NamedTuple):
         mark = self.mark(high_watermark)
         return mark.clean_to > self.cleaned_to or mark.forget_to > self.forgotten_to
 
-    def found(self, mark: Mark, high_watermark: int) -> Compaction:
+    def found(self, mark: CompactionMark, high_watermark: int) -> CompactionState:
         """Return this state with a compaction instruction added, and superseded ones dropped."""
         if self.marks and mark.offset <= self.marks[-1].offset:
             return self
@@ -110,13 +110,13 @@ class Compaction(NamedTuple):
         kept = tuple(each for each in self.marks if each.offset >= in_force)
         return self._replace(marks=(*kept, mark))
 
-    def cut(self, end: int) -> Compaction:
+    def cut(self, end: int) -> CompactionState:
         """Record that the log was truncated to ``end``."""
         marks = tuple(each for each in self.marks if each.offset < end)
         if end >= self.cleaned_to:
             return self._replace(marks=marks)
         forgetting_to, forgotten_to = min(self.forgetting_to, end), min(self.forgotten_to, end)
-        return Compaction(marks, end, forgetting_to, forgotten_to, self.deletions)
+        return CompactionState(marks, end, forgetting_to, forgotten_to, self.deletions)
 
     def encode(self) -> bytes:
         """Encode the state, to be stored beside the log."""
@@ -124,18 +124,18 @@ class Compaction(NamedTuple):
         return packed
 
 
-NO_COMPACTION = Compaction()
+NO_COMPACTION = CompactionState()
 
 
-def decode_compaction(data: bytes | memoryview) -> Compaction:
-    """Decode the output of `Compaction.encode`.
+def decode_compaction(data: bytes | memoryview) -> CompactionState:
+    """Decode the output of `CompactionState.encode`.
 
     Raises:
         ValueError: The data is not a compaction state.
     """
     try:
         marks, *rest = msgpack.unpackb(data, use_list=False)
-        return Compaction(tuple(Mark(*mark) for mark in marks), *rest)
+        return CompactionState(tuple(CompactionMark(*mark) for mark in marks), *rest)
     except (TypeError, msgpack.UnpackException) as exc:
         raise ValueError(f"invalid compaction state: {exc}") from exc
 
@@ -145,7 +145,7 @@ def is_control(header: BatchHeader) -> bool:
     return bool(header.flags & _CONTROL)
 
 
-def encode_mark(mark: Mark, producers: bytes, timestamp_ms: int) -> bytes:
+def encode_mark(mark: CompactionMark, producers: bytes, timestamp_ms: int) -> bytes:
     """Encode a compaction instruction as a control batch; its offset is assigned on append.
 
     Args:
@@ -158,7 +158,7 @@ def encode_mark(mark: Mark, producers: bytes, timestamp_ms: int) -> bytes:
     return encode_batch([value], [_KEY], base_timestamp_ms=timestamp_ms, flags=_CONTROL)
 
 
-def read_mark(batch: bytes | memoryview) -> tuple[Mark, bytes] | None:
+def read_mark(batch: bytes | memoryview) -> tuple[CompactionMark, bytes] | None:
     """Decode the compaction instruction and the producer state in a control batch.
 
     Returns None for any other kind of control batch.
@@ -173,7 +173,7 @@ def read_mark(batch: bytes | memoryview) -> tuple[Mark, bytes] | None:
     if version != _VERSION:
         return None  # written by a newer leader; this broker cannot apply it
     clean_to, forget_to, history, producers = fields
-    return Mark(columns.header.base_offset, clean_to, forget_to, history), producers
+    return CompactionMark(columns.header.base_offset, clean_to, forget_to, history), producers
 
 
 def check_mark(batch: bytes | memoryview) -> None:
@@ -202,7 +202,7 @@ def check_mark(batch: bytes | memoryview) -> None:
         raise ValueError(str(exc)) from exc
 
 
-class Copies:
+class TombstoneGuard:
     """Decides which followers may keep their logs after the leader has removed tombstones.
 
     A follower whose log ends before a dropped tombstone may hold an older record of the key, and
@@ -215,7 +215,7 @@ class Copies:
     def __init__(self) -> None:
         self._clean_to: dict[int, int] = {}  # by follower: `cleaned_to` when it began copying
 
-    def admits(self, follower: int, end: int | None, compaction: Compaction) -> bool:
+    def may_resume(self, follower: int, end: int | None, compaction: CompactionState) -> bool:
         """Whether a follower may continue from the end of its log.
 
         Args:
@@ -229,7 +229,7 @@ class Copies:
         return compaction.forgetting_to <= max(end, self._clean_to.get(follower, 0))
 
 
-class Aged:
+class LaggedEndOffsets:
     """Tracks past log end offsets, so that a backup can save records before they are compacted.
 
     The monotonic clock is used, because producers may give records any timestamp.
@@ -280,17 +280,17 @@ class DirtyRange(NamedTuple):
 
 
 def next_mark(
-    known: Compaction,
-    last: Mark,
+    state: CompactionState,
+    last: CompactionMark,
     dirty_range: DirtyRange,
     settings: TopicSettings,
     now_ms: int,
     copied_to: int | None = None,
-) -> Mark | None:
+) -> CompactionMark | None:
     """Decide whether the leader should schedule a compaction now.
 
     Args:
-        known: The log's compaction state.
+        state: The log's compaction state.
         last: The log's newest compaction instruction (mark).
         dirty_range: The log's dirty part.
         settings: The topic's settings.
@@ -307,18 +307,20 @@ def next_mark(
             forget_to = max(forget_to, clean_to)
     if copied_to is not None:
         forget_to = max(last.forget_to, min(forget_to, copied_to))
-    gathered = dirty_range.stop > max(last.offset + 1, last.clean_to)
-    enough = dirty_range.new_bytes >= max(DIRTY_BYTES_MIN, DIRTY_SHARE * dirty_range.clean_bytes)
+    is_dirty = dirty_range.stop > max(last.offset + 1, last.clean_to)
+    enough = dirty_range.new_bytes >= max(
+        DIRTY_BYTES_MIN, DIRTY_RATIO_MIN * dirty_range.clean_bytes
+    )
     lag_ms = settings.max_compaction_lag_ms
-    late = 0 <= lag_ms < now_ms - dirty_range.since_ms
-    forgets = forget_to > last.forget_to and known.deletions > 0
-    if gathered and (enough or late):
-        history = remember(last.history, now_ms, dirty_range.stop, settings)
-        return Mark(-1, dirty_range.stop, forget_to, history)
-    return last._replace(offset=-1, forget_to=forget_to) if forgets else None
+    is_overdue = 0 <= lag_ms < now_ms - dirty_range.since_ms
+    drops_tombstones = forget_to > last.forget_to and state.deletions > 0
+    if is_dirty and (enough or is_overdue):
+        history = extend_history(last.history, now_ms, dirty_range.stop, settings)
+        return CompactionMark(-1, dirty_range.stop, forget_to, history)
+    return last._replace(offset=-1, forget_to=forget_to) if drops_tombstones else None
 
 
-def remember(
+def extend_history(
     history: tuple[tuple[int, int], ...], now_ms: int, clean_to: int, settings: TopicSettings
 ) -> tuple[tuple[int, int], ...]:
     """Add a compaction to the history; of the entries past retention, keep only the newest."""

@@ -24,7 +24,7 @@ much less.
 """
 
 
-class LastOffsets:
+class OffsetMap:
     """The last offset of each key in a part of a log, up to a limit of memory.
 
     Attributes:
@@ -52,7 +52,7 @@ class LastOffsets:
         return len(self.by_key) >= KEYS_MAX or self._key_bytes >= KEY_BYTES_MAX
 
 
-def superseded(columns: Columns, last: dict[bytes | None, int]) -> list[bool] | None:
+def mask_superseded(columns: Columns, last: dict[bytes | None, int]) -> list[bool] | None:
     """Return a keep flag per record, False if it is superseded; None if all are kept."""
     keys = columns.keys
     if keys is None:
@@ -67,7 +67,7 @@ def superseded(columns: Columns, last: dict[bytes | None, int]) -> list[bool] | 
     return None if all(kept) else kept
 
 
-def without_deletions(columns: Columns, stop: int) -> list[bool] | None:
+def mask_tombstones(columns: Columns, stop: int) -> list[bool] | None:
     """Return a keep flag per record, False for tombstones below ``stop``; None if all are kept."""
     keys = columns.keys
     if keys is None or None not in columns.values:
@@ -79,15 +79,15 @@ def without_deletions(columns: Columns, stop: int) -> list[bool] | None:
     return None if all(kept) else kept
 
 
-def count_deletions(columns: Columns, kept: list[bool] | None) -> int:
+def count_tombstones(columns: Columns, kept: list[bool] | None) -> int:
     """Count the retained tombstones in a batch: records with a key and no value."""
     if columns.keys is None or None not in columns.values:
         return 0
     stays = kept or repeat(True)
     rows = zip(columns.keys, columns.values, stays, strict=False)
-    return sum(key is not None and value is None and there for key, value, there in rows)
+    return sum(key is not None and value is None and is_kept for key, value, is_kept in rows)
 
 
-def thinned(columns: Columns, kept: list[bool]) -> bytes | None:
+def encode_retained(columns: Columns, kept: list[bool]) -> bytes | None:
     """Encode a batch's remaining records; None if none remain."""
     return thin_batch(columns, kept) if any(kept) else None

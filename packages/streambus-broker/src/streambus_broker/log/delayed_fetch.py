@@ -12,7 +12,7 @@ from typing import Any
 from streambus_broker.log.subscriptions import Subscriber, Subscriptions
 
 
-class Wait:
+class DelayedFetch:
     """One fetch that waits.
 
     Attributes:
@@ -20,17 +20,17 @@ class Wait:
         missing_bytes: Bytes that must still arrive; the fetch is due at 0 or below.
         partition_ids: The partitions that it reads.
         timer: The caller's handle for its deadline, or None.
-        over: True once it was answered, timed out or cancelled.
+        is_completed: True once it was answered, timed out or cancelled.
     """
 
-    __slots__ = ("missing_bytes", "over", "partition_ids", "payload", "timer")
+    __slots__ = ("is_completed", "missing_bytes", "partition_ids", "payload", "timer")
 
     def __init__(self, payload: Any, missing_bytes: int, partition_ids: tuple[int, ...]) -> None:
         self.payload = payload
         self.missing_bytes = missing_bytes
         self.partition_ids = partition_ids
         self.timer: Any = None
-        self.over = False
+        self.is_completed = False
 
 
 class WaitingSubscriber(Subscriber[Any]):
@@ -40,33 +40,33 @@ class WaitingSubscriber(Subscriber[Any]):
 
     def __init__(self) -> None:
         super().__init__()
-        self.wait: Wait | None = None
+        self.wait: DelayedFetch | None = None
 
 
-class WaitSet:
+class FetchPurgatory:
     """All waiting fetches and all sessions of consumers, by partition."""
 
     def __init__(self) -> None:
-        self.by_partition: dict[int, list[Wait]] = {}
+        self.by_partition: dict[int, list[DelayedFetch]] = {}
         self.sessions: Subscriptions[WaitingSubscriber] = Subscriptions()
-        self._all: dict[Wait, None] = {}
+        self._all: dict[DelayedFetch, None] = {}
 
     @property
     def count(self) -> int:
         """The number of waiting fetches."""
         return len(self._all)
 
-    def add(self, wait: Wait) -> None:
+    def add(self, wait: DelayedFetch) -> None:
         """Register a delayed fetch."""
         self._all[wait] = None
         for partition_id in wait.partition_ids:
             self.by_partition.setdefault(partition_id, []).append(wait)
 
-    def remove(self, wait: Wait) -> None:
+    def remove(self, wait: DelayedFetch) -> None:
         """Unregister a delayed fetch and mark it completed; a second call does nothing."""
-        if wait.over:
+        if wait.is_completed:
             return
-        wait.over = True
+        wait.is_completed = True
         del self._all[wait]
         for partition_id in wait.partition_ids:
             waiting = self.by_partition.get(partition_id)
@@ -75,36 +75,36 @@ class WaitSet:
                 if not waiting:
                     del self.by_partition[partition_id]
 
-    def grown(self, partition_id: int, size_bytes: int) -> list[Wait]:
+    def on_new_bytes(self, partition_id: int, size_bytes: int) -> list[DelayedFetch]:
         """Count a partition's newly readable bytes; remove and return the fetches now satisfied.
 
         Call it even if no fetch waits: sessions remember the change for their next fetch.
         """
         due = []
-        for wait in self._mark(partition_id):
+        for wait in self._mark_changed(partition_id):
             wait.missing_bytes -= size_bytes
             if wait.missing_bytes <= 0:
                 due.append(wait)
                 self.remove(wait)
         return due
 
-    def all_of(self, partition_id: int) -> list[Wait]:
+    def pop_partition(self, partition_id: int) -> list[DelayedFetch]:
         """Remove and return the fetches waiting on a deleted or leaderless partition."""
-        due = self._mark(partition_id)
+        due = self._mark_changed(partition_id)
         for wait in due:
             self.remove(wait)
         return due
 
-    def _mark(self, partition_id: int) -> list[Wait]:
+    def _mark_changed(self, partition_id: int) -> list[DelayedFetch]:
         """Mark a partition as changed in its sessions; return the fetches that wait on it."""
         waiting = [*self.by_partition.get(partition_id, ())]
         for session in self.sessions.mark(partition_id):
             wait = session.wait
-            if wait is not None and not wait.over:
+            if wait is not None and not wait.is_completed:
                 waiting.append(wait)
         return waiting
 
-    def everything(self) -> list[Wait]:
+    def pop_all(self) -> list[DelayedFetch]:
         """Remove and return all waiting fetches."""
         due = list(self._all)
         for wait in due:

@@ -33,23 +33,23 @@ class DurabilityQueue:
     Args:
         tree: The tree whose writes are waited for.
         loop: The event loop that runs the callbacks.
-        on_round: Called after the callbacks of each sync have run; use it to flush their output.
+        after_sync: Called after the callbacks of each sync have run; use it to flush their output.
     """
 
     def __init__(
-        self, tree: LSMTree, loop: asyncio.AbstractEventLoop, on_round: Callable[[], None]
+        self, tree: LSMTree, loop: asyncio.AbstractEventLoop, after_sync: Callable[[], None]
     ) -> None:
         self.syncs = 0
         self.sync_ns_total = 0
         self.sync_ns_last = 0
         self._tree = tree
         self._loop = loop
-        self._reported = on_round
+        self._after_sync = after_sync
         self._waiting: deque[tuple[int, Callable[[Exception | None], Any]]] = deque()
         self._requested_ns = 0
         self._requested_s = self._took_s = 0.0  # by the clock of the loop, which may be virtual
         self._idle = True
-        self._is_wanted = False
+        self._needs_sync = False
         self._outcomes: list[Exception | None] = []  # at most one; the sync thread adds it
 
     def __len__(self) -> int:
@@ -67,34 +67,34 @@ class DurabilityQueue:
             return self._took_s if elapsed_s < _RECENT_S else 0.0
         return max(elapsed_s, self._took_s)
 
-    def when_durable(self, sequence: int, call: Callable[[Exception | None], Any]) -> None:
+    def when_durable(self, sequence: int, callback: Callable[[Exception | None], Any]) -> None:
         """Call ``call(error)`` on the loop once everything up to ``sequence`` is durable.
 
         Args:
             sequence: The write's sequence number; never lower than in the call before.
-            call: Receives None on success, or the error that prevents the sync.
+            callback: Receives None on success, or the error that prevents the sync.
         """
-        self._waiting.append((sequence, call))
+        self._waiting.append((sequence, callback))
         if self._idle:
-            self._idle, self._is_wanted = False, True
+            self._idle, self._needs_sync = False, True
             self._requested_s = self._loop.time()
             self._loop.call_soon(self.advance)
 
     def poll(self) -> None:
         """If a disk sync has finished, run the callbacks that were waiting for it."""
         if self._outcomes:
-            self._synced(self._outcomes.pop())
+            self._on_synced(self._outcomes.pop())
 
     def advance(self) -> None:
         """Complete the last sync, and start the next one now if any caller waits for it."""
         try:
             self.poll()
         finally:
-            if self._is_wanted:
-                self._is_wanted = False
-                self._ask()
+            if self._needs_sync:
+                self._needs_sync = False
+                self._request_sync()
 
-    async def durable(self, sequence: int) -> None:
+    async def wait_durable(self, sequence: int) -> None:
         """Wait until everything up to ``sequence`` is durable; see `when_durable`.
 
         Raises:
@@ -110,7 +110,7 @@ class DurabilityQueue:
         if (error := await synced) is not None:
             raise error
 
-    def _ask(self) -> None:
+    def _request_sync(self) -> None:
         self._requested_ns = time.perf_counter_ns()
         self._requested_s = self._loop.time()
         try:
@@ -126,7 +126,7 @@ class DurabilityQueue:
         except RuntimeError:  # the loop was closed while the last sync was in progress
             return
 
-    def _synced(self, error: Exception | None) -> None:
+    def _on_synced(self, error: Exception | None) -> None:
         self.sync_ns_last = time.perf_counter_ns() - self._requested_ns
         self.sync_ns_total += self.sync_ns_last
         self._took_s = self._loop.time() - self._requested_s
@@ -137,6 +137,6 @@ class DurabilityQueue:
             while waiting and (waiting[0][0] <= covered or error is not None):
                 waiting.popleft()[1](error)
         finally:  # a failing callback must not stop later syncs
-            self._is_wanted = bool(waiting)  # `advance` runs next, and starts that sync
+            self._needs_sync = bool(waiting)  # `advance` runs next, and starts that sync
             self._idle = not waiting
-            self._reported()
+            self._after_sync()

@@ -36,17 +36,17 @@ from streambus_protocol import NamedTuple
 KEY = struct.Struct(">QQ")
 TOTALS = struct.Struct(">Qq")
 TOTALS_BYTES = TOTALS.size
-STAMPED_TOTALS = struct.Struct(">Qqqi")
+BATCH_PREFIX = struct.Struct(">Qqqi")
 """A stored batch's prefix: byte position, running max timestamp, base offset and leader epoch.
 
 The last two fields are the first 12 bytes of the batch itself.
 """
-STAMP_BYTES = 12
+OFFSET_AND_EPOCH_BYTES = 12
 
-_START_MARK = struct.Struct(">qqQq")
+_LOG_START = struct.Struct(">qqQq")
 
 
-class StartMark(NamedTuple):
+class LogStartState(NamedTuple):
     """The persisted log start offset, with the state of the log when that offset was stored.
 
     Attributes:
@@ -62,12 +62,12 @@ class StartMark(NamedTuple):
     max_timestamp_ms: int
 
 
-NO_START_MARK = StartMark(0, 0, 0, -1)
-TRIAL_KEY = KEY.pack(0, 0)
+NO_LOG_START = LogStartState(0, 0, 0, -1)
+PROBE_KEY = KEY.pack(0, 0)
 """The key of trial writes, which test whether failed storage has recovered."""
-STAMP_KEY = KEY.pack(0, 2**64 - 2)
+DIRECTORY_GENERATION_KEY = KEY.pack(0, 2**64 - 2)
 METADATA_END_KEY = KEY.pack(0, 2**64 - 3)
-CLEAN_STOP_KEY = KEY.pack(0, 2**64 - 4)
+CLEAN_SHUTDOWN_KEY = KEY.pack(0, 2**64 - 4)
 ALL_PARTITIONS = 0
 """Stands for every partition in `repaired_key`."""
 
@@ -87,8 +87,8 @@ def partition_of(key: bytes) -> bytes:
     return key[:8]
 
 
-def start_mark_key(partition_id: int) -> bytes:
-    """Build the key under which a partition's log start offset (`StartMark`) is stored."""
+def log_start_key(partition_id: int) -> bytes:
+    """Build the key under which a partition's log start offset (`LogStartState`) is stored."""
     return KEY.pack(0, partition_id)
 
 
@@ -117,20 +117,20 @@ def repaired_key(partition_id: int) -> bytes:
     return KEY.pack(0, partition_id | 5 << 61)
 
 
-def encode_start_mark(mark: StartMark) -> bytes:
+def encode_log_start(mark: LogStartState) -> bytes:
     """Encode a log start offset and its accompanying log state for storage."""
-    return _START_MARK.pack(*mark)
+    return _LOG_START.pack(*mark)
 
 
-def decode_start_mark(value: bytes | memoryview) -> StartMark:
+def decode_log_start(value: bytes | memoryview) -> LogStartState:
     """Decode a stored log start offset and its accompanying log state.
 
     Raises:
         struct.error: The value has the wrong length.
     """
-    return StartMark._make(_START_MARK.unpack(value))
+    return LogStartState._make(_LOG_START.unpack(value))
 
 
-def marked_partition(key: bytes) -> int:
+def state_key_partition(key: bytes) -> int:
     """Return the partition id from a per-partition state key (a key with the prefix 0)."""
     return int(KEY.unpack(key)[1]) & ((1 << 61) - 1)

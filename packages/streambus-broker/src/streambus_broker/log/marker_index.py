@@ -96,7 +96,9 @@ class MarkerIndex:
         self._bounds[:-_UNMERGED], self._counts[:-_UNMERGED] = bounds, counts
 
 
-def unfinished(start: int, stop: int, finished: Iterable[tuple[int, int]]) -> list[tuple[int, int]]:
+def subtract_ranges(
+    start: int, stop: int, finished: Iterable[tuple[int, int]]
+) -> list[tuple[int, int]]:
     """The parts of a range outside the ascending ``finished`` ranges."""
     ranges = []
     for low, high in (*finished, (stop, stop)):

@@ -18,8 +18,8 @@ from typing import TYPE_CHECKING
 from streambus_broker.environment import Environment
 from streambus_broker.log.compaction import NO_COMPACTION
 from streambus_broker.log.keys import (
-    STAMP_BYTES,
-    STAMPED_TOTALS,
+    BATCH_PREFIX,
+    OFFSET_AND_EPOCH_BYTES,
     TOTALS,
     partition_prefix,
 )
@@ -32,12 +32,12 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from streambus_broker.config.topics import TopicSettings
-    from streambus_broker.log.compaction import Compaction
+    from streambus_broker.log.compaction import CompactionState
     from streambus_protocol import BatchHeader
 
 _COPY_BYTES_MAX = 4096  # below this size, a copy is cheaper than a memoryview
 _WALL_CLOCK_MS = Environment().clock_ms
-AHEAD_MS_MAX = 60 * 60 * 1000
+TIMESTAMP_AHEAD_MS_MAX = 60 * 60 * 1000
 """How far ahead of the broker's clock a timestamp is trusted, as in Kafka since KIP-937."""
 _PLAUSIBLE_MS_MAX = 1 << 42
 """The year 2109. A later timestamp is wrong by any clock; it may be in microseconds."""
@@ -96,7 +96,7 @@ class PartitionLog:
     transactions: PartitionTransactions = field(default_factory=PartitionTransactions, repr=False)
     marked_offset: int = 0
     setbacks: int = 0
-    compaction: Compaction = NO_COMPACTION
+    compaction: CompactionState = NO_COMPACTION
     clock_ms: Callable[[], int] = field(default=_WALL_CLOCK_MS, repr=False)
     is_clock_checked: Callable[[], bool] = field(default=lambda: True, repr=False)
     rewrite: Callable[[bytes, BatchHeader, int], bytes] | None = field(init=False, repr=False)
@@ -110,7 +110,7 @@ class PartitionLog:
         self.rewrite = rewrite_for(self.settings)
         self.producers.kept = self.transactions.open
 
-    def use_settings(self, settings: TopicSettings) -> None:
+    def apply_settings(self, settings: TopicSettings) -> None:
         """Apply new topic settings."""
         self.settings = settings
         self.rewrite = rewrite_for(settings)
@@ -123,10 +123,10 @@ class PartitionLog:
     @property
     def stable_offset(self) -> int:
         """First offset that readers of committed records may not see yet."""
-        known = self.transactions
-        if not known.matters:
+        transactions = self.transactions
+        if not transactions.needs_filtering:
             return self.high_watermark
-        return max(self.earliest_offset, known.stable_offset(self.high_watermark))
+        return max(self.earliest_offset, transactions.stable_offset(self.high_watermark))
 
     @property
     def size_bytes(self) -> int:
@@ -139,7 +139,7 @@ class PartitionLog:
     def place(
         self, header: BatchHeader, batch: bytes | memoryview, base_offset: int | None = None
     ) -> tuple[bytes, bytes]:
-        """Build the key and value of a validated batch; nothing changes until `appended`.
+        """Build the key and value of a validated batch; nothing changes until `record_append`.
 
         Args:
             header: The batch's header.
@@ -152,36 +152,36 @@ class PartitionLog:
             base_offset = self.next_offset
         timestamp_ms = header.max_timestamp_ms
         if timestamp_ms > self._trusted_ms or timestamp_ms == NO_TIMESTAMP:
-            timestamp_ms = self._validate(timestamp_ms)
+            timestamp_ms = self._sanitize_timestamp(timestamp_ms)
         if timestamp_ms < self.max_timestamp_ms:
             timestamp_ms = self.max_timestamp_ms
-        totals = STAMPED_TOTALS.pack(
-            self.end_position, timestamp_ms, base_offset, self.leader_epoch
-        )
+        totals = BATCH_PREFIX.pack(self.end_position, timestamp_ms, base_offset, self.leader_epoch)
         if len(batch) > _COPY_BYTES_MAX:
             batch = memoryview(batch)
-        return self.prefix + base_offset.to_bytes(8, "big"), totals + batch[STAMP_BYTES:]
+        return self.prefix + base_offset.to_bytes(8, "big"), totals + batch[OFFSET_AND_EPOCH_BYTES:]
 
-    def place_stamped(self, header: BatchHeader, batch: bytes | memoryview) -> tuple[bytes, bytes]:
+    def build_replicated_entry(
+        self, header: BatchHeader, batch: bytes | memoryview
+    ) -> tuple[bytes, bytes]:
         """Build the key and value of a replicated batch, which has its offset and epoch.
 
         Its offset is `next_offset`, or a later one where the log has a gap.
         """
-        timestamp_ms = max(self._validate(header.max_timestamp_ms), self.max_timestamp_ms)
+        timestamp_ms = max(self._sanitize_timestamp(header.max_timestamp_ms), self.max_timestamp_ms)
         totals = TOTALS.pack(self.end_position, timestamp_ms)
         return self.prefix + header.base_offset.to_bytes(8, "big"), totals + batch
 
-    def _validate(self, timestamp_ms: int) -> int:
+    def _sanitize_timestamp(self, timestamp_ms: int) -> int:
         """Return the timestamp, or the current time if it is missing or too far ahead."""
         is_missing = timestamp_ms == NO_TIMESTAMP
         if is_missing or timestamp_ms > self._trusted_ms:
             self._arrived_ms = self.clock_ms()
-            self._trusted_ms = self._arrived_ms + AHEAD_MS_MAX
+            self._trusted_ms = self._arrived_ms + TIMESTAMP_AHEAD_MS_MAX
             if self._trusted_ms < timestamp_ms < _PLAUSIBLE_MS_MAX and not self.is_clock_checked():
                 self._trusted_ms = timestamp_ms
         return self._arrived_ms if is_missing or timestamp_ms > self._trusted_ms else timestamp_ms
 
-    def go_back(self, next_offset: int, end_position: int, max_timestamp_ms: int) -> None:
+    def truncate_to(self, next_offset: int, end_position: int, max_timestamp_ms: int) -> None:
         """Record that everything from ``next_offset`` on was truncated."""
         self.setbacks += next_offset < self.high_watermark
         self.next_offset = next_offset
@@ -193,7 +193,7 @@ class PartitionLog:
         self.start_position = min(self.start_position, end_position)
         self.high_watermark = min(self.high_watermark, next_offset)
 
-    def begin_at(self, offset: int) -> None:
+    def reset_to(self, offset: int) -> None:
         """Record that the log is empty and restarts at ``offset``."""
         self.setbacks += 1
         self.markers = MarkerIndex()
@@ -202,7 +202,7 @@ class PartitionLog:
         self.max_timestamp_ms = -1
         self.compaction = NO_COMPACTION
 
-    def appended(self, header: BatchHeader, base_offset: int | None = None) -> int:
+    def record_append(self, header: BatchHeader, base_offset: int | None = None) -> int:
         """Record that the batch last prepared by `place` was written; return its base offset.
 
         Args:
@@ -231,5 +231,5 @@ class PartitionLog:
         """Advance the log start to ``offset``, at byte ``position``, after a deletion."""
         self.log_start_offset = max(self.log_start_offset, min(offset, self.high_watermark))
         self.start_position = max(self.start_position, min(position, self.end_position))
-        if self.transactions.matters:
-            self.transactions.forget_before(self.log_start_offset)
+        if self.transactions.needs_filtering:
+            self.transactions.prune_before(self.log_start_offset)

@@ -25,17 +25,17 @@ from streambus_broker.log.keys import (
 )
 from streambus_broker.log.marker_index import MarkerIndex
 from streambus_broker.log.producers import ProducerStates
-from streambus_broker.log.transactions import CONTROL, TRANSACTIONAL, is_last_of_id, is_marker
+from streambus_broker.log.transactions import CONTROL, TRANSACTIONAL, is_marker, retires_producer_id
 from streambus_protocol import read_batch_header
 from streambus_storage import WriteBatch
 
 if TYPE_CHECKING:
-    from streambus_broker.log.mark_reader import MarkReader
+    from streambus_broker.log.mark_reader import LogStateReader
     from streambus_broker.log.partition import PartitionLog
     from streambus_protocol import BatchHeader
     from streambus_storage import LSMTree
 
-_OUT_OF_THE_ORDINARY = TRANSACTIONAL | CONTROL
+_TRANSACTIONAL_OR_CONTROL = TRANSACTIONAL | CONTROL
 
 
 def store_mark(tree: LSMTree, log: PartitionLog) -> None:
@@ -54,7 +54,7 @@ def store_mark(tree: LSMTree, log: PartitionLog) -> None:
     log.marked_offset = log.next_offset
 
 
-def store_earlier_mark(tree: LSMTree, log: PartitionLog, offset: int) -> None:
+def write_empty_snapshot(tree: LSMTree, log: PartitionLog, offset: int) -> None:
     """Write a snapshot with empty producer state at ``offset``.
 
     No transaction may have been open at that offset.
@@ -68,7 +68,7 @@ def store_earlier_mark(tree: LSMTree, log: PartitionLog, offset: int) -> None:
     log.marked_offset = offset
 
 
-def load_mark(marks: MarkReader, log: PartitionLog) -> tuple[int, int] | None:
+def load_producer_snapshot(marks: LogStateReader, log: PartitionLog) -> tuple[int, int] | None:
     """Load a log's producer snapshot.
 
     Returns:
@@ -79,32 +79,34 @@ def load_mark(marks: MarkReader, log: PartitionLog) -> tuple[int, int] | None:
         ValueError: The snapshot cannot be decoded; the states are empty.
         StorageError: The tree cannot be read.
     """
-    _forget(log)
+    _clear_state(log)
     stored = marks.get(state_key(log.partition_id))
     if stored is None:
         return None
     try:
         watermark, producers, *transactions = msgpack.unpackb(stored)
-        known_to = log.producers.load(producers)
+        snapshot_offset = log.producers.load(producers)
         for known in transactions:  # snapshots of earlier releases have no transactions
             log.transactions.load(known)
     except (TypeError, ValueError, msgpack.UnpackException) as exc:
-        _forget(log)
+        _clear_state(log)
         raise ValueError(f"not a log checkpoint: {exc}") from exc
-    if known_to > log.next_offset:  # the log lost its tail, so the snapshot is ahead of the log
-        _forget(log)
-        known_to = log.log_start_offset
-    log.markers = MarkerIndex(known_to)
-    return watermark, known_to
+    if (
+        snapshot_offset > log.next_offset
+    ):  # the log lost its tail, so the snapshot is ahead of the log
+        _clear_state(log)
+        snapshot_offset = log.log_start_offset
+    log.markers = MarkerIndex(snapshot_offset)
+    return watermark, snapshot_offset
 
 
-def _forget(log: PartitionLog) -> None:
+def _clear_state(log: PartitionLog) -> None:
     log.producers.clear()
     log.transactions.clear()
     log.markers = MarkerIndex()
 
 
-def learn_producers(tree: LSMTree, log: PartitionLog, offset: int) -> None:
+def replay_producer_state(tree: LSMTree, log: PartitionLog, offset: int) -> None:
     """Rebuild the producer, transaction and compaction state from the batches from ``offset`` on.
 
     Raises:
@@ -115,33 +117,33 @@ def learn_producers(tree: LSMTree, log: PartitionLog, offset: int) -> None:
     try:
         for _, value in found:
             header = read_batch_header(value, TOTALS_BYTES)
-            learn(log, header, header.base_offset, value)
+            update_producer_state(log, header, header.base_offset, value)
     finally:
         found.close()
 
 
-def learn(
+def update_producer_state(
     log: PartitionLog, header: BatchHeader, base_offset: int, value: bytes | memoryview
 ) -> None:
     """Update the producer, transaction and compaction state from a stored batch."""
     producer_id = header.producer_id
-    if not header.flags & _OUT_OF_THE_ORDINARY:
+    if not header.flags & _TRANSACTIONAL_OR_CONTROL:
         if producer_id >= 0:
-            log.producers.appended(header, base_offset)
+            log.producers.record_append(header, base_offset)
     elif not header.flags & CONTROL:
-        log.producers.appended(header, base_offset)
-        log.transactions.wrote(producer_id, base_offset)
+        log.producers.record_append(header, base_offset)
+        log.transactions.record_batch(producer_id, base_offset)
     elif is_marker(header):
         log.markers.add(base_offset)
-        log.transactions.ended(header, base_offset)
-        if is_last_of_id(header):
-            log.producers.ended(producer_id)
+        log.transactions.record_marker(header, base_offset)
+        if retires_producer_id(header):
+            log.producers.discard(producer_id)
     else:
         log.markers.add(base_offset)
-        take_mark(log, value)
+        apply_compaction_mark(log, value)
 
 
-def take_mark(log: PartitionLog, value: bytes | memoryview) -> None:
+def apply_compaction_mark(log: PartitionLog, value: bytes | memoryview) -> None:
     """Load the compaction instruction and the producer state from a stored control batch."""
     found = read_mark(memoryview(value)[TOTALS_BYTES:])
     if found is not None:

@@ -36,9 +36,9 @@ if TYPE_CHECKING:
 
     from streambus_protocol import BatchHeader
 
-BATCHES_REMEMBERED = 5  # as in Kafka: the most batches that a producer may have in flight
+BATCHES_RETAINED = 5  # as in Kafka: the most batches that a producer may have in flight
 SEQUENCE_MASK = 2**31 - 1
-_ROUND_S_MAX = 60.0
+_EXPIRY_INTERVAL_S_MAX = 60.0
 _new_tuple = tuple.__new__  # bypasses the NamedTuple constructor's extra call
 _EVICTED_SHARE = 8  # evict 1/8 of the producers at once, so that scans are rare
 
@@ -73,7 +73,7 @@ class ProducerLimits:
         self.count = 0
 
 
-class IdleProducers:
+class ProducerExpiry:
     """Schedules the checks that expire idle producers.
 
     Args:
@@ -84,7 +84,7 @@ class IdleProducers:
     __slots__ = ("_interval_s", "_next_s", "_rounds_max")
 
     def __init__(self, idle_ms_max: int, now_s: float) -> None:
-        self._interval_s = min(_ROUND_S_MAX, idle_ms_max / 1000)
+        self._interval_s = min(_EXPIRY_INTERVAL_S_MAX, idle_ms_max / 1000)
         self._rounds_max = max(1, round(idle_ms_max / 1000 / self._interval_s))
         self._next_s = now_s + self._interval_s
 
@@ -107,17 +107,17 @@ class _Producer:
         next_sequence: The first sequence number of its next batch in that epoch.
         batches: The producer's most recent batches, oldest first.
         last_offset: The offset of its newest batch; a low offset means that it has long been idle.
-        silent_rounds: The number of `ProducerStates.expire` rounds since its last write.
+        idle_rounds: The number of `ProducerStates.expire` rounds since its last write.
     """
 
-    __slots__ = ("batches", "epoch", "last_offset", "next_sequence", "silent_rounds")
+    __slots__ = ("batches", "epoch", "idle_rounds", "last_offset", "next_sequence")
 
     def __init__(self, epoch: int) -> None:
         self.epoch = epoch
         self.next_sequence = 0
         self.batches: list[AppendedBatch] = []
         self.last_offset = -1
-        self.silent_rounds = 0
+        self.idle_rounds = 0
 
 
 def last_sequence(header: BatchHeader) -> int:
@@ -153,13 +153,13 @@ class ProducerStates:
 
     def epoch_of(self, producer_id: int) -> int:
         """The epoch of a producer's last batch; -1 for an unknown producer."""
-        known = self._producers.get(producer_id)
-        return -1 if known is None else known.epoch
+        producer = self._producers.get(producer_id)
+        return -1 if producer is None else producer.epoch
 
     def last_batches(self) -> Iterator[tuple[int, int, AppendedBatch]]:
         """Id, epoch and last batch of each producer."""
-        for producer_id, known in self._producers.items():
-            yield producer_id, known.epoch, known.batches[-1]
+        for producer_id, producer in self._producers.items():
+            yield producer_id, producer.epoch, producer.batches[-1]
 
     def check(self, header: BatchHeader) -> AppendedBatch | None:
         """Validate the epoch and sequence number of an idempotent producer's batch.
@@ -170,43 +170,43 @@ class ProducerStates:
         Raises:
             SequenceError: The batch is refused; the error code gives the reason.
         """
-        known = self._producers.get(header.producer_id)
+        producer = self._producers.get(header.producer_id)
         base = header.base_sequence
         if (
-            known is not None
-            and base == known.next_sequence
-            and header.producer_epoch == known.epoch
+            producer is not None
+            and base == producer.next_sequence
+            and header.producer_epoch == producer.epoch
             and base >= 0
         ):
             return None
-        return _validate(known, header)
+        return _validate(producer, header)
 
-    def appended(self, header: BatchHeader, base_offset: int) -> None:
+    def record_append(self, header: BatchHeader, base_offset: int) -> None:
         """Record a batch that is in the log, also during recovery and replication."""
         if header.producer_id < 0:
             return
-        known = self._producers.get(header.producer_id)
-        if known is None or header.producer_epoch > known.epoch:
-            known = self._begin(header.producer_id, header.producer_epoch)
+        producer = self._producers.get(header.producer_id)
+        if producer is None or header.producer_epoch > producer.epoch:
+            producer = self._add_producer(header.producer_id, header.producer_epoch)
         last_offset = base_offset + header.last_offset_delta
         last = (header.base_sequence + header.last_offset_delta) & SEQUENCE_MASK
-        batches = known.batches
-        if len(batches) >= BATCHES_REMEMBERED:
+        batches = producer.batches
+        if len(batches) >= BATCHES_RETAINED:
             del batches[0]
         batch = header.base_sequence, last, base_offset, last_offset
         batches.append(_new_tuple(AppendedBatch, batch))
-        known.next_sequence = (last + 1) & SEQUENCE_MASK
-        known.last_offset = last_offset
-        known.silent_rounds = 0
+        producer.next_sequence = (last + 1) & SEQUENCE_MASK
+        producer.last_offset = last_offset
+        producer.idle_rounds = 0
 
-    def _begin(self, producer_id: int, epoch: int) -> _Producer:
+    def _add_producer(self, producer_id: int, epoch: int) -> _Producer:
         limits, producers = self._limits, self._producers
         if producer_id not in producers:
             limits.count += 1
             if len(producers) >= limits.partition_max or limits.count > limits.broker_max:
                 self._evict()
-        known = producers[producer_id] = _Producer(epoch)
-        return known
+        producer = producers[producer_id] = _Producer(epoch)
+        return producer
 
     def _evict(self) -> None:
         """Evict the producers that have been idle longest."""
@@ -216,14 +216,14 @@ class ProducerStates:
             key=lambda each: self._producers[each].last_offset,
         )
         for producer_id in oldest[:count]:
-            self._forget(producer_id)
+            self._remove(producer_id)
 
-    def ended(self, producer_id: int) -> None:
+    def discard(self, producer_id: int) -> None:
         """Record that a producer id will not be used again."""
         if producer_id in self._producers:
-            self._forget(producer_id)
+            self._remove(producer_id)
 
-    def _forget(self, producer_id: int) -> None:
+    def _remove(self, producer_id: int) -> None:
         del self._producers[producer_id]
         self._limits.count -= 1
 
@@ -233,14 +233,14 @@ class ProducerStates:
         Call this at regular intervals. Expiry then depends on neither a clock nor the producers'
         timestamps.
         """
-        silent = []
-        for producer_id, known in self._producers.items():
-            known.silent_rounds += 1
-            if known.silent_rounds > rounds_max and producer_id not in self.kept:
-                silent.append(producer_id)
-        for producer_id in silent:
-            self._forget(producer_id)
-        return len(silent)
+        expired_ids = []
+        for producer_id, producer in self._producers.items():
+            producer.idle_rounds += 1
+            if producer.idle_rounds > rounds_max and producer_id not in self.kept:
+                expired_ids.append(producer_id)
+        for producer_id in expired_ids:
+            self._remove(producer_id)
+        return len(expired_ids)
 
     def clear(self) -> None:
         """Forget all producers, because the log is reloaded or dropped."""
@@ -250,7 +250,7 @@ class ProducerStates:
     def encode(self, next_offset: int) -> bytes:
         """Encode the state, with the offset up to which it is valid."""
         rows = [
-            [number, one.epoch, one.silent_rounds, one.batches]
+            [number, one.epoch, one.idle_rounds, one.batches]
             for number, one in self._producers.items()
         ]
         packed: bytes = msgpack.packb([next_offset, rows])
@@ -265,19 +265,19 @@ class ProducerStates:
         self.clear()
         try:
             next_offset, rows = msgpack.unpackb(data)
-            for number, epoch, silent_rounds, batches in rows:
-                known = self._begin(number, epoch)
-                known.silent_rounds = silent_rounds
-                known.batches.extend(AppendedBatch(*batch) for batch in batches)
-                known.next_sequence = (known.batches[-1].last_sequence + 1) & SEQUENCE_MASK
-                known.last_offset = known.batches[-1].last_offset
+            for number, epoch, idle_rounds, batches in rows:
+                producer = self._add_producer(number, epoch)
+                producer.idle_rounds = idle_rounds
+                producer.batches.extend(AppendedBatch(*batch) for batch in batches)
+                producer.next_sequence = (producer.batches[-1].last_sequence + 1) & SEQUENCE_MASK
+                producer.last_offset = producer.batches[-1].last_offset
         except (TypeError, ValueError, IndexError, msgpack.UnpackException) as exc:
             self.clear()
             raise ValueError(f"not a producer snapshot: {exc}") from exc
         return int(next_offset)
 
 
-def _validate(known: _Producer | None, header: BatchHeader) -> AppendedBatch | None:
+def _validate(producer: _Producer | None, header: BatchHeader) -> AppendedBatch | None:
     """Validate a batch that does not directly follow its producer's previous batch."""
     producer_id, epoch, base = header.producer_id, header.producer_epoch, header.base_sequence
     if base < 0 or epoch < 0 or producer_id < 0:
@@ -286,29 +286,29 @@ def _validate(known: _Producer | None, header: BatchHeader) -> AppendedBatch | N
             f"a batch of producer {producer_id}, epoch {epoch}, sequence number {base}:"
             " none of them may be negative",
         )
-    if known is None:
+    if producer is None:
         if base and header.magic != KAFKA_MAGIC:  # Kafka clients expect to continue (KAFKA-5793)
             raise SequenceError(
                 ErrorCode.UNKNOWN_PRODUCER_ID,
                 f"producer {producer_id} begins with sequence number {base}, not 0",
             )
         return None
-    if epoch < known.epoch:
+    if epoch < producer.epoch:
         raise SequenceError(
             ErrorCode.INVALID_PRODUCER_EPOCH,
-            f"producer {producer_id} sent epoch {epoch}, but its current epoch is {known.epoch}",
+            f"producer {producer_id} sent epoch {epoch}, but its current epoch is {producer.epoch}",
         )
-    expected = known.next_sequence
-    if epoch > known.epoch:
+    expected = producer.next_sequence
+    if epoch > producer.epoch:
         if not base:
             return None
         expected = 0
     else:
         last = last_sequence(header)
-        for batch in known.batches:
+        for batch in producer.batches:
             if batch.base_sequence == base and batch.last_sequence == last:
                 return batch
-        behind = (known.batches[0].base_sequence - last) & SEQUENCE_MASK
+        behind = (producer.batches[0].base_sequence - last) & SEQUENCE_MASK
         # A Kafka producer's first sequence here may be above 0, so earlier batches may be missing
         # from the log.
         if 0 < behind <= SEQUENCE_MASK // 2 and header.magic != KAFKA_MAGIC:

@@ -33,7 +33,7 @@ class Expiry(NamedTuple):
     excess_bytes: int | None
 
 
-def expired(log: PartitionLog, now_ms: int | None) -> Expiry | None:
+def find_expired(log: PartitionLog, now_ms: int | None) -> Expiry | None:
     """Find the part of ``log`` that has expired at ``now_ms``; None if there is none.
 
     If ``now_ms`` is None, only retention by size applies. A log that is being imported never
@@ -68,29 +68,29 @@ class RetentionClock:
 
     Args:
         wall_ms: The wall clock's reading, which cannot be verified at the start.
-        steady_ms: The monotonic clock's reading.
+        monotonic_ms: The monotonic clock's reading.
     """
 
-    __slots__ = ("_is_confirmed", "_steady_ms", "_wall_ms")
+    __slots__ = ("_is_confirmed", "_monotonic_ms", "_wall_ms")
 
-    def __init__(self, wall_ms: int, steady_ms: int) -> None:
+    def __init__(self, wall_ms: int, monotonic_ms: int) -> None:
         self._wall_ms = wall_ms
-        self._steady_ms = steady_ms
+        self._monotonic_ms = monotonic_ms
         self._is_confirmed = False
 
-    def now_ms(self, wall_ms: int, steady_ms: int, agreed_ms: int | None = None) -> int:
+    def now_ms(self, wall_ms: int, monotonic_ms: int, agreed_ms: int | None = None) -> int:
         """Return the current time for retention decisions.
 
         It is derived from the wall clock, the monotonic clock and, if known, the time that a
         majority of brokers agrees on.
         """
-        counted_ms = self._wall_ms + (steady_ms - self._steady_ms)
+        expected_ms = self._wall_ms + (monotonic_ms - self._monotonic_ms)
         if not self._is_confirmed and agreed_ms is not None:
-            if abs(counted_ms - agreed_ms) <= CLOCK_STEP_MS_MAX:
+            if abs(expected_ms - agreed_ms) <= CLOCK_STEP_MS_MAX:
                 self._is_confirmed = True
             elif abs(wall_ms - agreed_ms) <= CLOCK_STEP_MS_MAX:
-                self._is_confirmed, counted_ms = True, wall_ms
-        if abs(wall_ms - counted_ms) > CLOCK_STEP_MS_MAX:
-            return min(wall_ms, counted_ms)
-        self._wall_ms, self._steady_ms = wall_ms, steady_ms
+                self._is_confirmed, expected_ms = True, wall_ms
+        if abs(wall_ms - expected_ms) > CLOCK_STEP_MS_MAX:
+            return min(wall_ms, expected_ms)
+        self._wall_ms, self._monotonic_ms = wall_ms, monotonic_ms
         return wall_ms

@@ -19,22 +19,27 @@ from streambus_broker.log.compaction import (
 )
 from streambus_broker.log.keys import (
     KEY,
-    NO_START_MARK,
+    NO_LOG_START,
     TOTALS,
     TOTALS_BYTES,
-    StartMark,
+    LogStartState,
     batch_key,
     compaction_key,
-    decode_start_mark,
+    decode_log_start,
     deleted_key,
-    encode_start_mark,
+    encode_log_start,
+    log_start_key,
     partition_prefix,
-    start_mark_key,
     state_key,
 )
-from streambus_broker.log.mark_reader import MarkReader
+from streambus_broker.log.mark_reader import LogStateReader
 from streambus_broker.log.partition import NO_TIMESTAMP
-from streambus_broker.log.producer_snapshots import learn, learn_producers, load_mark, store_mark
+from streambus_broker.log.producer_snapshots import (
+    load_producer_snapshot,
+    replay_producer_state,
+    store_mark,
+    update_producer_state,
+)
 from streambus_broker.log.tail import TailCache
 from streambus_protocol import (
     BatchHeader,
@@ -73,7 +78,7 @@ class StoredBatch(NamedTuple):
 
 PARTITION_IDS_END = 1 << 63
 """The upper bound of partition ids; key prefixes from here on store state derived from logs."""
-_STEPS_MAX = 8
+_STEPS_BEFORE_SEEK = 8
 """The number of one partition's batches that a scan iterates over before seeking past the rest.
 
 A seek costs as much as several iterator steps.
@@ -94,7 +99,7 @@ class LogStore:
     def __init__(self, tree: LSMTree, path: str, tail_cache_bytes: int) -> None:
         self.tree = tree
         self.path = path
-        self.marks = MarkReader(tree)
+        self.marks = LogStateReader(tree)
         self.tail = TailCache(tail_cache_bytes)
         self.tail_reads = 0
         self.tree_reads = 0
@@ -108,15 +113,15 @@ class LogStore:
             StoredStateError: The last batch or the stored log start offset is invalid.
             StorageError: The tree cannot be read.
         """
-        stored_mark = self.marks.get(start_mark_key(log.partition_id))
+        stored_mark = self.marks.get(log_start_key(log.partition_id))
         try:
-            mark = decode_start_mark(stored_mark) if stored_mark is not None else NO_START_MARK
+            mark = decode_log_start(stored_mark) if stored_mark is not None else NO_LOG_START
             known = self.marks.get(compaction_key(log.partition_id))
             compaction = decode_compaction(known) if known is not None else NO_COMPACTION
-            last = self._last(log)
+            last = self._last_batch(log)
             first = last
             if last is not None and last.base_offset > mark.log_start_offset:
-                first = self._first_from(log.partition_id, mark.log_start_offset)
+                first = self._first_batch_from(log.partition_id, mark.log_start_offset)
             elif last is not None and last.header.next_offset <= mark.log_start_offset:
                 first = None  # all batches have expired, but are not deleted yet
         except (ProtocolError, ValueError, struct.error) as exc:
@@ -153,7 +158,7 @@ class LogStore:
                 position += 1
             keys = self.tree.keys(partition_prefix(position), partition_prefix(PARTITION_IDS_END))
             try:
-                position = _gather_ids((bytes(key[:8]) for key in keys), found, known)
+                position = _collect_partition_ids((bytes(key[:8]) for key in keys), found, known)
             finally:
                 keys.close()
         return found
@@ -165,13 +170,13 @@ class LogStore:
             StorageError: The tree cannot be read.
         """
         try:
-            mark = load_mark(self.marks, log)
+            mark = load_producer_snapshot(self.marks, log)
         except ValueError:
             mark = None  # the state can be rebuilt from the log
-        known_to = log.log_start_offset if mark is None else mark[1]
-        if known_to < log.next_offset:
-            learn_producers(self.tree, log, known_to)
-        log.marked_offset = known_to
+        snapshot_offset = log.log_start_offset if mark is None else mark[1]
+        if snapshot_offset < log.next_offset:
+            replay_producer_state(self.tree, log, snapshot_offset)
+        log.marked_offset = snapshot_offset
 
     def mark(self, log: PartitionLog) -> None:
         """Write a producer state snapshot, if the log has grown since the last snapshot.
@@ -186,10 +191,10 @@ class LogStore:
         """Delete all records of partitions; return the write's sequence number."""
         batch = WriteBatch()
         for partition_id in partition_ids:
-            self.tail.forget(partition_id)
+            self.tail.invalidate(partition_id)
             prefix = partition_prefix(partition_id)
             batch.delete_range(prefix, partition_prefix(partition_id + 1))
-            batch.delete(start_mark_key(partition_id))
+            batch.delete(log_start_key(partition_id))
             batch.delete(deleted_key(partition_id))
             batch.delete(state_key(partition_id))
             batch.delete(compaction_key(partition_id))
@@ -210,9 +215,9 @@ class LogStore:
         """
         key, value = log.place(header, batch)
         sequence = self.tree.put(key, value)
-        base_offset = log.appended(header)
+        base_offset = log.record_append(header)
         self.tail.add(log.partition_id, base_offset, log.next_offset, value)
-        learn(log, header, base_offset, value)
+        update_producer_state(log, header, base_offset, value)
         return base_offset, sequence
 
     # --- reading -------------------------------------------------------------------------------
@@ -258,24 +263,24 @@ class LogStore:
         partition_id = log.partition_id
         start = batch_key(partition_id, offset)
         if self.tree.get_view(start) is None:  # the offset is inside a batch: find its start
-            floor = self._floor(partition_id, offset)
+            floor = self._floor_batch(partition_id, offset)
             if floor is not None and floor.header.next_offset > offset:
                 start = batch_key(partition_id, floor.base_offset)
-        pieces: list[bytes | memoryview] = []
+        batches: list[bytes | memoryview] = []
         size_bytes = 0
         found = self.tree.scan(start, batch_key(partition_id, stop))
         try:
             for _, value in found:
                 length = len(value) - TOTALS_BYTES
-                if size_bytes + length > bytes_max and (pieces or not at_least_one):
+                if size_bytes + length > bytes_max and (batches or not at_least_one):
                     break
-                pieces.append(memoryview(value)[TOTALS_BYTES:])
+                batches.append(memoryview(value)[TOTALS_BYTES:])
                 size_bytes += length
                 if size_bytes >= bytes_max:
                     break
         finally:
             found.close()
-        return b"".join(pieces)
+        return b"".join(batches)
 
     # --- searching -----------------------------------------------------------------------------
 
@@ -287,19 +292,19 @@ class LogStore:
         Raises:
             StorageError: The tree cannot be read.
         """
-        found = self._first_where(log, lambda batch: batch.max_timestamp_ms >= timestamp_ms)
+        found = self._bisect_batches(log, lambda batch: batch.max_timestamp_ms >= timestamp_ms)
         if found is None:
             return None
         # Usually the first batch matches, unless a later timestamp was deleted with the log's head.
-        for batch in self._walk(log, found.base_offset):
+        for batch in self._iter_batches(log, found.base_offset):
             header, first = batch.header, max(batch.base_offset, log.earliest_offset)
             if header.max_timestamp_ms == NO_TIMESTAMP and first < header.next_offset:
                 return FoundRecord(first, batch.max_timestamp_ms, header.leader_epoch)  # by arrival
             if header.max_timestamp_ms >= timestamp_ms and not is_control(header):
                 columns = decode_columns(memoryview(batch.value)[TOTALS_BYTES:])
-                for offset, stamp in zip(columns.offsets, columns.timestamps_ms, strict=True):
-                    if stamp >= timestamp_ms and offset >= log.earliest_offset:
-                        return FoundRecord(offset, stamp, header.leader_epoch)
+                for offset, record_ms in zip(columns.offsets, columns.timestamps_ms, strict=True):
+                    if record_ms >= timestamp_ms and offset >= log.earliest_offset:
+                        return FoundRecord(offset, record_ms, header.leader_epoch)
         return None
 
     def find_max_timestamp(self, log: PartitionLog) -> FoundRecord | None:
@@ -311,7 +316,7 @@ class LogStore:
             return None
         found = self.find_timestamp(log, log.max_timestamp_ms)
         if found is None:
-            walk = self._walk(log, log.log_start_offset)
+            walk = self._iter_batches(log, log.log_start_offset)
             times_ms = [one.header.max_timestamp_ms for one in walk if not is_control(one.header)]
             found = self.find_timestamp(log, max(times_ms)) if times_ms else None
         return found
@@ -327,21 +332,23 @@ class LogStore:
         Raises:
             StorageError: The tree cannot be read.
         """
-        known, lag_ms = log.compaction, log.settings.min_compaction_lag_ms
-        start_position = max(log.start_position, known.clean_position)
-        first = self._first_from(log.partition_id, max(known.cleaned_to, log.log_start_offset))
+        compaction, lag_ms = log.compaction, log.settings.min_compaction_lag_ms
+        start_position = max(log.start_position, compaction.clean_position)
+        first = self._first_batch_from(
+            log.partition_id, max(compaction.cleaned_to, log.log_start_offset)
+        )
         stop, position = stable_offset, log.end_position
         if lag_ms:
-            first_recent = self._first_where(
+            first_recent = self._bisect_batches(
                 log, lambda each: each.max_timestamp_ms > now_ms - lag_ms
             )
             if first_recent is not None:
                 stop = min(stop, first_recent.base_offset)
         if stop < log.next_offset:
-            behind = self._first_from(log.partition_id, stop)
-            position = position if behind is None else behind.position
+            stop_batch = self._first_batch_from(log.partition_id, stop)
+            position = position if stop_batch is None else stop_batch.position
         since_ms = -1 if first is None else first.max_timestamp_ms
-        return DirtyRange(stop, max(0, position - start_position), known.clean_bytes, since_ms)
+        return DirtyRange(stop, max(0, position - start_position), compaction.clean_bytes, since_ms)
 
     def expire(self, log: PartitionLog, expiry: Expiry) -> int:
         """Delete the oldest batches that exceed time or size retention; return the bytes deleted.
@@ -352,26 +359,34 @@ class LogStore:
         offset, position = log.log_start_offset, log.start_position
         if expiry.before_timestamp_ms is not None:
             bound_ms = expiry.before_timestamp_ms
-            kept = self._first_from(log.partition_id, offset)  # usually nothing has expired
-            if kept is None or kept.max_timestamp_ms < bound_ms or kept.base_offset > offset:
-                kept = self._first_where(log, lambda batch: batch.max_timestamp_ms >= bound_ms)
-            offset, position = self._where(kept, log)
+            first_retained = self._first_batch_from(
+                log.partition_id, offset
+            )  # usually nothing has expired
+            if (
+                first_retained is None
+                or first_retained.max_timestamp_ms < bound_ms
+                or first_retained.base_offset > offset
+            ):
+                first_retained = self._bisect_batches(
+                    log, lambda batch: batch.max_timestamp_ms >= bound_ms
+                )
+            offset, position = self._new_log_start(first_retained, log)
         if expiry.excess_bytes is not None:
-            kept = self._first_beyond(log, expiry.excess_bytes)
-            offset, position = max((offset, position), self._where(kept, log))
+            first_retained = self._first_batch_past_size(log, expiry.excess_bytes)
+            offset, position = max((offset, position), self._new_log_start(first_retained, log))
         return self.delete_before(log, offset, position)
 
-    def _first_beyond(self, log: PartitionLog, size_bytes: int) -> StoredBatch | None:
+    def _first_batch_past_size(self, log: PartitionLog, size_bytes: int) -> StoredBatch | None:
         """Find the first readable batch that ends beyond the given size from the log's start.
 
         Cost: if the log is compacted, every batch before it is examined.
         """
         if log.compaction.clean_position <= log.start_position:
             bound = log.start_position + size_bytes
-            return self._first_where(
+            return self._bisect_batches(
                 log, lambda batch: batch.position + batch.header.length > bound
             )
-        for batch in self._walk(log, log.log_start_offset):
+        for batch in self._iter_batches(log, log.log_start_offset):
             size_bytes -= batch.header.length
             if size_bytes < 0:
                 return batch
@@ -386,27 +401,27 @@ class LogStore:
         if offset <= log.log_start_offset:
             return 0
         freed_bytes = position - log.start_position
-        mark = StartMark(offset, log.next_offset, log.end_position, log.max_timestamp_ms)
+        mark = LogStartState(offset, log.next_offset, log.end_position, log.max_timestamp_ms)
         batch = WriteBatch()
         compaction = log.compaction
         if compaction.clean_position > log.start_position:  # positions include deleted bytes
-            walk = self._walk(log, log.log_start_offset)
-            there = takewhile(lambda each: each.base_offset < offset, walk)
-            gone_bytes = sum(each.header.length for each in there)
-            left_bytes = max(0, compaction.clean_bytes - gone_bytes)
+            walk = self._iter_batches(log, log.log_start_offset)
+            deleted = takewhile(lambda each: each.base_offset < offset, walk)
+            deleted_bytes = sum(each.header.length for each in deleted)
+            left_bytes = max(0, compaction.clean_bytes - deleted_bytes)
             compaction = compaction._replace(clean_bytes=left_bytes)
-            freed_bytes = gone_bytes
+            freed_bytes = deleted_bytes
             batch.put(compaction_key(log.partition_id), compaction.encode())
-        batch.put(start_mark_key(log.partition_id), encode_start_mark(mark))
+        batch.put(log_start_key(log.partition_id), encode_log_start(mark))
         batch.delete_range(batch_key(log.partition_id, 0), batch_key(log.partition_id, offset))
         self.tree.write(batch)
         log.compaction = compaction
         log.delete_before(offset, position)
         if offset >= log.next_offset:
-            self.tail.forget(log.partition_id)
+            self.tail.invalidate(log.partition_id)
         return freed_bytes
 
-    def cut_head(self, log: PartitionLog, offset: int) -> None:
+    def advance_log_start(self, log: PartitionLog, offset: int) -> None:
         """Delete the batches that end before ``offset``, which is capped at the high watermark.
 
         Afterwards the log starts at that offset, or at the batch that contains it.
@@ -415,11 +430,13 @@ class LogStore:
             StorageError: Nothing was deleted.
         """
         offset = min(offset, log.high_watermark)
-        kept = self._first_from(log.partition_id, offset)
-        if kept is None:
+        first_retained = self._first_batch_from(log.partition_id, offset)
+        if first_retained is None:
             self.delete_before(log, offset, log.end_position)
         else:
-            self.delete_before(log, min(offset, kept.base_offset), kept.position)
+            self.delete_before(
+                log, min(offset, first_retained.base_offset), first_retained.position
+            )
 
     def headers(self, log: PartitionLog, start: int, stop: int) -> Iterator[BatchHeader]:
         """Return the headers of the batches between two offsets, even above the high watermark.
@@ -429,7 +446,7 @@ class LogStore:
         Raises:
             StorageError: The tree cannot be read.
         """
-        first = self._first_from(log.partition_id, start)
+        first = self._first_batch_from(log.partition_id, start)
         begin = start if first is None else min(start, first.base_offset)
         found = self.tree.scan(
             batch_key(log.partition_id, begin), batch_key(log.partition_id, stop)
@@ -446,7 +463,7 @@ class LogStore:
         Raises:
             StorageError: The tree cannot be read.
         """
-        last = self._last(log)
+        last = self._last_batch(log)
         return None if last is None else last.header
 
     def bytes_from(self, log: PartitionLog, offset: int) -> int:
@@ -455,25 +472,31 @@ class LogStore:
         Raises:
             StorageError: The tree cannot be read.
         """
-        first = self._first_from(log.partition_id, offset) if offset < log.next_offset else None
+        first = (
+            self._first_batch_from(log.partition_id, offset) if offset < log.next_offset else None
+        )
         return 0 if first is None else min(log.size_bytes, log.end_position - first.position)
 
-    def end_before(self, log: PartitionLog, offset: int) -> tuple[int, int, int]:
+    def end_after_truncation(self, log: PartitionLog, offset: int) -> tuple[int, int, int]:
         """The log's end after truncating the batch that holds ``offset`` and all later ones.
 
         Returns:
             The next offset, the position after the last batch that stays, and the largest timestamp
             up to there.
         """
-        last = self._floor(log.partition_id, offset - 1) if offset > 0 else None
+        last = self._floor_batch(log.partition_id, offset - 1) if offset > 0 else None
         if last is not None and last.header.next_offset > offset:
-            last = self._floor(log.partition_id, last.base_offset - 1) if last.base_offset else None
+            last = (
+                self._floor_batch(log.partition_id, last.base_offset - 1)
+                if last.base_offset
+                else None
+            )
         if last is None or last.header.next_offset <= log.log_start_offset:
             return min(offset, log.log_start_offset), log.start_position, -1
         end_position = last.position + last.header.length
         return last.header.next_offset, end_position, last.max_timestamp_ms
 
-    def _first_where(
+    def _bisect_batches(
         self, log: PartitionLog, holds: Callable[[StoredBatch], bool]
     ) -> StoredBatch | None:
         """Binary search for the first readable batch that satisfies a monotonic condition."""
@@ -481,10 +504,12 @@ class LogStore:
         found: StoredBatch | None = None
         while low < high:
             middle = (low + high) // 2
-            batch = self._floor(log.partition_id, middle)
+            batch = self._floor_batch(log.partition_id, middle)
             if batch is None or batch.header.next_offset <= low:  # a gap from `low` to here
-                behind = batch_key(log.partition_id, middle + 1)
-                batch = self._one(behind, batch_key(log.partition_id, high), reverse=False)
+                start_key = batch_key(log.partition_id, middle + 1)
+                batch = self._scan_first(
+                    start_key, batch_key(log.partition_id, high), reverse=False
+                )
                 if batch is None or holds(batch):
                     return batch or found
             elif holds(batch):
@@ -493,33 +518,33 @@ class LogStore:
             low = batch.header.next_offset
         return found
 
-    def _last(self, log: PartitionLog) -> StoredBatch | None:
+    def _last_batch(self, log: PartitionLog) -> StoredBatch | None:
         found = self.tree.last(log.prefix)
         return None if found is None else _stored_batch(*found)
 
-    def _floor(self, partition_id: int, offset: int) -> StoredBatch | None:
+    def _floor_batch(self, partition_id: int, offset: int) -> StoredBatch | None:
         """Find the last batch that begins at or before ``offset``."""
         stop = batch_key(partition_id, offset + 1) if offset < 2**64 - 1 else None
         stop = stop or partition_prefix(partition_id + 1)
-        return self._one(partition_prefix(partition_id), stop, reverse=True)
+        return self._scan_first(partition_prefix(partition_id), stop, reverse=True)
 
-    def _first_from(self, partition_id: int, offset: int) -> StoredBatch | None:
+    def _first_batch_from(self, partition_id: int, offset: int) -> StoredBatch | None:
         start = batch_key(partition_id, offset)
         if (value := self.tree.get(start)) is not None:
             return _stored_batch(start, value)
-        floor = self._floor(partition_id, offset)
+        floor = self._floor_batch(partition_id, offset)
         if floor is not None and floor.header.next_offset > offset:
             return floor
-        return self._one(start, partition_prefix(partition_id + 1), reverse=False)
+        return self._scan_first(start, partition_prefix(partition_id + 1), reverse=False)
 
-    def _one(self, start: bytes, stop: bytes, *, reverse: bool) -> StoredBatch | None:
+    def _scan_first(self, start: bytes, stop: bytes, *, reverse: bool) -> StoredBatch | None:
         found = self.tree.scan(start, stop, reverse=reverse, limit=1)
         try:
             return next((_stored_batch(key, value) for key, value in found), None)
         finally:
             found.close()
 
-    def _walk(self, log: PartitionLog, base_offset: int) -> Iterator[StoredBatch]:
+    def _iter_batches(self, log: PartitionLog, base_offset: int) -> Iterator[StoredBatch]:
         """Walk over the readable batches from a batch boundary on."""
         stop = batch_key(log.partition_id, log.high_watermark)
         found = self.tree.scan(batch_key(log.partition_id, base_offset), stop)
@@ -529,18 +554,21 @@ class LogStore:
         finally:
             found.close()
 
-    def _where(self, kept: StoredBatch | None, log: PartitionLog) -> tuple[int, int]:
+    def _new_log_start(self, kept: StoredBatch | None, log: PartitionLog) -> tuple[int, int]:
         """The log's start after all readable batches before ``kept`` are deleted."""
         if kept is not None:
             return kept.base_offset, kept.position
         if log.high_watermark == log.next_offset:
             return log.next_offset, log.end_position
-        hidden = self._one(
+        uncommitted = self._scan_first(
             batch_key(log.partition_id, log.high_watermark),
             partition_prefix(log.partition_id + 1),
             reverse=False,
         )
-        return log.high_watermark, hidden.position if hidden is not None else log.end_position
+        return (
+            log.high_watermark,
+            uncommitted.position if uncommitted is not None else log.end_position,
+        )
 
 
 def _stored_batch(key: bytes, value: bytes | memoryview) -> StoredBatch:
@@ -550,7 +578,9 @@ def _stored_batch(key: bytes, value: bytes | memoryview) -> StoredBatch:
     return StoredBatch(base_offset, value, header, position, max_timestamp_ms)
 
 
-def _gather_ids(prefixes: Iterable[bytes], found: list[int], known: Container[int]) -> int | None:
+def _collect_partition_ids(
+    prefixes: Iterable[bytes], found: list[int], known: Container[int]
+) -> int | None:
     """Add the partition ids in a key scan to ``found``.
 
     Returns where to seek in order to skip a partition with many batches, or None at the end.
@@ -564,6 +594,6 @@ def _gather_ids(prefixes: Iterable[bytes], found: list[int], known: Container[in
             found.append(partition_id)
             count = 0
         count += 1
-        if count > _STEPS_MAX:
+        if count > _STEPS_BEFORE_SEEK:
             return partition_id + 1
     return None

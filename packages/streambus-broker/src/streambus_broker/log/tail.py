@@ -57,9 +57,9 @@ class TailCache:
         self._order.append((tail, size_bytes))
         self.held_bytes += size_bytes
         if self.held_bytes > self.bytes_max:
-            self._shrink()
+            self._evict()
 
-    def end_of(self, partition_id: int) -> int:
+    def end_offset(self, partition_id: int) -> int:
         """The offset after a partition's last cached batch; -1 if none is cached."""
         tail = self._tails.get(partition_id)
         return -1 if tail is None or tail.head == len(tail.values) else tail.next_offsets[-1]
@@ -103,13 +103,13 @@ class TailCache:
             index += 1
         return found
 
-    def forget(self, partition_id: int) -> None:
+    def invalidate(self, partition_id: int) -> None:
         """Drop a partition's entries: it was deleted, or its log was truncated."""
         tail = self._tails.pop(partition_id, None)
         if tail is not None:
-            self._forget_all(tail)
+            self._free_entries(tail)
 
-    def _shrink(self) -> None:
+    def _evict(self) -> None:
         """Evict the oldest entries; evicting more than necessary amortizes the cost."""
         order, held_bytes = self._order, self.held_bytes
         target_bytes = self.bytes_max - self.bytes_max // _SHRINK_SHARE
@@ -129,7 +129,7 @@ class TailCache:
                 del tail.next_offsets[: tail.head], tail.values[: tail.head]
                 tail.head = 0
 
-    def _forget_all(self, tail: _Tail) -> None:
+    def _free_entries(self, tail: _Tail) -> None:
         """Free a partition's cached batches.
 
         The eviction queue is cleaned up only once half of its entries are stale.

@@ -32,7 +32,7 @@ _REUSED = 2
 """A marker flag: later transactions may reuse this id, as Kafka clients do."""
 
 
-class Ended(NamedTuple):
+class CompletedTransaction(NamedTuple):
     """A transaction that a marker has ended.
 
     Attributes:
@@ -52,50 +52,56 @@ class PartitionTransactions:
     Attributes:
         open: Open transactions with their first offsets, the lowest first. This dictionary is
             updated in place, never replaced.
-        matters: Whether read-committed fetches need filtering.
+        needs_filtering: Whether read-committed fetches need filtering.
     """
 
-    __slots__ = ("_aborted", "_ending", "matters", "open")
+    __slots__ = ("_aborted", "_unreplicated", "needs_filtering", "open")
 
     def __init__(self) -> None:
         self.open: dict[int, int] = {}
-        self.matters = False
-        self._ending: list[Ended] = []  # ended transactions whose markers may be uncommitted
-        self._aborted: dict[int, list[Ended]] = {}  # by transaction, in the order of the log
+        self.needs_filtering = False
+        self._unreplicated: list[
+            CompletedTransaction
+        ] = []  # ended transactions whose markers may be uncommitted
+        self._aborted: dict[
+            int, list[CompletedTransaction]
+        ] = {}  # by transaction, in the order of the log
 
-    def wrote(self, transaction_id: int, base_offset: int) -> None:
+    def record_batch(self, transaction_id: int, base_offset: int) -> None:
         """Record a batch of a transaction."""
         self.open.setdefault(transaction_id, base_offset)
-        self.matters = True
+        self.needs_filtering = True
 
-    def ended(self, marker: BatchHeader, offset: int) -> None:
+    def record_marker(self, marker: BatchHeader, offset: int) -> None:
         """Record a commit or abort marker; ignore it if its transaction has no records here."""
         transaction_id = marker.producer_id
         first_offset = self.open.pop(transaction_id, None)
         if first_offset is None:
             return
-        ended = Ended(offset, first_offset, transaction_id)
-        self._ending.append(ended)
+        ended = CompletedTransaction(offset, first_offset, transaction_id)
+        self._unreplicated.append(ended)
         if not is_committed(marker):
             self._aborted.setdefault(transaction_id, []).append(ended)
 
     def stable_offset(self, high_watermark: int) -> int:
         """The first offset that readers of committed records may not see yet."""
-        if self._ending and self._ending[0].marker_offset < high_watermark:
-            self._ending = [each for each in self._ending if each.marker_offset >= high_watermark]
-            self._update_relevance()
+        if self._unreplicated and self._unreplicated[0].marker_offset < high_watermark:
+            self._unreplicated = [
+                each for each in self._unreplicated if each.marker_offset >= high_watermark
+            ]
+            self._update_needs_filtering()
         first_open = next(iter(self.open.values()), high_watermark)
-        return min(high_watermark, first_open, *(each.first_offset for each in self._ending))
+        return min(high_watermark, first_open, *(each.first_offset for each in self._unreplicated))
 
     def is_aborted(self, transaction_id: int, offset: int) -> bool:
         """Whether a transaction's batch at this offset was aborted."""
         known = self._aborted.get(transaction_id)
         if known is None:
             return False
-        place = bisect_right(known, (offset,))
-        return place < len(known) and known[place].first_offset <= offset
+        index = bisect_right(known, (offset,))
+        return index < len(known) and known[index].first_offset <= offset
 
-    def forget_before(self, offset: int) -> None:
+    def prune_before(self, offset: int) -> None:
         """Forget the aborted transactions that ended before the new log start, ``offset``."""
         for transaction_id, known in list(self._aborted.items()):
             left = [each for each in known if each.marker_offset >= offset]
@@ -103,7 +109,7 @@ class PartitionTransactions:
                 self._aborted[transaction_id] = left
             else:
                 del self._aborted[transaction_id]
-        self._update_relevance()
+        self._update_needs_filtering()
 
     def before(self, offset: int) -> PartitionTransactions:
         """The state at an earlier offset, at which no transaction was open."""
@@ -111,23 +117,23 @@ class PartitionTransactions:
         for transaction_id, known in self._aborted.items():
             if left := [each for each in known if each.marker_offset < offset]:
                 earlier._aborted[transaction_id] = left
-        earlier._update_relevance()
+        earlier._update_needs_filtering()
         return earlier
 
     def clear(self) -> None:
         """Forget everything: the log is about to be read again, or dropped."""
         self.open.clear()
-        self._ending.clear()
+        self._unreplicated.clear()
         self._aborted.clear()
-        self.matters = False
+        self.needs_filtering = False
 
-    def _update_relevance(self) -> None:
-        self.matters = bool(self.open or self._ending or self._aborted)
+    def _update_needs_filtering(self) -> None:
+        self.needs_filtering = bool(self.open or self._unreplicated or self._aborted)
 
     def encode(self) -> bytes:
         """Encode the state, to be stored beside the log."""
         aborted = [each for known in self._aborted.values() for each in known]
-        packed: bytes = msgpack.packb([list(self.open.items()), self._ending, aborted])
+        packed: bytes = msgpack.packb([list(self.open.items()), self._unreplicated, aborted])
         return packed
 
     def load(self, data: bytes) -> None:
@@ -138,16 +144,16 @@ class PartitionTransactions:
         """
         self.clear()
         try:
-            begun, ending, aborted = msgpack.unpackb(data)
-            self.open.update((transaction_id, offset) for transaction_id, offset in begun)
-            self._ending += [Ended(*each) for each in ending]
+            ongoing, ending, aborted = msgpack.unpackb(data)
+            self.open.update((transaction_id, offset) for transaction_id, offset in ongoing)
+            self._unreplicated += [CompletedTransaction(*each) for each in ending]
             for each in aborted:
-                ended = Ended(*each)
+                ended = CompletedTransaction(*each)
                 self._aborted.setdefault(ended.transaction_id, []).append(ended)
         except (TypeError, ValueError, msgpack.UnpackException) as exc:
             self.clear()
             raise ValueError(f"invalid transaction state: {exc}") from exc
-        self._update_relevance()
+        self._update_needs_filtering()
 
 
 def encode_marker(
@@ -178,12 +184,12 @@ def is_committed(marker: BatchHeader) -> bool:
     return bool(marker.base_sequence & _COMMITTED)
 
 
-def is_last_of_id(marker: BatchHeader) -> bool:
+def retires_producer_id(marker: BatchHeader) -> bool:
     """Whether the id of this marker's transaction will not be used again."""
     return not marker.base_sequence & _REUSED
 
 
-class Committed(NamedTuple):
+class CommittedBatches(NamedTuple):
     """A part of a log, filtered for a reader of committed records.
 
     Attributes:
@@ -195,7 +201,9 @@ class Committed(NamedTuple):
     next_offset: int
 
 
-def committed_only(known: PartitionTransactions, batches: bytes, stable_offset: int) -> Committed:
+def filter_committed(
+    transactions: PartitionTransactions, batches: bytes, stable_offset: int
+) -> CommittedBatches:
     """Filter out aborted batches, and all batches from the stable offset on."""
     kept: list[memoryview] = []
     end = next_offset = -1
@@ -204,13 +212,13 @@ def committed_only(known: PartitionTransactions, batches: bytes, stable_offset: 
         if header.base_offset >= stable_offset:
             break
         end = header.next_offset
-        left_out = header.flags & _MARKER == TRANSACTIONAL and known.is_aborted(
+        is_aborted = header.flags & _MARKER == TRANSACTIONAL and transactions.is_aborted(
             header.producer_id, header.base_offset
         )
-        next_offset = end if left_out else -1
-        if not left_out:
+        next_offset = end if is_aborted else -1
+        if not is_aborted:
             kept.append(view)
             size_bytes += len(view)
     if size_bytes == len(batches):
-        return Committed(batches, -1)
-    return Committed(b"".join(kept), next_offset)
+        return CommittedBatches(batches, -1)
+    return CommittedBatches(b"".join(kept), next_offset)

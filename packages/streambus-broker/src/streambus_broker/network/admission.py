@@ -15,7 +15,7 @@ PEER_CONNECTIONS = 16
 
 
 @dataclass(slots=True, eq=False)
-class Arrival:
+class IncomingConnection:
     """A new connection.
 
     Attributes:
@@ -28,14 +28,14 @@ class Arrival:
 
 
 @dataclass(slots=True, eq=False, repr=False)
-class _Address:
+class _AddressQuota:
     open_count: int = 0
     tokens: float = 0.0
     filled_s: float = 0.0
 
 
 @dataclass(slots=True, eq=False, repr=False)
-class Admission:
+class ConnectionQuotas:
     """Counts connections and decides on new ones.
 
     Attributes:
@@ -52,10 +52,10 @@ class Admission:
     new_per_s_max: int
     open_count: int = 0
     peers: dict[int, str] = field(default_factory=dict)
-    _addresses: dict[str, _Address] = field(default_factory=dict)
+    _addresses: dict[str, _AddressQuota] = field(default_factory=dict)
     _reserved: Counter[str] = field(default_factory=Counter)
 
-    def arrive(self, address: str, now_s: float) -> str:
+    def try_admit(self, address: str, now_s: float) -> str:
         """Admit a connection, or return the limit that it exceeds.
 
         Args:
@@ -66,20 +66,20 @@ class Admission:
             An empty string if the connection is admitted (`leave` must follow); else the name of
             the limit that refuses it.
         """
-        known = self._addresses.get(address)
-        if known is None:
-            known = self._addresses[address] = _Address(0, float(self.per_address_max), now_s)
-        refill = (now_s - known.filled_s) * self.new_per_s_max
-        known.tokens = min(float(self.per_address_max), known.tokens + refill)
-        known.filled_s = now_s
+        quota = self._addresses.get(address)
+        if quota is None:
+            quota = self._addresses[address] = _AddressQuota(0, float(self.per_address_max), now_s)
+        refill = (now_s - quota.filled_s) * self.new_per_s_max
+        quota.tokens = min(float(self.per_address_max), quota.tokens + refill)
+        quota.filled_s = now_s
         if self.open_count >= self.connections_max:
             return "connections_max"
-        if known.open_count >= self.per_address_max:
+        if quota.open_count >= self.per_address_max:
             return "connections_per_address_max"
-        if known.tokens < 1:
+        if quota.tokens < 1:
             return "connections_new_per_address_per_s_max"
-        known.tokens -= 1
-        known.open_count += 1
+        quota.tokens -= 1
+        quota.open_count += 1
         self.open_count += 1
         return ""
 
@@ -102,9 +102,9 @@ class Admission:
         self._addresses[address].open_count -= 1
         self.open_count -= 1
 
-    def forget_idle(self, now_s: float) -> None:
+    def evict_idle(self, now_s: float) -> None:
         """Forget addresses that have no connections and a full token bucket."""
-        for address, known in list(self._addresses.items()):
+        for address, quota in list(self._addresses.items()):
             full_s = self.per_address_max / self.new_per_s_max
-            if not known.open_count and now_s - known.filled_s > full_s:
+            if not quota.open_count and now_s - quota.filled_s > full_s:
                 del self._addresses[address]

@@ -32,7 +32,7 @@ class BusyPoll:
     Args:
         call_soon: The event loop's ``call_soon``.
         clock_ns: A monotonic clock that is real even if the loop's clock is simulated.
-        awake_ns: How long to stay awake; 0 for never.
+        poll_ns: How long to stay awake; 0 for never.
 
     Attributes:
         last_ns: When the last request was served; set by the connection.
@@ -40,30 +40,30 @@ class BusyPoll:
     """
 
     __slots__ = (
-        "_awake_ns",
+        "_backoff_count",
         "_began_ns",
         "_call_soon",
         "_clock_ns",
-        "_rest",
+        "_poll_ns",
         "last_ns",
         "may_begin",
     )
 
     def __init__(
-        self, call_soon: Callable[..., object], clock_ns: Callable[[], int], awake_ns: int
+        self, call_soon: Callable[..., object], clock_ns: Callable[[], int], poll_ns: int
     ) -> None:
         self._call_soon = call_soon
         self._clock_ns = clock_ns
-        self._awake_ns = awake_ns
+        self._poll_ns = poll_ns
         self._began_ns = 0
-        self._rest = 0
+        self._backoff_count = 0
         self.last_ns = 0
-        self.may_begin = awake_ns > 0
+        self.may_begin = poll_ns > 0
 
     def begin(self) -> None:
         """Start polling, unless a recent poll found no request."""
-        if self._rest:
-            self._rest -= 1
+        if self._backoff_count:
+            self._backoff_count -= 1
             return
         self.may_begin = False
         self._began_ns = self.last_ns
@@ -71,12 +71,12 @@ class BusyPoll:
 
     def _poll_again(self) -> None:
         """Poll for one more loop iteration, or let the loop sleep."""
-        if self._clock_ns() - self.last_ns < self._awake_ns:
+        if self._clock_ns() - self.last_ns < self._poll_ns:
             self._call_soon(self._poll_again)
             return
         self.may_begin = True
         if self.last_ns == self._began_ns:
-            self._rest = BACKOFF_REQUESTS
+            self._backoff_count = BACKOFF_REQUESTS
 
 
 def core_count() -> int:

@@ -22,13 +22,13 @@ if TYPE_CHECKING:
 
 _ResultT = TypeVar("_ResultT")
 
-_SWITCH_S = 0.000_2
-"""The longest wait of the event loop for the interpreter lock during `in_thread`."""
+_SWITCH_INTERVAL_S = 0.000_2
+"""The longest wait of the event loop for the interpreter lock during `run_in_thread`."""
 _FREED_ITEMS = 500
 _LONG_LIST_ITEMS = 1_000
-_REST_S = 0.001
+_YIELD_SLEEP_S = 0.001
 """The sleep between two time slices, so that the event loop cannot starve the log sync thread."""
-TURN_S = 0.005
+TIME_SLICE_S = 0.005
 """A long-running handler yields to other requests after this time."""
 PAUSE_MS_MAX = 1_000
 """The longest pause in reading from a throttled client.
@@ -37,13 +37,13 @@ The pause must be short enough that the client's consumer group session does not
 """
 
 
-class HasTurnQueue(Protocol):
+class HasSliceQueue(Protocol):
     """An object with the lock on which long-running requests queue for their next time slice."""
 
-    turn_queue: asyncio.Lock
+    slice_queue: asyncio.Lock
 
 
-class Turn:
+class TimeSlice:
     """The time slice for which a large request may block the event loop.
 
     Such requests queue for their next slices, so each loop iteration serves at most one of them.
@@ -53,34 +53,34 @@ class Turn:
         steady_s: A clock that advances even while the event loop is blocked.
     """
 
-    __slots__ = ("_ends_s", "_queue", "_steady_s")
+    __slots__ = ("_deadline_s", "_queue", "_steady_s")
 
-    def __init__(self, server: HasTurnQueue, steady_s: Callable[[], float]) -> None:
-        self._queue = server.turn_queue
+    def __init__(self, server: HasSliceQueue, steady_s: Callable[[], float]) -> None:
+        self._queue = server.slice_queue
         self._steady_s = steady_s
-        self._ends_s = steady_s() + TURN_S
+        self._deadline_s = steady_s() + TIME_SLICE_S
 
     @property
-    def is_over(self) -> bool:
+    def is_expired(self) -> bool:
         """Whether the time slice is used up, so that the request has to yield to others."""
-        return self._steady_s() >= self._ends_s
+        return self._steady_s() >= self._deadline_s
 
-    async def wait_if_over(self) -> None:
+    async def yield_if_expired(self) -> None:
         """Yield if the time slice is used up; call this before processing each request item."""
-        if self.is_over:
+        if self.is_expired:
             await self.wait()
 
     async def wait(self) -> None:
         """Let other requests run, and begin the next time slice."""
         async with self._queue:
-            await asyncio.sleep(_REST_S)
-        self._ends_s = self._steady_s() + TURN_S
+            await asyncio.sleep(_YIELD_SLEEP_S)
+        self._deadline_s = self._steady_s() + TIME_SLICE_S
 
     async def run(self, steps: Steps[_ResultT]) -> _ResultT:
         """Compute a result in as many time slices as it needs."""
         try:
             while True:
-                if self._steady_s() >= self._ends_s:
+                if self._steady_s() >= self._deadline_s:
                     await self.wait()
                 next(steps)
         except StopIteration as done:
@@ -94,7 +94,7 @@ class Turn:
         """
         try:
             next(steps)
-            while not self.is_over:
+            while not self.is_expired:
                 next(steps)
         except StopIteration as done:
             result: _ResultT = done.value
@@ -106,10 +106,10 @@ def free_gradually(items: list[Any]) -> None:
     """Free a long list over several time slices, so that the event loop is not blocked."""
     del items[-_FREED_ITEMS:]
     if items:
-        asyncio.get_running_loop().call_later(_REST_S, free_gradually, items)
+        asyncio.get_running_loop().call_later(_YIELD_SLEEP_S, free_gradually, items)
 
 
-async def in_thread(work: Callable[..., _ResultT], *arguments: Any) -> _ResultT:
+async def run_in_thread(work: Callable[..., _ResultT], *arguments: Any) -> _ResultT:
     """Run a computation that cannot yield, such as a codec, on data that does not change.
 
     Computations run one at a time in a worker thread. The event loop releases the interpreter lock
@@ -119,7 +119,7 @@ async def in_thread(work: Callable[..., _ResultT], *arguments: Any) -> _ResultT:
 
     def run() -> _ResultT:
         before_s = sys.getswitchinterval()
-        sys.setswitchinterval(_SWITCH_S)
+        sys.setswitchinterval(_SWITCH_INTERVAL_S)
         try:
             return work(*arguments)
         finally:
@@ -130,14 +130,14 @@ async def in_thread(work: Callable[..., _ResultT], *arguments: Any) -> _ResultT:
 
 @cache
 def _worker(process_id: int) -> ThreadPoolExecutor:
-    """Return the worker thread for `in_thread`; each forked process needs a separate thread."""
+    """Return the worker thread for `run_in_thread`; each forked process needs a separate thread."""
     return ThreadPoolExecutor(1, f"streambus-compute-{process_id}")
 
 
 class Meter(Protocol):
     """Tracks one user's usage of this broker against quotas."""
 
-    def spend(self, limit: str, amount: float, now_s: float) -> None:
+    def charge(self, limit: str, amount: float, now_s: float) -> None:
         """Count usage against one of the limits."""
 
     def answered(self, size_bytes: int, now_s: float) -> int:
@@ -146,7 +146,7 @@ class Meter(Protocol):
     def withholds_records(self, now_s: float) -> bool:
         """Whether the user is so far over its fetch quota that responses omit records."""
 
-    def wait_ms(self, now_s: float) -> int:
+    def throttle_time_ms(self, now_s: float) -> int:
         """The time until the user is back within all quotas."""
 
 
@@ -240,20 +240,22 @@ class Call:
 
     def deliver(self, frame: bytes) -> None:
         """Send a deferred response."""
-        self.connection.respond_later(frame)
+        self.connection.respond_deferred(frame)
 
-    def note_refusal(self, resource: str) -> None:
+    def audit_denial(self, resource: str) -> None:
         """Record in the audit log that a handler denied the caller access to a resource."""
         connection, what = self.connection, f"{self.api.name.lower()} {resource}"
         if connection.server.audit is not None:
-            connection.server.audit.note("refusal", connection.principal, connection.address, what)
+            connection.server.audit.log_event(
+                "refusal", connection.principal, connection.address, what
+            )
 
     def refusal(self, code: int, detail: str) -> bytes:
         """Build an error response for the whole request."""
         return error_frame(self.api, self.version, self.correlation_id, code, detail)
 
 
-def encode_plainly(message: Any, call: Call) -> bytes:
+def encode_generic(message: Any, call: Call) -> bytes:
     """Encode a response frame with the generic codec."""
     if call.throttle_ms and "throttle_ms" in message._fields:
         message = message._replace(throttle_ms=call.throttle_ms)
@@ -261,26 +263,26 @@ def encode_plainly(message: Any, call: Call) -> bytes:
     return response_frame(call.api, call.version, call.correlation_id, encoded)
 
 
-async def encode_ahead(message: Any, call: Call, turn: Turn) -> None:
+async def encode_incrementally(message: Any, call: Call, time_slice: TimeSlice) -> None:
     """Encode a native response with a long list in time slices, for `Call.finish` to use."""
-    if call.encode is not encode_plainly or not any(
+    if call.encode is not encode_generic or not any(
         type(each) is tuple and len(each) > _LONG_LIST_ITEMS for each in message
     ):
         return
     parts = []
     for part in encode_message_parts(message, call.version):
         parts.append(part)
-        await turn.wait_if_over()
+        await time_slice.yield_if_expired()
     frame = response_frame(call.api, call.version, call.correlation_id, b"".join(parts))
 
     def encode(message: Any, call: Call) -> bytes:
         has_changed = call.throttle_ms and "throttle_ms" in message._fields
-        return encode_plainly(message, call) if has_changed else frame
+        return encode_generic(message, call) if has_changed else frame
 
     call.encode = encode
 
 
-class Later:
+class DeferredResponse:
     """A deferred response; complete it exactly once, with `respond` or `refuse`.
 
     Until then the connection counts the request as pending: it is not idle, and a shutdown waits

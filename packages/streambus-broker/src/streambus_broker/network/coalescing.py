@@ -27,7 +27,7 @@ COALESCE_THRESHOLD = 1_000
 DELAY_S = 0.01
 
 
-class Coalescing:
+class RequestCoalescer:
     """Tracks connections whose non-urgent requests are delayed, to serve them on one timer.
 
     Args:
@@ -37,15 +37,15 @@ class Coalescing:
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
         self._waiting: list[Connection] = []
-        self._counted: dict[Route, int] = {}
+        self._last_counts: dict[Route, int] = {}
 
-    def check(self, routes: Iterable[Route]) -> None:
+    def update_routes(self, routes: Iterable[Route]) -> None:
         """Decide for each route whether to batch its requests; called once per tick."""
         for route in routes:
             if not route.is_urgent:
                 count = route.stats.requests
-                route.coalesces = count - self._counted.get(route, 0) > COALESCE_THRESHOLD
-                self._counted[route] = count
+                route.coalesces = count - self._last_counts.get(route, 0) > COALESCE_THRESHOLD
+                self._last_counts[route] = count
 
     def add(self, connection: Connection) -> None:
         """Have a connection serve its waiting requests with the next batch."""
@@ -56,4 +56,4 @@ class Coalescing:
     def _serve(self) -> None:
         waiting, self._waiting = self._waiting, []
         for connection in waiting:
-            connection.take_coalesced()
+            connection.process_coalesced()

@@ -45,10 +45,10 @@ if TYPE_CHECKING:
     from streambus_broker.security.principal import Principal
     from streambus_protocol.sasl import ScramKeys
 
-_HEAD = struct.Struct(">IHBBI")  # docs/formats/frame.md: length, api, version, flags, correlation
-_HEAD_BYTES = _HEAD.size
-_unpack_head = _HEAD.unpack_from
-_UNCOUNTED_BYTES = 4  # the size of the length field itself
+_HEADER = struct.Struct(">IHBBI")  # docs/formats/frame.md: length, api, version, flags, correlation
+_HEADER_BYTES = _HEADER.size
+_unpack_header = _HEADER.unpack_from
+_LENGTH_FIELD_BYTES = 4  # the size of the length field itself
 _LONG_READ_BYTES = 64 * 1024  # libuv stops reading by itself after a read below this size
 _BURST_BYTES_MAX = 512 * 1024  # libuv reads up to 32 times in a row, before any timer fires
 _BURST_REQUESTS_MAX = 128  # one read may contain thousands of requests
@@ -133,30 +133,30 @@ class Connection(asyncio.Protocol):
         "_burst_bytes",
         "_coalesced",
         "_decoder",
-        "_held",
-        "_later_bytes",
+        "_deferred_bytes",
+        "_hold_count",
         "_long_bursts",
         "_out",
         "_partial",
         "_serving",
         "_write_paused",
         "address",
-        "allowed",
-        "end_point",
-        "ends_tick",
-        "exceeds",
+        "channel_binding",
+        "exceeded_limit",
+        "expiry_tick",
         "fetch_fast_path",
         "fetch_session",
         "frame_began_tick",
-        "is_dismissed",
+        "is_closed_by_broker",
         "is_handshake_done",
         "is_peer",
-        "is_validated",
+        "is_verifying_login",
         "keys",
         "last_active_tick",
         "login",
         "opened_tick",
         "pending",
+        "permission_cache",
         "principal",
         "produce_fast_path",
         "ready",
@@ -168,18 +168,20 @@ class Connection(asyncio.Protocol):
         self.server = server
         self.transport: asyncio.Transport = cast("asyncio.Transport", None)
         self.address = ""  # empty until admitted
-        self.exceeds = ""  # the connection limit exceeded, if it uses a reserved slot
+        self.exceeded_limit = ""  # the connection limit exceeded, if it uses a reserved slot
         self.principal: Principal | None = None  # the authenticated identity
-        self.allowed: Set[Any] = frozenset()  # cached permissions: see `requests.authorizer`
-        self.is_dismissed = False  # the broker has ended the connection, not the client
+        self.permission_cache: Set[Any] = (
+            frozenset()
+        )  # cached permissions: see `requests.authorizer`
+        self.is_closed_by_broker = False  # the broker has ended the connection, not the client
         self.is_handshake_done = False  # the handshake was done
         self.is_peer = False  # the client is another broker
         self.ready = False  # the login is done too, or not needed
         self.login: Any = None  # the login in progress: see `requests.logins`
-        self.is_validated = False  # a login message is being checked
+        self.is_verifying_login = False  # a login message is being checked
         self.keys: Mapping[str, ScramKeys] | None = None  # the keys that verified the login
-        self.ends_tick = NEVER_TICK  # the tick at which the authentication expires
-        self.end_point: bytes | None = None  # binds logins to this TLS connection
+        self.expiry_tick = NEVER_TICK  # the tick at which the authentication expires
+        self.channel_binding: bytes | None = None  # binds logins to this TLS connection
         self.pending = 0  # requests whose responses come later
         self.opened_tick = self.last_active_tick = server.tick
         self.frame_began_tick = -1
@@ -190,10 +192,10 @@ class Connection(asyncio.Protocol):
         self._partial = False  # the decoder holds a part of a frame
         self._coalesced = b""  # whole requests that wait: see `network.coalescing`
         self._out: list[bytes] = []
-        self._later_bytes = 0  # the size of the deferred responses in `_out`
+        self._deferred_bytes = 0  # the size of the deferred responses in `_out`
         self._serving = False
         self._write_paused = False
-        self._held = 0
+        self._hold_count = 0
         self._burst_bytes = 0
         self._long_bursts = 0
         self._backlog: deque[Frame] = deque()
@@ -211,7 +213,7 @@ class Connection(asyncio.Protocol):
             self.fetch_session.close()
         self._backlog.clear()
         self._out.clear()
-        self.server.closed(self)
+        self.server.connection_closed(self)
 
     def data_received(self, data: bytes) -> None:
         """Decode the bytes, serve every complete request, and respond in one write."""
@@ -220,15 +222,15 @@ class Connection(asyncio.Protocol):
         self.last_active_tick = server.tick
         server.bytes_in += size
         if size >= _LONG_READ_BYTES:
-            self.take_turn(size)
+            self.limit_burst(size)
         if (
             not self._partial
             and self.ready
-            and size >= _HEAD_BYTES
-            and not (self._write_paused or self._held or self._backlog)
+            and size >= _HEADER_BYTES
+            and not (self._write_paused or self._hold_count or self._backlog)
         ):
-            length, api, version, flags, correlation_id = _unpack_head(data)
-            if length == size - _UNCOUNTED_BYTES and not flags:
+            length, api, version, flags, correlation_id = _unpack_header(data)
+            if length == size - _LENGTH_FIELD_BYTES and not flags:
                 route = server.routes.get(api << 8 | version)
                 if route is not None:
                     if route.coalesces and size + len(self._coalesced) <= _COALESCED_BYTES_MAX:
@@ -237,23 +239,23 @@ class Connection(asyncio.Protocol):
                         self._coalesced += data
                         return
                     if not self._coalesced:
-                        self._serve_alone(route, correlation_id, data[_HEAD_BYTES:])
+                        self._serve_single(route, correlation_id, data[_HEADER_BYTES:])
                         server.after_read()
                         return
         self.take(data)
 
-    def take_note(self, size: int) -> None:
+    def record_read(self, size: int) -> None:
         """Count received bytes, and yield to the event loop after a large burst."""
         self.last_active_tick = self.server.tick
         self.server.bytes_in += size
         if size >= _LONG_READ_BYTES:
-            self.take_turn(size)
+            self.limit_burst(size)
 
-    def take_turn(self, size: int) -> None:
+    def limit_burst(self, size: int) -> None:
         """Yield to the event loop once a burst exceeds `_BURST_BYTES_MAX`."""
         self._burst_bytes += size
         if self._burst_bytes > _BURST_BYTES_MAX:
-            self._turn()
+            self._yield_to_loop()
 
     def take(self, data: bytes) -> None:
         """Decode the bytes and serve every whole request."""
@@ -264,7 +266,7 @@ class Connection(asyncio.Protocol):
             frames = self._decoder.receive(data)
         except ProtocolError as error:
             speaks_tls = not self.ready and data[0] == _TLS_HANDSHAKE
-            server.garbage(self, ProtocolError(_NO_TLS) if speaks_tls else error)
+            server.close_on_protocol_error(self, ProtocolError(_NO_TLS) if speaks_tls else error)
             return
         self._partial = bool(self._decoder.pending_bytes)
         if self.frame_began_tick >= 0 and (frames or not self._partial):
@@ -280,19 +282,19 @@ class Connection(asyncio.Protocol):
         self._serve_all(frames)
         server.after_read()
 
-    def take_coalesced(self) -> None:
+    def process_coalesced(self) -> None:
         """Serve the requests that were delayed for batching, unless the connection has closed."""
         if self._coalesced and not self.transport.is_closing():
-            api = _unpack_head(self._coalesced)[1]
+            api = _unpack_header(self._coalesced)[1]
             try:
                 self.take(b"")
             except Exception as error:  # noqa: BLE001 - as after a read, only this client suffers
-                self.server.unexpected(api, error)
+                self.server.log_unexpected(api, error)
                 self.abort()
 
     def eof_received(self) -> bool:
         """Close when the client has closed its side."""
-        self.take_coalesced()
+        self.process_coalesced()
         return False
 
     def pause_writing(self) -> None:
@@ -304,20 +306,20 @@ class Connection(asyncio.Protocol):
     def resume_writing(self) -> None:
         """Serve the backlog, then resume reading."""
         self._write_paused = False
-        self._go_on()
+        self._serve_backlog()
 
     def abort(self) -> None:
         """End the connection at once, and drop its requests and responses."""
-        self.is_dismissed = True
+        self.is_closed_by_broker = True
         self.transport.abort()
 
     def close(self) -> None:
         """End the connection after its buffered responses, and drop its requests."""
-        self.is_dismissed = True
+        self.is_closed_by_broker = True
         self.flush()
         self.transport.close()
 
-    def end_session(self) -> None:
+    def expire_session(self) -> None:
         """Expire the session: serve nothing until the client reauthenticates or times out."""
         self.ready = False
         self.produce_fast_path = self.fetch_fast_path = None
@@ -333,12 +335,12 @@ class Connection(asyncio.Protocol):
     @property
     def is_backed_up(self) -> bool:
         """Whether the queued responses exceed the per-connection limit."""
-        return self._write_paused or self._later_bytes > self.server.response_bytes_max
+        return self._write_paused or self._deferred_bytes > self.server.response_bytes_max
 
     @property
     def is_held(self) -> bool:
         """Whether the broker has paused the connection: see `hold_requests`."""
-        return self._held > 0
+        return self._hold_count > 0
 
     @property
     def is_write_paused(self) -> bool:
@@ -347,39 +349,39 @@ class Connection(asyncio.Protocol):
 
     def hold_requests(self) -> None:
         """Pause reading and serving until a matching call of `release_requests`."""
-        self._held += 1
+        self._hold_count += 1
         self.transport.pause_reading()
 
     def release_requests(self) -> None:
         """Undo `hold_requests`: serve the queued requests, then resume reading."""
-        self._held -= 1
+        self._hold_count -= 1
         if not self.transport.is_closing():
-            self._go_on()
+            self._serve_backlog()
 
     def pause_for(self, pause_ms: int) -> None:
         """Pause reading and serving for ``pause_ms``."""
         self.hold_requests()
         self.server.loop.call_later(pause_ms / 1000, self.release_requests)
 
-    def _go_on(self) -> None:
-        if self._held or self._write_paused:
+    def _serve_backlog(self) -> None:
+        if self._hold_count or self._write_paused:
             return
         frames, self._backlog = self._backlog, deque()
         self._serve_all(frames)
-        self.read_on()
+        self.maybe_resume_reading()
 
-    def read_on(self) -> None:
+    def maybe_resume_reading(self) -> None:
         """Resume reading, unless the connection is still paused or is closing."""
-        paused = self._write_paused or self._held or self.server.is_over_budget(self)
+        paused = self._write_paused or self._hold_count or self.server.is_over_budget(self)
         if not (paused or self.transport.is_closing()):
             self.transport.resume_reading()
 
-    def _turn(self) -> None:
+    def _yield_to_loop(self) -> None:
         """Yield to the event loop before reading from this connection again."""
         self._burst_bytes = 0
-        if not (self._write_paused or self._held):
+        if not (self._write_paused or self._hold_count):
             self.transport.pause_reading()
-            self.server.loop.call_soon(self.read_on)
+            self.server.loop.call_soon(self.maybe_resume_reading)
 
     # --- responses -----------------------------------------------------------------------------
 
@@ -391,12 +393,12 @@ class Connection(asyncio.Protocol):
             self.server.bytes_out += len(frame)
             self.transport.write(frame)
 
-    def respond_later(self, frame: bytes) -> None:
+    def respond_deferred(self, frame: bytes) -> None:
         """Send the response to a request that was counted as pending; flushed by the server."""
         self.pending -= 1
         if not self._out and not self._serving:
             self.server.dirty.append(self)
-        self._later_bytes += len(frame)
+        self._deferred_bytes += len(frame)
         self._out.append(frame)
 
     def flush(self) -> None:
@@ -405,7 +407,7 @@ class Connection(asyncio.Protocol):
         if out and not self._serving:
             frame = out[0] if len(out) == 1 else b"".join(out)
             out.clear()
-            self._later_bytes = 0
+            self._deferred_bytes = 0
             if not self.transport.is_closing():
                 self.server.bytes_out += len(frame)
                 self.transport.write(frame)
@@ -415,10 +417,10 @@ class Connection(asyncio.Protocol):
         """Whether the client speaks TLS."""
         return self.transport.get_extra_info("ssl_object") is not None
 
-    def handshake(self) -> None:
+    def complete_handshake(self) -> None:
         """Record that the handshake is done; a login may have to follow."""
         self.is_handshake_done = True
-        if not self.server.wants_login(self):
+        if not self.server.requires_login(self):
             self.accept_large_frames()
 
     def accept_large_frames(self) -> None:
@@ -428,7 +430,7 @@ class Connection(asyncio.Protocol):
 
     # --- serving -------------------------------------------------------------------------------
 
-    def _serve_alone(self, route: Route, correlation_id: int, body: bytes) -> None:
+    def _serve_single(self, route: Route, correlation_id: int, body: bytes) -> None:
         """The fast path of `_serve_all` for a read with exactly one request and no flags."""
         started_ns = perf_counter_ns()
         server, out = self.server, self._out
@@ -437,7 +439,7 @@ class Connection(asyncio.Protocol):
             response = route.handler(self, route.version, correlation_id, body)
         except Exception as error:  # noqa: BLE001 - one bad request must not affect others
             frame = Frame(route.api, route.version, 0, correlation_id, body)
-            response = self._failed(frame, route, error)
+            response = self._error_response(frame, route, error)
         self._serving = False
         if out:
             if response is not None:
@@ -447,7 +449,7 @@ class Connection(asyncio.Protocol):
             server.bytes_out += len(response)
             self.transport.write(response)
         if server.due:
-            server.response_due()
+            server.complete_ready_fetches()
         now_ns = perf_counter_ns()
         took_ns = now_ns - started_ns
         stats = route.stats
@@ -460,23 +462,23 @@ class Connection(asyncio.Protocol):
 
     def _serve_all(self, frames: Iterable[Frame]) -> None:
         out, steady_s = self._out, self.server.steady_s
-        ends_s = steady_s() + _BURST_S_MAX
+        deadline_s = steady_s() + _BURST_S_MAX
         rest = deque(frames)
         count = len(rest)
         self._serving = True
         try:
             while rest:
-                is_late = len(rest) < count and steady_s() > ends_s
+                is_late = len(rest) < count and steady_s() > deadline_s
                 if is_late or count - len(rest) >= _BURST_REQUESTS_MAX:
                     self._long_bursts += is_late
                     # Nothing is written yet: that would reset the connection of a client that
                     # has closed after its last record with acks=0.
                     self._backlog += rest
                     self.hold_requests()
-                    self.server.loop.call_soon(self._end_turn)
+                    self.server.loop.call_soon(self._resume_after_yield)
                     return
                 closing = not self.ready and self.transport.is_closing()
-                if self._write_paused or self._held or closing:
+                if self._write_paused or self._hold_count or closing:
                     self._backlog += rest
                     break
                 response = self._serve_next(rest)
@@ -491,12 +493,12 @@ class Connection(asyncio.Protocol):
         self._long_bursts = 0
         self.flush()
         if self.server.due:
-            self.server.response_due()
+            self.server.complete_ready_fetches()
 
-    def _end_turn(self) -> None:
+    def _resume_after_yield(self) -> None:
         """Resume serving this connection's requests after yielding to other connections."""
-        self.server.response_due()
-        is_paused = self._held > 1 or self._write_paused  # the backlog is not served now
+        self.server.complete_ready_fetches()
+        is_paused = self._hold_count > 1 or self._write_paused  # the backlog is not served now
         if is_paused or self._long_bursts >= _UNFLUSHED_BURSTS_MAX:
             self._long_bursts = 0
             self.flush()
@@ -525,7 +527,7 @@ class Connection(asyncio.Protocol):
             else:
                 response = route.handler(self, version, correlation_id, body)
         except Exception as error:  # noqa: BLE001 - one bad request must not affect others
-            response = self._failed(frame, route, error)
+            response = self._error_response(frame, route, error)
         if route is not None:
             stats = route.stats
             took_ns = perf_counter_ns() - started_ns
@@ -536,14 +538,16 @@ class Connection(asyncio.Protocol):
     def _handle(self, route: Route | None, frame: Frame, body: bytes) -> bytes | None:
         """Serve an unusual request: early (before the handshake), unknown, or traced."""
         if not self.is_handshake_done and frame.api != _HANDSHAKE:
-            self.server.garbage(self, ProtocolError("a request came before the handshake"))
+            self.server.close_on_protocol_error(
+                self, ProtocolError("a request came before the handshake")
+            )
             return None
         if route is None:
             find_api(frame.api, frame.version)  # raises the specific error
             raise ProtocolError(f"API {frame.api} is not served here")
         return route.handler(self, frame.version, frame.correlation_id, body)
 
-    def _failed(self, frame: Frame, route: Route | None, error: Exception) -> bytes:
+    def _error_response(self, frame: Frame, route: Route | None, error: Exception) -> bytes:
         if isinstance(error, ProtocolError):
             code, detail = error.code, str(error)
             self.server.bad_requests += 1
@@ -551,7 +555,7 @@ class Connection(asyncio.Protocol):
             code, detail = error.code, error.detail
         else:
             code, detail = ErrorCode.INTERNAL, "internal broker error; see the broker's log"
-            self.server.unexpected(frame.api, error)
+            self.server.log_unexpected(frame.api, error)
         if route is not None:
             route.stats.errors += 1
         return error_frame(frame.api, frame.version, frame.correlation_id, code, detail)

@@ -12,9 +12,9 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from contextlib import AbstractContextManager
 
-    from streambus_broker.network.admission import Admission, Arrival
+    from streambus_broker.network.admission import ConnectionQuotas, IncomingConnection
     from streambus_broker.network.busy_poll import BusyPoll
-    from streambus_broker.network.handshakes import Handshakes
+    from streambus_broker.network.handshakes import HandshakeLimiter
     from streambus_broker.security.audit import AuditLog
     from streambus_broker.security.credentials import Credentials
     from streambus_protocol import ProtocolError, TraceContext
@@ -30,7 +30,7 @@ class Tracer(Protocol):
     def request(self, context: TraceContext, api: int) -> AbstractContextManager[Any]:
         """Open a span around a request that carries a trace context."""
 
-    def handling(self, api: int) -> AbstractContextManager[Any]:
+    def handler_span(self, api: int) -> AbstractContextManager[Any]:
         """Open a span around a handler, unless the request already has a span."""
 
     def close(self) -> None:
@@ -57,7 +57,7 @@ class ServerContext(Protocol[ConnectionT, TargetT]):
     audit: AuditLog | None
     steady_s: Callable[[], float]
     after_read: Callable[[], None]
-    turn_queue: asyncio.Lock
+    slice_queue: asyncio.Lock
     due: list[Any]
     dirty: list[ConnectionT]
 
@@ -79,19 +79,19 @@ class ServerContext(Protocol[ConnectionT, TargetT]):
     def opened(self, connection: ConnectionT) -> None:
         """Admit or refuse a new connection."""
 
-    def closed(self, connection: ConnectionT) -> None:
+    def connection_closed(self, connection: ConnectionT) -> None:
         """Forget a closed connection."""
 
-    def wants_login(self, connection: ConnectionT) -> bool:
+    def requires_login(self, connection: ConnectionT) -> bool:
         """Whether a connection must log in first."""
 
-    def garbage(self, connection: ConnectionT, error: ProtocolError) -> None:
+    def close_on_protocol_error(self, connection: ConnectionT, error: ProtocolError) -> None:
         """Close a connection after a protocol violation."""
 
-    def close_for(self, connection: ConnectionT, reason: str, detail: str) -> None:
+    def close_with_reason(self, connection: ConnectionT, reason: str, detail: str) -> None:
         """Close a connection, and count the reason."""
 
-    def unexpected(self, api: int, error: Exception) -> None:
+    def log_unexpected(self, api: int, error: Exception) -> None:
         """Log an internal error."""
 
     def hold(self, connection: ConnectionT, size_bytes: int) -> None:
@@ -103,7 +103,7 @@ class ServerContext(Protocol[ConnectionT, TargetT]):
     def is_over_budget(self, connection: ConnectionT) -> bool:
         """Whether the memory budget has paused a connection."""
 
-    def response_due(self) -> None:
+    def complete_ready_fetches(self) -> None:
         """Complete the delayed fetches that are ready."""
 
     def flush_soon(self) -> None:
@@ -113,10 +113,10 @@ class ServerContext(Protocol[ConnectionT, TargetT]):
 class PortContext(Protocol):
     """The connection limits and logging that TLS ports share."""
 
-    admission: Admission
-    handshakes: Handshakes
+    admission: ConnectionQuotas
+    handshakes: HandshakeLimiter
 
-    def admit(self, arrival: Arrival, *, serves_brokers: bool) -> bool:
+    def admit(self, arrival: IncomingConnection, *, serves_brokers: bool) -> bool:
         """Check a new connection against the connection limits."""
 
     def tls_failed(self, address: str, problem: str) -> None:

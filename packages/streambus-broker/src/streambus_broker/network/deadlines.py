@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Protocol
 if TYPE_CHECKING:
     import asyncio
 
-_LATE_S_MAX = 0.02
+_SCAN_INTERVAL_S = 0.02
 """The minimum interval between scans for expired requests; a timeout is at most this late."""
 
 
@@ -34,7 +34,7 @@ class Deadlines:
     def add(self, request: Expiring, timeout_s: float) -> None:
         """Expire a request after ``timeout_s``, unless it is removed first."""
         due_s = self._due_s[request] = self._loop.time() + timeout_s
-        if due_s + _LATE_S_MAX < self._timer_s:
+        if due_s + _SCAN_INTERVAL_S < self._timer_s:
             self._wake_at(due_s)
 
     def remove(self, request: Expiring) -> None:
@@ -55,4 +55,4 @@ class Deadlines:
                     request.expire()
         finally:
             if self._due_s:
-                self._wake_at(max(min(self._due_s.values()), now_s + _LATE_S_MAX))
+                self._wake_at(max(min(self._due_s.values()), now_s + _SCAN_INTERVAL_S))

@@ -15,19 +15,19 @@ from typing import TYPE_CHECKING, Any
 if TYPE_CHECKING:
     from streambus_broker.network.connection import Connection
 
-_PIECE_BYTES = 64 * 1024
+_CHUNK_BYTES = 64 * 1024
 
 
-def end_after_requests(connection: Connection) -> None:
+def drain_and_close(connection: Connection) -> None:
     """End a connection that its TLS client has closed, once its last requests are served."""
     tls: ssl.SSLObject = connection.transport.get_extra_info("ssl_object")
-    pieces = []
+    chunks = []
     with contextlib.suppress(ssl.SSLError):  # no complete TLS record is left
-        while piece := tls.read(_PIECE_BYTES):
-            pieces.append(piece)
-    if pieces or connection.has_backlog:
+        while chunk := tls.read(_CHUNK_BYTES):
+            chunks.append(chunk)
+    if chunks or connection.has_backlog:
         connection.hold_requests()
-        connection.transport = DrainTransport(connection, b"".join(pieces))
+        connection.transport = DrainTransport(connection, b"".join(chunks))
         connection.server.loop.call_soon(connection.release_requests)
     else:
         connection.connection_lost(None)

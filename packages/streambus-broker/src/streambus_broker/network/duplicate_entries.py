@@ -10,26 +10,28 @@ from streambus_protocol import ErrorCode
 if TYPE_CHECKING:
     from collections.abc import Container, Hashable, Sequence
 
-REPEATS_MAX = 16
+DUPLICATES_MAX = 16
 
 
-def refuse_repeated_partitions(wanted: Sequence[Any], here: Container[tuple[str, int]]) -> None:
+def check_duplicate_partitions(
+    wanted: Sequence[Any], local_partitions: Container[tuple[str, int]]
+) -> None:
     """Reject a fetch with too many duplicates of local partitions, since each costs a read.
 
     Raises:
-        RefusedError: As `refuse_repeats`.
+        RefusedError: As `check_duplicates`.
     """
-    if len(wanted) > REPEATS_MAX:
+    if len(wanted) > DUPLICATES_MAX:
         named = ((each.topic, each.partition) for each in wanted)
-        refuse_repeats([each for each in named if each in here])
+        check_duplicates([each for each in named if each in local_partitions])
 
 
-def refuse_repeats(names: Sequence[Hashable]) -> None:
+def check_duplicates(names: Sequence[Hashable]) -> None:
     """Reject a request with too many duplicate topics, partitions or groups.
 
     Raises:
-        RefusedError: More than `REPEATS_MAX` of the names repeat an earlier one.
+        RefusedError: More than `DUPLICATES_MAX` of the names repeat an earlier one.
     """
-    if len(names) > REPEATS_MAX and (count := len(names) - len(set(names))) > REPEATS_MAX:
+    if len(names) > DUPLICATES_MAX and (count := len(names) - len(set(names))) > DUPLICATES_MAX:
         detail = f"{count} entries of the request repeat earlier ones; name each only once"
         raise RefusedError(ErrorCode.INVALID_REQUEST, detail)

@@ -13,16 +13,16 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
 
-UNDER_WAY_MAX = 20
-IN_A_TURN_MAX = 3
-_PLACE_S = 0.2
+CONCURRENT_MAX = 20
+PER_ITERATION_MAX = 3
+_SLOT_TIMEOUT_S = 0.2
 """The longest time for which a TLS handshake counts against the concurrency limit.
 
 The expensive part is over by then, and a stalled client must not block others.
 """
 
 
-class Handshakes:
+class HandshakeLimiter:
     """Limits the number of concurrent TLS handshakes.
 
     Attributes:
@@ -31,8 +31,8 @@ class Handshakes:
 
     def __init__(self) -> None:
         self.under_way = 0
-        self._places = asyncio.Semaphore(UNDER_WAY_MAX)
-        self._begun = 0
+        self._slots = asyncio.Semaphore(CONCURRENT_MAX)
+        self._started_count = 0
 
     @asynccontextmanager
     async def place(self) -> AsyncIterator[None]:
@@ -41,7 +41,7 @@ class Handshakes:
         Both concurrent handshakes and new handshakes per event loop iteration are limited.
         """
         loop = asyncio.get_running_loop()
-        await self._places.acquire()
+        await self._slots.acquire()
         self.under_way += 1
         is_held = True
 
@@ -50,19 +50,19 @@ class Handshakes:
             if is_held:
                 is_held = False
                 self.under_way -= 1
-                self._places.release()
+                self._slots.release()
 
-        timer = loop.call_later(_PLACE_S, give_back)
+        timer = loop.call_later(_SLOT_TIMEOUT_S, give_back)
         try:
-            while self._begun >= IN_A_TURN_MAX:  # noqa: ASYNC110 - it is the next turn that counts
+            while self._started_count >= PER_ITERATION_MAX:  # noqa: ASYNC110 - it is the next turn that counts
                 await asyncio.sleep(0)
-            if not self._begun:
-                loop.call_soon(self._next_turn)
-            self._begun += 1
+            if not self._started_count:
+                loop.call_soon(self._reset_started_count)
+            self._started_count += 1
             yield
         finally:
             timer.cancel()
             give_back()
 
-    def _next_turn(self) -> None:
-        self._begun = 0
+    def _reset_started_count(self) -> None:
+        self._started_count = 0

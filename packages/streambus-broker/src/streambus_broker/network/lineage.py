@@ -23,7 +23,7 @@ def is_recovered(name: str) -> bool:
     return _parse(name)[1] > 0
 
 
-def succeeds(name: str, former: str) -> bool:
+def is_successor(name: str, former: str) -> bool:
     """Whether cluster ``name`` results from one or more recoveries of cluster ``former``."""
     (original, generation), (other, other_generation) = _parse(name), _parse(former)
     return original == other and generation > other_generation

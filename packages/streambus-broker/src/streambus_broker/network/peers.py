@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from streambus_broker._version import __version__
 from streambus_broker.errors import BrokerError
-from streambus_broker.network.lineage import succeeds
+from streambus_broker.network.lineage import is_successor
 from streambus_broker.security.principal import BROKER, principal_of
 from streambus_protocol import (
     ApiKey,
@@ -45,9 +45,9 @@ BROKER_NAME = "streambus-broker"
 _ERROR = int(FrameFlags.ERROR)
 _ResponseT = TypeVar("_ResponseT", bound=tuple[Any, ...])
 _QUEUED_BYTES_MAX = 64 * 1024 * 1024
-_RESOLVE_S = 15.0
+_RESOLVE_TIMEOUT_S = 15.0
 """The DNS timeout: a resolver waits 5 s for each of up to three unreachable name servers."""
-_BETWEEN_BROKERS = (
+_INTER_BROKER_APIS = (
     ApiKey.RAFT_MESSAGES,
     ApiKey.KEEPALIVE,
     ApiKey.REPLICA_FETCH,
@@ -89,7 +89,7 @@ class PeerConnection(asyncio.Protocol):
         cluster_id: The other side's cluster; empty while that is not formed.
         broker_id: The other side's node id.
         closed: Set when the connection ended.
-        heard_s: When the peer was last heard from, by the loop's clock.
+        last_contact_s: When the peer was last heard from, by the loop's clock.
     """
 
     def __init__(self) -> None:
@@ -102,7 +102,7 @@ class PeerConnection(asyncio.Protocol):
         self._correlation = 0
         self._versions: dict[int, int] = {}
         self._loop = asyncio.get_running_loop()
-        self.heard_s = self._loop.time()
+        self.last_contact_s = self._loop.time()
 
     # --- asyncio.Protocol ----------------------------------------------------------------------
 
@@ -120,12 +120,12 @@ class PeerConnection(asyncio.Protocol):
         self.observe()
         try:
             for frame in self._decoder.receive(data):
-                self._take(frame)
+                self._handle_response(frame)
         except ProtocolError as exc:
             self._fail_all(PeerError(f"the peer sent an invalid response: {exc}", exc.code))
             self.close()
 
-    def _take(self, frame: Frame) -> None:
+    def _handle_response(self, frame: Frame) -> None:
         waiting = self._pending.get(frame.correlation_id)
         if waiting is None:
             return
@@ -150,7 +150,7 @@ class PeerConnection(asyncio.Protocol):
 
     def observe(self) -> None:
         """Record that the peer has responded, on this connection or another one."""
-        self.heard_s = self._loop.time()
+        self.last_contact_s = self._loop.time()
 
     # --- use -----------------------------------------------------------------------------------
 
@@ -175,9 +175,11 @@ class PeerConnection(asyncio.Protocol):
         self, request: tuple[Any, ...], response: type[_ResponseT]
     ) -> asyncio.Future[_ResponseT]:
         """Send a request; the future gives its response or `PeerError`."""
-        return self._ask(request, response)
+        return self._send_request(request, response)
 
-    def _ask(self, request: tuple[Any, ...], response: type[Any] | None) -> asyncio.Future[Any]:
+    def _send_request(
+        self, request: tuple[Any, ...], response: type[Any] | None
+    ) -> asyncio.Future[Any]:
         """Like `ask`; with ``response`` None, the response is not decoded."""
         future: asyncio.Future[Any] = self._loop.create_future()
         api = api_of(type(request))
@@ -204,11 +206,13 @@ class PeerConnection(asyncio.Protocol):
         Raises:
             PeerError: The connection broke, the time ran out, or the whole request was refused.
         """
-        reply: _ResponseT = await self._within(timeout_s, self._ask(request, response))
+        reply: _ResponseT = await self._await_response(
+            timeout_s, self._send_request(request, response)
+        )
         return reply
 
     @staticmethod
-    async def _within(timeout_s: float, response: asyncio.Future[Any]) -> Any:
+    async def _await_response(timeout_s: float, response: asyncio.Future[Any]) -> Any:
         try:
             async with asyncio.timeout(timeout_s):
                 return await response
@@ -232,7 +236,9 @@ class PeerConnection(asyncio.Protocol):
         Raises:
             PeerError: The peer did not respond in time.
         """
-        await self._within(timeout_s, self._ask(_hello(self.cluster_id or None), None))
+        await self._await_response(
+            timeout_s, self._send_request(_handshake_request(self.cluster_id or None), None)
+        )
 
     @property
     def is_encrypted(self) -> bool:
@@ -254,8 +260,8 @@ class PeerConnection(asyncio.Protocol):
     @property
     def certificate(self) -> Mapping[str, Any] | None:
         """The peer's certificate; None if it was not verified."""
-        shown: Mapping[str, Any] | None = self._transport.get_extra_info("peercert")
-        return shown
+        certificate: Mapping[str, Any] | None = self._transport.get_extra_info("peercert")
+        return certificate
 
     async def handshake(self, cluster_id: str | None, timeout_s: float) -> None:
         """Do the handshake: the first thing on a connection.
@@ -263,8 +269,8 @@ class PeerConnection(asyncio.Protocol):
         Raises:
             PeerError: The peer refuses the handshake, or runs an incompatible release.
         """
-        response = await self.request(_hello(cluster_id), HandshakeResponse, timeout_s)
-        if cluster_id and succeeds(response.cluster_id, cluster_id):
+        response = await self.request(_handshake_request(cluster_id), HandshakeResponse, timeout_s)
+        if cluster_id and is_successor(response.cluster_id, cluster_id):
             problem = f"broker {response.broker_id} runs cluster {response.cluster_id}"
             raise SupersededError(problem, ErrorCode.WRONG_CLUSTER)
         if response.error:
@@ -276,7 +282,7 @@ class PeerConnection(asyncio.Protocol):
         self._decoder.frame_bytes_max = max(response.frame_bytes_max, self._decoder.frame_bytes_max)
 
 
-def _hello(cluster_id: str | None) -> HandshakeRequest:
+def _handshake_request(cluster_id: str | None) -> HandshakeRequest:
     return HandshakeRequest(BROKER_NAME, __version__, cluster_id)
 
 
@@ -292,7 +298,7 @@ def _check_versions(response: HandshakeResponse, versions: dict[int, int]) -> No
             " later ones; stop all brokers, then start all of them with this release",
             ErrorCode.UNSUPPORTED_VERSION,
         )
-    missing = [key.name for key in _BETWEEN_BROKERS if key not in versions]
+    missing = [key.name for key in _INTER_BROKER_APIS if key not in versions]
     if missing:
         raise PeerError(
             f"it runs StreamBus {response.broker_version}, this broker is {__version__}: they share"
@@ -301,16 +307,16 @@ def _check_versions(response: HandshakeResponse, versions: dict[int, int]) -> No
         )
 
 
-async def _addresses(host: str, port: int) -> list[str]:
+async def _resolve_host(host: str, port: int) -> list[str]:
     """Resolve a host name, with a timeout separate from the short connect timeout."""
     with contextlib.suppress(ValueError):
         return [str(ipaddress.ip_address(host))]
-    async with asyncio.timeout(_RESOLVE_S):
+    async with asyncio.timeout(_RESOLVE_TIMEOUT_S):
         found = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
     return list(dict.fromkeys(str(address[0]) for *_, address in found))
 
 
-async def _reach(
+async def _connect_any(
     host: str, port: int, timeout_s: float, credentials: Credentials | None
 ) -> PeerConnection:
     """Connect to the first address of a name that accepts within ``timeout_s``.
@@ -319,11 +325,11 @@ async def _reach(
         PeerError: No address accepted the connection.
     """
     try:
-        addresses = await _addresses(host, port)
+        addresses = await _resolve_host(host, port)
     except OSError as exc:  # includes TimeoutError
-        why = str(exc) or f"its name was not resolved in {_RESOLVE_S:g} s"
-        raise PeerError(f"{host}:{port} cannot be reached: {why}") from exc
-    why = ""
+        reason = str(exc) or f"its name was not resolved in {_RESOLVE_TIMEOUT_S:g} s"
+        raise PeerError(f"{host}:{port} cannot be reached: {reason}") from exc
+    reason = ""
     for address in addresses:
         try:
             async with asyncio.timeout(timeout_s):
@@ -331,9 +337,9 @@ async def _reach(
         except ConnectionRefusedError:
             continue
         except OSError as exc:
-            why = str(exc) or f"no response in {timeout_s:g} s"
-    problem = f"{host}:{port} cannot be reached: {why or 'connection refused'}"
-    raise PeerError(problem, refused=not why)
+            reason = str(exc) or f"no response in {timeout_s:g} s"
+    problem = f"{host}:{port} cannot be reached: {reason or 'connection refused'}"
+    raise PeerError(problem, refused=not reason)
 
 
 async def _open(
@@ -381,10 +387,10 @@ async def connect(
     Raises:
         PeerError: The broker cannot be reached, or is not the expected one.
     """
-    peer = await _reach(host, port, timeout_s, credentials)
+    peer = await _connect_any(host, port, timeout_s, credentials)
     try:
         if credentials is not None and (peer.is_encrypted or not credentials.optional):
-            peer.check_certificate(credentials.own.domain, expect)
+            peer.check_certificate(credentials.principal.domain, expect)
         try:
             await peer.handshake(cluster_id or None, timeout_s)
         except PeerError as exc:

@@ -6,7 +6,7 @@ import asyncio
 from typing import TYPE_CHECKING
 
 from streambus_broker.network.connection import error_frame
-from streambus_broker.network.drain import end_after_requests
+from streambus_broker.network.drain import drain_and_close
 from streambus_broker.network.tls_port import TlsPort
 from streambus_protocol import ApiKey, ErrorCode
 
@@ -15,16 +15,18 @@ if TYPE_CHECKING:
     import ssl
     from collections.abc import Callable
 
-    from streambus_broker.network.admission import Arrival
+    from streambus_broker.network.admission import IncomingConnection
     from streambus_broker.network.connection import Connection
     from streambus_broker.network.context import PortContext
     from streambus_broker.security.credentials import Credentials
 
 _BUFFER_BYTES = 256 * 1024
-_PLAIN = "this port speaks TLS: set a profile or certificates in the client's security settings"
+_TLS_REQUIRED = (
+    "this port speaks TLS: set a profile or certificates in the client's security settings"
+)
 
 
-class Buffered(asyncio.BufferedProtocol):
+class SharedBufferProtocol(asyncio.BufferedProtocol):
     """Passes received bytes to a connection, from a buffer that all connections share.
 
     uvloop allocates 256 KiB for each read of a TLS connection that is not a BufferedProtocol. That
@@ -49,9 +51,11 @@ class Buffered(asyncio.BufferedProtocol):
         """
         connection = self._connection
         del self._connection
-        has_left = not connection.is_dismissed and (exc is None or isinstance(exc, ConnectionError))
-        if has_left and connection.ready and not connection.is_write_paused:
-            end_after_requests(connection)
+        closed_by_client = not connection.is_closed_by_broker and (
+            exc is None or isinstance(exc, ConnectionError)
+        )
+        if closed_by_client and connection.ready and not connection.is_write_paused:
+            drain_and_close(connection)
         else:
             connection.connection_lost(exc)
 
@@ -106,11 +110,11 @@ class SecurePort(TlsPort):
         self._is_native = is_native
         self._buffer = memoryview(bytearray(_BUFFER_BYTES))
 
-    def admits(self, arrival: Arrival) -> bool:
+    def try_admit(self, arrival: IncomingConnection) -> bool:
         """Check a new connection against the server's connection limits."""
         return self._server.admit(arrival, serves_brokers=self._is_native)
 
-    def leaves(self, arrival: Arrival) -> None:
+    def release_slot(self, arrival: IncomingConnection) -> None:
         """Release the slot of a client that failed to establish its connection."""
         self._server.admission.leave(arrival.address, reserved=bool(arrival.exceeds))
 
@@ -122,12 +126,12 @@ class SecurePort(TlsPort):
         """Return the TLS context with the broker's current certificates."""
         return self._credentials.data
 
-    def protocol(self, arrival: Arrival) -> asyncio.BaseProtocol:
+    def protocol(self, arrival: IncomingConnection) -> asyncio.BaseProtocol:
         """Create the protocol object for a TLS client."""
-        return Buffered(self._connection(arrival), self._buffer)
+        return SharedBufferProtocol(self._connection(arrival), self._buffer)
 
     def protocol_without_tls(
-        self, accepted: socket.socket, arrival: Arrival
+        self, accepted: socket.socket, arrival: IncomingConnection
     ) -> asyncio.BaseProtocol | None:
         """Serve a plaintext client while certificates are optional; else refuse it."""
         if self._credentials.optional:
@@ -136,10 +140,10 @@ class SecurePort(TlsPort):
         if self._is_native:  # send the error as the response to the client's first request
             accepted.recv(_BUFFER_BYTES)  # unread bytes would turn the response into a reset
             code = ErrorCode.NOT_AUTHENTICATED
-            accepted.send(error_frame(ApiKey.HANDSHAKE, 0, 1, code, _PLAIN))
+            accepted.send(error_frame(ApiKey.HANDSHAKE, 0, 1, code, _TLS_REQUIRED))
         return None
 
-    def _connection(self, arrival: Arrival) -> Connection:
+    def _connection(self, arrival: IncomingConnection) -> Connection:
         connection = self._make()
-        connection.address, connection.exceeds = arrival.address, arrival.exceeds
+        connection.address, connection.exceeded_limit = arrival.address, arrival.exceeds
         return connection

@@ -10,12 +10,12 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from streambus_broker.config.addresses import join_address, split_address
 from streambus_broker.errors import AddressInUseError
-from streambus_broker.network.admission import Admission, Arrival
+from streambus_broker.network.admission import ConnectionQuotas, IncomingConnection
 from streambus_broker.network.busy_poll import BusyPoll, core_count
-from streambus_broker.network.coalescing import Coalescing
+from streambus_broker.network.coalescing import RequestCoalescer
 from streambus_broker.network.connection import Connection, Route
 from streambus_broker.network.descriptors import descriptors_for_connections
-from streambus_broker.network.handshakes import Handshakes
+from streambus_broker.network.handshakes import HandshakeLimiter
 from streambus_broker.network.listener import bind
 from streambus_broker.security.principal import BROKER, principal_of
 
@@ -56,13 +56,13 @@ class DataServer:
         logins: The number of completed logins, by outcome.
         credentials: The certificates for every port; None if TLS is disabled.
         handshakes: Limits concurrent TLS handshakes, over all ports.
-        turn_queue: Long requests wait here for their next turn: see `calls.Turn`.
+        slice_queue: Long requests wait here for their next turn: see `calls.TimeSlice`.
         audit: The audit log; None if callers are not authenticated.
         busy_poll: Keeps the loop awake for a moment after a request.
         coalescing: Serves heartbeats in batches while there are many.
         steady_s: A clock that advances even while the event loop is blocked.
         after_read: Called when the requests of one read are served.
-        when_closed: Called with each connection that has ended.
+        on_closed: Called with each connection that has ended.
         fast_path_generation: A fast path (`requests.fast_path`) is valid only while this equals the
             generation in which it was made; -1 turns all fast paths off.
     """
@@ -75,13 +75,13 @@ class DataServer:
         self.dirty: list[Connection] = []
         self.tracer: Tracer | None = None
         self.credentials: Credentials | None = None
-        self.handshakes = Handshakes()
-        self.turn_queue = asyncio.Lock()
+        self.handshakes = HandshakeLimiter()
+        self.slice_queue = asyncio.Lock()
         self.audit: AuditLog | None = None
         self.fast_path_generation = 0
         self.complete_fetches: Callable[[list[Any]], None] = list.clear
         self.after_read: Callable[[], None] = lambda: None
-        self.when_closed: Callable[[Connection], None] = lambda _: None
+        self.on_closed: Callable[[Connection], None] = lambda _: None
         self.frame_bytes_max = config.request_bytes_max
         self.handshake_bytes_max = config.handshake_request_bytes_max
         self.flush_bytes = _FLUSH_BYTES
@@ -89,13 +89,13 @@ class DataServer:
         self.accepted = self.bytes_in = self.bytes_out = 0
         self.bad_requests = self.reading_paused = self.quota_pauses = 0
         self.refused: dict[str, int] = {}
-        self._refused_again: dict[str, int] = {}
-        self.closed_for: dict[str, int] = {}
+        self._next_refusal_log_tick: dict[str, int] = {}
+        self.close_counts: dict[str, int] = {}
         self.logins: dict[str, int] = {}
         self.unexpected_errors = 0
         self.held_bytes = 0
         descriptors = descriptors_for_connections()
-        self.admission = Admission(
+        self.admission = ConnectionQuotas(
             min(config.connections_max, descriptors),
             config.connections_per_address_max,
             config.connections_new_per_address_per_s_max,
@@ -105,16 +105,16 @@ class DataServer:
         self.loop = self._loop = asyncio.get_running_loop()
         self.steady_s: Callable[[], float] = self.loop.time
         self.busy_poll = BusyPoll(self.loop.call_soon, perf_counter_ns, 0)
-        self.coalescing = Coalescing(self.loop)
+        self.coalescing = RequestCoalescer(self.loop)
         self._backlog = min(_BACKLOG_MAX, max(1, descriptors // 4))  # also the accept batch size
         self._flush_requested = False
         self._ports: list[Port] = []
-        self._held: dict[Connection, int] = {}  # the oldest unfinished frame first
-        self._full: dict[Connection, None] = {}
+        self._partial_frames: dict[Connection, int] = {}  # the oldest unfinished frame first
+        self._over_budget: dict[Connection, None] = {}
         self._task_counts: Counter[Connection] = Counter()
-        self._departed: set[Connection] = set()  # closed, but still counted by `admission`
+        self._closed_with_tasks: set[Connection] = set()  # closed, but still counted by `admission`
 
-    def stay_awake(self) -> None:
+    def enable_busy_poll(self) -> None:
         """Busy-poll after requests from now on, if configured and there are several cores."""
         awake_us = self._config.busy_poll_us if core_count() > 1 else 0
         self.busy_poll = BusyPoll(self.loop.call_soon, perf_counter_ns, awake_us * 1000)
@@ -179,20 +179,20 @@ class DataServer:
         """Admit a new connection, or count the refusal and close it."""
         if not connection.address:
             peer = connection.transport.get_extra_info("peername")
-            arrival = Arrival(str(peer[0]) if peer else "unknown")
+            arrival = IncomingConnection(str(peer[0]) if peer else "unknown")
             if not self.admit(arrival, serves_brokers=connection.serves_brokers):
                 connection.abort()
                 return
-            connection.address, connection.exceeds = arrival.address, arrival.exceeds
+            connection.address, connection.exceeded_limit = arrival.address, arrival.exceeds
         if self.credentials is not None:
-            inside = connection.transport.get_extra_info
-            connection.end_point = self.credentials.end_point_of(inside("sslcontext"))
-            self._recognise(connection, inside("peercert"), self.credentials)
+            get_info = connection.transport.get_extra_info
+            connection.channel_binding = self.credentials.channel_binding(get_info("sslcontext"))
+            self._authenticate_certificate(connection, get_info("peercert"), self.credentials)
         self.accepted += 1
         self.connections[connection] = None
         connection.transport.set_write_buffer_limits(high=self.response_bytes_max)
 
-    def _recognise(
+    def _authenticate_certificate(
         self, connection: Connection, certificate: Any, credentials: Credentials
     ) -> None:
         """Identify a client by its certificate, until the certificate expires."""
@@ -200,24 +200,28 @@ class DataServer:
             return
         connection.principal = credentials.owner_of(certificate)
         if connection.principal is not None:
-            connection.ends_tick = self.tick + int(credentials.left_s(certificate)) + 1
+            connection.expiry_tick = (
+                self.tick + int(credentials.remaining_validity_s(certificate)) + 1
+            )
             if self.audit is not None:
-                self.audit.note("login", connection.principal, connection.address, "certificate")
+                self.audit.log_event(
+                    "login", connection.principal, connection.address, "certificate"
+                )
         elif principal_of(certificate) is not None and not connection.receives_errors:
-            self.close_for(connection, "revoked", "its certificate was revoked")
+            self.close_with_reason(connection, "revoked", "its certificate was revoked")
 
-    def revoked(self, connection: Connection) -> Principal | None:
+    def revoked_principal(self, connection: Connection) -> Principal | None:
         """If a client's certificate was revoked, log that and return its principal."""
         if self.credentials is None or connection.principal is not None:
             return None
-        named = principal_of(connection.transport.get_extra_info("peercert"))
-        if named is not None:
-            self.tls_failed(connection.address, f"the certificate of {named} was revoked")
-        return named
+        principal = principal_of(connection.transport.get_extra_info("peercert"))
+        if principal is not None:
+            self.tls_failed(connection.address, f"the certificate of {principal} was revoked")
+        return principal
 
-    def wants_login(self, connection: Connection) -> bool:
+    def requires_login(self, connection: Connection) -> bool:
         """Report whether a connection has to log in before anything else is served on it."""
-        if self.tick >= connection.ends_tick:
+        if self.tick >= connection.expiry_tick:
             return True
         credentials = self.credentials
         return credentials is not None and not credentials.optional and not connection.principal
@@ -235,21 +239,21 @@ class DataServer:
     def _count_refusal(self, reason: str, address: str) -> None:
         """Count a refused connection; log the first, and log again only after a quiet period."""
         self.refused[reason] = self.refused.get(reason, 0) + 1
-        if self.tick >= self._refused_again.get(reason, 0):
+        if self.tick >= self._next_refusal_log_tick.get(reason, 0):
             self._logger.warning(
                 "connect", f"connections are refused: {reason} is reached", address=address
             )
-        self._refused_again[reason] = self.tick + _REFUSALS_QUIET_TICKS
+        self._next_refusal_log_tick[reason] = self.tick + _REFUSALS_QUIET_TICKS
 
-    def admit(self, arrival: Arrival, *, serves_brokers: bool) -> bool:
-        """Admit a connection or count its refusal; if True, `Admission.leave` must follow.
+    def admit(self, arrival: IncomingConnection, *, serves_brokers: bool) -> bool:
+        """Admit a connection or count its refusal; if True, `ConnectionQuotas.leave` must follow.
 
         Args:
-            arrival: The connection; its ``exceeds`` field is set if it gets a slot reserved for
-                brokers.
+            arrival: The connection; its ``exceeded_limit`` field is set if it gets a slot reserved
+                for brokers.
             serves_brokers: Whether other brokers connect to its port.
         """
-        reason = self.admission.arrive(arrival.address, self._loop.time())
+        reason = self.admission.try_admit(arrival.address, self._loop.time())
         if reason and not (serves_brokers and self.admission.reserve(arrival.address)):
             self._count_refusal(reason, arrival.address)
             return False
@@ -258,25 +262,31 @@ class DataServer:
 
     def refuse_reserved(self, connection: Connection) -> None:
         """Refuse a client that occupies a slot reserved for brokers."""
-        self._count_refusal(connection.exceeds, connection.address)
+        self._count_refusal(connection.exceeded_limit, connection.address)
         connection.abort()
 
     def close_revoked(self) -> None:
         """Close the connections whose certificates have been revoked, or may be distrusted."""
         for connection in list(self.connections):
             certificate = connection.transport.get_extra_info("peercert")
-            named = principal_of(certificate)
-            if self.credentials and named and self.credentials.owner_of(certificate) is None:
-                self.close_for(connection, "revoked", f"the certificate of {named} was revoked")
+            principal = principal_of(certificate)
+            if self.credentials and principal and self.credentials.owner_of(certificate) is None:
+                self.close_with_reason(
+                    connection, "revoked", f"the certificate of {principal} was revoked"
+                )
             else:
                 self._close_if_distrusted(connection)
 
     def _close_if_distrusted(self, connection: Connection) -> bool:
         """Close a connection whose certificate may be from a CA that is no longer trusted."""
-        inside, credentials = connection.transport.get_extra_info, self.credentials
-        if not credentials or not inside("peercert") or credentials.trusts(inside("sslcontext")):
+        get_info, credentials = connection.transport.get_extra_info, self.credentials
+        if (
+            not credentials
+            or not get_info("peercert")
+            or credentials.trusts(get_info("sslcontext"))
+        ):
             return False
-        self.close_for(connection, "revoked", "a CA is no longer trusted; reconnect")
+        self.close_with_reason(connection, "revoked", "a CA is no longer trusted; reconnect")
         return True
 
     def accepted_plaintext(self, address: str) -> None:
@@ -285,12 +295,12 @@ class DataServer:
 
     def tls_failed(self, address: str, problem: str) -> None:
         """Count a client that did not get through the TLS handshake, and log why."""
-        self.closed_for["tls"] = self.closed_for.get("tls", 0) + 1
+        self.close_counts["tls"] = self.close_counts.get("tls", 0) + 1
         self._logger.info("shake_hands", problem, address=address, sparse=True)
         if self.audit is not None:
-            self.audit.note("no_login", None, address, problem)
+            self.audit.log_event("no_login", None, address, problem)
 
-    def closed(self, connection: Connection) -> None:
+    def connection_closed(self, connection: Connection) -> None:
         """Remove a closed connection; it counts against the limits until its tasks have ended.
 
         Otherwise a client could accumulate unlimited request tasks by reconnecting repeatedly.
@@ -298,14 +308,14 @@ class DataServer:
         if connection.address:
             del self.connections[connection]
             if connection in self._task_counts and not connection.is_peer:
-                self._departed.add(connection)
+                self._closed_with_tasks.add(connection)
             else:
-                self._free_place(connection)
-            self._full.pop(connection, None)
+                self._release_slot(connection)
+            self._over_budget.pop(connection, None)
             self.release(connection)
-            self.when_closed(connection)
+            self.on_closed(connection)
 
-    def task_began(self, connection: Connection) -> None:
+    def task_started(self, connection: Connection) -> None:
         """Count a task that serves a request; `task_ended` has to follow."""
         self._task_counts[connection] += 1
 
@@ -314,26 +324,26 @@ class DataServer:
         self._task_counts[connection] -= 1
         if not self._task_counts[connection]:
             del self._task_counts[connection]
-            if connection in self._departed:
-                self._departed.remove(connection)
-                self._free_place(connection)
+            if connection in self._closed_with_tasks:
+                self._closed_with_tasks.remove(connection)
+                self._release_slot(connection)
 
-    def _free_place(self, connection: Connection) -> None:
-        self.admission.leave(connection.address, reserved=bool(connection.exceeds))
+    def _release_slot(self, connection: Connection) -> None:
+        self.admission.leave(connection.address, reserved=bool(connection.exceeded_limit))
 
-    def garbage(self, connection: Connection, error: ProtocolError) -> None:
+    def close_on_protocol_error(self, connection: Connection, error: ProtocolError) -> None:
         """Close a connection that does not speak the protocol."""
-        self.close_for(connection, "garbage", str(error))
+        self.close_with_reason(connection, "garbage", str(error))
 
-    def close_for(self, connection: Connection, reason: str, detail: str) -> None:
+    def close_with_reason(self, connection: Connection, reason: str, detail: str) -> None:
         """Close a connection and count why."""
-        self.closed_for[reason] = self.closed_for.get(reason, 0) + 1
+        self.close_counts[reason] = self.close_counts.get(reason, 0) + 1
         self._logger.info(
             "close_connection", detail, reason=reason, address=connection.address, sparse=True
         )
         connection.abort()
 
-    def unexpected(self, api: int, error: Exception) -> None:
+    def log_unexpected(self, api: int, error: Exception) -> None:
         """Log an error that no request should be able to cause."""
         self.unexpected_errors += 1
         self._logger.error(
@@ -349,20 +359,20 @@ class DataServer:
         """
         if connection.is_peer:
             return
-        held = self._held
+        held = self._partial_frames
         self.held_bytes += size_bytes - held.get(connection, 0)
         held[connection] = size_bytes
         if self.held_bytes > self._config.queued_bytes_max and connection is not next(iter(held)):
             self.reading_paused += 1
-            self._full[connection] = None
+            self._over_budget[connection] = None
             connection.transport.pause_reading()
 
     def release(self, connection: Connection) -> None:
         """Release a connection's incomplete frame, and resume paused connections if possible."""
-        self.held_bytes -= self._held.pop(connection, 0)
+        self.held_bytes -= self._partial_frames.pop(connection, 0)
         self._resume()
 
-    def _postpone(self, connection: Connection) -> None:
+    def _reset_timeouts(self, connection: Connection) -> None:
         """Restart the timeouts of a connection that the broker has paused.
 
         The client's next bytes may be waiting unread. Its incomplete frame moves to the end of the
@@ -371,8 +381,8 @@ class DataServer:
         connection.last_active_tick = self.tick
         if connection.frame_began_tick >= 0:
             connection.frame_began_tick = self.tick
-        if connection in self._held:
-            self._held[connection] = self._held.pop(connection)
+        if connection in self._partial_frames:
+            self._partial_frames[connection] = self._partial_frames.pop(connection)
             self._resume()
 
     def _resume(self) -> None:
@@ -380,17 +390,17 @@ class DataServer:
 
         Otherwise resume only the connection with the oldest incomplete frame.
         """
-        if self._full:
+        if self._over_budget:
             has_room = self.held_bytes <= self._config.queued_bytes_max
-            for paused in list(self._full if has_room else islice(self._held, 1)):
-                self._full.pop(paused, None)
-                paused.read_on()
+            for paused in list(self._over_budget if has_room else islice(self._partial_frames, 1)):
+                self._over_budget.pop(paused, None)
+                paused.maybe_resume_reading()
 
     def is_over_budget(self, connection: Connection) -> bool:
         """Whether a connection is paused by the shared memory budget."""
-        return connection in self._full
+        return connection in self._over_budget
 
-    def response_due(self) -> None:
+    def complete_ready_fetches(self) -> None:
         """Complete the delayed fetches that are ready.
 
         Their responses follow the responses to the requests that made them ready.
@@ -412,7 +422,7 @@ class DataServer:
 
     def _flush(self) -> None:
         self._flush_requested = False
-        self.response_due()
+        self.complete_ready_fetches()
 
     def flush_dirty(self) -> None:
         """Flush the buffered responses, with one write per connection."""
@@ -422,19 +432,19 @@ class DataServer:
 
     # --- time limits ---------------------------------------------------------------------------
 
-    async def watch(self) -> None:
+    async def enforce_timeouts(self) -> None:
         """Count the ticks and close connections that exceed a timeout, forever."""
         while True:
             await asyncio.sleep(TICK_S)
             self.tick += 1
-            self.coalescing.check(self.routes.values())
+            self.coalescing.update_routes(self.routes.values())
             await self._sweep(self.tick)
 
     async def _sweep(self, tick: int) -> None:
         """Close the connections that have timed out.
 
-        This is separate from `watch`, whose local variables would keep a closed connection in
-        memory.
+        This is separate from `enforce_timeouts`, whose local variables would keep a closed
+        connection in memory.
         """
         config = self._config
         idle = max(1, config.idle_timeout_ms // 1000)
@@ -444,20 +454,26 @@ class DataServer:
             if index % _SWEEP_SLICE == _SWEEP_SLICE - 1:
                 await asyncio.sleep(0)
             if connection.is_held:
-                self._postpone(connection)
+                self._reset_timeouts(connection)
             began = connection.frame_began_tick
-            if connection.ready and tick >= connection.ends_tick:
+            if connection.ready and tick >= connection.expiry_tick:
                 if connection.keys is None:
-                    self.close_for(connection, "certificate", "the client certificate has expired")
+                    self.close_with_reason(
+                        connection, "certificate", "the client certificate has expired"
+                    )
                 else:
-                    connection.end_session()
+                    connection.expire_session()
             if not connection.ready and tick - connection.opened_tick > handshake:
                 detail = (
                     "login timed out" if connection.is_handshake_done else "handshake timed out"
                 )
-                self.close_for(connection, "handshake_timeout", detail)
+                self.close_with_reason(connection, "handshake_timeout", detail)
             elif began >= 0 and tick - began > frame:
-                self.close_for(connection, "frame_timeout", "timed out on an incomplete frame")
+                self.close_with_reason(
+                    connection, "frame_timeout", "timed out on an incomplete frame"
+                )
             elif tick - connection.last_active_tick > idle and not connection.pending:
-                self.close_for(connection, "idle_timeout", "the connection was idle for too long")
-        self.admission.forget_idle(self._loop.time())
+                self.close_with_reason(
+                    connection, "idle_timeout", "the connection was idle for too long"
+                )
+        self.admission.evict_idle(self._loop.time())

@@ -1,8 +1,9 @@
 """Long computations that can be interrupted. Pure.
 
 Work that grows with the number of partitions or groups is a generator that yields wherever other
-requests may run. `calls.Turn` runs the generator, and pauses at a yield only when the time slice is
-used up. The broker's state may change in a pause, so iterate over a copy of any live collection.
+requests may run. `calls.TimeSlice` runs the generator, and pauses at a yield only when the time
+slice is used up. The broker's state may change in a pause, so iterate over a copy of any live
+collection.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ _BULK_ITEMS = 1_000
 """The number of items that a fast built-in operation processes between two yields."""
 
 
-def collected(items: Iterable[_ItemT]) -> Steps[list[_ItemT]]:
+def collect_in_steps(items: Iterable[_ItemT]) -> Steps[list[_ItemT]]:
     """Like ``list(items)``, but yield periodically while consuming a long lazy iterable."""
     found = []
     for count, item in enumerate(items, 1):
@@ -33,7 +34,7 @@ def collected(items: Iterable[_ItemT]) -> Steps[list[_ItemT]]:
     return found
 
 
-def ordered(items: list[_ItemT], key: Callable[[_ItemT], Any]) -> Steps[list[_ItemT]]:
+def sort_in_steps(items: list[_ItemT], key: Callable[[_ItemT], Any]) -> Steps[list[_ItemT]]:
     """Like ``sorted(items, key=key)``."""
     if len(items) <= _BULK_ITEMS:
         return sorted(items, key=key)
@@ -41,10 +42,10 @@ def ordered(items: list[_ItemT], key: Callable[[_ItemT], Any]) -> Steps[list[_It
     for start in range(0, len(items), _BULK_ITEMS):
         runs.append(sorted(items[start : start + _BULK_ITEMS], key=key))
         yield
-    return (yield from collected(heapq.merge(*runs, key=key)))
+    return (yield from collect_in_steps(heapq.merge(*runs, key=key)))
 
 
-def optimistically(
+def run_optimistically(
     compute: Callable[[], Steps[_ResultT]], version: Callable[[], object]
 ) -> Steps[_ResultT]:
     """Compute a result that is valid for the state at the moment of the return.
@@ -53,10 +54,10 @@ def optimistically(
     """
     before = version()
     result = yield from compute()
-    return result if version() == before else at_once(compute())
+    return result if version() == before else run_to_completion(compute())
 
 
-def at_once(steps: Steps[_ResultT]) -> _ResultT:
+def run_to_completion(steps: Steps[_ResultT]) -> _ResultT:
     """Run an interruptible computation to completion without yielding; return its result."""
     try:
         while True:

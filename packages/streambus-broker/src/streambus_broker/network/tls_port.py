@@ -12,19 +12,19 @@ import select
 import socket
 from typing import TYPE_CHECKING
 
-from streambus_broker.network.admission import Arrival
+from streambus_broker.network.admission import IncomingConnection
 from streambus_broker.security.alerts import PROBLEMS
 
 if TYPE_CHECKING:
     import ssl
 
-    from streambus_broker.network.handshakes import Handshakes
+    from streambus_broker.network.handshakes import HandshakeLimiter
 
 _TLS_HANDSHAKE = 0x16
 _SHUTDOWN_S = 1.0
 _PAUSE_S = 0.1
-_LATE = "the TLS handshake timed out"
-_LEFT = "the client disconnected during the TLS handshake"
+_TIMED_OUT = "the TLS handshake timed out"
+_DISCONNECTED = "the client disconnected during the TLS handshake"
 
 
 class TlsPort:
@@ -36,21 +36,23 @@ class TlsPort:
         timeout_s: The timeout for the whole TLS handshake.
     """
 
-    def __init__(self, listener: socket.socket, handshakes: Handshakes, timeout_s: float) -> None:
-        self.greeting: dict[asyncio.Task[None], None] = {}
+    def __init__(
+        self, listener: socket.socket, handshakes: HandshakeLimiter, timeout_s: float
+    ) -> None:
+        self.handshake_tasks: dict[asyncio.Task[None], None] = {}
         self._loop = asyncio.get_running_loop()
         self._listener = listener
         self._handshakes = handshakes
         self._timeout_s = timeout_s
-        self._accepting = self._loop.create_task(self._accept())
+        self._accept_task = self._loop.create_task(self._accept())
 
     # --- for subclasses ------------------------------------------------------------------------
 
-    def admits(self, arrival: Arrival) -> bool:
-        """Decide on admission; `leaves` must follow if an admitted client fails to connect."""
+    def try_admit(self, arrival: IncomingConnection) -> bool:
+        """Decide on admission; `release_slot` must follow if an admitted client fails to connect."""
         raise NotImplementedError
 
-    def leaves(self, arrival: Arrival) -> None:
+    def release_slot(self, arrival: IncomingConnection) -> None:
         """Record that a client left before its connection was established."""
 
     def failed(self, address: str, problem: str) -> None:
@@ -60,12 +62,12 @@ class TlsPort:
         """The certificates for a new connection."""
         raise NotImplementedError
 
-    def protocol(self, arrival: Arrival) -> asyncio.BaseProtocol:
+    def protocol(self, arrival: IncomingConnection) -> asyncio.BaseProtocol:
         """Create the protocol object for a TLS client."""
         raise NotImplementedError
 
     def protocol_without_tls(
-        self, accepted: socket.socket, arrival: Arrival
+        self, accepted: socket.socket, arrival: IncomingConnection
     ) -> asyncio.BaseProtocol | None:
         """Create the protocol object for a plaintext client; None refuses it."""
         del accepted, arrival
@@ -75,8 +77,8 @@ class TlsPort:
 
     def close(self) -> None:
         """Stop accepting connections, and abort unfinished handshakes."""
-        self._accepting.cancel()
-        for task in self.greeting:
+        self._accept_task.cancel()
+        for task in self.handshake_tasks:
             task.cancel()
         self._listener.close()
 
@@ -87,15 +89,15 @@ class TlsPort:
             except OSError:  # out of file descriptors, or the client has already disconnected
                 await asyncio.sleep(_PAUSE_S)
                 continue
-            arrival = Arrival(str(peer[0]))
-            if not self.admits(arrival):
+            arrival = IncomingConnection(str(peer[0]))
+            if not self.try_admit(arrival):
                 accepted.close()
                 continue
             task = self._loop.create_task(self._do_handshake(accepted, arrival))
-            self.greeting[task] = None
-            task.add_done_callback(lambda done: self.greeting.pop(done, None))
+            self.handshake_tasks[task] = None
+            task.add_done_callback(lambda done: self.handshake_tasks.pop(done, None))
 
-    async def _do_handshake(self, accepted: socket.socket, arrival: Arrival) -> None:
+    async def _do_handshake(self, accepted: socket.socket, arrival: IncomingConnection) -> None:
         """Perform the TLS handshake, and hand the socket over to its protocol object."""
         is_connected = False
         problems: list[str] = []
@@ -109,20 +111,20 @@ class TlsPort:
                         raise ConnectionError("a client connected without TLS")
                     await self._loop.connect_accepted_socket(lambda: plain, accepted)
                 else:
-                    await self._encrypt(accepted, arrival)
+                    await self._start_tls(accepted, arrival)
             is_connected = True
         except (OSError, TimeoutError) as error:
-            wordless = _LATE if isinstance(error, TimeoutError) else _LEFT
-            self.failed(arrival.address, next(iter(problems), str(error) or wordless))
+            default_reason = _TIMED_OUT if isinstance(error, TimeoutError) else _DISCONNECTED
+            self.failed(arrival.address, next(iter(problems), str(error) or default_reason))
         finally:
             if not is_connected:  # no transport owns the socket yet
                 accepted.close()
-                self.leaves(arrival)
+                self.release_slot(arrival)
 
-    async def _encrypt(self, accepted: socket.socket, arrival: Arrival) -> None:
+    async def _start_tls(self, accepted: socket.socket, arrival: IncomingConnection) -> None:
         accepted.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         async with self._handshakes.place():
-            if _has_left(accepted):  # an overloaded broker must not waste handshakes
+            if _is_disconnected(accepted):  # an overloaded broker must not waste handshakes
                 raise ConnectionResetError
             await self._loop.connect_accepted_socket(
                 lambda: self.protocol(arrival),
@@ -143,7 +145,7 @@ class TlsPort:
         return accepted.recv(1, socket.MSG_PEEK)
 
 
-def _has_left(accepted: socket.socket) -> bool:
+def _is_disconnected(accepted: socket.socket) -> bool:
     """Whether the client has closed its end, even if unread bytes remain; Linux only."""
     if not hasattr(select, "POLLRDHUP"):
         return False

@@ -13,25 +13,25 @@ transaction is open.
 from __future__ import annotations
 
 
-class Announced:
+class AddedTransactions:
     """The transactions to which a leader has asked their coordinators to add its partition."""
 
-    __slots__ = ("_count", "_known", "_under_way")
+    __slots__ = ("_added", "_count", "_in_flight")
 
     def __init__(self) -> None:
         self._count = 0
-        self._under_way: dict[int, set[int]] = {}
-        self._known: dict[int, int] = {}  # transaction → its producer's epoch
+        self._in_flight: dict[int, set[int]] = {}
+        self._added: dict[int, int] = {}  # transaction → its producer's epoch
 
     @property
     def is_requesting(self) -> bool:
         """Whether a request to a coordinator is in flight."""
-        return bool(self._under_way)
+        return bool(self._in_flight)
 
     def begin(self, transaction_id: int) -> int:
         """Record a request to the coordinator; return the request's number."""
         self._count += 1
-        self._under_way.setdefault(transaction_id, set()).add(self._count)
+        self._in_flight.setdefault(transaction_id, set()).add(self._count)
         return self._count
 
     def answered(self, transaction_id: int, number: int, epoch: int = 0, *, accepted: bool) -> bool:
@@ -40,23 +40,23 @@ class Announced:
         Returns:
             Whether the partition may accept records of the transaction now.
         """
-        waiting = self._under_way.get(transaction_id, set())
+        waiting = self._in_flight.get(transaction_id, set())
         in_time = number in waiting  # false if a marker arrived after the request was sent
         waiting.discard(number)
         if not waiting:
-            self._under_way.pop(transaction_id, None)
+            self._in_flight.pop(transaction_id, None)
         if accepted and in_time:
-            self._known[transaction_id] = epoch
+            self._added[transaction_id] = epoch
         return accepted and in_time
 
-    def admits(self, transaction_id: int, epoch: int = 0) -> bool:
+    def is_added(self, transaction_id: int, epoch: int = 0) -> bool:
         """Whether the first batch of a transaction may be appended now."""
-        return self._known.get(transaction_id) == epoch
+        return self._added.get(transaction_id) == epoch
 
-    def ended(self, transaction_id: int) -> None:
+    def record_marker(self, transaction_id: int) -> None:
         """Record a commit or abort marker.
 
         The marker invalidates earlier requests to add this partition to the transaction.
         """
-        self._known.pop(transaction_id, None)
-        self._under_way.pop(transaction_id, None)
+        self._added.pop(transaction_id, None)
+        self._in_flight.pop(transaction_id, None)

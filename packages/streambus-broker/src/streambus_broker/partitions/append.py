@@ -1,7 +1,7 @@
 """The leader's append path: validate a batch, assign its offset, and write it.
 
 Client batches and the broker's own records both take this path. Followers copy the leader's
-batches: see `ReplicaLog.follow`.
+batches: see `ReplicaLog.append_as_follower`.
 """
 
 from __future__ import annotations
@@ -9,11 +9,11 @@ from __future__ import annotations
 import math
 from typing import TYPE_CHECKING, NoReturn
 
-from streambus_broker.controller.links import refuse_copy
+from streambus_broker.controller.links import check_not_mirror
 from streambus_broker.errors import RefusedError
 from streambus_broker.log.rewrite import check_keys
 from streambus_broker.log.transactions import TRANSACTIONAL
-from streambus_broker.partitions.node import appended
+from streambus_broker.partitions.node import after_append
 from streambus_protocol import (
     ACKS_ALL,
     KAFKA_MAGIC,
@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 _new_tuple = tuple.__new__  # bypasses the NamedTuple constructor's extra call
 
 
-class Appended(NamedTuple):
+class AppendResult(NamedTuple):
     """The result of appending a batch.
 
     Attributes:
@@ -58,7 +58,7 @@ class Appended(NamedTuple):
     size_bytes: int
 
 
-def append(node: Node, replica: Replica, batch: bytes | memoryview, acks: int) -> Appended:
+def append(node: Node, replica: Replica, batch: bytes | memoryview, acks: int) -> AppendResult:
     """Append a batch to a partition that this broker leads, unless it is a duplicate.
 
     Args:
@@ -73,23 +73,23 @@ def append(node: Node, replica: Replica, batch: bytes | memoryview, acks: int) -
         SequenceError: An earlier batch of the producer is missing.
         StorageError: The write failed. Nothing is appended after any of these errors.
     """
-    leading, stored = leading_of(node, replica)
+    leader_state, stored = require_leader(node, replica)
     log = stored.log
     if log.settings.importing:
         _refuse_importing(node, log.topic, log.settings)
     header = check_produced_batch(batch, log.settings.max_message_bytes)
     if header.flags & TRANSACTIONAL:
-        _check_transaction(leading, log, header, acks)
+        _check_transaction(leader_state, log, header, acks)
     elif header.producer_id in log.transactions.open:
         detail = f"producer {header.producer_id} has an open transaction; this batch is outside it"
         raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
     if header.producer_id != NO_PRODUCER_ID:
-        known = stored.producers.check(header)
-        if known is not None:
-            return Appended(known.base_offset, known.last_offset + 1, -1, 0, 0)
+        duplicate = stored.producers.check(header)
+        if duplicate is not None:
+            return AppendResult(duplicate.base_offset, duplicate.last_offset + 1, -1, 0, 0)
     node.disk.admit(log.topic, header.length)
-    if acks == ACKS_ALL and leading.followers:
-        check_min_isr(node, replica, leading)
+    if acks == ACKS_ALL and leader_state.followers:
+        check_min_isr(node, replica, leader_state)
     append_time_ms = -1
     if log.rewrite is not None:
         if log.settings.schema_validation != "off":
@@ -100,9 +100,9 @@ def append(node: Node, replica: Replica, batch: bytes | memoryview, acks: int) -
         if log.settings.message_timestamp_type == "append_time":
             append_time_ms = now_ms
     base_offset, sequence = stored.append(header, batch)
-    appended(node, replica, sequence, header.length)
+    after_append(node, replica, sequence, header.length)
     done = base_offset, log.next_offset, append_time_ms, header.record_count, header.length
-    result: Appended = _new_tuple(Appended, done)
+    result: AppendResult = _new_tuple(AppendResult, done)
     return result
 
 
@@ -125,7 +125,7 @@ def check_settings(node: Node, topic: TopicRecord, batch: bytes) -> None:
 
 def _refuse_importing(node: Node, topic: str, settings: TopicSettings) -> NoReturn:
     """Reject a produce request to a topic that currently accepts only imported records."""
-    refuse_copy(node.state, topic)
+    check_not_mirror(node.state, topic)
     if settings.moved_to:
         raise RefusedError(
             ErrorCode.TOPIC_IS_IMPORTING,
@@ -140,7 +140,7 @@ def _refuse_importing(node: Node, topic: str, settings: TopicSettings) -> NoRetu
 
 
 def _check_transaction(
-    leading: LeaderReplication, log: PartitionLog, header: BatchHeader, acks: int
+    leader_state: LeaderReplication, log: PartitionLog, header: BatchHeader, acks: int
 ) -> None:
     """Check that the coordinator has added this partition to the batch's transaction.
 
@@ -150,7 +150,7 @@ def _check_transaction(
     if acks != ACKS_ALL:
         detail = "records of a transaction have to be acknowledged by all replicas"
         raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
-    if is_unannounced(leading, log, header.producer_id, header.producer_epoch):
+    if needs_add_partition(leader_state, log, header.producer_id, header.producer_epoch):
         detail = f"transaction {header.producer_id} is not open in {log.topic}[{log.partition}]"
         # Kafka clients reuse transaction ids, so a duplicate marker of an earlier transaction may
         # have removed the partition. The client's retry asks the coordinator again.
@@ -158,54 +158,58 @@ def _check_transaction(
         raise RefusedError(ErrorCode.TOO_BUSY if reused else ErrorCode.TRANSACTION_ENDED, detail)
 
 
-def is_unannounced(
-    leading: LeaderReplication, log: PartitionLog, transaction_id: int, epoch: int
+def needs_add_partition(
+    leader_state: LeaderReplication, log: PartitionLog, transaction_id: int, epoch: int
 ) -> bool:
     """Whether the coordinator must add this partition to a transaction before an append."""
     if transaction_id in log.transactions.open and log.producers.epoch_of(transaction_id) == epoch:
         return False
-    return not leading.announced.admits(transaction_id, epoch)
+    return not leader_state.added_transactions.is_added(transaction_id, epoch)
 
 
-def append_own(node: Node, replica: Replica, batch: bytes) -> int:
+def append_internal(node: Node, replica: Replica, batch: bytes) -> int:
     """Append a broker-generated batch, such as a compaction instruction; return its base offset.
 
     Raises:
         RefusedError: This broker does not lead the partition now.
         StorageError: The write failed. Neither error leaves a batch in the log.
     """
-    _, stored = leading_of(node, replica)
+    _, stored = require_leader(node, replica)
     header = read_batch_header(batch)
     base_offset, sequence = stored.append(header, batch)
-    appended(node, replica, sequence, header.length)
+    after_append(node, replica, sequence, header.length)
     return base_offset
 
 
-def leading_of(node: Node, replica: Replica) -> tuple[LeaderReplication, ReplicaLog]:
+def require_leader(node: Node, replica: Replica) -> tuple[LeaderReplication, ReplicaLog]:
     """Return the leader state that an append needs.
 
     Raises:
         RefusedError: This broker does not accept records for the partition now.
     """
-    leading, stored = replica.leading, replica.stored
-    if leading is None or node.closing or (node.leads_until_s != math.inf and node.lapsed()):
-        raise RefusedError(*node.why_not(replica.topic, replica.partition))
-    if not stored.knows_producers:
+    leader_state, stored = replica.leading, replica.stored
+    if (
+        leader_state is None
+        or node.closing
+        or (node.leads_until_s != math.inf and node.is_lease_expired())
+    ):
+        raise RefusedError(*node.partition_error(replica.topic, replica.partition))
+    if not stored.has_producer_state:
         problem = f"the producer state of {replica.topic}[{replica.partition}] cannot be read"
         raise RefusedError(ErrorCode.STORAGE_FAILED, problem)
-    return leading, stored
+    return leader_state, stored
 
 
-def check_min_isr(node: Node, replica: Replica, leading: LeaderReplication) -> None:
+def check_min_isr(node: Node, replica: Replica, leader_state: LeaderReplication) -> None:
     """Refuse an append that could not be committed now.
 
     Raises:
         RefusedError: Fewer than min_insync_replicas in-sync replicas are alive.
     """
     alive = node.live_isr_count(replica)
-    if alive < leading.min_in_sync:
+    if alive < leader_state.min_in_sync:
         raise RefusedError(
             ErrorCode.NOT_ENOUGH_REPLICAS,
             f"{replica.topic}[{replica.partition}] has {alive} live in-sync replicas,"
-            f" min_insync_replicas is {leading.min_in_sync}",
+            f" min_insync_replicas is {leader_state.min_in_sync}",
         )

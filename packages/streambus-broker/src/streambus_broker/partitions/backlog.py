@@ -10,7 +10,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 SLICE_PARTITIONS = 250
-_REST_S = 0.001
+_YIELD_SLEEP_S = 0.001
 
 
 class Backlog:
@@ -30,7 +30,7 @@ class Backlog:
         self._slices.append(work)
         if self.done.is_set():
             self.done.clear()
-            asyncio.get_running_loop().call_later(_REST_S, self._run_one)
+            asyncio.get_running_loop().call_later(_YIELD_SLEEP_S, self._run_one)
 
     def finish(self) -> None:
         """Run all queued work now."""
@@ -42,6 +42,6 @@ class Backlog:
         if self._slices:
             self._slices[0]()  # failed work stays queued, so that `finish` raises its error
             self._slices.popleft()
-            asyncio.get_running_loop().call_later(_REST_S, self._run_one)
+            asyncio.get_running_loop().call_later(_YIELD_SLEEP_S, self._run_one)
         else:
             self.done.set()

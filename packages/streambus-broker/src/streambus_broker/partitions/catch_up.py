@@ -13,12 +13,14 @@ if TYPE_CHECKING:
     from streambus_broker.partitions.replica import Replica
 
 
-def is_copied(replica: Replica) -> bool:
+def is_catching_up(replica: Replica) -> bool:
     """Whether a partition led here is being reassigned, or has an out-of-sync replica."""
-    leading, record = replica.leading, replica.record
-    if leading is None:
+    leader_state, record = replica.leading, replica.record
+    if leader_state is None:
         return False
-    return bool(record.adding or record.removing) or len(leading.in_sync) < len(record.replicas)
+    return bool(record.adding or record.removing) or len(leader_state.in_sync) < len(
+        record.replicas
+    )
 
 
 def progress_of(node: Node, replica: Replica) -> PartitionReplicas:
@@ -29,27 +31,29 @@ def progress_of(node: Node, replica: Replica) -> PartitionReplicas:
     Raises:
         StorageError: The log cannot be read.
     """
-    leading, record, log = replica.leading, replica.record, replica.stored.log
-    assert leading is not None
+    leader_state, record, log = replica.leading, replica.record, replica.stored.log
+    assert leader_state is not None
     now_s = node.loop.time()
     total_bytes = log.size_bytes
     found = []
     for broker_id in record.replicas:
-        if broker_id == leading.broker_id:
+        if broker_id == leader_state.broker_id:
             found.append(
-                ReplicaProgress(broker_id, "in_sync", leading.durable, total_bytes, total_bytes, 0)
+                ReplicaProgress(
+                    broker_id, "in_sync", leader_state.durable, total_bytes, total_bytes, 0
+                )
             )
             continue
-        follower = leading.followers.get(broker_id)
+        follower = leader_state.followers.get(broker_id)
         offset = -1 if follower is None else follower.durable
         copied_bytes = 0
         if offset >= log.next_offset:
             copied_bytes = total_bytes
         elif offset > log.log_start_offset:
-            position = node.store.end_before(log, offset)[1]
+            position = node.store.end_after_truncation(log, offset)[1]
             copied_bytes = max(0, position - log.start_position)
         rate = node.fetch_sessions.rates.get((log.partition_id, broker_id))
-        state = "in_sync" if broker_id in leading.in_sync else "copying"
+        state = "in_sync" if broker_id in leader_state.in_sync else "copying"
         if offset < 0:
             state = "waiting"
         found.append(
@@ -59,19 +63,19 @@ def progress_of(node: Node, replica: Replica) -> PartitionReplicas:
             )
         )  # fmt: skip
     return PartitionReplicas(
-        replica.topic, replica.partition, leading.broker_id, tuple(found), record.adding,
+        replica.topic, replica.partition, leader_state.broker_id, tuple(found), record.adding,
         record.removing,
     )  # fmt: skip
 
 
-def copies(node: Node) -> Iterator[tuple[PartitionReplicas, ReplicaProgress]]:
+def catching_up_replicas(node: Node) -> Iterator[tuple[PartitionReplicas, ReplicaProgress]]:
     """List the replicas that are catching up from this broker, each with its partition.
 
     Raises:
         StorageError: A log cannot be read.
     """
     for replica in node.replicas.values():
-        if is_copied(replica):
+        if is_catching_up(replica):
             partition = progress_of(node, replica)
             for each in partition.replicas:
                 if each.state != "in_sync":

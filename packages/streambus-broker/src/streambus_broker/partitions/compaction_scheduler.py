@@ -14,9 +14,15 @@ import anyio.to_thread
 
 from streambus_broker.errors import CompactionError, RefusedError
 from streambus_broker.log.cleaner import clean
-from streambus_broker.log.compaction import DIRTY_BYTES_MIN, NO_MARK, Aged, encode_mark, next_mark
+from streambus_broker.log.compaction import (
+    DIRTY_BYTES_MIN,
+    NO_MARK,
+    LaggedEndOffsets,
+    encode_mark,
+    next_mark,
+)
 from streambus_broker.log.keys import batch_key, partition_prefix
-from streambus_broker.partitions.append import append_own
+from streambus_broker.partitions.append import append_internal
 from streambus_protocol.errors import BatchError
 from streambus_storage import StorageError
 
@@ -45,7 +51,7 @@ class Compactor:
         self._node = node
         self._logger = logger
         self._unreclaimed: dict[int, int] = {}
-        self._aged = Aged(node.config.backup_compaction_lag_ms / 1000)
+        self._aged = LaggedEndOffsets(node.config.backup_compaction_lag_ms / 1000)
 
     async def compact(self) -> None:
         """Run one compaction pass over all partitions.
@@ -54,7 +60,7 @@ class Compactor:
             CompactionError: Some partitions could not be compacted; all others were.
         """
         node, problems = self._node, []
-        now_ms = node.retention_now_ms() if node.knows_latest else None
+        now_ms = node.retention_now_ms() if node.is_caught_up else None
         for replica in list(node.replicas.values()):
             log = replica.stored.log
             try:
@@ -62,7 +68,7 @@ class Compactor:
                 # up an offset that belongs to the source cluster.
                 compacts = log.settings.compacts and not log.settings.importing
                 if now_ms is not None and replica.leading is not None and compacts:
-                    self._order(replica, now_ms)
+                    self._maybe_schedule(replica, now_ms)
                     await asyncio.sleep(0)
                 if log.compaction.is_due(log.high_watermark):
                     await self._clean(replica)
@@ -74,38 +80,40 @@ class Compactor:
         if problems:
             raise CompactionError(problems)
 
-    def _order(self, replica: Replica, now_ms: int) -> None:
+    def _maybe_schedule(self, replica: Replica, now_ms: int) -> None:
         """Schedule a compaction by appending a control batch (a mark), if one is needed.
 
         The log must be dirty enough, and this replica must have finished the previous compaction.
         """
-        stored, leading = replica.stored, replica.leading
-        assert leading is not None
+        stored, leader_state = replica.stored, replica.leading
+        assert leader_state is not None
         log = stored.log
         # Not `log.stable_offset`: DeleteRecords can move that into an open transaction.
         stop = log.transactions.stable_offset(log.high_watermark)
         if self._node.state.backup is not None:
             aged = self._aged.end(log.partition_id, log.high_watermark, self._node.steady_s())
             stop = min(stop, aged)
-        known = log.compaction
-        last = known.marks[-1] if known.marks else NO_MARK
-        if last.offset >= log.high_watermark or known.is_due(log.high_watermark):
+        compaction = log.compaction
+        last = compaction.marks[-1] if compaction.marks else NO_MARK
+        if last.offset >= log.high_watermark or compaction.is_due(log.high_watermark):
             return
-        new_bytes = log.end_position - max(log.start_position, known.clean_position)
-        waits = known.deletions or log.settings.max_compaction_lag_ms >= 0
-        if new_bytes < DIRTY_BYTES_MIN and not waits:
+        new_bytes = log.end_position - max(log.start_position, compaction.clean_position)
+        has_deadline = compaction.deletions or log.settings.max_compaction_lag_ms >= 0
+        if new_bytes < DIRTY_BYTES_MIN and not has_deadline:
             return
-        copying = [
-            follower.fetched
-            for number, follower in leading.followers.items()
-            if number not in leading.in_sync and follower.fetched >= 0
+        lagging_offsets = [
+            follower.fetch_offset
+            for number, follower in leader_state.followers.items()
+            if number not in leader_state.in_sync and follower.fetch_offset >= 0
         ]
         dirty_range = stored.store.dirty_range(log, stop, now_ms)
-        mark = next_mark(known, last, dirty_range, log.settings, now_ms, min(copying, default=None))
+        mark = next_mark(
+            compaction, last, dirty_range, log.settings, now_ms, min(lagging_offsets, default=None)
+        )
         if mark is not None:
             producers = log.producers.encode(log.next_offset)
             try:
-                append_own(
+                append_internal(
                     self._node, replica, encode_mark(mark, producers, max(0, log.max_timestamp_ms))
                 )
             except RefusedError:
@@ -114,7 +122,7 @@ class Compactor:
     async def _clean(self, replica: Replica) -> None:
         """Run a log's scheduled compaction; stop if the log is truncated or leaves this broker."""
         node, stored = self._node, replica.stored
-        log, cuts = stored.log, stored.written().cuts
+        log, truncation_count = stored.log, stored.write_position().cuts
         before_bytes = log.size_bytes
         run = clean(stored.store.tree, log)
         result = None
@@ -122,15 +130,15 @@ class Compactor:
             while True:
                 work = run.send(result)
                 result = None if work is None else await anyio.to_thread.run_sync(work)
-                await self._give_way()
-                gone = node.replicas.get(replica.partition_id) is not replica
-                if gone or node.closing or stored.written().cuts != cuts:
+                await self._yield_to_loop()
+                is_removed = node.replicas.get(replica.partition_id) is not replica
+                if is_removed or node.closing or stored.write_position().cuts != truncation_count:
                     return
         except StopIteration:
             pass
         finally:
             run.close()
-        stored.store.tail.forget(replica.partition_id)  # the cache has uncompacted batches
+        stored.store.tail.invalidate(replica.partition_id)  # the cache has uncompacted batches
         removed_bytes = max(0, before_bytes - log.size_bytes)
         node.compaction_removed_bytes += removed_bytes
         self._logger.info(
@@ -143,7 +151,7 @@ class Compactor:
         )
         await self._reclaim(replica, removed_bytes)
 
-    async def _give_way(self) -> None:
+    async def _yield_to_loop(self) -> None:
         """Yield to the event loop, and pause for longer if it was busy."""
         loop = self._node.loop
         began_s = loop.time()

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 NO_REPLICA = -1
 FetchResult = tuple[int, str | None, int, int, bytes, int, int]
 """The fields of a `FetchedPartition`."""
-Wanted = tuple[str, int, int, int, int]
+FetchPosition = tuple[str, int, int, int, int]
 """The fields of a `FetchPartition`."""
 RACK_CHARACTERS_MAX = 255
 """The longest rack name allowed in a fetch session, since no memory budget covers the name.
@@ -35,7 +35,7 @@ _RECHECK_S = 0.4
 _RECHECKED_MAX = 500
 
 
-class Entry:
+class CachedPartition:
     """One partition of a session.
 
     Attributes:
@@ -49,7 +49,7 @@ class Entry:
 
     __slots__ = ("log", "offsets", "slot", "wanted")
 
-    def __init__(self, wanted: Wanted, slot: int) -> None:
+    def __init__(self, wanted: FetchPosition, slot: int) -> None:
         self.wanted = wanted
         self.slot = slot
         self.log: PartitionLog | None = None
@@ -90,12 +90,12 @@ class ConsumerSession(WaitingSubscriber):
         self.rack = rack
         self.committed = committed
         self.epoch = 0
-        self.entries: dict[Entry, None] = {}
-        self.updates: dict[Entry, Any] = {}
+        self.entries: dict[CachedPartition, None] = {}
+        self.updates: dict[CachedPartition, Any] = {}
         self.poll: Any = None
         self.timer: asyncio.TimerHandle | None = None
         self.timer_s = self.used_s = self.recheck_s = self.paced_until_s = 0.0
-        self._unchecked: list[Entry] = []
+        self._unchecked: list[CachedPartition] = []
         if connection.fetch_session is not None:
             connection.fetch_session.close()
         connection.fetch_session = self
@@ -104,11 +104,11 @@ class ConsumerSession(WaitingSubscriber):
     def begin_response(self) -> None:
         """Prepare for the `convert` calls of one response."""
 
-    def convert(self, entry: Entry, result: FetchResult) -> Any:
+    def convert(self, entry: CachedPartition, result: FetchResult) -> Any:
         """Put a result into the protocol's form; None if its records do not fit."""
         raise NotImplementedError
 
-    def response(self, found: dict[Entry, Any]) -> Any:
+    def response(self, found: dict[CachedPartition, Any]) -> Any:
         """Build the message for the call's encoder, from converted results."""
         raise NotImplementedError
 
@@ -117,12 +117,12 @@ class ConsumerSession(WaitingSubscriber):
         self.epoch = self.epoch % _EPOCH_MAX + 1
         self.used_s = now_s
 
-    def add(self, entry: Entry) -> None:
+    def add(self, entry: CachedPartition) -> None:
         """Add a partition that the session does not have yet."""
         self.entries[entry] = self.due[entry] = None
         self.cache.partition_count += 1
 
-    def move(self, entry: Entry, wanted: Wanted) -> None:
+    def move(self, entry: CachedPartition, wanted: FetchPosition) -> None:
         """Update a partition's fetch position; mark it idle if the consumer has caught up."""
         offsets = entry.offsets
         if (
@@ -136,7 +136,7 @@ class ConsumerSession(WaitingSubscriber):
                 self.paced_until_s = 0.0  # the consumer has not caught up
         entry.wanted = wanted
 
-    def subscribe(self, entry: Entry, log: PartitionLog | None) -> None:
+    def subscribe(self, entry: CachedPartition, log: PartitionLog | None) -> None:
         """Subscribe a session entry to ``log``, replacing any previous subscription.
 
         An entry's log changes when its topic is deleted and recreated.
@@ -147,7 +147,7 @@ class ConsumerSession(WaitingSubscriber):
         if log is not None:
             self.cache.subscriptions.add(log.partition_id, self, entry)
 
-    def remove(self, entry: Entry) -> None:
+    def remove(self, entry: CachedPartition) -> None:
         """Remove a partition."""
         self.subscribe(entry, None)
         self.unmark(entry)
@@ -210,7 +210,7 @@ class SessionCache:
         self.started_count += 1
         return self.started_count % _EPOCH_MAX + 1
 
-    def has_room(self, count: int, now_s: float) -> bool:
+    def has_capacity(self, count: int, now_s: float) -> bool:
         """Whether ``count`` more partitions fit, after evicting unused sessions if necessary.
 
         A session in use is never evicted: otherwise consumers would keep evicting each other's

@@ -26,34 +26,34 @@ def shorten(node: Node, log: PartitionLog, offset: int) -> None:
             in the batch containing ``offset`` are still visible.
     """
     node.waits.sessions.mark(log.partition_id)
-    node.store.cut_head(log, offset)
+    node.store.advance_log_start(log, offset)
     if offset > log.earliest_offset:
         node.store.tree.put(deleted_key(log.partition_id), offset.to_bytes(8))
         log.deleted_to = offset
 
 
-async def shortened(node: Node, replica: Replica, stop_s: float) -> None:
+async def wait_for_low_watermark(node: Node, replica: Replica, deadline_s: float) -> None:
     """Wait until every in-sync replica has durably adopted the leader's log start offset.
 
     Args:
         node: This broker.
         replica: A partition that this broker leads, and whose log start offset it has advanced.
-        stop_s: The deadline, on the event loop's clock.
+        deadline_s: The deadline, on the event loop's clock.
 
     Raises:
         RefusedError: The deadline passed, the disk failed, or leadership moved. The records may or
             may not be deleted.
     """
-    leading, log_start = replica.leading, replica.stored.log.earliest_offset
+    leader_state, log_start = replica.leading, replica.stored.log.earliest_offset
     try:
-        await node.durability.durable(node.store.tree.last_sequence)
+        await node.durability.wait_durable(node.store.tree.last_sequence)
     except StorageError as error:
         raise RefusedError(*node.storage.failed("shorten", error)) from error
-    node.fetch_sessions.shortened(replica.partition_id)
-    while leading is None or not leading.all_begin_at(log_start):
-        if leading is None or replica.leading is not leading:
-            raise RefusedError(*node.why_not(replica.topic, replica.partition))
-        if node.loop.time() >= stop_s:
+    node.fetch_sessions.on_log_start_advanced(replica.partition_id)
+    while leader_state is None or not leader_state.all_deleted_before(log_start):
+        if leader_state is None or replica.leading is not leader_state:
+            raise RefusedError(*node.partition_error(replica.topic, replica.partition))
+        if node.loop.time() >= deadline_s:
             detail = "not all replicas have deleted the records yet; try again"
             raise RefusedError(ErrorCode.REQUEST_TIMED_OUT, detail)
         await asyncio.sleep(_CHECK_S)

@@ -6,7 +6,7 @@ from bisect import bisect_right
 from typing import TYPE_CHECKING
 
 from streambus_broker.log.keys import TOTALS_BYTES, batch_key
-from streambus_broker.partitions.pacing import Pace
+from streambus_broker.partitions.pacing import ReadPacer
 from streambus_protocol import (
     EpochStart,
     ErrorCode,
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 SLICE_BYTES = 64 * 1024
 """The maximum bytes read between yields to the event loop; reading them takes about 0.2 ms."""
-PIECE_BYTES = 1 << 20
+DIGEST_RANGE_BYTES = 1 << 20
 """The bytes that one digest request of the scrubber covers.
 
 Larger requests yield to the event loop less often.
@@ -33,7 +33,7 @@ _PACED_BYTES_PER_S_MAX = 8 << 20
 """The scrub rate above which sleeping after each small read would be too slow."""
 
 
-async def digest_of(
+async def compute_digest(
     node: Node, request: ReplicaDigestRequest, *, is_urgent: bool = False
 ) -> ReplicaDigestResponse:
     """Read this broker's replica from the disk, and check every batch's own checksum.
@@ -41,7 +41,7 @@ async def digest_of(
     Args:
         node: This broker.
         request: The partition and the range.
-        is_urgent: Read in large slices: see `Pace`.
+        is_urgent: Read in large slices: see `ReadPacer`.
 
     Raises:
         StorageError: The log cannot be read.
@@ -62,13 +62,13 @@ async def digest_of(
         )
     digest, batches, size_bytes, position = xxhash.xxh3_64(), 0, 0, start
     before = log.compaction
-    pace = Pace(is_urgent=is_urgent or node.config.scrub_bytes_per_s > _PACED_BYTES_PER_S_MAX)
+    pace = ReadPacer(is_urgent=is_urgent or node.config.scrub_bytes_per_s > _PACED_BYTES_PER_S_MAX)
     slice_bytes = min(pace.read_bytes, SLICE_BYTES)
     while position < stop and (not batches or size_bytes < request.bytes_max):
         found = node.store.tree.scan(
             batch_key(log.partition_id, position), batch_key(log.partition_id, stop)
         )
-        taken_bytes = 0
+        read_bytes = 0
         try:
             for _, value in found:
                 batch = memoryview(value)[TOTALS_BYTES:]
@@ -82,22 +82,24 @@ async def digest_of(
                 digest.update(batch)
                 batches += 1
                 size_bytes += len(batch)
-                taken_bytes += len(batch)
+                read_bytes += len(batch)
                 position = header.next_offset
-                if taken_bytes >= slice_bytes or size_bytes >= request.bytes_max:
+                if read_bytes >= slice_bytes or size_bytes >= request.bytes_max:
                     break
         finally:
             found.close()
-        if not taken_bytes:
+        if not read_bytes:
             position = stop  # no more batches
-        await pace.after_read(taken_bytes)
-    after, alike_from = log.compaction, comparable_from(log)
+        await pace.after_read(read_bytes)
+    after, comparable_start = log.compaction, comparable_from(log)
     if (after.cleaned_to, after.forgotten_to) != (before.cleaned_to, before.forgotten_to):
-        alike_from = max(alike_from, after.cleaned_to)  # the log was compacted during the read
+        comparable_start = max(
+            comparable_start, after.cleaned_to
+        )  # the log was compacted during the read
     return ReplicaDigestResponse(
         0,
         None,
-        alike_from,
+        comparable_start,
         log.high_watermark,
         log.next_offset,
         _comparable_epochs(replica.stored),
@@ -123,7 +125,7 @@ def comparable_from(log: PartitionLog) -> int:
     return log.log_start_offset
 
 
-def cleaned_alike(log: PartitionLog, found: ReplicaDigestResponse, start: int) -> bool:
+def is_equally_compacted(log: PartitionLog, found: ReplicaDigestResponse, start: int) -> bool:
     """Whether a peer's digest and the local log are equally compacted from ``start`` on.
 
     A replica runs a compaction only once its own high watermark has passed the control batch that

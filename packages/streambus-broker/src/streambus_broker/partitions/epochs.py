@@ -32,7 +32,7 @@ class EpochEnd(NamedTuple):
     end_offset: int
 
 
-NOWHERE = EpochEnd(NO_EPOCH, -1)
+UNDEFINED_EPOCH_END = EpochEnd(NO_EPOCH, -1)
 
 
 class LeaderEpochs:
@@ -51,9 +51,9 @@ class LeaderEpochs:
 
     def copy(self) -> LeaderEpochs:
         """Return an independent copy."""
-        made = LeaderEpochs()
-        made.epochs, made.starts = list(self.epochs), list(self.starts)
-        return made
+        result = LeaderEpochs()
+        result.epochs, result.starts = list(self.epochs), list(self.starts)
+        return result
 
     def begin(self, epoch: int, start_offset: int) -> bool:
         """Record that ``epoch`` starts at ``start_offset``; return whether the epoch is new.
@@ -67,14 +67,14 @@ class LeaderEpochs:
         self.starts.append(start_offset)
         return True
 
-    def end_of(self, epoch: int, log_end: int) -> EpochEnd:
+    def end_offset_for(self, epoch: int, log_end: int) -> EpochEnd:
         """Return where ``epoch`` ends in a log whose end offset is ``log_end``.
 
         If ``epoch`` is unknown, the latest known epoch before it is used instead.
         """
         index = bisect_right(self.epochs, epoch)
         if not index:
-            return NOWHERE
+            return UNDEFINED_EPOCH_END
         end = self.starts[index] if index < len(self.starts) else log_end
         return EpochEnd(self.epochs[index - 1], end)
 
@@ -97,15 +97,15 @@ class LeaderEpochs:
         """
         if last_epoch == NO_EPOCH:
             return None
-        end = self.end_of(last_epoch, log_end)
+        end = self.end_offset_for(last_epoch, log_end)
         if end.epoch == last_epoch and offset <= end.end_offset:
             return None
         return end
 
-    def common_end(self, leader_end: EpochEnd, log_end: int) -> int:
+    def truncation_offset(self, leader_end: EpochEnd, log_end: int) -> int:
         """The offset to which a follower with these epochs truncates, given ``leader_end``."""
-        mine = self.end_of(leader_end.epoch, log_end)
-        return max(0, min(mine.end_offset, leader_end.end_offset))
+        local_end = self.end_offset_for(leader_end.epoch, log_end)
+        return max(0, min(local_end.end_offset, leader_end.end_offset))
 
     def cut(self, offset: int) -> None:
         """Forget the epochs that begin at ``offset`` or later: the log was truncated there."""
@@ -118,12 +118,12 @@ class LeaderEpochs:
 
         A new follower would derive this epoch history from the remaining batches.
         """
-        made = LeaderEpochs()
+        result = LeaderEpochs()
         for epoch, offset in zip(self.epochs, self.starts, strict=True):
-            made.begin(epoch, start if start < offset <= stop else offset)
-        return made
+            result.begin(epoch, start if start < offset <= stop else offset)
+        return result
 
-    def delete_before(self, offset: int) -> None:
+    def truncate_from_start(self, offset: int) -> None:
         """Drop the epochs before ``offset``. The epoch that spans it now starts there."""
         index = bisect_right(self.starts, offset) - 1
         if index > 0:

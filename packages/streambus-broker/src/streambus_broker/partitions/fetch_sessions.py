@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING, Any
 
 from streambus_broker.errors import RefusedError
 from streambus_broker.log.subscriptions import Subscriber, Subscriptions
-from streambus_broker.network.calls import Later
+from streambus_broker.network.calls import DeferredResponse
 from streambus_broker.partitions.epochs import NO_EPOCH
-from streambus_broker.partitions.node import watermark_moved
+from streambus_broker.partitions.node import publish_high_watermark
 from streambus_broker.partitions.rate import Rate
 from streambus_protocol import (
     FRAME_BYTES_MAX,
@@ -37,11 +37,11 @@ if TYPE_CHECKING:
     from streambus_broker.partitions.node import Node
     from streambus_broker.partitions.throttle import Throttle
 
-_ROOM_BYTES = 256 * 1024
-_RESPONSE_BYTES_MAX = FRAME_BYTES_MAX - _ROOM_BYTES
+_FRAME_OVERHEAD_BYTES = 256 * 1024
+_RESPONSE_BYTES_MAX = FRAME_BYTES_MAX - _FRAME_OVERHEAD_BYTES
 _THROTTLE_POLL_S = 0.1
 _NOTIFY_DELAY_S = 0.002
-_READ_FROM_S = 3600.0
+_FOLLOWER_READ_WINDOW_S = 3600.0
 
 
 class _Session(Subscriber[int]):
@@ -52,11 +52,11 @@ class _Session(Subscriber[int]):
         "broker_id",
         "bytes_max",
         "connection",
-        "looking",
-        "notifying",
-        "polling",
+        "is_completion_scheduled",
+        "is_notify_scheduled",
+        "is_poll_scheduled",
         "positions",
-        "stale",
+        "stale_watermarks",
         "timer",
         "waiting",
     )
@@ -68,12 +68,12 @@ class _Session(Subscriber[int]):
         self.broker_epoch = broker_epoch
         self.bytes_max = 0
         self.positions: dict[int, ReplicaPosition] = {}
-        self.stale: dict[int, None] = {}  # only the high watermark has changed
-        self.waiting: Later | None = None  # the response to its long poll
+        self.stale_watermarks: dict[int, None] = {}  # only the high watermark has changed
+        self.waiting: DeferredResponse | None = None  # the response to its long poll
         self.timer: asyncio.TimerHandle | None = None
-        self.looking = False  # completing the long poll is already scheduled
-        self.polling = False  # a later poll is scheduled because of the throttle
-        self.notifying = False  # an update of the stale partitions is scheduled
+        self.is_completion_scheduled = False  # completing the long poll is already scheduled
+        self.is_poll_scheduled = False  # a later poll is scheduled because of the throttle
+        self.is_notify_scheduled = False  # an update of the stale partitions is scheduled
 
 
 class FetchSessions:
@@ -112,38 +112,38 @@ class FetchSessions:
         connection = call.connection
         problem = self._check_follower(request)
         if problem is not None:
-            self._end(connection)
+            self._close_session(connection)
             return ReplicaFetchResponse(problem.code, problem.detail, ())
         session = self._sessions.get(connection)
-        asking = request.broker_id, request.broker_epoch
-        if session is None or (session.broker_id, session.broker_epoch) != asking:
-            self._end_all_of(request.broker_id)
-            self._end(connection)
+        requester = request.broker_id, request.broker_epoch
+        if session is None or (session.broker_id, session.broker_epoch) != requester:
+            self._close_sessions_of(request.broker_id)
+            self._close_session(connection)
             session = _Session(connection, request.broker_id, request.broker_epoch)
             self._sessions[connection] = session
         elif session.waiting is not None:  # a new request completes the pending long poll
             self._respond(session)
         session.bytes_max = min(request.bytes_max, _RESPONSE_BYTES_MAX)
         for partition_id in request.forgotten:
-            self._forget(session, partition_id)
+            self._remove_from_session(session, partition_id)
         errors = []
         for position in request.partitions:
-            response = self._take_position(session, position, request.metadata_index)
+            response = self._update_position(session, position, request.metadata_index)
             if response is not None:
                 errors.append(response)
-        responses = errors + self._gather(session)
+        responses = errors + self._read_partitions(session)
         if responses or not request.wait_max_ms:
             responses += self._watermarks(session)
             return ReplicaFetchResponse(0, None, tuple(responses))
         if self._node.closing and not session.positions:
             # The follower fetches nothing here, and each of its long polls would delay the
             # shutdown.
-            self._end(connection)
+            self._close_session(connection)
             detail = "this broker is shutting down"
             return ReplicaFetchResponse(ErrorCode.BROKER_SHUTTING_DOWN, detail, ())
-        session.waiting = Later(call)
+        session.waiting = DeferredResponse(call)
         delay_s = request.wait_max_ms / 1000
-        session.timer = self._node.loop.call_later(delay_s, self._expired, connection)
+        session.timer = self._node.loop.call_later(delay_s, self._on_timeout, connection)
         self._notify_soon(connection, session)
         return None
 
@@ -163,9 +163,9 @@ class FetchSessions:
                 replica.stored.log.leader_epoch != leader_epoch
             ):
                 continue
-            replica.leading.progressed(session.broker_id, durable, now_s)
-            replica.leading.shortened(session.broker_id, log_start)
-            watermark_moved(node, replica)
+            replica.leading.record_follower_sync(session.broker_id, durable, now_s)
+            replica.leading.record_follower_log_start(session.broker_id, log_start)
+            publish_high_watermark(node, replica)
 
     def _check_follower(self, request: ReplicaFetchRequest) -> RefusedError | None:
         """Return an error unless the sender is a currently registered broker."""
@@ -177,13 +177,13 @@ class FetchSessions:
             return error
         return None
 
-    def _take_position(
+    def _update_position(
         self, session: _Session, position: ReplicaPosition, index: int
     ) -> ReplicaData | None:
         """Validate a follower's fetch position; return a response if the position is rejected."""
         node = self._node
         partition_id = position.partition_id
-        self._forget(session, partition_id)
+        self._remove_from_session(session, partition_id)
         replica = node.replicas.get(partition_id)
         if replica is None or replica.leading is None:
             return _error(position, ErrorCode.NOT_LEADER)
@@ -194,7 +194,7 @@ class FetchSessions:
             return _error(position, code)
         if session.broker_id not in replica.leading.followers:
             return _error(position, ErrorCode.INVALID_REQUEST)
-        if 0 <= index < replica.changed_at and session.broker_id not in replica.leading.in_sync:
+        if 0 <= index < replica.changed_index and session.broker_id not in replica.leading.in_sync:
             # The replica may have been removed and re-added: it has yet to delete this log.
             replica.leading.lost(session.broker_id)
             return _error(position, ErrorCode.FENCED_LEADER_EPOCH)
@@ -209,52 +209,52 @@ class FetchSessions:
         ):
             return _error(position, ErrorCode.OFFSET_OUT_OF_RANGE, log.log_start_offset)
         end = None if position.last_epoch == NO_EPOCH else position.offset
-        if not replica.leading.copies.admits(session.broker_id, end, log.compaction):
+        if not replica.leading.copies.may_resume(session.broker_id, end, log.compaction):
             return _error(position, ErrorCode.OFFSET_OUT_OF_RANGE, log.log_start_offset)
         session.positions[partition_id] = position
         self._followers.add(partition_id, session, partition_id)
-        replica.leading.fetched(
+        replica.leading.record_fetch(
             session.broker_id, position.offset, position.durable, node.loop.time()
         )
-        watermark_moved(node, replica)
+        publish_high_watermark(node, replica)
         if position.offset < log.next_offset:
             session.due[partition_id] = None
         else:
-            session.stale[partition_id] = None
+            session.stale_watermarks[partition_id] = None
         return None
 
     # --- events --------------------------------------------------------------------------------
 
-    def grown(self, partition_id: int) -> None:
+    def on_append(self, partition_id: int) -> None:
         """Respond to waiting followers after an append to the leader's log."""
         for session in self._followers.mark(partition_id):
-            if session.waiting is not None and not session.looking:
-                session.looking = True
+            if session.waiting is not None and not session.is_completion_scheduled:
+                session.is_completion_scheduled = True
                 self._node.loop.call_soon(self._try_complete, session.connection, session)
 
     def watermark_moved(self, partition_id: int) -> None:
         """Send the new high watermark with the next response, or sooner if consumers need it."""
         for session in self._followers.of(partition_id):
-            session.stale[partition_id] = None
+            session.stale_watermarks[partition_id] = None
             self._notify_soon(session.connection, session)
 
-    def shortened(self, partition_id: int) -> None:
+    def on_log_start_advanced(self, partition_id: int) -> None:
         """Send the new log start offset to the followers; a DeleteRecords request is waiting."""
         for session in self._followers.of(partition_id):
-            session.stale[partition_id] = None
-            if session.waiting is not None and not session.notifying:
+            session.stale_watermarks[partition_id] = None
+            if session.waiting is not None and not session.is_notify_scheduled:
                 self._notify_now(session.connection, session)
 
-    def read_from(self, broker_id: int) -> None:
+    def record_follower_read(self, broker_id: int) -> None:
         """Record that a consumer was redirected to a follower.
 
         For a limited time, the follower then receives high watermark updates promptly. The consumer
         contacts the leader again before that time ends.
         """
         now_s = self._node.loop.time()
-        updates = self._read_until_s.get(broker_id, 0.0) < now_s
-        self._read_until_s[broker_id] = now_s + _READ_FROM_S
-        if updates:
+        was_inactive = self._read_until_s.get(broker_id, 0.0) < now_s
+        self._read_until_s[broker_id] = now_s + _FOLLOWER_READ_WINDOW_S
+        if was_inactive:
             for connection, session in self._sessions.items():
                 if session.broker_id == broker_id:
                     self._notify_soon(connection, session)
@@ -266,7 +266,7 @@ class FetchSessions:
         followers). So the update is delayed briefly: on a busy partition, the next response with
         records includes the high watermark anyway.
         """
-        if session.notifying or session.waiting is None or not session.stale:
+        if session.is_notify_scheduled or session.waiting is None or not session.stale_watermarks:
             return
         until_s = self._read_until_s.get(session.broker_id)
         if until_s is None:
@@ -277,30 +277,30 @@ class FetchSessions:
         self._notify_now(connection, session)
 
     def _notify_now(self, connection: Connection, session: _Session) -> None:
-        session.notifying = True
+        session.is_notify_scheduled = True
         self._node.loop.call_later(_NOTIFY_DELAY_S, self._notify, connection, session)
 
     def _notify(self, connection: Connection, session: _Session) -> None:
-        session.notifying = False
+        session.is_notify_scheduled = False
         if self._sessions.get(connection) is not session:
             return
-        if session.waiting is not None and session.stale:
+        if session.waiting is not None and session.stale_watermarks:
             self._respond(session)
             self._node.server.flush_dirty()
 
-    def ended(self, partition_id: int) -> None:
+    def remove_partition(self, partition_id: int) -> None:
         """Drop a partition from all sessions: leadership was lost, or the leader epoch changed."""
         for pair in [each for each in self.rates if each[0] == partition_id]:
             del self.rates[pair]
         for session in list(self._followers.of(partition_id)):
-            self._forget(session, partition_id)
+            self._remove_from_session(session, partition_id)
 
     def sweep(self) -> None:
         """End the sessions of connections that are gone."""
         for connection in [each for each in self._sessions if each.transport.is_closing()]:
-            self._end(connection)
+            self._close_session(connection)
 
-    def _end_all_of(self, broker_id: int) -> None:
+    def _close_sessions_of(self, broker_id: int) -> None:
         """End a follower's old fetch sessions now, so their cleanup cannot affect its new one.
 
         Their connections close too, so a follower that still uses one starts a full new session.
@@ -308,7 +308,7 @@ class FetchSessions:
         for connection in [
             each for each, session in self._sessions.items() if session.broker_id == broker_id
         ]:
-            self._end(connection)
+            self._close_session(connection)
             connection.abort()
 
     def brokers_changed(self, brokers: Iterable[BrokerRecord]) -> None:
@@ -320,37 +320,37 @@ class FetchSessions:
         epochs = {broker.broker_id: broker.epoch for broker in brokers}
         for connection, session in list(self._sessions.items()):
             if epochs.get(session.broker_id, session.broker_epoch) != session.broker_epoch:
-                self._end(connection)
+                self._close_session(connection)
                 connection.abort()
 
     def close(self) -> None:
         """Complete all long polls at shutdown."""
         for connection in list(self._sessions):
-            self._end(connection)
+            self._close_session(connection)
         self._node.server.flush_dirty()
 
-    def _end(self, connection: Connection) -> None:
+    def _close_session(self, connection: Connection) -> None:
         session = self._sessions.get(connection)
         if session is None:
             return
         if session.waiting is not None:
             self._respond(session)
         for partition_id in list(session.positions):
-            self._forget(session, partition_id)
+            self._remove_from_session(session, partition_id)
             replica = self._node.replicas.get(partition_id)
             if replica is not None and replica.leading is not None:
                 replica.leading.lost(session.broker_id)
         del self._sessions[connection]
 
-    def _forget(self, session: _Session, partition_id: int) -> None:
+    def _remove_from_session(self, session: _Session, partition_id: int) -> None:
         if session.positions.pop(partition_id, None) is not None:
             session.unmark(partition_id)
-            session.stale.pop(partition_id, None)
+            session.stale_watermarks.pop(partition_id, None)
             self._followers.remove(partition_id, session)
 
     # --- responses -----------------------------------------------------------------------------
 
-    def _expired(self, connection: Connection) -> None:
+    def _on_timeout(self, connection: Connection) -> None:
         session = self._sessions.get(connection)
         if session is not None and session.waiting is not None:
             self._respond(session)
@@ -358,38 +358,38 @@ class FetchSessions:
 
     def _try_complete(self, connection: Connection, session: _Session) -> None:
         """Complete a follower's long poll if there is anything to send."""
-        session.looking = False
+        session.is_completion_scheduled = False
         if session.waiting is None:
             return
-        responses = self._gather(session)
+        responses = self._read_partitions(session)
         if responses:
             self._respond(session, responses)
             self._node.server.flush_dirty()
-        elif session.due and not session.polling:  # throttled: poll again later
-            session.polling = True
+        elif session.due and not session.is_poll_scheduled:  # throttled: poll again later
+            session.is_poll_scheduled = True
             self._node.loop.call_later(_THROTTLE_POLL_S, self._poll, connection, session)
 
     def _poll(self, connection: Connection, session: _Session) -> None:
-        session.polling = False
+        session.is_poll_scheduled = False
         self._try_complete(connection, session)
 
     def _respond(self, session: _Session, responses: list[ReplicaData] | None = None) -> None:
         assert session.waiting is not None
-        later, session.waiting = session.waiting, None
+        deferred, session.waiting = session.waiting, None
         if session.timer is not None:
             session.timer.cancel()
-        found = self._gather(session) if responses is None else responses
+        found = self._read_partitions(session) if responses is None else responses
         found += self._watermarks(session)
-        later.respond(ReplicaFetchResponse(0, None, tuple(found)))
+        deferred.respond(ReplicaFetchResponse(0, None, tuple(found)))
 
-    def _gather(self, session: _Session) -> list[ReplicaData]:
+    def _read_partitions(self, session: _Session) -> list[ReplicaData]:
         """Read the partitions that have data to send, up to the follower's size limit."""
         node = self._node
         responses: list[ReplicaData] = []
-        room_bytes = session.bytes_max
-        throttled_bytes = self.throttle.room(node.loop.time())
+        remaining_bytes = session.bytes_max
+        throttled_bytes = self.throttle.available_bytes(node.loop.time())
         for partition_id in list(session.due):
-            if room_bytes <= 0:
+            if remaining_bytes <= 0:
                 break
             position = session.positions.get(partition_id)
             replica = node.replicas.get(partition_id)
@@ -409,9 +409,9 @@ class FetchSessions:
                     _error(position, ErrorCode.OFFSET_OUT_OF_RANGE, log.log_start_offset)
                 )
                 continue
-            limit_bytes = room_bytes
+            limit_bytes = remaining_bytes
             if throttled and throttled_bytes is not None:
-                limit_bytes = min(room_bytes, throttled_bytes)
+                limit_bytes = min(remaining_bytes, throttled_bytes)
             try:
                 batches = node.store.read(
                     log, position.offset, limit_bytes, at_least_one=not responses,
@@ -423,27 +423,27 @@ class FetchSessions:
                 responses.append(_error(position, ErrorCode.STORAGE_FAILED))
                 continue
             if not batches:
-                if limit_bytes < room_bytes:
+                if limit_bytes < remaining_bytes:
                     continue  # this partition is throttled; others may not be
                 break
             session.suspend(partition_id)
-            session.stale.pop(partition_id, None)
-            room_bytes -= len(batches)
+            session.stale_watermarks.pop(partition_id, None)
+            remaining_bytes -= len(batches)
             self.sent_bytes += len(batches)
             if throttled:
                 pair = partition_id, session.broker_id
-                self.rates.setdefault(pair, Rate()).took(len(batches), node.loop.time())
+                self.rates.setdefault(pair, Rate()).record(len(batches), node.loop.time())
             else:
                 self.rates.pop((partition_id, session.broker_id), None)
             if throttled and throttled_bytes is not None:
-                self.throttle.took(len(batches))
+                self.throttle.consume(len(batches))
                 throttled_bytes = max(0, throttled_bytes - len(batches))
             responses.append(_data(partition_id, log, batches))
         return responses
 
     def _watermarks(self, session: _Session) -> list[ReplicaData]:
         """The high watermarks that the follower does not know yet."""
-        stale, session.stale = session.stale, {}
+        stale, session.stale_watermarks = session.stale_watermarks, {}
         responses = []
         for partition_id in stale:
             replica = self._node.replicas.get(partition_id)

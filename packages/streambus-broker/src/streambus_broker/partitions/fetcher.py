@@ -14,10 +14,15 @@ from streambus_broker.controller.election import PROOF_LEVEL
 from streambus_broker.network.peers import PeerConnection, PeerError, connect
 from streambus_broker.partitions.delete_records import shorten
 from streambus_broker.partitions.epochs import NO_EPOCH
-from streambus_broker.partitions.follower import Append, FollowerFetchSession, StartOver, Truncate
-from streambus_broker.partitions.node import readable
+from streambus_broker.partitions.follower import (
+    Append,
+    FollowerFetchSession,
+    Truncate,
+    TruncateFully,
+)
+from streambus_broker.partitions.node import wake_fetches
 from streambus_broker.partitions.replica import NO_BROKER
-from streambus_broker.partitions.rescue import Rescues
+from streambus_broker.partitions.rescue import LostRecordSaver
 from streambus_protocol import (
     ApiKey,
     ProtocolError,
@@ -36,12 +41,12 @@ if TYPE_CHECKING:
 
 _WAIT_MS = 500
 _BYTES_MAX = 8 * 1024 * 1024
-_PAUSE_S_MIN, _PAUSE_S_MAX = 0.05, 0.4
+_BACKOFF_S_MIN, _BACKOFF_S_MAX = 0.05, 0.4
 _TIMEOUT_S = 2.0
-_SILENCE_TIMEOUT_S = (
+_RESPONSE_TIMEOUT_S = (
     _WAIT_MS / 1000 + _TIMEOUT_S
 )  # disconnect from a leader that is silent for longer
-_SILENCE_S = 3 * _WAIT_MS / 1000
+_FOLLOWER_READ_TIMEOUT_S = 3 * _WAIT_MS / 1000
 """How long a follower keeps serving consumers without a response from its leader.
 
 After this time, consumers are redirected to the leader. The value allows for one response that is a
@@ -60,21 +65,21 @@ class Fetcher:
         self.session = FollowerFetchSession()
         self.fetched_bytes = 0
         self._node = node
-        self._woken = False  # there are local changes to report to the leader
-        self._sleeper: asyncio.Future[None] | None = None
-        self._receives_updates = False
-        self._durable: dict[int, ReplicaDurable] = {}
+        self._has_changes = False  # there are local changes to report to the leader
+        self._waiter: asyncio.Future[None] | None = None
+        self._wakes_on_change = False
+        self._pending_progress: dict[int, ReplicaDurable] = {}
         self._link: PeerConnection | None = None
-        self._notifying = False
-        self._wanted = asyncio.Event()
+        self._is_send_scheduled = False
+        self._has_partitions = asyncio.Event()
         self._problem = ""
 
     def follow(self, replica: Replica) -> None:
         """Start replicating a partition from its log end; a repaired log is treated as empty."""
         if replica.partition_id in self._node.repaired.ids:
             self.session.follow(replica.partition_id, replica.record.leader_epoch, 0, NO_EPOCH, 0)
-            self._wanted.set()
-            self._wake()
+            self._has_partitions.set()
+            self._signal_change()
             return
         stored = replica.stored
         end = stored.log.next_offset
@@ -85,27 +90,27 @@ class Fetcher:
             stored.epochs.epoch_before(end),
             stored.durable,
         )
-        self._wanted.set()
-        self._wake()
+        self._has_partitions.set()
+        self._signal_change()
         if stored.durable < end:
             self._sync(replica)
 
-    def _wake(self) -> None:
+    def _signal_change(self) -> None:
         """Report the local changes to the leader as soon as a request is allowed."""
-        self._woken = True
-        if self._receives_updates:
+        self._has_changes = True
+        if self._wakes_on_change:
             self._wake_up()
 
     def _wake_up(self, _: object = None) -> None:
-        sleeper = self._sleeper
+        sleeper = self._waiter
         if sleeper is not None and not sleeper.done():
             sleeper.set_result(None)
 
-    def forget(self, partition_id: int) -> None:
+    def remove_partition(self, partition_id: int) -> None:
         """Stop following a partition."""
         if partition_id in self.session.partitions:
-            self.session.forget(partition_id)
-            self._wake()
+            self.session.remove_partition(partition_id)
+            self._signal_change()
 
     def disconnect(self) -> None:
         """Restart the fetch session, because this broker or the leader has registered again."""
@@ -119,27 +124,27 @@ class Fetcher:
         because no other task would replicate these partitions.
         """
         node = self._node
-        pause_s = _PAUSE_S_MIN
+        backoff_s = _BACKOFF_S_MIN
         while True:
             if not self.session.partitions:
-                self._wanted.clear()
-                await self._wanted.wait()
+                self._has_partitions.clear()
+                await self._has_partitions.wait()
             began_s = node.loop.time()
             try:
-                await self._follow_once()
+                await self._run_session()
             except PeerError as error:
                 self._log_failure(str(error))
             except Exception as error:  # noqa: BLE001 - a bug in this broker
-                node.server.unexpected(ApiKey.REPLICA_FETCH, error)
+                node.server.log_unexpected(ApiKey.REPLICA_FETCH, error)
             finally:
                 if self._link is not None:
                     self._link.close()
                     self._link = None
                 self.session.lost()
             if node.loop.time() - began_s > 1.0:
-                pause_s = _PAUSE_S_MIN
-            await asyncio.sleep(pause_s)
-            pause_s = min(2 * pause_s, _PAUSE_S_MAX)
+                backoff_s = _BACKOFF_S_MIN
+            await asyncio.sleep(backoff_s)
+            backoff_s = min(2 * backoff_s, _BACKOFF_S_MAX)
 
     def _log_failure(self, problem: str) -> None:
         """Log why fetching fails, without repeating the same reason."""
@@ -149,10 +154,10 @@ class Fetcher:
                 "follow", problem, category="cluster", leader=self.leader
             )
 
-    async def _follow_once(self) -> None:
+    async def _run_session(self) -> None:
         node = self._node
         broker = node.state.brokers.get(self.leader)
-        if broker is None or node.me is None:
+        if broker is None or node.registration is None:
             return
         self._link = link = await connect(
             broker.host,
@@ -163,33 +168,33 @@ class Fetcher:
             credentials=node.server.credentials,
         )
         self.session.restart()
-        self._durable.clear()
+        self._pending_progress.clear()
         self._problem = ""
-        requested: list[tuple[float, asyncio.Future[ReplicaFetchResponse]]] = []
-        heard_s = followed_s = node.loop.time()
-        self._wake()
+        in_flight: list[tuple[float, asyncio.Future[ReplicaFetchResponse]]] = []
+        last_response_s = followed_s = node.loop.time()
+        self._signal_change()
         while True:
             if self.session.partitions:
                 followed_s = node.loop.time()
-            elif not requested and node.loop.time() - followed_s > _LINGER_S:
+            elif not in_flight and node.loop.time() - followed_s > _LINGER_S:
                 return
-            if not requested or (self._woken and len(requested) < _PIPELINED_MAX):
-                self._woken = False
-                response = link.ask(self._request(), ReplicaFetchResponse)
-                requested.append((node.loop.time(), response))
-            updates = len(requested) < _PIPELINED_MAX
-            requested_s, response = requested[0]
-            due_s, now_s = max(requested_s, heard_s) + _SILENCE_TIMEOUT_S, node.loop.time()
+            if not in_flight or (self._has_changes and len(in_flight) < _PIPELINED_MAX):
+                self._has_changes = False
+                response = link.ask(self._build_request(), ReplicaFetchResponse)
+                in_flight.append((node.loop.time(), response))
+            can_pipeline = len(in_flight) < _PIPELINED_MAX
+            requested_s, response = in_flight[0]
+            due_s, now_s = max(requested_s, last_response_s) + _RESPONSE_TIMEOUT_S, node.loop.time()
             wakes_s, retry_s = due_s, self.session.retry_at_s
-            if retry_s and updates:  # otherwise retries wait for the next response
+            if retry_s and can_pipeline:  # otherwise retries wait for the next response
                 if retry_s <= now_s:
-                    self._wake()
+                    self._signal_change()
                 wakes_s = min(due_s, retry_s)
-            await self._sleep(response, max(0.01, wakes_s - now_s), news=updates)
+            await self._sleep(response, max(0.01, wakes_s - now_s), news=can_pipeline)
             if response.done():
-                del requested[0]
-                heard_s = node.loop.time()
-                self._take(response.result(), requested_s)
+                del in_flight[0]
+                last_response_s = node.loop.time()
+                self._handle_response(response.result(), requested_s)
             elif node.loop.time() >= due_s:
                 raise PeerError(f"broker {self.leader} does not respond")
 
@@ -197,95 +202,95 @@ class Fetcher:
         self, response: asyncio.Future[ReplicaFetchResponse], timeout_s: float, *, news: bool
     ) -> None:
         """Wait for the response, a timeout or, optionally, a local change."""
-        if not (response.done() or (news and self._woken)):
+        if not (response.done() or (news and self._has_changes)):
             loop = self._node.loop
-            self._sleeper, self._receives_updates = loop.create_future(), news
+            self._waiter, self._wakes_on_change = loop.create_future(), news
             response.add_done_callback(self._wake_up)
             timer = loop.call_later(timeout_s, self._wake_up)
             try:
-                await self._sleeper
+                await self._waiter
             finally:
                 timer.cancel()
                 response.remove_done_callback(self._wake_up)
-                self._sleeper, self._receives_updates = None, False
+                self._waiter, self._wakes_on_change = None, False
 
-    def _request(self) -> ReplicaFetchRequest:
+    def _build_request(self) -> ReplicaFetchRequest:
         node = self._node
-        me = node.me
-        if me is None:
+        registration = node.registration
+        if registration is None:
             raise PeerError("this broker is not registered")
-        named, forgotten = self.session.request(node.loop.time())
+        positions, forgotten = self.session.request(node.loop.time())
         return ReplicaFetchRequest(
-            me.broker_id, me.epoch, me.incarnation, _WAIT_MS, _BYTES_MAX, named, forgotten,
+            registration.broker_id, registration.epoch, registration.incarnation, _WAIT_MS, _BYTES_MAX, positions, forgotten,
             node.state.index,
         )  # fmt: skip
 
-    def _take(self, response: ReplicaFetchResponse, requested_s: float) -> None:
+    def _handle_response(self, response: ReplicaFetchResponse, requested_s: float) -> None:
         if response.error:
             raise PeerError(response.detail or "refused", response.error)
         now_s = self._node.loop.time()
         for action in self.session.received(response.partitions, now_s, requested_s):
-            self._carry_out(action)
+            self._apply_action(action)
         self._node.durability.advance()
 
     # --- the logs ------------------------------------------------------------------------------
 
-    def _carry_out(self, action: Action) -> None:
+    def _apply_action(self, action: Action) -> None:
         node = self._node
         replica = node.replicas.get(action.partition_id)
-        if replica is None or replica.follows != self.leader:
+        if replica is None or replica.fetches_from != self.leader:
             return
         if node.fetchers.rescues.begin(replica, action):
-            self.forget(action.partition_id)
+            self.remove_partition(action.partition_id)
             return
         stored = replica.stored
         log = stored.log
         try:
             if action.partition_id in node.repaired.ids:
-                stored.start_over(0)
+                stored.truncate_fully(0)
                 node.repaired.clear(action.partition_id)
             match action:
                 case Append(_, batches, high_watermark, leader_start):
                     if batches:
                         self._append(replica, batches)
                     if log.advance_high_watermark(min(high_watermark, log.next_offset)):
-                        readable(node, log)
-                    self._shorten(replica, leader_start)
+                        wake_fetches(node, log)
+                    self._advance_log_start(replica, leader_start)
                 case Truncate(_, leader_end):
-                    end = stored.epochs.common_end(leader_end, log.next_offset)
+                    end = stored.epochs.truncation_offset(leader_end, log.next_offset)
                     drops_epoch = leader_end.epoch < stored.epochs.latest
-                    self._go_back(replica, end)
+                    self._truncate(replica, end)
                     if drops_epoch and node.state.cluster.level >= PROOF_LEVEL:
-                        self.forget(action.partition_id)
+                        self.remove_partition(action.partition_id)
                         node.stamps.hold(action.partition_id)
-                case StartOver(_, offset):
+                case TruncateFully(_, offset):
                     node.cluster_logger.info(
                         "follow", "replica discards its log to resync", topic=log.topic,
                         partition=log.partition, offset=offset,
                     )  # fmt: skip
-                    stored.start_over(offset)
-                    self._moved(replica)
+                    stored.truncate_fully(offset)
+                    self._update_position(replica)
         except StorageError as error:
             node.storage.failed("follow", error)
-            self._moved(replica)
+            self._update_position(replica)
             self.session.back_off(action.partition_id, node.loop.time())
         except ProtocolError as error:
             node.cluster_logger.error(
                 "follow", "the leader sent an invalid batch", category="cluster",
                 topic=log.topic, partition=log.partition, error=str(error),
             )  # fmt: skip
-            self._moved(replica)
+            self._update_position(replica)
             self.session.back_off(action.partition_id, node.loop.time())
 
     def _append(self, replica: Replica, batches: bytes) -> None:
         self.fetched_bytes += len(batches)
         try:
             self._node.disk.admit(replica.topic, len(batches), is_copy=True)
-            replica.stored.follow(batches)
+            replica.stored.append_as_follower(batches)
         finally:
-            self._moved(replica)
+            self._update_position(replica)
 
-    def _shorten(self, replica: Replica, log_start: int) -> None:
+    def _advance_log_start(self, replica: Replica, log_start: int) -> None:
         """Adopt the leader's log start offset, and report to the leader once that is durable.
 
         Each replica applies retention independently. But records removed by DeleteRecords must not
@@ -298,18 +303,18 @@ class Fetcher:
         if log_start > log.earliest_offset:
             shorten(node, log, log_start)
         known.log_start = log_start
-        taken_over = ReplicaDurable(replica.partition_id, known.leader_epoch, 0, log_start)
+        progress = ReplicaDurable(replica.partition_id, known.leader_epoch, 0, log_start)
 
         def synced(error: Exception | None) -> None:
             if error is None and self.session.partitions.get(replica.partition_id) is known:
-                self._report(taken_over)
+                self._report_progress(progress)
 
         node.durability.when_durable(node.store.tree.last_sequence, synced)
 
     def _sync(self, replica: Replica) -> None:
         """Sync the log up to its current end, then report to the leader of this epoch."""
         node, stored = self._node, replica.stored
-        written, epoch = stored.written(), replica.record.leader_epoch
+        written, epoch = stored.write_position(), replica.record.leader_epoch
 
         def synced(error: Exception | None) -> None:
             if error is not None:
@@ -319,11 +324,11 @@ class Fetcher:
             if node.replicas.get(replica.partition_id) is not replica or not stored.synced(written):
                 return  # the replacement records get their own sync
             if self.session.synced(replica.partition_id, epoch, written.end):
-                self._report(ReplicaDurable(replica.partition_id, epoch, written.end))
+                self._report_progress(ReplicaDurable(replica.partition_id, epoch, written.end))
 
         node.durability.when_durable(node.store.tree.last_sequence, synced)
 
-    def _go_back(self, replica: Replica, end: int) -> None:
+    def _truncate(self, replica: Replica, end: int) -> None:
         log, node = replica.stored.log, self._node
         watermark = log.high_watermark
         before = log.next_offset
@@ -339,37 +344,37 @@ class Fetcher:
                 "truncate", "replica truncated to match its leader", topic=log.topic,
                 partition=log.partition, before=before, after=log.next_offset,
             )  # fmt: skip
-        self._moved(replica)
+        self._update_position(replica)
 
-    def _moved(self, replica: Replica) -> None:
+    def _update_position(self, replica: Replica) -> None:
         """Report the partition's new end in the next request."""
         if replica.partition_id in self._node.repaired.ids:
             return  # the repaired log could not be emptied, so keep reporting it as empty
         stored = replica.stored
         end = stored.log.next_offset
-        self.session.positioned(replica.partition_id, end, stored.epochs.epoch_before(end))
-        self._wake()
+        self.session.update_position(replica.partition_id, end, stored.epochs.epoch_before(end))
+        self._signal_change()
         if stored.durable < end:
             self._sync(replica)
 
-    def _report(self, durable: ReplicaDurable) -> None:
+    def _report_progress(self, durable: ReplicaDurable) -> None:
         """Report the synced offsets to the leader, in one message per round of syncs."""
-        before = self._durable.get(durable.partition_id)
+        before = self._pending_progress.get(durable.partition_id)
         if before is not None and before.leader_epoch == durable.leader_epoch:
             durable = durable._replace(
                 durable=max(before.durable, durable.durable),
                 log_start_offset=max(before.log_start_offset, durable.log_start_offset),
             )
-        self._durable[durable.partition_id] = durable
-        if not self._notifying:
-            self._notifying = True
-            self._node.loop.call_soon(self._notify_now)
+        self._pending_progress[durable.partition_id] = durable
+        if not self._is_send_scheduled:
+            self._is_send_scheduled = True
+            self._node.loop.call_soon(self._send_progress)
 
-    def _notify_now(self) -> None:
-        self._notifying = False
-        on_done, self._durable = self._durable, {}
-        if self._link is not None and on_done:
-            self._link.post(ReplicaProgressRequest(tuple(on_done.values())))
+    def _send_progress(self) -> None:
+        self._is_send_scheduled = False
+        progress, self._pending_progress = self._pending_progress, {}
+        if self._link is not None and progress:
+            self._link.post(ReplicaProgressRequest(tuple(progress.values())))
 
 
 class Fetchers:
@@ -377,7 +382,7 @@ class Fetchers:
 
     def __init__(self, node: Node) -> None:
         self._node = node
-        self.rescues = Rescues(node)
+        self.rescues = LostRecordSaver(node)
         self._fetchers: dict[int, Fetcher] = {}
         self._tasks: dict[int, asyncio.Task[None]] = {}
         self._following: dict[int, int] = {}
@@ -388,11 +393,11 @@ class Fetchers:
         """Bytes of batches fetched since the start, by the running fetchers."""
         return sum(fetcher.fetched_bytes for fetcher in self._fetchers.values())
 
-    def in_step(self, replica: Replica) -> bool:
+    def has_leader_contact(self, replica: Replica) -> bool:
         """Whether the leader has accepted a replica's position, and has responded recently."""
-        fetcher = self._fetchers.get(replica.follows)
-        return fetcher is not None and fetcher.session.in_step(
-            replica.partition_id, self._node.loop.time(), _SILENCE_S
+        fetcher = self._fetchers.get(replica.fetches_from)
+        return fetcher is not None and fetcher.session.has_leader_contact(
+            replica.partition_id, self._node.loop.time(), _FOLLOWER_READ_TIMEOUT_S
         )
 
     def lag(self) -> dict[int, int]:
@@ -401,10 +406,10 @@ class Fetchers:
 
     def follow(self, replica: Replica) -> None:
         """Follow the replica's current leader, if that is another broker."""
-        leader = replica.follows
+        leader = replica.fetches_from
         former = self._following.pop(replica.partition_id, NO_BROKER)
         if former not in (NO_BROKER, leader):
-            self._fetchers[former].forget(replica.partition_id)
+            self._fetchers[former].remove_partition(replica.partition_id)
         if leader == NO_BROKER or leader == self._node.config.node_id:
             return
         if (

@@ -8,7 +8,7 @@ partition's position, the follower ignores that partition in responses to earlie
 they refer to the old position.
 
 Each response becomes an action on the log: append, truncate or start over. After each action the
-caller passes the new log end offset to `positioned`, and the next request names the partition
+caller passes the new log end offset to `update_position`, and the next request names the partition
 again.
 
 A partition is *in step* while its leader has its position, has sent the high watermark, and
@@ -71,14 +71,14 @@ class Truncate(NamedTuple):
     leader_end: EpochEnd
 
 
-class StartOver(NamedTuple):
+class TruncateFully(NamedTuple):
     """Discard the local log, which cannot be continued, and fetch from the leader's log start."""
 
     partition_id: int
     log_start_offset: int
 
 
-Action = Append | Truncate | StartOver
+Action = Append | Truncate | TruncateFully
 
 RETRY_S = 0.25
 
@@ -104,7 +104,7 @@ class FollowerFetchSession:
         self._changed[partition_id] = None
         self._forgotten.pop(partition_id, None)
 
-    def forget(self, partition_id: int) -> None:
+    def remove_partition(self, partition_id: int) -> None:
         """Stop following a partition."""
         if self.partitions.pop(partition_id, None) is not None:
             self._changed.pop(partition_id, None)
@@ -115,37 +115,41 @@ class FollowerFetchSession:
         self._forgotten.clear()
         self._requests = self._responses = 0
         self.lost()
-        for partition_id, known in self.partitions.items():
-            known.retry_s = 0.0
-            known.in_step = False
-            known.log_start = 0
+        for partition_id, partition in self.partitions.items():
+            partition.retry_s = 0.0
+            partition.in_step = False
+            partition.log_start = 0
             self._changed[partition_id] = None
 
     def lost(self) -> None:
         """Record a lost connection: consumers may not read here until the leader responds."""
         self._last_contact_s = -math.inf
 
-    def in_step(self, partition_id: int, now_s: float, silence_s_max: float) -> bool:
+    def has_leader_contact(self, partition_id: int, now_s: float, silence_s_max: float) -> bool:
         """Whether the leader has reported on a partition and has answered a recent request."""
-        known = self.partitions.get(partition_id)
-        return known is not None and known.in_step and now_s - self._last_contact_s <= silence_s_max
+        partition = self.partitions.get(partition_id)
+        return (
+            partition is not None
+            and partition.in_step
+            and now_s - self._last_contact_s <= silence_s_max
+        )
 
-    def positioned(self, partition_id: int, log_end: int, last_epoch: int) -> None:
+    def update_position(self, partition_id: int, log_end: int, last_epoch: int) -> None:
         """Set the end of the local log; the durable offset is capped to it."""
-        known = self.partitions.get(partition_id)
-        if known is None:
+        partition = self.partitions.get(partition_id)
+        if partition is None:
             return
-        known.log_end, known.last_epoch = log_end, last_epoch
-        known.durable = min(known.durable, log_end)
-        known.retry_s = 0.0
+        partition.log_end, partition.last_epoch = log_end, last_epoch
+        partition.durable = min(partition.durable, log_end)
+        partition.retry_s = 0.0
         self._changed[partition_id] = None
 
     def back_off(self, partition_id: int, now_s: float) -> None:
         """Back off after an error: retry the partition after `RETRY_S`."""
-        known = self.partitions.get(partition_id)
-        if known is not None:
-            known.retry_s = now_s + RETRY_S
-            known.in_step = False
+        partition = self.partitions.get(partition_id)
+        if partition is not None:
+            partition.retry_s = now_s + RETRY_S
+            partition.in_step = False
             self._changed[partition_id] = None
 
     def synced(self, partition_id: int, leader_epoch: int, durable: int) -> bool:
@@ -154,36 +158,36 @@ class FollowerFetchSession:
         A sync requested in an earlier leader epoch is ignored, because it may cover records that
         have since been truncated.
         """
-        known = self.partitions.get(partition_id)
-        if known is None or known.leader_epoch != leader_epoch:
+        partition = self.partitions.get(partition_id)
+        if partition is None or partition.leader_epoch != leader_epoch:
             return False
-        durable = min(durable, known.log_end)
-        if durable <= known.durable:
+        durable = min(durable, partition.log_end)
+        if durable <= partition.durable:
             return False
-        known.durable = durable
+        partition.durable = durable
         return True
 
     def request(self, now_s: float) -> tuple[tuple[ReplicaPosition, ...], tuple[int, ...]]:
         """Return the partitions to update and to remove in the next fetch; mark them as sent."""
         self._requests += 1
-        later: dict[int, None] = {}
-        named = []
+        deferred: dict[int, None] = {}
+        positions = []
         for partition_id in self._changed:
-            known = self.partitions[partition_id]
-            if known.retry_s > now_s:
-                later[partition_id] = None
+            partition = self.partitions[partition_id]
+            if partition.retry_s > now_s:
+                deferred[partition_id] = None
                 continue
-            known.named_in = self._requests
-            named.append(
+            partition.named_in = self._requests
+            positions.append(
                 ReplicaPosition(
-                    partition_id, known.leader_epoch, known.log_end, known.last_epoch,
-                    known.durable,
+                    partition_id, partition.leader_epoch, partition.log_end, partition.last_epoch,
+                    partition.durable,
                 )
             )  # fmt: skip
         forgotten = tuple(self._forgotten)
-        self._changed = later
+        self._changed = deferred
         self._forgotten = {}
-        return tuple(named), forgotten
+        return tuple(positions), forgotten
 
     @property
     def retry_at_s(self) -> float | None:
@@ -208,26 +212,26 @@ class FollowerFetchSession:
         self._responses += 1
         actions: list[Action] = []
         for response in responses:
-            known = self.partitions.get(response.partition_id)
-            if known is None or known.leader_epoch != response.leader_epoch:
+            partition = self.partitions.get(response.partition_id)
+            if partition is None or partition.leader_epoch != response.leader_epoch:
                 continue  # the response is from a stale leader epoch
-            if known.named_in > self._responses:
+            if partition.named_in > self._responses:
                 continue  # the response predates the position that was sent last
             if response.error or response.diverging_end >= 0:
-                known.in_step = False
+                partition.in_step = False
             if response.partition_id in self._changed:
                 continue  # the log end changed, or a retry is pending: fetch again
-            action = self._validate(response, known, now_s)
+            action = self._choose_action(response, partition, now_s)
             if action is not None:
                 actions.append(action)
         return actions
 
-    def _validate(
-        self, response: ReplicaData, known: FollowedPartition, now_s: float
+    def _choose_action(
+        self, response: ReplicaData, partition: FollowedPartition, now_s: float
     ) -> Action | None:
         partition_id = response.partition_id
         if response.error == ErrorCode.OFFSET_OUT_OF_RANGE:
-            return StartOver(partition_id, response.log_start_offset)
+            return TruncateFully(partition_id, response.log_start_offset)
         if response.error:
             # Either side's metadata may be stale: retry a little later.
             self.back_off(partition_id, now_s)
@@ -236,7 +240,7 @@ class FollowerFetchSession:
             return Truncate(
                 partition_id, EpochEnd(response.diverging_epoch, response.diverging_end)
             )
-        known.in_step = True
+        partition.in_step = True
         return Append(
             partition_id, response.batches, response.high_watermark, response.log_start_offset
         )

@@ -6,10 +6,10 @@ import asyncio
 import contextlib
 from typing import TYPE_CHECKING
 
-from streambus_broker.controller.snapshots import worth_a_snapshot
-from streambus_broker.log.producers import IdleProducers
-from streambus_broker.log.retention import expired
-from streambus_broker.network.calls import Turn
+from streambus_broker.controller.snapshots import is_snapshot_due
+from streambus_broker.log.producers import ProducerExpiry
+from streambus_broker.log.retention import find_expired
+from streambus_broker.network.calls import TimeSlice
 from streambus_raft.errors import RaftError
 from streambus_storage import StorageError, WriteStallError
 
@@ -41,17 +41,17 @@ class Housekeeping:
         self._node = node
         self._logger = logger
         self._take_snapshot = take_snapshot
-        self._forgetting = IdleProducers(node.config.producer_idle_ms_max, node.loop.time())
-        self._changed = 0
+        self._producer_expiry = ProducerExpiry(node.config.producer_idle_ms_max, node.loop.time())
+        self._changes_at_snapshot = 0
 
-    async def retain(self) -> None:
+    async def apply_retention(self) -> None:
         """Delete the records that are past their retention."""
         node = self._node
-        if not node.knows_latest:
+        if not node.is_caught_up:
             return
         now_ms = node.retention_now_ms()
         for log in list(node.logs.values()):
-            if expired(log, now_ms) is None:
+            if find_expired(log, now_ms) is None:
                 continue
             try:
                 deleted_bytes = await self._expire(log, now_ms)
@@ -73,7 +73,9 @@ class Housekeeping:
     async def _expire(self, log: PartitionLog, now_ms: int | None) -> int:
         """Delete a log's expired records, waiting out write stalls; return how many bytes."""
         node = self._node
-        while node.logs.get((log.topic, log.partition)) is log and (expiry := expired(log, now_ms)):
+        while node.logs.get((log.topic, log.partition)) is log and (
+            expiry := find_expired(log, now_ms)
+        ):
             with contextlib.suppress(WriteStallError):
                 return node.store.expire(log, expiry)
             await asyncio.sleep(_STALL_RETRY_S)
@@ -87,21 +89,23 @@ class Housekeeping:
         next start has less to replay.
         """
         node = self._node
-        if node.may_hold_unknown and node.knows_latest:
-            node.may_hold_unknown = False
-            node.remove_unknown()
+        if node.may_have_strays and node.is_caught_up:
+            node.may_have_strays = False
+            node.remove_stray_partitions()
         if node.rewind_failed:
             node.rewind_failed = False
-            node.adopt_all()
-        if worth_a_snapshot(node.changed_count - self._changed, node.state.partition_count):
-            self._changed = node.changed_count
+            node.apply_all_metadata()
+        if is_snapshot_due(
+            node.changed_count - self._changes_at_snapshot, node.state.partition_count
+        ):
+            self._changes_at_snapshot = node.changed_count
             with contextlib.suppress(RaftError):  # on failure, the metadata log is not compacted
                 await self._take_snapshot()
-        if rounds_max := self._forgetting.due(node.loop.time()):
-            turn = Turn(node.server, node.steady_s)
+        if rounds_max := self._producer_expiry.due(node.loop.time()):
+            time_slice = TimeSlice(node.server, node.steady_s)
             for replica in list(node.replicas.values()):
                 replica.stored.producers.expire(rounds_max)
-                await turn.wait_if_over()
+                await time_slice.yield_if_expired()
         await self._checkpoint_replicas()
 
     async def _checkpoint_replicas(self) -> None:
@@ -117,10 +121,10 @@ class Housekeeping:
             if node.replicas.get(replica.partition_id) is not replica:
                 continue  # the replica was dropped meanwhile, and must not get a checkpoint
             try:
-                noted = replica.stored.checkpoint_if_moved()
+                was_written = replica.stored.checkpoint_if_dirty()
             except StorageError as error:
                 node.storage.failed("checkpoint", error)
                 return
-            written += noted
-            if noted and not written % step_count:
+            written += was_written
+            if was_written and not written % step_count:
                 await asyncio.sleep(CHECKPOINT_S / _PAUSES_MAX)

@@ -19,9 +19,9 @@ from typing import TYPE_CHECKING
 from streambus_broker.errors import RefusedError
 from streambus_broker.log.compaction import check_mark, is_control
 from streambus_broker.log.transactions import is_marker
-from streambus_broker.partitions.append import check_min_isr, leading_of
+from streambus_broker.partitions.append import check_min_isr, require_leader
 from streambus_broker.partitions.delete_records import shorten
-from streambus_broker.partitions.node import appended, call_when_committed
+from streambus_broker.partitions.node import after_append, call_when_committed
 from streambus_protocol import (
     BatchFlags,
     BatchHeader,
@@ -48,7 +48,7 @@ _END_KEY = b"end"
 _FORBIDDEN = int(BatchFlags.TRANSACTIONAL | BatchFlags.CONTROL)
 _END_OFFSET_MAX = 2**62  # offsets have 63 bits, and producers append after an import
 _STALL_RETRY_S = 0.002
-_TURN_BYTES = 256 * 1024  # appended between yields to the event loop
+_YIELD_BYTES = 256 * 1024  # appended between yields to the event loop
 
 
 class ImportedBatch(NamedTuple):
@@ -100,7 +100,7 @@ def missing_batches(
     batches: Sequence[ImportedBatch],
     start_offset: int,
     log_end: int,
-    there: Sequence[BatchHeader],
+    existing: Sequence[BatchHeader],
     *,
     verbatim: bool = False,
 ) -> Sequence[ImportedBatch]:
@@ -110,7 +110,7 @@ def missing_batches(
         batches: All batches of the request.
         start_offset: The log end offset that the request expects.
         log_end: The actual log end offset.
-        there: Headers of the log's batches from ``start_offset`` on.
+        existing: Headers of the log's batches from ``start_offset`` on.
         verbatim: Whether control batches are imported, too.
 
     Raises:
@@ -124,7 +124,7 @@ def missing_batches(
         )
     held = [
         (header.base_offset, header.checksum)
-        for header in there
+        for header in existing
         if verbatim or not header.flags & BatchFlags.CONTROL
     ]
     count = len(held)
@@ -152,8 +152,8 @@ async def import_batches(node: Node, replica: Replica, request: ImportRequest) -
         StorageError: A batch could not be written. The batches before it were appended.
     """
     batches = read_import(request)
-    stop_s = node.loop.time() + request.timeout_ms / 1000
-    _, stored = leading_of(node, replica)
+    deadline_s = node.loop.time() + request.timeout_ms / 1000
+    _, stored = require_leader(node, replica)
     log, start = stored.log, request.start_offset
     # A restore must also fill a topic that a link had closed at the time of the backup.
     if not log.settings.importing or (log.settings.moved_to and not request.verbatim):
@@ -161,15 +161,15 @@ async def import_batches(node: Node, replica: Replica, request: ImportRequest) -
             ErrorCode.TOPIC_NOT_IMPORTING,
             f"topic {log.topic!r} accepts no imported records: its import ended or never started",
         )
-    there: list[BatchHeader] = []
+    existing: list[BatchHeader] = []
     if start < log.next_offset:
-        there = list(stored.store.headers(log, start, request.end_offset))
-    left = missing_batches(batches, start, log.next_offset, there, verbatim=request.verbatim)
+        existing = list(stored.store.headers(log, start, request.end_offset))
+    missing = missing_batches(batches, start, log.next_offset, existing, verbatim=request.verbatim)
     end = LogEnd(request.end_offset, request.source_epoch)
-    await append_imported(node, replica, left, end, stop_s, verbatim=request.verbatim)
-    if not (request.sync or leading_of(node, replica)[0].followers):
+    await append_imported(node, replica, missing, end, deadline_s, verbatim=request.verbatim)
+    if not (request.sync or require_leader(node, replica)[0].followers):
         return  # without a sync, most batches reach the disk only in an SSTable, not in the WAL
-    await _committed(node, replica, request.end_offset, stop_s)
+    await _wait_for_commit(node, replica, request.end_offset, deadline_s)
     if request.log_start_offset > log.earliest_offset:
         shorten(node, log, min(request.log_start_offset, log.high_watermark))
 
@@ -179,7 +179,7 @@ async def append_imported(
     replica: Replica,
     batches: Iterable[tuple[BatchHeader, bytes | memoryview]],
     end: LogEnd,
-    stop_s: float,
+    deadline_s: float,
     *,
     verbatim: bool = False,
 ) -> None:
@@ -190,7 +190,7 @@ async def append_imported(
         replica: A partition that this broker leads.
         batches: The batches to append, in offset order.
         end: Where the log ends afterwards.
-        stop_s: The deadline for write stalls, on the event loop's clock.
+        deadline_s: The deadline for write stalls, on the event loop's clock.
         verbatim: Whether the batches keep their leader epochs.
 
     Raises:
@@ -200,15 +200,15 @@ async def append_imported(
     log = replica.stored.log
     turn_bytes, position = 0, log.next_offset
     for header, batch in batches:
-        if turn_bytes >= _TURN_BYTES:
+        if turn_bytes >= _YIELD_BYTES:
             await asyncio.sleep(0)
             turn_bytes = 0
         turn_bytes += header.length
-        await _append(node, replica, header, batch, position, stop_s, verbatim=verbatim)
+        await _append(node, replica, header, batch, position, deadline_s, verbatim=verbatim)
         position = header.next_offset
     if position < end.offset:
         filler = _encode_end(end, log)
-        await _append(node, replica, read_batch_header(filler), filler, position, stop_s)
+        await _append(node, replica, read_batch_header(filler), filler, position, deadline_s)
 
 
 def _encode_end(end: LogEnd, log: PartitionLog) -> bytes:
@@ -229,7 +229,7 @@ async def _append(
     header: BatchHeader,
     batch: bytes | memoryview,
     position: int,
-    stop_s: float,
+    deadline_s: float,
     *,
     verbatim: bool = False,
 ) -> None:
@@ -238,7 +238,7 @@ async def _append(
     A batch restored from a backup keeps its original leader epoch, as a replicated batch does.
     """
     while True:
-        leading, stored = leading_of(node, replica)
+        leader_state, stored = require_leader(node, replica)
         if stored.log.next_offset != position:
             raise RefusedError(
                 ErrorCode.IMPORT_CONFLICT,
@@ -246,30 +246,30 @@ async def _append(
                 " another import is writing to it",
             )
         node.disk.admit(replica.topic, header.length)
-        if leading.followers:
-            check_min_isr(node, replica, leading)
+        if leader_state.followers:
+            check_min_isr(node, replica, leader_state)
         try:
             if verbatim:
-                sequence = stored.append_stamped(header, batch)
+                sequence = stored.append_replicated(header, batch)
             else:
                 _, sequence = stored.append(header, batch, header.base_offset)
         except WriteStallError:
-            if node.loop.time() >= stop_s:
+            if node.loop.time() >= deadline_s:
                 raise
             await asyncio.sleep(_STALL_RETRY_S)
         else:
-            appended(node, replica, sequence, header.length)
+            after_append(node, replica, sequence, header.length)
             return
 
 
-async def _committed(node: Node, replica: Replica, offset: int, stop_s: float) -> None:
+async def _wait_for_commit(node: Node, replica: Replica, offset: int, deadline_s: float) -> None:
     """Wait until everything before an offset is committed.
 
     Raises:
         RefusedError: The time ran out, or this broker lost the leadership.
     """
-    leading, _ = leading_of(node, replica)
-    if leading.high_watermark >= offset:
+    leader_state, _ = require_leader(node, replica)
+    if leader_state.high_watermark >= offset:
         return
     outcome: asyncio.Future[str | None] = node.loop.create_future()
 
@@ -279,12 +279,12 @@ async def _committed(node: Node, replica: Replica, offset: int, stop_s: float) -
 
     waiting = call_when_committed(node, replica, offset, settle)
     try:
-        async with asyncio.timeout_at(stop_s):
+        async with asyncio.timeout_at(deadline_s):
             problem = await outcome
     except TimeoutError:
         detail = "the records were written, but replication timed out"
         raise RefusedError(ErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND, detail) from None
     finally:
-        replica.forget(waiting)
+        replica.remove_waiter(waiting)
     if problem is not None:
         raise RefusedError(ErrorCode.NOT_LEADER, problem)

@@ -40,19 +40,19 @@ class LeaderSide(Protocol):
     def progress(self, call: Call, request: ReplicaProgressRequest) -> None:
         """Handle REPLICA_PROGRESS."""
 
-    def grown(self, partition_id: int) -> None:
+    def on_append(self, partition_id: int) -> None:
         """Send a partition's new records to its followers."""
 
     def watermark_moved(self, partition_id: int) -> None:
         """Note that a partition's high watermark advanced."""
 
-    def shortened(self, partition_id: int) -> None:
+    def on_log_start_advanced(self, partition_id: int) -> None:
         """Note that a partition's log start offset advanced."""
 
-    def read_from(self, broker_id: int) -> None:
+    def record_follower_read(self, broker_id: int) -> None:
         """Note that consumers read from a follower."""
 
-    def ended(self, partition_id: int) -> None:
+    def remove_partition(self, partition_id: int) -> None:
         """Note that this broker no longer leads a partition."""
 
     def brokers_changed(self, brokers: Iterable[BrokerRecord]) -> None:
@@ -66,7 +66,7 @@ class LeaderSide(Protocol):
 
 
 class RecordRescue(Protocol):
-    """Saves records before they are truncated; implemented by `Rescues`."""
+    """Saves records before they are truncated; implemented by `LostRecordSaver`."""
 
     def begin(self, replica: Replica, action: Action) -> bool:
         """Start saving the records that ``action`` will delete because of an unclean election.
@@ -86,7 +86,7 @@ class FollowerSide(Protocol):
     def fetched_bytes(self) -> int:
         """Bytes fetched from all leaders."""
 
-    def in_step(self, replica: Replica) -> bool:
+    def has_leader_contact(self, replica: Replica) -> bool:
         """Return whether a replica has recently heard from its leader."""
 
     def follow(self, replica: Replica) -> None:
@@ -100,7 +100,7 @@ class FollowerSide(Protocol):
 
 
 class StampHost(Protocol):
-    """The members of `Node` that `Stamps` uses to detect an outdated data directory."""
+    """The members of `Node` that `DirectoryStamps` uses to detect an outdated data directory."""
 
     config: BrokerConfig
     state: ClusterState
@@ -110,8 +110,8 @@ class StampHost(Protocol):
     fetchers: FollowerSide
     clock_ms: Callable[[], int]
     propose: Callable[[Any], Awaitable[Any]]
-    wake_all: Callable[[], None]
+    wake_jobs: Callable[[], None]
 
     @property
-    def me(self) -> BrokerRecord | None:
+    def registration(self) -> BrokerRecord | None:
         """This broker's registration in the cluster metadata; None while it is not registered."""

@@ -2,7 +2,7 @@
 
 A restarted broker rejoins thousands of ISRs at once, so one metadata command carries many requests.
 As soon as a change is requested, commits wait for the members of both the old and the requested ISR
-(`LeaderReplication.asked`).
+(`LeaderReplication.set_pending_isr`).
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.controller import commands as c
 from streambus_broker.errors import RefusedError, UncertainError
-from streambus_broker.partitions.node import watermark_moved
+from streambus_broker.partitions.node import publish_high_watermark
 from streambus_protocol import ErrorCode, NamedTuple
 
 if TYPE_CHECKING:
@@ -31,7 +31,7 @@ _NOT_CAUGHT_UP = -1
 """The placeholder broker epoch of an ISR member that has not caught up since an unclean stop."""
 
 
-class _Requested(NamedTuple):
+class _PendingIsrChange(NamedTuple):
     """An ISR change request that the controller has not answered yet."""
 
     replica: Replica
@@ -39,7 +39,7 @@ class _Requested(NamedTuple):
     row: tuple[str, int, int, int, int, tuple[tuple[int, int], ...]]
 
 
-class InSyncRequests:
+class IsrUpdater:
     """Finds the in-sync sets that should shrink or expand, and proposes the changes.
 
     Args:
@@ -48,9 +48,9 @@ class InSyncRequests:
 
     def __init__(self, node: Node) -> None:
         self._node = node
-        self._requesting: set[int] = set()
-        self._checked = 0
-        self._missing = False  # whether this round has found a replica out of sync
+        self._in_flight: set[int] = set()
+        self._cursor = 0
+        self._has_out_of_sync = False  # whether this round has found a replica out of sync
         self._tasks: set[asyncio.Task[None]] = set()
 
     def check(self) -> float | None:
@@ -62,127 +62,135 @@ class InSyncRequests:
         """
         node = self._node
         node.fetch_sessions.sweep()
-        if node.me is None:
+        if node.registration is None:
             return None
-        due = self._due(node.loop.time())
+        due = self._collect_changes(node.loop.time())
         for first in range(0, len(due), _REQUEST_BATCH_MAX):
             requested = due[first : first + _REQUEST_BATCH_MAX]
             task = node.loop.create_task(self._request_isr_change(requested))
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
-        if self._requesting or self._missing or self._checked:
+        if self._in_flight or self._has_out_of_sync or self._cursor:
             return None
         return min(_IDLE_INTERVAL_S, node.config.replica_lag_ms_max / 10_000)
 
-    def _due(self, now_s: float) -> list[_Requested]:
+    def _collect_changes(self, now_s: float) -> list[_PendingIsrChange]:
         """Find the in-sync sets that should change, and mark the changes as requested."""
-        led = self._next_led()
-        self._missing |= any(
+        led = self._next_leader_batch()
+        self._has_out_of_sync |= any(
             each.unproven or len(each.in_sync) <= len(each.followers) for _, each in led
         )
         if not led:
             return []
         brokers = self._node.state.brokers
-        alive = {each.broker_id for each in brokers.values() if each.keeps_up}
+        alive = {each.broker_id for each in brokers.values() if each.is_isr_eligible}
         due = []
-        for replica, leading in led:
-            if replica.partition_id in self._requesting:
+        for replica, leader_state in led:
+            if replica.partition_id in self._in_flight:
                 continue
-            wanted = _possible(leading, leading.wanted_in_sync(now_s, alive), alive)
-            if wanted is None:
+            proposed = _feasible_isr(leader_state, leader_state.desired_isr(now_s, alive), alive)
+            if proposed is None:
                 continue
             record = replica.record
-            unproven = _unproven(leading, alive)
+            unproven = _unproven(leader_state, alive)
             members = tuple(
                 (each, _NOT_CAUGHT_UP if each in unproven else brokers[each].epoch)
-                for each in wanted
+                for each in proposed
                 if each in brokers
             )
             row = (
                 replica.topic, replica.partition, record.partition_id, record.leader_epoch,
                 record.partition_epoch, members,
             )  # fmt: skip
-            self._requesting.add(replica.partition_id)
+            self._in_flight.add(replica.partition_id)
             # The requested ISR counts before the command is sent. Otherwise the old set alone could
             # commit a record meanwhile, and the new member would lack it.
-            leading.asked(wanted)
-            due.append(_Requested(replica, leading, row))
+            leader_state.set_pending_isr(proposed)
+            due.append(_PendingIsrChange(replica, leader_state, row))
         return due
 
-    def _next_led(self) -> list[tuple[Replica, LeaderReplication]]:
+    def _next_leader_batch(self) -> list[tuple[Replica, LeaderReplication]]:
         """The next `_CHECK_BATCH_MAX` partitions that this broker leads, in rotation."""
         replicas = list(self._node.replicas.values())
-        first, self._checked = self._checked, 0
+        first, self._cursor = self._cursor, 0
         if not first:
-            self._missing = False
+            self._has_out_of_sync = False
         led: list[tuple[Replica, LeaderReplication]] = []
-        for place in range(first, len(replicas)):
-            leading = replicas[place].leading
-            if leading is not None:
+        for index in range(first, len(replicas)):
+            leader_state = replicas[index].leading
+            if leader_state is not None:
                 if len(led) == _CHECK_BATCH_MAX:
-                    self._checked = place
+                    self._cursor = index
                     break
-                led.append((replicas[place], leading))
+                led.append((replicas[index], leader_state))
         return led
 
-    async def _request_isr_change(self, requested: list[_Requested]) -> None:
+    async def _request_isr_change(self, requested: list[_PendingIsrChange]) -> None:
         rows = tuple(each.row for each in requested)
         command = c.AlterInSyncs(self._node.config.node_id, rows)
         try:
-            self._settle(requested, await self._node.propose(command))
+            self._handle_results(requested, await self._node.propose(command))
         except RefusedError:
-            self._settle(requested, None)
+            self._handle_results(requested, None)
         except UncertainError:
             # The request may still succeed: both sets count until its outcome is known.
             await self._retry_request(command, requested)
         finally:
-            self._requesting.difference_update(each.replica.partition_id for each in requested)
+            self._in_flight.difference_update(each.replica.partition_id for each in requested)
 
-    async def _retry_request(self, command: c.AlterInSyncs, requested: list[_Requested]) -> None:
+    async def _retry_request(
+        self, command: c.AlterInSyncs, requested: list[_PendingIsrChange]
+    ) -> None:
         while any(each.replica.leading is each.leading for each in requested):
             await asyncio.sleep(CHECK_S)
             try:
-                self._settle(requested, await self._node.propose(command))
+                self._handle_results(requested, await self._node.propose(command))
             except UncertainError:
                 continue
             except RefusedError as error:
                 if error.code != ErrorCode.NO_QUORUM:
-                    self._settle(requested, None)  # the change was applied, or never will be
+                    self._handle_results(
+                        requested, None
+                    )  # the change was applied, or never will be
                     return
             else:
                 return
 
-    def _settle(self, requested: list[_Requested], codes: list[int] | None) -> None:
+    def _handle_results(self, requested: list[_PendingIsrChange], codes: list[int] | None) -> None:
         """Tell leaders which requests were refused. Granted changes arrive with the metadata.
 
         Args:
             requested: The requests.
             codes: The error code of each request, 0 if granted; None if all were refused.
         """
-        for place, each in enumerate(requested):
-            if codes is None or codes[place]:
-                each.leading.refused()
+        for index, each in enumerate(requested):
+            if codes is None or codes[index]:
+                each.leading.clear_pending_isr()
                 # The replica that could not join the ISR may have been the only replica holding
                 # back the high watermark, and no further fetch would advance it.
-                watermark_moved(self._node, each.replica)
+                publish_high_watermark(self._node, each.replica)
 
 
-def _unproven(leading: LeaderReplication, alive: set[int]) -> frozenset[int]:
+def _unproven(leader_state: LeaderReplication, alive: set[int]) -> frozenset[int]:
     """Return the ISR members that a request still lists as not caught up after an unclean stop."""
-    return leading.still_unproven() | (leading.unproven - alive)
+    return leader_state.still_unproven() | (leader_state.unproven - alive)
 
 
-def _possible(
-    leading: LeaderReplication, wanted: tuple[int, ...] | None, alive: set[int]
+def _feasible_isr(
+    leader_state: LeaderReplication, wanted: tuple[int, ...] | None, alive: set[int]
 ) -> tuple[int, ...] | None:
     """Drop the changes that the controller would refuse; return None if no change is left."""
     if wanted is None:
         return None
-    now = leading.in_sync
-    stay = {each for each in wanted if each in now or each in alive}
-    unproven = _unproven(leading, alive)
-    spare = sorted(now - stay - unproven)
-    missing = leading.min_in_sync - len(stay - unproven)
+    current_isr = leader_state.in_sync
+    new_isr = {each for each in wanted if each in current_isr or each in alive}
+    unproven = _unproven(leader_state, alive)
+    spare = sorted(current_isr - new_isr - unproven)
+    missing = leader_state.min_in_sync - len(new_isr - unproven)
     if missing > 0:  # the set does not shrink below its minimum
-        stay |= now if missing > len(spare) else set(spare[:missing])
-    return None if stay == now and unproven == leading.unproven else tuple(sorted(stay))
+        new_isr |= current_isr if missing > len(spare) else set(spare[:missing])
+    return (
+        None
+        if new_isr == current_isr and unproven == leader_state.unproven
+        else tuple(sorted(new_isr))
+    )

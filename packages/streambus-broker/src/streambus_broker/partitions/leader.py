@@ -21,8 +21,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from streambus_broker.log.compaction import Copies
-from streambus_broker.partitions.announced import Announced
+from streambus_broker.log.compaction import TombstoneGuard
+from streambus_broker.partitions.announced import AddedTransactions
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable
@@ -35,23 +35,30 @@ class FollowerProgress:
     """The leader's view of one follower.
 
     Attributes:
-        fetched: Its log end offset, as of its last fetch.
+        fetch_offset: Its log end offset, as of its last fetch.
         durable: The offset up to which it has synced; never above `fetched`.
         caught_up_s: When it was last caught up with the leader's log end.
         log_start: The log start offset that it has adopted from the leader.
     """
 
-    __slots__ = ("_goal", "_goal_s", "caught_up_s", "durable", "fetched", "log_start")
+    __slots__ = (
+        "_last_leader_end",
+        "_last_leader_end_s",
+        "caught_up_s",
+        "durable",
+        "fetch_offset",
+        "log_start",
+    )
 
     def __init__(self, now_s: float) -> None:
-        self.fetched = UNKNOWN
+        self.fetch_offset = UNKNOWN
         self.durable = UNKNOWN
         self.log_start = 0
         self.caught_up_s = now_s
-        self._goal = 0
-        self._goal_s = now_s
+        self._last_leader_end = 0
+        self._last_leader_end_s = now_s
 
-    def note(self, log_end: int, now_s: float) -> None:
+    def update_caught_up_time(self, log_end: int, now_s: float) -> None:
         """Update `caught_up_s` if the follower has synced up to the leader's log end.
 
         A follower that has only reached the previously recorded log end counts as caught up at
@@ -59,11 +66,11 @@ class FollowerProgress:
         """
         if self.durable >= log_end:
             self.caught_up_s = now_s
-        elif self.durable >= self._goal:
-            self.caught_up_s = max(self.caught_up_s, self._goal_s)
+        elif self.durable >= self._last_leader_end:
+            self.caught_up_s = max(self.caught_up_s, self._last_leader_end_s)
         else:
             return
-        self._goal, self._goal_s = log_end, now_s
+        self._last_leader_end, self._last_leader_end_s = log_end, now_s
 
 
 class LeaderReplication:
@@ -82,9 +89,9 @@ class LeaderReplication:
     """
 
     __slots__ = (
-        "_inherited_max",
-        "_requested",
-        "announced",
+        "_pending_isr",
+        "_prior_watermark_max",
+        "added_transactions",
         "broker_id",
         "copies",
         "durable",
@@ -115,38 +122,38 @@ class LeaderReplication:
         self.in_sync = frozenset(in_sync)
         self.unproven: frozenset[int] = frozenset()
         self.log_end = self.epoch_start = log_end
-        self._inherited_max = log_end  # earlier leaders committed nothing beyond this offset
+        self._prior_watermark_max = log_end  # earlier leaders committed nothing beyond this offset
         self.durable = durable
         self.high_watermark = high_watermark
         self.min_in_sync = min_in_sync
         self.lag_s_max = lag_s_max
         self.followers: dict[int, FollowerProgress] = {}
-        self.copies = Copies()
-        self.announced = Announced()
-        self._requested: frozenset[int] | None = None
-        self.use_replicas(replicas, now_s)
+        self.copies = TombstoneGuard()
+        self.added_transactions = AddedTransactions()
+        self._pending_isr: frozenset[int] | None = None
+        self.update_replicas(replicas, now_s)
 
     # --- events --------------------------------------------------------------------------------
 
-    def use_replicas(self, replicas: Iterable[int], now_s: float) -> None:
+    def update_replicas(self, replicas: Iterable[int], now_s: float) -> None:
         """Adopt a new replica set, and keep the progress of the followers that stay."""
-        known = self.followers
+        progress = self.followers
         self.followers = {
-            replica: known.get(replica) or FollowerProgress(now_s)
+            replica: progress.get(replica) or FollowerProgress(now_s)
             for replica in replicas
             if replica != self.broker_id
         }
 
-    def use_in_sync(self, in_sync: Iterable[int], unproven: Iterable[int] = ()) -> int:
+    def update_isr(self, in_sync: Iterable[int], unproven: Iterable[int] = ()) -> int:
         """Adopt the in-sync set that the controller decided on; return the high watermark."""
         self.in_sync = frozenset(in_sync)
         before, self.unproven = self.unproven, frozenset(unproven)
         for restarted in self.unproven - before:
             self.lost(restarted)
-        self._requested = None
-        return self._advance()
+        self._pending_isr = None
+        return self._advance_high_watermark()
 
-    def appended(self, log_end: int) -> None:
+    def record_append(self, log_end: int) -> None:
         """Record an append to the leader's log."""
         self.log_end = log_end
 
@@ -154,65 +161,65 @@ class LeaderReplication:
         """Record the leader's own durable offset; return the high watermark."""
         if durable > self.durable:
             self.durable = durable
-        return self._advance()
+        return self._advance_high_watermark()
 
-    def fetched(self, follower: int, offset: int, durable: int, now_s: float) -> int:
+    def record_fetch(self, follower: int, offset: int, durable: int, now_s: float) -> int:
         """Record a fetch by a follower whose log matches the leader's log up to ``offset``.
 
         Returns:
             The high watermark.
         """
-        known = self.followers.get(follower)
-        if known is None:
+        progress = self.followers.get(follower)
+        if progress is None:
             return self.high_watermark
-        if offset < self._inherited_max and follower in self.in_sync - self.unproven:
-            self._inherited_max = offset
-        known.fetched = offset
-        known.durable = min(durable, offset)
-        known.note(self.log_end, now_s)
-        return self._advance()
+        if offset < self._prior_watermark_max and follower in self.in_sync - self.unproven:
+            self._prior_watermark_max = offset
+        progress.fetch_offset = offset
+        progress.durable = min(durable, offset)
+        progress.update_caught_up_time(self.log_end, now_s)
+        return self._advance_high_watermark()
 
-    def progressed(self, follower: int, durable: int, now_s: float) -> int:
+    def record_follower_sync(self, follower: int, durable: int, now_s: float) -> int:
         """A follower has synced up to ``durable``; return the high watermark.
 
         Progress beyond `log_end` is ignored. So is any progress before the follower's first fetch
         in this epoch, because its log may still have to be truncated.
         """
-        known = self.followers.get(follower)
-        if known is None or known.fetched == UNKNOWN:
+        progress = self.followers.get(follower)
+        if progress is None or progress.fetch_offset == UNKNOWN:
             return self.high_watermark
-        if durable > known.durable:
-            known.durable = min(durable, self.log_end)
-            known.fetched = max(known.fetched, known.durable)
-        known.note(self.log_end, now_s)
-        return self._advance()
+        if durable > progress.durable:
+            progress.durable = min(durable, self.log_end)
+            progress.fetch_offset = max(progress.fetch_offset, progress.durable)
+        progress.update_caught_up_time(self.log_end, now_s)
+        return self._advance_high_watermark()
 
-    def shortened(self, follower: int, log_start: int) -> None:
+    def record_follower_log_start(self, follower: int, log_start: int) -> None:
         """Record that a follower has durably deleted the records before ``log_start``."""
-        known = self.followers.get(follower)
-        if known is not None:
-            known.log_start = max(known.log_start, log_start)
+        progress = self.followers.get(follower)
+        if progress is not None:
+            progress.log_start = max(progress.log_start, log_start)
 
-    def all_begin_at(self, log_start: int) -> bool:
+    def all_deleted_before(self, log_start: int) -> bool:
         """Whether every electable follower has deleted the records before ``log_start``."""
         return all(each is not None and each.log_start >= log_start for each in self._electable())
 
-    def may_hide_records(self) -> bool:
+    def watermark_may_lag(self) -> bool:
         """Whether the high watermark may still be below that of the previous leader (KIP-207).
 
         Every proven ISR member has all committed records, so the shortest of their logs is an
         upper bound. That bound is reached even if followers cannot write, as on full disks.
         """
-        return bool(self.followers) and self.high_watermark < self._inherited_max
+        return bool(self.followers) and self.high_watermark < self._prior_watermark_max
 
     def all_have_truncated(self) -> bool:
         """Whether every electable follower has truncated the records that the leader lacks."""
         if self.high_watermark > self.epoch_start:
             return True
-        return all(each is not None and each.fetched != UNKNOWN for each in self._electable())
+        return all(each is not None and each.fetch_offset != UNKNOWN for each in self._electable())
 
     def _electable(self) -> list[FollowerProgress | None]:
-        members = self.in_sync | (self._requested or frozenset())
+        members = self.in_sync | (self._pending_isr or frozenset())
         return [self.followers.get(each) for each in members if each != self.broker_id]
 
     def lost(self, follower: int) -> None:
@@ -221,30 +228,30 @@ class LeaderReplication:
         The follower may return with an empty disk, so even the durable offset that it reported can
         no longer be trusted.
         """
-        known = self.followers.get(follower)
-        if known is not None:
-            known.fetched = known.durable = UNKNOWN
-            known.log_start = 0
+        progress = self.followers.get(follower)
+        if progress is not None:
+            progress.fetch_offset = progress.durable = UNKNOWN
+            progress.log_start = 0
 
     # --- decisions -----------------------------------------------------------------------------
 
-    def _advance(self) -> int:
+    def _advance_high_watermark(self) -> int:
         in_sync = self.in_sync
         if len(in_sync) < self.min_in_sync:
             return self.high_watermark
-        counted = in_sync if self._requested is None else in_sync | self._requested
+        maximal_isr = in_sync if self._pending_isr is None else in_sync | self._pending_isr
         lowest = self.durable
-        for replica in counted:
+        for replica in maximal_isr:
             if replica != self.broker_id:
-                known = self.followers.get(replica)
-                position = UNKNOWN if known is None else known.durable
+                progress = self.followers.get(replica)
+                position = UNKNOWN if progress is None else progress.durable
                 if position < lowest:
                     lowest = position
         if lowest > self.high_watermark:
             self.high_watermark = lowest
         return self.high_watermark
 
-    def wanted_in_sync(self, now_s: float, alive: Collection[int]) -> tuple[int, ...] | None:
+    def desired_isr(self, now_s: float, alive: Collection[int]) -> tuple[int, ...] | None:
         """The ISR to request; None if no change is needed, or a request is in flight.
 
         Args:
@@ -253,20 +260,21 @@ class LeaderReplication:
                 min_insync_replicas blocks every commit, so it is removed as soon as another replica
                 can replace it.
         """
-        if self._requested is not None:
+        if self._pending_isr is not None:
             return None
         wanted = {self.broker_id}
-        for replica, known in self.followers.items():
+        for replica, progress in self.followers.items():
             if replica in self.in_sync:
                 keep = replica in alive and (
-                    now_s - known.caught_up_s <= self.lag_s_max or known.durable >= self.log_end
+                    now_s - progress.caught_up_s <= self.lag_s_max
+                    or progress.durable >= self.log_end
                 )
             else:
-                keep = known.durable >= max(self.high_watermark, self.epoch_start)
+                keep = progress.durable >= max(self.high_watermark, self.epoch_start)
             if keep:
                 wanted.add(replica)
-        is_right = wanted == self.in_sync and self.still_unproven() == self.unproven
-        return None if is_right else tuple(sorted(wanted))
+        is_unchanged = wanted == self.in_sync and self.still_unproven() == self.unproven
+        return None if is_unchanged else tuple(sorted(wanted))
 
     def still_unproven(self) -> frozenset[int]:
         """The ISR members that restarted after an unclean stop and have not caught up yet."""
@@ -274,14 +282,14 @@ class LeaderReplication:
             return self.unproven
         needed = max(self.high_watermark, self.epoch_start)
         return self.unproven - {
-            replica for replica, known in self.followers.items() if known.durable >= needed
+            replica for replica, progress in self.followers.items() if progress.durable >= needed
         }
 
-    def asked(self, in_sync: Iterable[int]) -> None:
+    def set_pending_isr(self, in_sync: Iterable[int]) -> None:
         """Record a pending ISR change; until it is answered, commits need the old and new ISR."""
-        self._requested = frozenset(in_sync)
+        self._pending_isr = frozenset(in_sync)
 
-    def refused(self) -> None:
+    def clear_pending_isr(self) -> None:
         """Drop an ISR change that the controller rejected; commits need only the current ISR."""
-        self._requested = None
-        self._advance()
+        self._pending_isr = None
+        self._advance_high_watermark()

@@ -6,9 +6,9 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from streambus_broker.log.compaction import is_control
-from streambus_broker.log.marker_index import unfinished
-from streambus_broker.network.calls import Turn
-from streambus_broker.network.steps import collected, ordered
+from streambus_broker.log.marker_index import subtract_ranges
+from streambus_broker.network.calls import TimeSlice
+from streambus_broker.network.steps import collect_in_steps, sort_in_steps
 from streambus_protocol import CountMarkersResponse, ProtocolError
 from streambus_storage import StorageError
 
@@ -24,35 +24,37 @@ _BATCH_BYTES_MIN = 1 << 10
 """The minimum cost of a batch, in bytes: smaller batches take just as long to read."""
 
 
-def known_markers(log: PartitionLog, query: MarkerQuery) -> int:
+def count_indexed_markers(log: PartitionLog, query: MarkerQuery) -> int:
     """Count control batches using only the index; ranges not yet indexed are not counted."""
     return sum(log.markers.count(*each) for each in _ranges(log, query))
 
 
 async def count_markers(node: Node, request: CountMarkersRequest) -> CountMarkersResponse:
     """Count control batches in local replicas, reading batch headers for unindexed ranges."""
-    turn, left_bytes = Turn(node.server, node.steady_s), _REQUEST_BYTES
+    time_slice, left_bytes = TimeSlice(node.server, node.steady_s), _REQUEST_BYTES
     counts = [0] * len(request.partitions)
     # Short ranges come first, so that one long backlog does not use up the limit for all.
-    queries = await turn.run(collected(enumerate(request.partitions)))
-    for index, query in await turn.run(ordered(queries, lambda e: e[1].stop - e[1].start)):
-        await turn.wait_if_over()
+    queries = await time_slice.run(collect_in_steps(enumerate(request.partitions)))
+    for index, query in await time_slice.run(
+        sort_in_steps(queries, lambda e: e[1].stop - e[1].start)
+    ):
+        await time_slice.yield_if_expired()
         log = node.logs.get((query.topic, query.partition))
         if log is None:
             continue
         for start, stop in _ranges(log, query):
-            await turn.wait_if_over()
+            await time_slice.yield_if_expired()
             with suppress(StorageError, ProtocolError):  # fetches and the scrubber report damage
                 while left_bytes > 0 and (unknown := log.markers.first_unknown(start, stop)):
                     left_bytes -= _read_slice(node, log, *unknown)
-                    await turn.wait_if_over()
+                    await time_slice.yield_if_expired()
             counts[index] += log.markers.count(start, stop)
     return CountMarkersResponse(tuple(counts))
 
 
 def _ranges(log: PartitionLog, query: MarkerQuery) -> list[tuple[int, int]]:
     start, stop = max(query.start, log.earliest_offset), min(query.stop, log.next_offset)
-    return unfinished(start, stop, query.finished)
+    return subtract_ranges(start, stop, query.finished)
 
 
 def _read_slice(node: Node, log: PartitionLog, start: int, stop: int) -> int:

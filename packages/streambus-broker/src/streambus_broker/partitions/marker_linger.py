@@ -27,20 +27,20 @@ LINGER_S_MAX = 0.02
 BACKOFF_MARKERS = 30
 
 
-class Lingering:
+class MarkerLinger:
     """One partition's transaction markers, delayed to be replicated with the next batch."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
-        self._came_s = -math.inf  # when the last marker arrived
-        self._followed = False  # whether a batch arrived soon after the last marker
-        self._rest = 0
+        self._last_marker_s = -math.inf  # when the last marker arrived
+        self._batch_followed = False  # whether a batch arrived soon after the last marker
+        self._backoff_count = 0
         self._last_missed = False  # whether the last wait ended without a batch
         self._waiting: list[Callable[[], None]] = []
-        self._ends_s = 0.0  # the latest end of the current wait
+        self._deadline_s = 0.0  # the latest end of the current wait
         self._timer: asyncio.TimerHandle | None = None
 
-    def marker_came(self, write: Callable[[], None], *, announcing: bool) -> None:
+    def on_marker(self, write: Callable[[], None], *, announcing: bool) -> None:
         """Write a transaction marker by calling ``write`` once, now or after a short delay.
 
         Args:
@@ -48,23 +48,23 @@ class Lingering:
             announcing: Whether a batch is waiting for this partition to be added to its
                 transaction.
         """
-        followed, self._followed = self._followed, announcing
-        self._came_s = now_s = self._loop.time()
+        followed, self._batch_followed = self._batch_followed, announcing
+        self._last_marker_s = now_s = self._loop.time()
         if self._waiting:
             self._waiting.append(write)
-        elif (followed or announcing) and not self._rest:
+        elif (followed or announcing) and not self._backoff_count:
             self._waiting.append(write)
-            self._ends_s = now_s + LINGER_S_MAX
-            self._wait_until(self._ends_s if announcing else now_s + LINGER_S)
+            self._deadline_s = now_s + LINGER_S_MAX
+            self._wait_until(self._deadline_s if announcing else now_s + LINGER_S)
         else:
-            self._rest = max(0, self._rest - 1)
+            self._backoff_count = max(0, self._backoff_count - 1)
             write()
 
-    def batch_came(self) -> None:
+    def on_batch(self) -> None:
         """Record that a transaction's first batch has arrived and awaits its coordinator."""
-        self._followed = self._loop.time() - self._came_s <= LINGER_S
+        self._batch_followed = self._loop.time() - self._last_marker_s <= LINGER_S
         if self._waiting:
-            self._wait_until(self._ends_s)
+            self._wait_until(self._deadline_s)
 
     def write(self) -> None:
         """Write the delayed markers, just before the next transaction's batch is appended."""
@@ -83,4 +83,4 @@ class Lingering:
     def _record_miss(self) -> None:
         again = self._last_missed
         self.write()
-        self._last_missed, self._rest = True, BACKOFF_MARKERS if again else 0
+        self._last_missed, self._backoff_count = True, BACKOFF_MARKERS if again else 0

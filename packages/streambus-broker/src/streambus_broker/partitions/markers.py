@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.errors import RefusedError
 from streambus_broker.log.transactions import encode_marker
-from streambus_broker.partitions.append import append_own
-from streambus_broker.partitions.marker_linger import Lingering
+from streambus_broker.partitions.append import append_internal
+from streambus_broker.partitions.marker_linger import MarkerLinger
 from streambus_broker.partitions.node import when_committed
 from streambus_protocol import COORDINATION_TOPIC, ErrorCode, PartitionAnswer
 from streambus_storage import StorageError
@@ -36,8 +36,10 @@ async def write_markers(
     by_partition: dict[int, list[TransactionMarker]] = {}
     for marker in markers:
         by_partition.setdefault(marker.partition_id, []).append(marker)
-    promised = {key: _write_soon(node, several) for key, several in by_partition.items()}
-    responses = {key: await response for key, response in promised.items()}
+    futures = {
+        key: _write_soon(node, partition_markers) for key, partition_markers in by_partition.items()
+    }
+    responses = {key: await response for key, response in futures.items()}
     return tuple(responses[marker.partition_id] for marker in markers)
 
 
@@ -47,14 +49,18 @@ def _write_soon(
     """Write one partition's markers, now or after a moment (`marker_linger`)."""
     response: asyncio.Future[PartitionAnswer] = node.loop.create_future()
     replica = node.replicas.get(markers[0].partition_id)
-    leading = None if replica is None else replica.leading
+    leader_state = None if replica is None else replica.leading
     write = partial(_write, node, markers, response)
     # A producer that reuses its id waits for the marker before it sends again.
-    if not (replica and leading and leading.followers) or any(each.reused for each in markers):
+    if not (replica and leader_state and leader_state.followers) or any(
+        each.reused for each in markers
+    ):
         write()
     else:
-        replica.lingering = replica.lingering or Lingering(node.loop)
-        replica.lingering.marker_came(write, announcing=leading.announced.is_requesting)
+        replica.marker_linger = replica.marker_linger or MarkerLinger(node.loop)
+        replica.marker_linger.on_marker(
+            write, announcing=leader_state.added_transactions.is_requesting
+        )
     return response
 
 
@@ -91,13 +97,13 @@ def _append(node: Node, marker: TransactionMarker) -> Replica:
         StorageError: The marker cannot be written.
     """
     replica = node.replicas.get(marker.partition_id)
-    if replica is None or replica.leading is None or node.lapsed():
+    if replica is None or replica.leading is None or node.is_lease_expired():
         raise RefusedError(ErrorCode.NOT_LEADER, "this broker does not lead the partition")
     log, transaction_id = replica.stored.log, marker.transaction_id
     is_open = transaction_id in log.transactions.open
     if is_open and marker.reused and log.producers.epoch_of(transaction_id) > marker.epoch:
         return replica  # a late duplicate marker: the producer has begun its next transaction
-    replica.leading.announced.ended(transaction_id)
+    replica.leading.added_transactions.record_marker(transaction_id)
     if replica.topic == COORDINATION_TOPIC:  # the partition holds the transaction's offsets
         node.release_offsets(replica.partition, marker)
         return replica
@@ -106,5 +112,5 @@ def _append(node: Node, marker: TransactionMarker) -> Replica:
         batch = encode_marker(
             transaction_id, marker.epoch, timestamp_ms, commit=marker.commit, reused=marker.reused
         )
-        append_own(node, replica, batch)
+        append_internal(node, replica, batch)
     return replica

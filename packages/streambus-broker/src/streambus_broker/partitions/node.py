@@ -26,19 +26,19 @@ from itertools import groupby
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.controller import topic_defaults
-from streambus_broker.controller.common_time import CommonTime
+from streambus_broker.controller.common_time import ClusterClock
 from streambus_broker.controller.election import PROOF_LEVEL, min_in_sync_of
 from streambus_broker.controller.lease import NEVER_S
-from streambus_broker.controller.settings import REPLICATION_FACTOR_MAX, in_force
+from streambus_broker.controller.settings import REPLICATION_FACTOR_MAX, effective_value
 from streambus_broker.errors import RefusedError
-from streambus_broker.log.delayed_fetch import WaitSet
+from streambus_broker.log.delayed_fetch import FetchPurgatory
 from streambus_broker.log.durability import DurabilityQueue
 from streambus_broker.log.keys import (
     compaction_key,
     deleted_key,
     epochs_key,
+    log_start_key,
     partition_prefix,
-    start_mark_key,
     state_key,
 )
 from streambus_broker.log.partition import PartitionLog
@@ -52,7 +52,7 @@ from streambus_broker.partitions.repaired import RepairedLogs
 from streambus_broker.partitions.replica import NO_BROKER, Replica
 from streambus_broker.partitions.replica_log import ReplicaLog, stored_partitions
 from streambus_broker.partitions.schema_check import SchemaCheck
-from streambus_broker.partitions.stamps import Stamps
+from streambus_broker.partitions.stamps import DirectoryStamps
 from streambus_broker.partitions.storage import StorageState
 from streambus_protocol import COORDINATION_TOPIC, ErrorCode
 from streambus_storage import RealFileSystem, StorageError, WriteBatch
@@ -64,20 +64,20 @@ if TYPE_CHECKING:
     from streambus_broker.config.topics import TopicSettings
     from streambus_broker.controller.brokers import BrokerRecord
     from streambus_broker.controller.records import PartitionRecord, TopicRecord
-    from streambus_broker.controller.state import Changes, ClusterState
+    from streambus_broker.controller.state import ClusterState, MetadataDelta
     from streambus_broker.environment import Environment
     from streambus_broker.log.store import LogStore
     from streambus_broker.network.server import DataServer
     from streambus_broker.partitions.interfaces import FollowerSide, LeaderSide
-    from streambus_broker.partitions.replica import Waiting
+    from streambus_broker.partitions.replica import CommitWaiter
     from streambus_broker.telemetry.logs import Logger
     from streambus_protocol import Enlistment, PartitionAnswer, TransactionMarker
 
 COMMIT_S = 10.0
 """How long a response waits for its records to be committed. After that, the client retries."""
-_MARK_KEYS = (start_mark_key, epochs_key, deleted_key, state_key, compaction_key)
+_STATE_KEYS = (log_start_key, epochs_key, deleted_key, state_key, compaction_key)
 """The keys that are stored beside a partition's log."""
-_READABLE = 1 << 40
+_WAKE_ALL_BYTES = 1 << 40
 """The byte count to report when the real one is unknown: large enough to wake any fetch."""
 
 
@@ -107,8 +107,8 @@ class Node:
         logger: Makes the logger of a component.
 
     Attributes:
-        flags: This broker's own defaults for topic settings.
-        defaults: The cluster-wide values in effect for the settings in ``flags``.
+        local_defaults: This broker's own defaults for topic settings.
+        defaults: The cluster-wide values in effect for the settings in ``local_defaults``.
         topic_defaults: The topic settings among ``defaults``.
         conflicting_defaults: The ``defaults`` on which the brokers have never agreed.
         incarnation: Random bytes that identify this process.
@@ -141,14 +141,14 @@ class Node:
         grants_changed: Called when grants or quotas change.
         users_changed: Called when a user is removed or gets a new password.
         changed_count: How many partition changes this process has applied from the metadata log.
-        wake_all: Wakes all background jobs. Called when the metadata changes or storage fails.
+        wake_jobs: Wakes all background jobs. Called when the metadata changes or storage fails.
         backlog: Deferred work that opens the replicas of a large new topic. The work is completed
             before the next metadata change is applied, so the delay looks like ordinary metadata
             lag.
-        unlearnt: Replicas that this broker leads, but whose producer state it cannot read. It
-            refuses writes to them.
-        may_hold_unknown: Whether `remove_unknown` still has to delete unassigned partitions. True
-            after startup, and after storage refused such a deletion.
+        missing_producer_state: Replicas that this broker leads, but whose producer state it cannot
+            read. It refuses writes to them.
+        may_have_strays: Whether `remove_stray_partitions` still has to delete unassigned
+            partitions. True after startup, and after storage refused such a deletion.
         rewind_failed: Whether a replica is idle because a truncation required by a cluster link
             failed.
         retention_deleted_bytes: Bytes that retention has deleted since the start.
@@ -182,33 +182,33 @@ class Node:
         self.random = environment.random
         self.topics_logger = logger("topics")
         self.cluster_logger = logger("cluster")
-        self.wake_all: Callable[[], None] = lambda: None
-        self.storage = StorageState(logger("storage"), damaged, lambda: self.wake_all())
+        self.wake_jobs: Callable[[], None] = lambda: None
+        self.storage = StorageState(logger("storage"), damaged, lambda: self.wake_jobs())
         self.disk = DiskGuard(config.data_dir, config.disk_free_bytes_min, environment.measure_disk)
-        self.aside = environment.aside
+        self.run_in_thread = environment.aside
         self.files = environment.file_system or RealFileSystem()
         self.incarnation = environment.random.randbytes(16)
         self.replicas: dict[int, Replica] = {}
         self.logs: dict[tuple[str, int], PartitionLog] = {}
-        self.unlearnt: dict[int, Replica] = {}
+        self.missing_producer_state: dict[int, Replica] = {}
         self.producer_limits = ProducerLimits(
             config.producers_per_partition_max, config.producers_max
         )
-        self.waits = WaitSet()
+        self.waits = FetchPurgatory()
         self.consumer_sessions = SessionCache(
             config.fetch_session_partitions_max, self.waits.sessions
         )
         self.schema_check = SchemaCheck(state, self.steady_s)
         self.durability = DurabilityQueue(store.tree, self.loop, server.flush_dirty)
         server.after_read = self.durability.poll
-        self.stamps = Stamps(self)
+        self.stamps = DirectoryStamps(self)
         self.repaired = RepairedLogs(store.tree)
         self.advertised = ("127.0.0.1", 0)
         self.kafka_advertised = ("", 0)
-        self.may_hold_unknown = True
+        self.may_have_strays = True
         self.closing = self.rewind_failed = False
         self.leads_until_s = NEVER_S
-        self.common_time = CommonTime()
+        self.common_time = ClusterClock()
         self.changed_count = 0
         self.restart: Callable[[], None] = _cannot_restart
         self.grants_changed: Callable[[], None] = lambda: None
@@ -216,18 +216,18 @@ class Node:
         self.retention_deleted_bytes = self.compaction_removed_bytes = 0
         self._retention_clock = RetentionClock(self.clock_ms(), int(self.steady_s() * 1000))
         self.topic_defaults = own = config.topic_defaults()
-        self.flags = {key: getattr(own, key) for key in topic_defaults.BUILT_IN}
-        self.flags |= {key: getattr(config, key) for key in topic_defaults.BROKER_SETTINGS}
-        self.defaults: dict[str, topic_defaults.Value] = self.flags
+        self.local_defaults = {key: getattr(own, key) for key in topic_defaults.BUILT_IN}
+        self.local_defaults |= {key: getattr(config, key) for key in topic_defaults.BROKER_SETTINGS}
+        self.defaults: dict[str, topic_defaults.Value] = self.local_defaults
         self.conflicting_defaults: dict[str, topic_defaults.Value] = {}
         self.backlog = Backlog()
-        self._adopted: dict[str, TopicRecord] = {}
-        self._stored: set[int] | None = None  # partitions that may have data on disk
+        self._applied_topics: dict[str, TopicRecord] = {}
+        self._ids_on_disk: set[int] | None = None  # partitions that may have data on disk
 
     # --- identity, clocks and defaults ---------------------------------------------------------
 
     @property
-    def me(self) -> BrokerRecord | None:
+    def registration(self) -> BrokerRecord | None:
         """This process's broker registration in the metadata; None while it is not registered."""
         record = self.state.brokers.get(self.config.node_id)
         if record is None or record.incarnation != self.incarnation or record.fenced:
@@ -235,7 +235,7 @@ class Node:
         return record
 
     @property
-    def knows_latest(self) -> bool:
+    def is_caught_up(self) -> bool:
         """Whether the metadata here is at least as new as this process's registration.
 
         A starting broker replays the metadata log, and so sees outdated states. In those states,
@@ -245,14 +245,14 @@ class Node:
         record = self.state.brokers.get(self.config.node_id)
         return record is not None and record.incarnation == self.incarnation
 
-    def lapsed(self) -> bool:
+    def is_lease_expired(self) -> bool:
         """Whether this broker's lease has expired, so that others may lead its partitions.
 
         Checked for every request: the process may have been paused since the previous one.
         """
         return self.leads_until_s != math.inf and self.steady_s() >= self.leads_until_s
 
-    def own_time_ms(self) -> int:
+    def local_time_ms(self) -> int:
         """Return this broker's wall-clock time, ignoring implausible jumps of the clock."""
         now_s = self.steady_s()
         agreed_ms = self.common_time.now_ms(now_s)
@@ -267,17 +267,17 @@ class Node:
 
     def retention_now_ms(self) -> int | None:
         """Return the current time for retention, capped at the time most brokers agree on."""
-        return self.common_time.earlier_ms(self.own_time_ms(), self.steady_s())
+        return self.common_time.clamp_to_median(self.local_time_ms(), self.steady_s())
 
-    def why_not(self, topic: str, partition: int) -> tuple[ErrorCode, str]:
+    def partition_error(self, topic: str, partition: int) -> tuple[ErrorCode, str]:
         """Explain why a partition is not served here."""
         if self.closing:
             return ErrorCode.BROKER_SHUTTING_DOWN, "the broker is shutting down"
         known = self.state.topics.get(topic)
         if known is None:
             # With other brokers in the cluster, the topic's creation may not have arrived here yet.
-            alone = self.leads_until_s == math.inf
-            code = ErrorCode.UNKNOWN_TOPIC if alone else ErrorCode.LEADER_NOT_AVAILABLE
+            is_sole_voter = self.leads_until_s == math.inf
+            code = ErrorCode.UNKNOWN_TOPIC if is_sole_voter else ErrorCode.LEADER_NOT_AVAILABLE
             return code, f"topic {topic[:300]!r} does not exist; create it first"
         count = len(known.partitions)
         if not 0 <= partition < count:
@@ -285,7 +285,7 @@ class Node:
             return ErrorCode.UNKNOWN_PARTITION, detail
         leader = known.partitions[partition].leader
         detail = f"broker {leader} leads {topic}[{partition}]; refresh the metadata"
-        if leader == self.config.node_id and self.lapsed():
+        if leader == self.config.node_id and self.is_lease_expired():
             detail = (
                 f"broker {leader} led {topic}[{partition}] when it last heard from the controller;"
                 " its lease has expired"
@@ -316,145 +316,155 @@ class Node:
     def creation_settings(self) -> dict[str, int | bool | str]:
         """The defaults that a new topic stores as its own settings."""
         minimum = self.topic_defaults.min_insync_replicas
-        return {} if minimum == -1 else {topic_defaults.AT_CREATION: minimum}
+        return {} if minimum == -1 else {topic_defaults.CREATION_TIME_SETTING: minimum}
 
     # --- metadata changes ----------------------------------------------------------------------
 
-    def adopt(self, changes: Changes, deleted: list[TopicRecord]) -> None:
+    def adopt(self, changes: MetadataDelta, deleted: list[TopicRecord]) -> None:
         """Apply a change of the metadata to this broker."""
         if changes.schemas is not None:
             return  # a schema change affects no replica and no background job
-        mine = self.config.node_id
+        node_id = self.config.node_id
         self.backlog.finish()
-        self.wake_all()
+        self.wake_jobs()
         self.fetch_sessions.brokers_changed(changes.brokers)
         for topic in deleted:
-            self._adopted.pop(topic.name, None)
+            self._applied_topics.pop(topic.name, None)
             self._drop([record.partition_id for record in topic.partitions])
         has_defaults = changes.settings is not None or changes.topic_defaults is not None
-        if (has_defaults and self._use_defaults()) or any(
-            broker.broker_id == mine for broker in changes.brokers
+        if (has_defaults and self._apply_defaults()) or any(
+            broker.broker_id == node_id for broker in changes.brokers
         ):
             self.changed_count += sum(len(topic.partitions) for topic in changes.topics)
-            self.adopt_all()
+            self.apply_all_metadata()
         else:
-            self.changed_count += self._adopt_topics(changes.topics, may_wait=self.knows_latest)
+            self.changed_count += self._apply_topics(changes.topics, may_wait=self.is_caught_up)
             if changes.brokers:
                 self.fetchers.brokers_changed(changes.brokers)
         if changes.settings is not None:
-            self._use_settings()
+            self._apply_settings()
         if changes.users is not None:
             self.users_changed()
         if changes.revoked is not None:
-            self._use_revocations()
+            self._apply_revocations()
         if changes.grants is not None or changes.quotas is not None:
-            self._use_grants()
+            self._apply_grants()
         self.server.flush_soon()
 
-    def _use_defaults(self) -> bool:
+    def _apply_defaults(self) -> bool:
         """Take the topic defaults from the metadata; return whether they have changed.
 
         This broker's own configured defaults are taken into account even before they are committed
         to the metadata. Otherwise a broker restarted with a longer retention would delete records
         under the old retention in the meantime.
         """
-        state, mine = self.state, self.config.node_id
+        state, node_id = self.state, self.config.node_id
         defaults = state.topic_defaults
-        if mine in state.brokers:
-            report = topic_defaults.Report(state.brokers[mine].storage_id, self.flags)
-            defaults = defaults.with_report(mine, report, state.brokers)
+        if node_id in state.brokers:
+            report = topic_defaults.DefaultsReport(
+                state.brokers[node_id].storage_id, self.local_defaults
+            )
+            defaults = defaults.with_report(node_id, report, state.brokers)
         before, conflicts_before = self.topic_defaults, self.conflicting_defaults
         self.conflicting_defaults = conflicts = topic_defaults.conflicts(state.settings, defaults)
-        self.defaults = self.flags | conflicts | topic_defaults.in_force(state.settings, defaults)
-        self.topic_defaults = before.overridden(topic_defaults.of_topics(self.defaults))
+        self.defaults = (
+            self.local_defaults
+            | conflicts
+            | topic_defaults.effective_defaults(state.settings, defaults)
+        )
+        self.topic_defaults = before.overridden(topic_defaults.filter_topic_settings(self.defaults))
         return self.topic_defaults != before or conflicts != conflicts_before
 
-    def _use_settings(self) -> None:
+    def _apply_settings(self) -> None:
         """Apply the cluster-wide settings."""
         key = "replication_throttle_bytes_per_s"
-        self.fetch_sessions.throttle.limit(in_force(self.state.settings, self.config, key))
+        self.fetch_sessions.throttle.set_limit(
+            effective_value(self.state.settings, self.config, key)
+        )
 
-    def _use_revocations(self) -> None:
+    def _apply_revocations(self) -> None:
         """Refuse certificates that were revoked, on open connections as well."""
         if self.server.credentials is not None:
             self.server.credentials.revoked = self.state.revoked
             self.server.close_revoked()
 
-    def _use_grants(self) -> None:
+    def _apply_grants(self) -> None:
         """Reauthorize every caller, and complete waiting fetches that the old grants admitted."""
         self.grants_changed()
-        self.server.due.extend(self.waits.everything())
+        self.server.due.extend(self.waits.pop_all())
 
-    def adopt_all(self) -> None:
+    def apply_all_metadata(self) -> None:
         """Apply the whole metadata: after a registration, a fencing or a snapshot."""
         self.backlog.finish()
-        self.wake_all()
-        self._use_defaults()
-        self._use_settings()
+        self.wake_jobs()
+        self._apply_defaults()
+        self._apply_settings()
         self.users_changed()
-        self._use_revocations()
-        self._use_grants()
-        self._adopted.clear()  # treat every partition as changed
+        self._apply_revocations()
+        self._apply_grants()
+        self._applied_topics.clear()  # treat every partition as changed
         self.fetch_sessions.brokers_changed(self.state.brokers.values())
         known = {
             record.partition_id for topic in self.state.topics.values()
             for record in topic.partitions
         }  # fmt: skip
         self._drop([each for each in self.replicas if each not in known])
-        self._adopt_topics(tuple(self.state.topics.values()))
+        self._apply_topics(tuple(self.state.topics.values()))
         self.fetchers.brokers_changed(tuple(self.state.brokers.values()))
         self.server.flush_soon()
 
-    def _adopt_topics(self, topics: tuple[TopicRecord, ...], *, may_wait: bool = False) -> int:
+    def _apply_topics(self, topics: tuple[TopicRecord, ...], *, may_wait: bool = False) -> int:
         """Apply topic metadata to the local replicas; return how many partitions changed.
 
         With ``may_wait``, opening a new topic's replicas may be deferred to `backlog`.
         """
         count = 0
         for topic in topics:
-            before = self._adopted.get(topic.name)
-            updates = list(self._updates(topic))
+            before = self._applied_topics.get(topic.name)
+            updates = list(self._changed_partitions(topic))
             count += len(updates)
             if before is not None and _has_same_roles(before, topic):
                 settings = self.topic_settings(topic)
                 for _, record in updates:
                     if replica := self.replicas.get(record.partition_id):
-                        replica.stored.log.use_settings(settings)
+                        replica.stored.log.apply_settings(settings)
                 continue
             while may_wait and before is None and len(updates) > SLICE_PARTITIONS:
-                self.backlog.add(partial(self._adopt_late, topic, updates[-SLICE_PARTITIONS:]))
+                self.backlog.add(partial(self._apply_deferred, topic, updates[-SLICE_PARTITIONS:]))
                 del updates[-SLICE_PARTITIONS:]
-            self._adopt_partitions(topic, updates)
+            self._apply_partitions(topic, updates)
         return count
 
-    def _adopt_late(self, topic: TopicRecord, updates: list[tuple[int, PartitionRecord]]) -> None:
-        if not self.closing:
-            self._adopt_partitions(topic, updates)
-            self.wake_all()
-            self.server.flush_soon()
-
-    def _adopt_partitions(
+    def _apply_deferred(
         self, topic: TopicRecord, updates: list[tuple[int, PartitionRecord]]
     ) -> None:
-        mine, settings = self.config.node_id, self.topic_settings(topic)
+        if not self.closing:
+            self._apply_partitions(topic, updates)
+            self.wake_jobs()
+            self.server.flush_soon()
+
+    def _apply_partitions(
+        self, topic: TopicRecord, updates: list[tuple[int, PartitionRecord]]
+    ) -> None:
+        node_id, settings = self.config.node_id, self.topic_settings(topic)
         for number, record in updates:
             replica = self.replicas.get(record.partition_id)
-            if mine not in record.replicas:
+            if node_id not in record.replicas:
                 if replica is not None:
                     self._drop([record.partition_id])
                 continue
             if replica is None:
                 replica = self._open(topic, number, record, settings)
             elif replica.stored.log.settings != settings:
-                replica.stored.log.use_settings(settings)
-            self._take_place(replica, record, topic)
+                replica.stored.log.apply_settings(settings)
+            self._become_leader_or_follower(replica, record, topic)
 
-    def _updates(self, topic: TopicRecord) -> Iterable[tuple[int, PartitionRecord]]:
+    def _changed_partitions(self, topic: TopicRecord) -> Iterable[tuple[int, PartitionRecord]]:
         """Return the partitions whose metadata changed since this broker last applied the topic.
 
         A topic has up to 10,000 partitions, and most changes affect only a few.
         """
-        before, self._adopted[topic.name] = self._adopted.get(topic.name), topic
+        before, self._applied_topics[topic.name] = self._applied_topics.get(topic.name), topic
         numbered = enumerate(topic.partitions)
         if before is None or before.overrides != topic.overrides:
             return numbered
@@ -479,63 +489,65 @@ class Node:
             is_clock_checked=lambda: self.common_time.now_ms(self.steady_s()) is not None,
         )
         stored = ReplicaLog(log, self.store)
-        if self._stored is None:
-            self._stored = stored_partitions(self.store)
+        if self._ids_on_disk is None:
+            self._ids_on_disk = stored_partitions(self.store)
             self.loop.call_soon(self.store.marks.release)  # the partitions are open by then
-        if record.partition_id in self._stored:  # recovery takes ten times as long as the rest
+        if record.partition_id in self._ids_on_disk:  # recovery takes ten times as long as the rest
             stored.recover()
         replica = Replica(topic.name, number, stored, record)
         self.replicas[record.partition_id] = replica
         self.logs[topic.name, number] = log
         return replica
 
-    def _take_place(self, replica: Replica, record: PartitionRecord, topic: TopicRecord) -> None:
+    def _become_leader_or_follower(
+        self, replica: Replica, record: PartitionRecord, topic: TopicRecord
+    ) -> None:
         """Become the leader, a follower or idle, according to the partition record."""
         before, replica.record = replica.record, record
         if record.partition_epoch != before.partition_epoch:
-            replica.changed_at = self.state.index
-        me = self.me if self._rewind(replica, topic) else None
-        if me is None or record.leader != me.broker_id:
+            replica.changed_index = self.state.index
+        registration = self.registration if self._rewind(replica, topic) else None
+        if registration is None or record.leader != registration.broker_id:
             if replica.leading is not None:
                 replica.stop_leading(f"broker {record.leader} now leads the partition")
-                self.fetch_sessions.ended(replica.partition_id)
+                self.fetch_sessions.remove_partition(replica.partition_id)
             replica.stored.log.leader_epoch = record.leader_epoch
-            leader = record.leader if me is not None else NO_BROKER
-            again = record.leader_epoch != before.leader_epoch
-            self.server.due += self.waits.all_of(replica.partition_id)
-            if leader != replica.follows or (again and leader != NO_BROKER):
-                replica.follows = leader
+            leader = record.leader if registration is not None else NO_BROKER
+            is_new_epoch = record.leader_epoch != before.leader_epoch
+            self.server.due += self.waits.pop_partition(replica.partition_id)
+            if leader != replica.fetches_from or (is_new_epoch and leader != NO_BROKER):
+                replica.fetches_from = leader
                 self.fetchers.follow(replica)
             return
         minimum = min_in_sync_of(record, topic.overrides)
-        leading = before_leading = replica.leading
+        leader_state = before_leading = replica.leading
         now_s = self.loop.time()
-        if leading is None or replica.stored.log.leader_epoch != record.leader_epoch:
-            if replica.follows != NO_BROKER:
-                replica.follows = NO_BROKER
+        if leader_state is None or replica.stored.log.leader_epoch != record.leader_epoch:
+            if replica.fetches_from != NO_BROKER:
+                replica.fetches_from = NO_BROKER
                 self.fetchers.follow(replica)
-            if leading is not None:
+            if leader_state is not None:
                 replica.stop_leading("the leader epoch has changed")
-                self.fetch_sessions.ended(replica.partition_id)
-            self.server.due += self.waits.all_of(replica.partition_id)
+                self.fetch_sessions.remove_partition(replica.partition_id)
+            self.server.due += self.waits.pop_partition(replica.partition_id)
             self.repaired.clear(replica.partition_id)
-            self.learn_producers(replica)
-            leading = replica.lead(
-                me.broker_id,
+            self.load_producer_state(replica)
+            leader_state = replica.become_leader(
+                registration.broker_id,
                 min_in_sync=minimum,
                 lag_s_max=self.config.replica_lag_ms_max / 1000,
                 now_s=now_s,
             )
         else:
-            leading.use_replicas(record.replicas, now_s)
-            leading.min_in_sync = minimum
-        if leading is not before_leading or record.partition_epoch != before.partition_epoch:
+            leader_state.update_replicas(record.replicas, now_s)
+            leader_state.min_in_sync = minimum
+        if leader_state is not before_leading or record.partition_epoch != before.partition_epoch:
             # Adopt the ISR only if this partition has changed. Changes to the topic's other
             # partitions also arrive here, and would cancel a pending ISR request.
-            leading.use_in_sync(record.in_sync, record.unproven)
+            leader_state.update_isr(record.in_sync, record.unproven)
         if replica.stored.durable < replica.stored.log.next_offset:
-            synced_later(self, replica, self.store.tree.last_sequence)
-        watermark_moved(self, replica)
+            schedule_sync(self, replica, self.store.tree.last_sequence)
+        publish_high_watermark(self, replica)
 
     def _rewind(self, replica: Replica, topic: TopicRecord) -> bool:
         """Truncate the records that a cluster link has discarded; return False if they remain."""
@@ -553,47 +565,49 @@ class Node:
             return False
         return True
 
-    def learn_producers(self, replica: Replica) -> None:
-        """Load a leader's producer state; on failure, add the replica to `unlearnt`."""
+    def load_producer_state(self, replica: Replica) -> None:
+        """Load a leader's producer state; on failure, add the replica to `missing_producer_state`."""
         try:
-            replica.stored.learn_producers()
+            replica.stored.rebuild_producer_state()
         except StorageError as error:
-            self.unlearnt[replica.partition_id] = replica
+            self.missing_producer_state[replica.partition_id] = replica
             self.storage.failed("lead", error)
         else:
-            self.unlearnt.pop(replica.partition_id, None)
+            self.missing_producer_state.pop(replica.partition_id, None)
 
     def _drop(self, partition_ids: list[int]) -> None:
         """Drop the replicas of partitions that were deleted or reassigned.
 
         Their records are deleted at once, unless this broker is still replaying old metadata. Then
-        `remove_unknown` deletes them later.
+        `remove_stray_partitions` deletes them later.
         """
-        held = [each for each in partition_ids if each in self.replicas]
-        closed = [self.replicas[each] for each in held]
-        for partition_id in held:
+        local_ids = [each for each in partition_ids if each in self.replicas]
+        closed = [self.replicas[each] for each in local_ids]
+        for partition_id in local_ids:
             self._close(self.replicas.pop(partition_id))
-        if held and self.knows_latest:
-            self._remove_records(held)
+        if local_ids and self.is_caught_up:
+            self._remove_records(local_ids)
         free_gradually(closed)
 
     def _close(self, replica: Replica) -> None:
         partition_id = replica.partition_id
-        self.unlearnt.pop(partition_id, None)
+        self.missing_producer_state.pop(partition_id, None)
         replica.stop_leading("this broker no longer holds the partition")
-        replica.follows = NO_BROKER
+        replica.fetches_from = NO_BROKER
         self.fetchers.follow(replica)
-        self.fetch_sessions.ended(partition_id)
+        self.fetch_sessions.remove_partition(partition_id)
         self.logs.pop((replica.topic, replica.partition), None)
         replica.stored.producers.clear()
-        self.server.due += self.waits.all_of(partition_id)
-        if self._stored is not None:  # records may remain: recover them if the partition returns
-            self._stored.add(partition_id)
+        self.server.due += self.waits.pop_partition(partition_id)
+        if (
+            self._ids_on_disk is not None
+        ):  # records may remain: recover them if the partition returns
+            self._ids_on_disk.add(partition_id)
 
-    def remove_unknown(self) -> None:
+    def remove_stray_partitions(self) -> None:
         """Delete the records of partitions that are not assigned to this broker.
 
-        Call this only when `knows_latest` is true. Records under partition ids that the metadata
+        Call this only when `is_caught_up` is true. Records under partition ids that the metadata
         never allocated are kept, because they show that the metadata has lost entries. Below
         cluster level 3 those records are deleted too, because a new topic would reuse their id,
         unless a recovery has skipped that id.
@@ -602,7 +616,7 @@ class Node:
         unknown = self.store.partition_ids(self.replicas)
         unknown = [each for each in unknown if not cluster.has_skipped(each)]
         if cluster.level >= PROOF_LEVEL:
-            unknown = list(filter(cluster.gave_out, unknown))
+            unknown = list(filter(cluster.has_allocated, unknown))
         if unknown:
             self.cluster_logger.info("reclaim", "records of other brokers' partitions removed",
                              partitions=len(unknown))  # fmt: skip
@@ -611,12 +625,12 @@ class Node:
     def _remove_records(self, partition_ids: list[int]) -> None:
         batch = WriteBatch()
         for partition_id in partition_ids:
-            self.store.tail.forget(partition_id)
+            self.store.tail.invalidate(partition_id)
         # A topic's partitions have consecutive ids, so a few ranges cover all of them.
         for _, run in groupby(enumerate(sorted(partition_ids)), lambda each: each[1] - each[0]):
             ids = [partition_id for _, partition_id in run]
             batch.delete_range(partition_prefix(ids[0]), partition_prefix(ids[-1] + 1))
-            for key in _MARK_KEYS:
+            for key in _STATE_KEYS:
                 if len(ids) > SLICE_PARTITIONS:
                     batch.delete_range(key(ids[0]), key(ids[-1] + 1))
                 else:  # range tombstones slow down reads
@@ -625,44 +639,44 @@ class Node:
         try:
             self.store.tree.write(batch)
         except StorageError as error:
-            self.may_hold_unknown = True
+            self.may_have_strays = True
             self.storage.failed("reclaim", error)
 
     # --- in-sync replicas ----------------------------------------------------------------------
 
-    def follows_in_step(self, replica: Replica) -> bool:
+    def can_serve_follower_reads(self, replica: Replica) -> bool:
         """Whether consumers may read from a replica that follows (KIP-392).
 
         Reads are allowed while the local metadata lists the replica as in sync, and this broker has
         recently heard from its leader and from the controller. The follower's high watermark may be
         stale, but everything below it is committed.
         """
-        me = self.me
+        registration = self.registration
         return (
-            me is not None
-            and replica.follows != NO_BROKER
-            and me.broker_id in replica.record.proven
-            and not self.lapsed()
-            and self.fetchers.in_step(replica)
+            registration is not None
+            and replica.fetches_from != NO_BROKER
+            and registration.broker_id in replica.record.proven
+            and not self.is_lease_expired()
+            and self.fetchers.has_leader_contact(replica)
         )
 
     def live_isr_count(self, replica: Replica) -> int:
         """Count the partition's live in-sync replicas, including the leader."""
-        brokers, mine = self.state.brokers, self.config.node_id
+        brokers, node_id = self.state.brokers, self.config.node_id
         count = 0
         for broker_id in replica.record.in_sync:
             broker = brokers.get(broker_id)
             if broker is not None:
                 # A broker that is low on disk space still replicates the coordination log.
-                copies = replica.topic == COORDINATION_TOPIC and broker.leads_at_need
-                count += broker_id == mine or broker.keeps_up or copies
+                copies = replica.topic == COORDINATION_TOPIC and broker.is_fallback_leader
+                count += broker_id == node_id or broker.is_isr_eligible or copies
         return count
 
 
 # --- committing ----------------------------------------------------------------------------------
 
 
-def appended(node: Node, replica: Replica, sequence: int, size_bytes: int) -> None:
+def after_append(node: Node, replica: Replica, sequence: int, size_bytes: int) -> None:
     """Start to replicate and sync an append. Without followers, make it readable at once.
 
     Args:
@@ -671,63 +685,65 @@ def appended(node: Node, replica: Replica, sequence: int, size_bytes: int) -> No
         sequence: The storage tree's sequence number of the write.
         size_bytes: How much was appended.
     """
-    leading, log = replica.leading, replica.stored.log
-    assert leading is not None
-    leading.appended(log.next_offset)
-    if leading.followers:
-        synced_later(node, replica, sequence)
-        node.fetch_sessions.grown(log.partition_id)
+    leader_state, log = replica.leading, replica.stored.log
+    assert leader_state is not None
+    leader_state.record_append(log.next_offset)
+    if leader_state.followers:
+        schedule_sync(node, replica, sequence)
+        node.fetch_sessions.on_append(log.partition_id)
     else:
         log.high_watermark = log.next_offset
-        node.server.due += node.waits.grown(log.partition_id, size_bytes)
+        node.server.due += node.waits.on_new_bytes(log.partition_id, size_bytes)
 
 
 def call_when_committed(
-    node: Node, replica: Replica, offset: int, call: Callable[[str | None], None]
-) -> Waiting:
+    node: Node, replica: Replica, offset: int, callback: Callable[[str | None], None]
+) -> CommitWaiter:
     """Call back when everything before ``offset`` is committed: see `Replica.when_committed`."""
-    waiting = replica.when_committed(offset, call)
+    waiting = replica.when_committed(offset, callback)
     if replica.leading is not None and not replica.leading.followers:
-        synced_later(node, replica, node.store.tree.last_sequence)
+        schedule_sync(node, replica, node.store.tree.last_sequence)
     return waiting
 
 
-def synced_later(node: Node, replica: Replica, sequence: int) -> None:
+def schedule_sync(node: Node, replica: Replica, sequence: int) -> None:
     """Advance the leader's own durable offset once its writes are synced."""
-    written, leading = replica.stored.written(), replica.leading
+    written, leader_state = replica.stored.write_position(), replica.leading
 
     def synced(error: Exception | None) -> None:
         if error is not None:
             assert isinstance(error, StorageError)
             _, detail = node.storage.failed("sync", error)
-            if replica.leading is leading and leading is not None:
+            if replica.leading is leader_state and leader_state is not None:
                 replica.stop_leading(detail)
             return
-        if replica.leading is leading and leading is not None:
+        if replica.leading is leader_state and leader_state is not None:
             replica.stored.synced(written)
-            leading.synced(written.end)
-            watermark_moved(node, replica)
+            leader_state.synced(written.end)
+            publish_high_watermark(node, replica)
 
     node.durability.when_durable(sequence, synced)
 
 
-def watermark_moved(node: Node, replica: Replica) -> None:
+def publish_high_watermark(node: Node, replica: Replica) -> None:
     """Expose committed records to consumers, and complete the requests that wait for them."""
-    leading = replica.leading
-    if leading is None:
+    leader_state = replica.leading
+    if leader_state is None:
         return
     log = replica.stored.log
-    has_moved = log.advance_high_watermark(leading.high_watermark)  # first: callbacks use the log
+    has_moved = log.advance_high_watermark(
+        leader_state.high_watermark
+    )  # first: callbacks use the log
     if replica.waiting:
-        replica.committed(leading.high_watermark)
+        replica.committed(leader_state.high_watermark)
     if has_moved:
         node.fetch_sessions.watermark_moved(log.partition_id)
-        readable(node, log)
+        wake_fetches(node, log)
 
 
-def readable(node: Node, log: PartitionLog) -> None:
+def wake_fetches(node: Node, log: PartitionLog) -> None:
     """Wake the fetches that wait on a log whose high watermark has advanced."""
-    node.server.due += node.waits.grown(log.partition_id, _READABLE)
+    node.server.due += node.waits.on_new_bytes(log.partition_id, _WAKE_ALL_BYTES)
     node.server.flush_soon()
 
 
@@ -735,7 +751,7 @@ def readable(node: Node, log: PartitionLog) -> None:
 
 
 def when_committed(
-    node: Node, replica: Replica, end: int, call: Callable[[str | None], None]
+    node: Node, replica: Replica, end: int, callback: Callable[[str | None], None]
 ) -> None:
     """Call back once: with None when everything before ``end`` is committed, or with a problem.
 
@@ -743,12 +759,12 @@ def when_committed(
         node: This broker.
         replica: A partition that this broker leads.
         end: The offset that the high watermark has to reach.
-        call: Called with None on commit, or with a reason if the outcome is unknown after at most
-            `COMMIT_S`. It may be called at once.
+        callback: Called with None on commit, or with a reason if the outcome is unknown after at
+            most `COMMIT_S`. It may be called at once.
     """
-    leading = replica.leading
-    if leading is not None and leading.high_watermark >= end:
-        call(None)
+    leader_state = replica.leading
+    if leader_state is not None and leader_state.high_watermark >= end:
+        callback(None)
         return
     called = False
 
@@ -757,17 +773,17 @@ def when_committed(
         if not called:
             called = True
             timer.cancel()
-            call(problem)
+            callback(problem)
 
     def late() -> None:
-        replica.forget(waiting)
+        replica.remove_waiter(waiting)
         once("the write is not on enough replicas yet")
 
     timer = node.loop.call_later(COMMIT_S, late)
     waiting = call_when_committed(node, replica, end, once)
 
 
-async def committed(node: Node, replica: Replica, end: int) -> str | None:
+async def wait_for_commit(node: Node, replica: Replica, end: int) -> str | None:
     """Wait until the offsets before ``end`` are committed; the async form of `when_committed`."""
     future: asyncio.Future[str | None] = node.loop.create_future()
 

@@ -17,7 +17,7 @@ _SLEEP_S = 0.001
 """The shortest sleep that uvloop supports."""
 
 
-class Pace:
+class ReadPacer:
     """Spreads the reads of one request over time.
 
     Args:

@@ -11,7 +11,7 @@ from __future__ import annotations
 import contextlib
 from typing import TYPE_CHECKING
 
-from streambus_broker.log.keys import ALL_PARTITIONS, KEY, marked_partition, repaired_key
+from streambus_broker.log.keys import ALL_PARTITIONS, KEY, repaired_key, state_key_partition
 from streambus_storage import StorageError, WriteBatch
 
 if TYPE_CHECKING:
@@ -37,7 +37,7 @@ class RepairedLogs:
         self._tree = tree
         marks = tree.scan(repaired_key(ALL_PARTITIONS), KEY.pack(0, 6 << 61))
         with contextlib.closing(marks):
-            self.ids = {marked_partition(bytes(key)) for key, _ in marks}
+            self.ids = {state_key_partition(bytes(key)) for key, _ in marks}
 
     def expand(self, held: Iterable[int]) -> None:
         """Replace the `ALL_PARTITIONS` flag left by a repair with a flag per local partition."""

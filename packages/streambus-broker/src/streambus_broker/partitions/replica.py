@@ -17,14 +17,14 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from streambus_broker.controller.records import PartitionRecord
-    from streambus_broker.partitions.marker_linger import Lingering
+    from streambus_broker.partitions.marker_linger import MarkerLinger
     from streambus_broker.partitions.replica_log import ReplicaLog
 
 NO_BROKER = -1
 _new_tuple = tuple.__new__  # bypasses the NamedTuple constructor's extra call
 
 
-class Waiting(NamedTuple):
+class CommitWaiter(NamedTuple):
     """A request that waits until everything before ``offset`` is committed."""
 
     offset: int
@@ -41,19 +41,19 @@ class Replica:
         partition: The partition's number within the topic.
         stored: Its log.
         record: The partition's metadata.
-        changed_at: The metadata log index at which this broker last saw ``record`` change.
+        changed_index: The metadata log index at which this broker last saw ``record`` change.
         leading: The leader's replication state; None while it does not lead.
-        follows: The leader from which this replica fetches; otherwise NO_BROKER.
-        lingering: The transaction markers delayed until the next batch; None before the first
+        fetches_from: The leader from which this replica fetches; otherwise NO_BROKER.
+        marker_linger: The transaction markers delayed until the next batch; None before the first
             marker.
     """
 
     __slots__ = (
         "_count",
-        "changed_at",
-        "follows",
+        "changed_index",
+        "fetches_from",
         "leading",
-        "lingering",
+        "marker_linger",
         "partition",
         "record",
         "stored",
@@ -68,11 +68,11 @@ class Replica:
         self.partition = partition
         self.stored = stored
         self.record = record
-        self.changed_at = 0
+        self.changed_index = 0
         self.leading: LeaderReplication | None = None
-        self.follows = NO_BROKER
-        self.lingering: Lingering | None = None
-        self.waiting: list[Waiting] = []
+        self.fetches_from = NO_BROKER
+        self.marker_linger: MarkerLinger | None = None
+        self.waiting: list[CommitWaiter] = []
         self._count = 0
 
     @property
@@ -80,14 +80,14 @@ class Replica:
         """The partition's cluster-wide id."""
         return self.record.partition_id
 
-    def lead(
+    def become_leader(
         self, broker_id: int, *, min_in_sync: int, lag_s_max: float, now_s: float
     ) -> LeaderReplication:
         """Become the leader, in the leader epoch given by the partition's metadata."""
         log, record = self.stored.log, self.record
         log.leader_epoch = record.leader_epoch
         log.leads = True
-        self.follows = NO_BROKER
+        self.fetches_from = NO_BROKER
         self.leading = LeaderReplication(
             broker_id,
             record.replicas,
@@ -109,21 +109,21 @@ class Replica:
         for one in waiting:
             one.call(reason)
 
-    def when_committed(self, offset: int, call: Callable[[str | None], None]) -> Waiting:
+    def when_committed(self, offset: int, callback: Callable[[str | None], None]) -> CommitWaiter:
         """Call back when the high watermark reaches ``offset``, or leadership ends."""
         self._count += 1
-        waiting = _new_tuple(Waiting, (offset, self._count, call))
+        waiting = _new_tuple(CommitWaiter, (offset, self._count, callback))
         insort(self.waiting, waiting)
         return waiting
 
-    def forget(self, waiting: Waiting) -> None:
+    def remove_waiter(self, waiting: CommitWaiter) -> None:
         """Remove a waiting request; do nothing if it has already completed.
 
         Without this, a producer's retries would pile up here while nothing is committed.
         """
-        place = bisect_left(self.waiting, waiting)
-        if place < len(self.waiting) and self.waiting[place] is waiting:
-            del self.waiting[place]
+        index = bisect_left(self.waiting, waiting)
+        if index < len(self.waiting) and self.waiting[index] is waiting:
+            del self.waiting[index]
 
     def committed(self, offset: int) -> None:
         """Complete the waiting requests that a high watermark of ``offset`` satisfies."""

@@ -14,24 +14,24 @@ from typing import TYPE_CHECKING
 from streambus_broker.errors import StoredStateError
 from streambus_broker.log.compaction import NO_COMPACTION
 from streambus_broker.log.keys import (
-    StartMark,
+    LogStartState,
     batch_key,
     compaction_key,
     deleted_key,
-    encode_start_mark,
+    encode_log_start,
     epochs_key,
-    marked_partition,
+    log_start_key,
     partition_prefix,
-    start_mark_key,
     state_key,
+    state_key_partition,
 )
 from streambus_broker.log.marker_index import MarkerIndex
 from streambus_broker.log.producer_snapshots import (
-    learn,
-    learn_producers,
-    load_mark,
-    store_earlier_mark,
+    load_producer_snapshot,
+    replay_producer_state,
     store_mark,
+    update_producer_state,
+    write_empty_snapshot,
 )
 from streambus_broker.partitions.epochs import LeaderEpochs
 from streambus_protocol import COORDINATION_TOPIC, NamedTuple, check_batch
@@ -48,7 +48,7 @@ if TYPE_CHECKING:
 CHECKPOINT_BATCHES = 2_000  # the most batch headers to replay after a crash
 
 
-class Written(NamedTuple):
+class WritePosition(NamedTuple):
     """A log's state at some moment: its end offset and its number of truncations."""
 
     end: int
@@ -62,19 +62,19 @@ class ReplicaLog:
         log: The log.
         epochs: The offsets that each leader epoch wrote.
         producers: The producer state.
-        knows_producers: Whether the producer state matches the log. False if a read failed after a
-            truncation. Appends must then be refused, because a retry would look like a new batch.
+        has_producer_state: Whether the producer state matches the log. False if a read failed after
+            a truncation. Appends must then be refused, because a retry would look like a new batch.
         durable: The offset up to which it is synced.
         erased_epoch: The ``first_epoch`` of the last `erase` since the log was opened; -1 for none.
     """
 
     __slots__ = (
-        "_cuts",
+        "_truncation_count",
         "_unsaved",
         "durable",
         "epochs",
         "erased_epoch",
-        "knows_producers",
+        "has_producer_state",
         "log",
         "producers",
         "store",
@@ -85,10 +85,10 @@ class ReplicaLog:
         self.store = store
         self.epochs = LeaderEpochs()
         self.producers = log.producers
-        self.knows_producers = True
+        self.has_producer_state = True
         self.durable = 0
         self.erased_epoch = -1
-        self._cuts = 0
+        self._truncation_count = 0
         self._unsaved = 0
 
     def recover(self) -> None:
@@ -106,7 +106,9 @@ class ReplicaLog:
             if stored is not None:
                 self.epochs = LeaderEpochs.decode(stored)
                 self.epochs.cut(log.next_offset)
-            watermark, known_to = load_mark(marks, log) or (log.log_start_offset,) * 2
+            watermark, snapshot_offset = (
+                load_producer_snapshot(marks, log) or (log.log_start_offset,) * 2
+            )
         except ValueError as exc:
             raise StoredStateError(
                 self.store.path,
@@ -114,9 +116,9 @@ class ReplicaLog:
                 "remove the data directory, the other replicas have the records",
             ) from exc
         log.high_watermark = max(log.earliest_offset, min(watermark, log.next_offset))
-        log.marked_offset = known_to
-        if known_to < log.next_offset:
-            learn_producers(tree, log, known_to)
+        log.marked_offset = snapshot_offset
+        if snapshot_offset < log.next_offset:
+            replay_producer_state(tree, log, snapshot_offset)
             self._unsaved = 1  # a checkpoint speeds up the next start
 
     # --- writing -------------------------------------------------------------------------------
@@ -126,7 +128,7 @@ class ReplicaLog:
     ) -> tuple[int, int]:
         """Append a checked batch in the leader epoch of the log.
 
-        Requires `knows_producers`: the batch was validated against the producer state.
+        Requires `has_producer_state`: the batch was validated against the producer state.
 
         Args:
             header: The batch's header.
@@ -146,11 +148,11 @@ class ReplicaLog:
             sequence = self.store.tree.put(key, value)
         else:
             sequence = self._write(epoch, log.next_offset, key, value)
-        base_offset = log.appended(header, base_offset)
-        self._appended(header, base_offset, value)
+        base_offset = log.record_append(header, base_offset)
+        self._after_append(header, base_offset, value)
         return base_offset, sequence
 
-    def follow(self, batches: bytes) -> int:
+    def append_as_follower(self, batches: bytes) -> int:
         """Append batches as a leader sent them; return the last write's sequence number, or -1.
 
         Raises:
@@ -158,19 +160,19 @@ class ReplicaLog:
                 batches are appended.
             StorageError: The batches before the failure are appended.
         """
-        if not self.knows_producers:
-            self.learn_producers()
+        if not self.has_producer_state:
+            self.rebuild_producer_state()
         sequence, at, view = -1, 0, memoryview(batches)
         while at < len(batches):
             header = check_batch(view, at)
             start, at = at, at + header.length
-            sequence = self.append_stamped(header, view[start:at])
+            sequence = self.append_replicated(header, view[start:at])
         return sequence
 
-    def append_stamped(self, header: BatchHeader, batch: bytes | memoryview) -> int:
+    def append_replicated(self, header: BatchHeader, batch: bytes | memoryview) -> int:
         """Append a checked batch with its own offset and epoch; return the write's sequence number.
 
-        To be called only while `knows_producers`.
+        To be called only while `has_producer_state`.
 
         Raises:
             CorruptBatchError: The batch's offset is below the log end offset, or its leader epoch
@@ -188,45 +190,47 @@ class ReplicaLog:
                 "the leader epoch must not decrease:"
                 f" a batch of epoch {header.leader_epoch} follows epoch {self.epochs.latest}"
             )
-        key, value = log.place_stamped(header, batch)
+        key, value = log.build_replicated_entry(header, batch)
         # The new epoch starts at the current log end, so it includes any gap before the batch.
         sequence = self._write(header.leader_epoch, log.next_offset, key, value)
-        self._appended(header, log.appended(header, header.base_offset), value)
+        self._after_append(header, log.record_append(header, header.base_offset), value)
         return sequence
 
     def _write(self, epoch: int, base_offset: int, key: bytes, value: bytes) -> int:
         epochs = self.epochs.epochs
         if epochs and epoch <= epochs[-1]:  # `LeaderEpochs.latest`, inlined for speed
             return self.store.tree.put(key, value)
-        ahead = self.epochs.copy()
-        ahead.begin(epoch, base_offset)
+        new_epochs = self.epochs.copy()
+        new_epochs.begin(epoch, base_offset)
         batch = WriteBatch()
         batch.put(key, value)
-        batch.put(epochs_key(self.log.partition_id), ahead.encode())
+        batch.put(epochs_key(self.log.partition_id), new_epochs.encode())
         sequence = self.store.tree.write(batch)
-        self.epochs = ahead
+        self.epochs = new_epochs
         return sequence
 
-    def _appended(self, header: BatchHeader, base_offset: int, value: bytes) -> None:
+    def _after_append(self, header: BatchHeader, base_offset: int, value: bytes) -> None:
         log = self.log
         self.store.tail.add(log.partition_id, base_offset, log.next_offset, value)
         if header.producer_id >= 0 or header.flags:  # other batches change no state
-            learn(log, header, base_offset, value)
+            update_producer_state(log, header, base_offset, value)
         self._unsaved += 1
         if self._unsaved >= CHECKPOINT_BATCHES:
             with contextlib.suppress(StorageError):  # the batch is written; tried again later
                 self.checkpoint()
 
-    def written(self) -> Written:
+    def write_position(self) -> WritePosition:
         """The current write position; pass it to `synced` once the tree has synced it."""
-        return tuple.__new__(Written, (self.log.next_offset, self._cuts))  # saves a call
+        return tuple.__new__(
+            WritePosition, (self.log.next_offset, self._truncation_count)
+        )  # saves a call
 
-    def synced(self, written: Written) -> bool:
+    def synced(self, written: WritePosition) -> bool:
         """Mark a write position as durable, unless the log was truncated since.
 
         After a truncation, the same offsets may hold new records that are not synced yet.
         """
-        if written.cuts != self._cuts:
+        if written.cuts != self._truncation_count:
             return False
         self.durable = max(self.durable, written.end)
         return True
@@ -240,7 +244,7 @@ class ReplicaLog:
         store_mark(self.store.tree, self.log)
         self._unsaved = 0
 
-    def checkpoint_if_moved(self) -> bool:
+    def checkpoint_if_dirty(self) -> bool:
         """Write a checkpoint if the log has changed; raises as `checkpoint`.
 
         Skipped while the producer state is unknown: a missing snapshot can be rebuilt from the log,
@@ -249,7 +253,7 @@ class ReplicaLog:
         Returns:
             Whether a checkpoint was written.
         """
-        if not (self._unsaved and self.knows_producers):
+        if not (self._unsaved and self.has_producer_state):
             return False
         self.checkpoint()
         return True
@@ -267,15 +271,15 @@ class ReplicaLog:
         log, store = self.log, self.store
         if offset >= log.next_offset:
             return log.next_offset
-        end, position, timestamp_ms = store.end_before(log, offset)
-        left = self.epochs.copy()
-        left.cut(end)
-        mark = StartMark(min(log.log_start_offset, end), end, position, timestamp_ms)
+        end, position, timestamp_ms = store.end_after_truncation(log, offset)
+        new_epochs = self.epochs.copy()
+        new_epochs.cut(end)
+        mark = LogStartState(min(log.log_start_offset, end), end, position, timestamp_ms)
         # Keep a producer snapshot from before the truncation point: it is still valid. Without it,
         # reading all earlier batches would block the event loop.
-        self._begin_again(mark, left, keeps_state=log.marked_offset <= end)
-        log.go_back(end, position, timestamp_ms)
-        self._forget(end)
+        self._write_truncation(mark, new_epochs, keeps_state=log.marked_offset <= end)
+        log.truncate_to(end, position, timestamp_ms)
+        self._after_truncation(end)
         return end
 
     def rewind(self, offset: int, first_epoch: int) -> None:
@@ -287,11 +291,11 @@ class ReplicaLog:
             StorageError: As for `truncate`.
         """
         log = self.log
-        if self.epochs.end_of(first_epoch - 1, log.next_offset).end_offset <= offset:
+        if self.epochs.end_offset_for(first_epoch - 1, log.next_offset).end_offset <= offset:
             return
-        self.learn_producers()
-        end, _, _ = self.store.end_before(log, offset)
-        store_earlier_mark(self.store.tree, log, end)  # avoids replaying the whole log
+        self.rebuild_producer_state()
+        end, _, _ = self.store.end_after_truncation(log, offset)
+        write_empty_snapshot(self.store.tree, log, end)  # avoids replaying the whole log
         self.truncate(offset)
 
     def erase(self, ranges: Sequence[tuple[int, int]], first_epoch: int) -> None:
@@ -306,7 +310,7 @@ class ReplicaLog:
         if first_epoch <= self.erased_epoch:
             return
         log, store = self.log, self.store
-        limit = self.epochs.end_of(first_epoch - 1, log.next_offset).end_offset
+        limit = self.epochs.end_offset_for(first_epoch - 1, log.next_offset).end_offset
         present = [
             (start, min(stop, limit))
             for start, stop in ranges
@@ -318,26 +322,30 @@ class ReplicaLog:
             batch, key, epochs = WriteBatch(), log.partition_id, self.epochs
             for start, stop in present:
                 batch.delete_range(batch_key(key, start), batch_key(key, stop))
-                epochs = epochs.with_gap(store.end_before(log, start)[0], stop)
+                epochs = epochs.with_gap(store.end_after_truncation(log, start)[0], stop)
             batch.put(epochs_key(key), epochs.encode())
             store.tree.write(batch)
             self.epochs = epochs
-            store.tail.forget(key)
+            store.tail.invalidate(key)
             log.markers = MarkerIndex(log.next_offset)
         self.erased_epoch = first_epoch
 
-    def start_over(self, offset: int) -> None:
+    def truncate_fully(self, offset: int) -> None:
         """Delete the whole log, and restart it at ``offset``, the leader's log start offset.
 
         Raises:
             StorageError: Nothing was dropped, or the sync has failed.
         """
         log = self.log
-        self._begin_again(StartMark(offset, offset, 0, -1), LeaderEpochs(), keeps_state=False)
-        log.begin_at(offset)
-        self._forget(offset)
+        self._write_truncation(
+            LogStartState(offset, offset, 0, -1), LeaderEpochs(), keeps_state=False
+        )
+        log.reset_to(offset)
+        self._after_truncation(offset)
 
-    def _begin_again(self, mark: StartMark, epochs: LeaderEpochs, *, keeps_state: bool) -> None:
+    def _write_truncation(
+        self, mark: LogStartState, epochs: LeaderEpochs, *, keeps_state: bool
+    ) -> None:
         partition_id = self.log.partition_id
         batch = WriteBatch()
         batch.delete_range(
@@ -347,7 +355,7 @@ class ReplicaLog:
             batch.delete_range(
                 batch_key(partition_id, 0), batch_key(partition_id, mark.next_offset)
             )
-        batch.put(start_mark_key(partition_id), encode_start_mark(mark))
+        batch.put(log_start_key(partition_id), encode_log_start(mark))
         batch.put(epochs_key(partition_id), epochs.encode())
         compaction = self.log.compaction.cut(mark.next_offset)
         if mark.log_start_offset == mark.next_offset:
@@ -362,34 +370,34 @@ class ReplicaLog:
         self.log.deleted_to = deleted_to
         self.epochs = epochs
 
-    def _forget(self, end: int) -> None:
-        self.store.tail.forget(self.log.partition_id)
+    def _after_truncation(self, end: int) -> None:
+        self.store.tail.invalidate(self.log.partition_id)
         # The leader acknowledges a transaction marker once its followers have truncated. So the
         # truncation must be durable: a power failure must not restore a batch of that transaction,
         # or offsets that a coordinator held for it.
         log = self.log
         must_sync = bool(
-            log.transactions.open or not self.knows_producers or log.topic == COORDINATION_TOPIC
+            log.transactions.open or not self.has_producer_state or log.topic == COORDINATION_TOPIC
         )
         self.durable = min(self.durable, end)
-        self._cuts += 1
+        self._truncation_count += 1
         self._unsaved += 1  # the producer snapshot may have been deleted
-        self.knows_producers = False
+        self.has_producer_state = False
         with contextlib.suppress(StorageError):  # tried again before anything is appended
-            self.learn_producers()
+            self.rebuild_producer_state()
         if must_sync:
             self.store.tree.sync()
 
-    def learn_producers(self) -> None:
+    def rebuild_producer_state(self) -> None:
         """Rebuild the producer state if it is unknown.
 
         Raises:
             StorageError: The log cannot be read; the state stays unknown.
         """
-        if self.knows_producers:
+        if self.has_producer_state:
             return
         self.store.recover_producers(self.log)
-        self.knows_producers = True
+        self.has_producer_state = True
 
 
 def stored_partitions(store: LogStore) -> set[int]:
@@ -398,5 +406,5 @@ def stored_partitions(store: LogStore) -> set[int]:
     Raises:
         StorageError: The tree cannot be read.
     """
-    found = set(map(marked_partition, store.marks.preload()))
+    found = set(map(state_key_partition, store.marks.preload()))
     return found.union(store.partition_ids(found))

@@ -48,9 +48,9 @@ def closest_replica(
     """
     if leader.rack == rack:
         return leader.broker_id
-    there = [
+    candidates = [
         each for each in followers
         if each.rack == rack and each.serving and each.log_end >= offset
     ]  # fmt: skip
-    most = max(there, key=lambda each: (each.log_end, -each.broker_id), default=leader)
-    return most.broker_id
+    best = max(candidates, key=lambda each: (each.log_end, -each.broker_id), default=leader)
+    return best.broker_id

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from streambus_broker.controller.truncations import lost_from
-from streambus_broker.partitions.follower import StartOver, Truncate
+from streambus_broker.controller.truncations import first_lost_offset
+from streambus_broker.partitions.follower import Truncate, TruncateFully
 from streambus_protocol import COORDINATION_TOPIC, ProtocolError
 from streambus_storage import StorageError
 
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from streambus_broker.partitions.replica import Replica
 
 
-class Rescues:
+class LostRecordSaver:
     """Saves records lost in an unclean election to files before local replicas truncate them.
 
     Args:
@@ -44,12 +44,12 @@ class Rescues:
         if partition_id not in node.state.truncations or replica.topic == COORDINATION_TOPIC:
             return False
         epochs, stop = replica.stored.epochs, replica.stored.log.next_offset
-        start = lost_from(node.state.truncations, partition_id, epochs.latest)
+        start = first_lost_offset(node.state.truncations, partition_id, epochs.latest)
         if start is None:
             return False
         if isinstance(action, Truncate):
-            start = epochs.common_end(action.leader_end, stop)
-        elif not isinstance(action, StartOver) and partition_id not in node.repaired.ids:
+            start = epochs.truncation_offset(action.leader_end, stop)
+        elif not isinstance(action, TruncateFully) and partition_id not in node.repaired.ids:
             return False
         if start >= stop or self._saved.get(partition_id) == (epochs.latest, start, stop):
             return False
@@ -59,12 +59,14 @@ class Rescues:
 
     async def _save(self, replica: Replica, start: int, stop: int) -> None:
         from streambus_broker.partitions.truncated_records import (
-            CutRecords,  # it imports the client
+            TruncatedRecords,  # it imports the client
         )
 
         node = self._node
         try:
-            count, file = await CutRecords(node, replica.stored.log).save(start, stop, "jsonl")
+            count, file = await TruncatedRecords(node, replica.stored.log).save(
+                start, stop, "jsonl"
+            )
         except (StorageError, ProtocolError, OSError) as error:
             # The operator has accepted the loss, and the partition needs this replica.
             node.cluster_logger.error(

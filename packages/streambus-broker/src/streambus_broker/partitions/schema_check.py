@@ -20,9 +20,9 @@ if TYPE_CHECKING:
     from streambus_broker.config.topics import TopicSettings
     from streambus_broker.controller.state import ClusterState
 
-HEAD_BYTES = 5
+PREFIX_BYTES = 5
 WAIT_S_MAX = 2.0
-FORGOTTEN_S = 30.0
+MISS_EXPIRY_S = 30.0
 _MISSED_MAX = 1_000
 
 
@@ -59,8 +59,8 @@ class SchemaCheck:
     def _check(
         self, topic: str, part: str, subject: str | None, payloads: Iterable[bytes | None]
     ) -> None:
-        for head in {each[:HEAD_BYTES] for each in payloads if each is not None}:
-            if len(head) < HEAD_BYTES or head[0]:
+        for head in {each[:PREFIX_BYTES] for each in payloads if each is not None}:
+            if len(head) < PREFIX_BYTES or head[0]:
                 detail = f"topic {topic!r} takes only records whose {part} names a schema"
                 raise RefusedError(ErrorCode.UNKNOWN_SCHEMA, f"{detail}: use a serializer")
             self._validate(topic, part, subject, int.from_bytes(head[1:], "big"))
@@ -68,24 +68,24 @@ class SchemaCheck:
     def _validate(self, topic: str, part: str, subject: str | None, schema_id: int) -> None:
         schemas = self._state.schemas
         if subject is None:
-            fits = schema_id in schemas.records and bool(schemas.records[schema_id].text)
-            wanted = "is not in the registry"
+            is_valid = schema_id in schemas.records and bool(schemas.records[schema_id].text)
+            reason = "is not in the registry"
         else:
             record = schemas.subjects.get(subject)
-            fits = record is not None and any(
+            is_valid = record is not None and any(
                 e.schema_id == schema_id for e in record.live_versions
             )
-            wanted = f"is not a version of {subject}"
-        if fits:
+            reason = f"is not a version of {subject}"
+        if is_valid:
             return
         now_s = self._steady_s()
         if len(self._missed_s) >= _MISSED_MAX:
             self._missed_s.clear()
         since_s = now_s - self._missed_s.setdefault(schema_id, now_s)
-        if since_s > FORGOTTEN_S:  # the id may have been assigned to a schema meanwhile
+        if since_s > MISS_EXPIRY_S:  # the id may have been assigned to a schema meanwhile
             self._missed_s[schema_id], since_s = now_s, 0.0
         code = ErrorCode.TOO_BUSY if since_s < WAIT_S_MAX else ErrorCode.UNKNOWN_SCHEMA
         detail = (
-            f"topic {topic!r} has schema_validation, and schema {schema_id} of a {part} {wanted}"
+            f"topic {topic!r} has schema_validation, and schema {schema_id} of a {part} {reason}"
         )
         raise RefusedError(code, detail)

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.controller.commands import NoteStamp
 from streambus_broker.errors import RefusedError, UncertainError
-from streambus_broker.log.keys import STAMP_KEY
+from streambus_broker.log.keys import DIRECTORY_GENERATION_KEY
 from streambus_storage import StorageError
 
 if TYPE_CHECKING:
@@ -28,7 +28,7 @@ CHECK_INTERVAL_S = 0.1
 _IDLE_INTERVAL_S = 10.0
 
 
-class Stamps:
+class DirectoryStamps:
     """Detects whether the data directory was replaced by an older copy.
 
     An increasing number, the stamp, is written to both the directory and the cluster metadata, and
@@ -46,7 +46,7 @@ class Stamps:
     """
 
     def __init__(self, node: StampHost) -> None:
-        self.stored = int.from_bytes(node.store.tree.get(STAMP_KEY) or b"")
+        self.stored = int.from_bytes(node.store.tree.get(DIRECTORY_GENERATION_KEY) or b"")
         self.held: set[int] = set()
         self._node = node
         self._truncations = 0
@@ -57,10 +57,10 @@ class Stamps:
 
         The local metadata must be up to date.
         """
-        return self.stored < self._noted
+        return self.stored < self._committed_stamp
 
     @property
-    def _noted(self) -> int:
+    def _committed_stamp(self) -> int:
         return self._node.state.stamps.get(self._node.config.node_id, 0)
 
     async def write(self) -> int:
@@ -72,18 +72,20 @@ class Stamps:
             StorageError: The stamp could not be written or synced.
         """
         node = self._node
-        stamp = max(node.clock_ms(), self._noted + 1, self.stored + 1)
-        sequence = node.store.tree.put(STAMP_KEY, stamp.to_bytes(8))
+        stamp = max(node.clock_ms(), self._committed_stamp + 1, self.stored + 1)
+        sequence = node.store.tree.put(DIRECTORY_GENERATION_KEY, stamp.to_bytes(8))
         self.stored = stamp
-        await node.durability.durable(sequence)
+        await node.durability.wait_durable(sequence)
         return stamp
 
-    async def note(self) -> bool:
+    async def publish(self) -> bool:
         """Write a new version stamp to the directory and the metadata; return True on success."""
-        me = self._node.me
-        if me is not None:
+        registration = self._node.registration
+        if registration is not None:
             with contextlib.suppress(StorageError, RefusedError, UncertainError):
-                await self._node.propose(NoteStamp(me.broker_id, me.epoch, await self.write()))
+                await self._node.propose(
+                    NoteStamp(registration.broker_id, registration.epoch, await self.write())
+                )
                 return True
         return False
 
@@ -91,7 +93,7 @@ class Stamps:
         """Pause replicating partitions until the metadata has a new directory version stamp."""
         self.held.update(partition_ids)
         self._truncations += 1
-        self._node.wake_all()
+        self._node.wake_jobs()
 
     async def check(self) -> float | None:
         """Record a new directory version stamp if any partition is paused waiting for it.
@@ -99,7 +101,7 @@ class Stamps:
         Returns the seconds to wait before the next check, if any.
         """
         node, truncations = self._node, self._truncations
-        if self.held and await self.note() and truncations == self._truncations:
+        if self.held and await self.publish() and truncations == self._truncations:
             released, self.held = self.held, set()
             for partition_id in sorted(released & node.replicas.keys()):
                 node.fetchers.follow(node.replicas[partition_id])

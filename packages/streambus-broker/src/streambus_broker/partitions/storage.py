@@ -35,7 +35,7 @@ class StorageState:
     ) -> None:
         self.error: StorageError | None = None
         self.error_count = 0
-        self.damaged = damaged
+        self.on_corruption = damaged
         self._wake_up = wake_all
         self._logger = logger
 
@@ -48,7 +48,7 @@ class StorageState:
         """Record a failure; return the error code and message for the client."""
         self.error_count += 1
         code = storage_code(error)
-        if isinstance(error, CorruptionError) and self.damaged(error):
+        if isinstance(error, CorruptionError) and self.on_corruption(error):
             return code, str(error)  # one table is corrupt: writes and other reads continue
         if code == ErrorCode.TOO_BUSY:  # flush or compaction is behind: nothing is broken
             return code, str(error)
@@ -59,7 +59,7 @@ class StorageState:
         self._wake_up()
         return code, str(error)
 
-    def works(self) -> None:
+    def record_recovery(self) -> None:
         """Note that a trial write succeeded after failures."""
         if self.error is not None:
             self._logger.info("append", "storage works again", after=str(self.error))

@@ -24,12 +24,12 @@ class Throttle:
         self._tokens = float(max(0, bytes_per_s))
         self._updated_s: float | None = None
 
-    def limit(self, bytes_per_s: int) -> None:
+    def set_limit(self, bytes_per_s: int) -> None:
         """Change the limit."""
         self.bytes_per_s = bytes_per_s
         self._tokens = min(self._tokens, float(max(0, bytes_per_s)))
 
-    def room(self, now_s: float) -> int | None:
+    def available_bytes(self, now_s: float) -> int | None:
         """How many bytes may be sent now; None if there is no limit."""
         if self.bytes_per_s == UNLIMITED:
             return None
@@ -39,7 +39,7 @@ class Throttle:
         self._updated_s = now_s
         return max(0, int(self._tokens))
 
-    def took(self, size_bytes: int) -> None:
+    def consume(self, size_bytes: int) -> None:
         """Consume tokens. One batch may overdraw the bucket, which delays later batches."""
         if self.bytes_per_s != UNLIMITED:
             self._tokens -= size_bytes

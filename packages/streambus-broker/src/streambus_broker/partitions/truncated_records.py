@@ -12,7 +12,7 @@ import os
 from typing import TYPE_CHECKING
 
 from streambus_broker.config.table import MIB
-from streambus_broker.log.transactions import CONTROL, committed_only
+from streambus_broker.log.transactions import CONTROL, filter_committed
 from streambus_client import Record, record_as_json
 from streambus_protocol import decode_columns, iterate_batches
 
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 FOLDER = "cut-records"
 
 
-class CutRecords:
+class TruncatedRecords:
     """Reads the records that are about to be truncated from a log, and saves them to a file.
 
     Args:
@@ -42,7 +42,7 @@ class CutRecords:
         self._log = log
         self._check = check
         self._files = node.files
-        self._home = os.path.abspath(node.config.data_dir)
+        self._data_dir = os.path.abspath(node.config.data_dir)
 
     async def slices(self, start: int, stop: int) -> AsyncIterator[bytes]:
         """Read a part of the log, and yield to the event loop between slices."""
@@ -66,22 +66,22 @@ class CutRecords:
             return 0, ""
         node, log, files = self._node, self._log, self._files
         name = f"partition-{log.partition}-offset-{start}-epoch-{log.leader_epoch}.{suffix}"
-        path = os.path.join(self._home, FOLDER, log.topic, name)
-        draft, count = f"{path}.part", 0
+        path = os.path.join(self._data_dir, FOLDER, log.topic, name)
+        temp_path, count = f"{path}.part", 0
         files.make_directory(os.path.dirname(path))
         with contextlib.suppress(FileNotFoundError):
-            files.unlink(draft)
-        with contextlib.closing(files.create(draft)) as file:
+            files.unlink(temp_path)
+        with contextlib.closing(files.create(temp_path)) as file:
             async for batches in self.slices(start, stop):
-                kept = committed_only(log.transactions, batches, log.next_offset).batches
-                count += await node.aside(self._write, file, kept, selects)
-            await node.aside(file.sync)
+                kept = filter_committed(log.transactions, batches, log.next_offset).batches
+                count += await node.run_in_thread(self._write, file, kept, selects)
+            await node.run_in_thread(file.sync)
         if not count:
-            files.unlink(draft)
+            files.unlink(temp_path)
             return 0, ""
-        files.rename(draft, path)
-        for folder in (os.path.dirname(path), os.path.join(self._home, FOLDER), self._home):
-            await node.aside(files.sync_directory, folder)
+        files.rename(temp_path, path)
+        for folder in (os.path.dirname(path), os.path.join(self._data_dir, FOLDER), self._data_dir):
+            await node.run_in_thread(files.sync_directory, folder)
         return count, f"broker {node.config.node_id}: {path}"
 
     def _write(self, file: AppendFile, batches: bytes, selects: Callable[[int], bool]) -> int:

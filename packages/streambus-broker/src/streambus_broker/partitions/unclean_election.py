@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from streambus_broker.controller.reassignment import settled
+from streambus_broker.controller.reassignment import original_replicas
 from streambus_broker.errors import RefusedError
 from streambus_broker.network.peers import PeerError
-from streambus_broker.partitions.digest import digest_of
+from streambus_broker.partitions.digest import compute_digest
 from streambus_broker.partitions.epochs import NO_EPOCH
 from streambus_protocol import ErrorCode, ReplicaDigestRequest, ReplicaDigestResponse
 
@@ -21,16 +21,16 @@ if TYPE_CHECKING:
     from streambus_broker.network.peers import PeerConnection
     from streambus_broker.partitions.node import Node
 
-    LinkTo = Callable[[int, float], Awaitable[PeerConnection | None]]
+    GetConnection = Callable[[int, float], Awaitable[PeerConnection | None]]
 
 _RESPONSE_TIMEOUT_S = 3.0
 _CONNECT_S = 1.0
 """How long to wait for a connection: a broker that has just started may not be connected yet."""
 
 
-async def fullest_replicas(
+async def find_best_replicas(
     node: Node,
-    link_to: LinkTo,
+    get_connection: GetConnection,
     partitions: Iterable[tuple[str, int]] | None,
 ) -> dict[tuple[str, int, int], int]:
     """Find the live replica with the most up-to-date log for each leaderless partition.
@@ -39,7 +39,8 @@ async def fullest_replicas(
 
     Args:
         node: This broker.
-        link_to: Returns the connection to another broker, and waits the given seconds for it.
+        get_connection: Returns the connection to another broker, and waits the given seconds for
+            it.
         partitions: (topic, partition); None for all.
 
     Returns:
@@ -55,7 +56,7 @@ async def fullest_replicas(
         (
             topic.name,
             number,
-            [each for each in (*settled(record), *record.adding) if each in alive],
+            [each for each in (*original_replicas(record), *record.adding) if each in alive],
         )
         for topic in node.state.topics.values()
         for number, record in enumerate(topic.partitions)
@@ -65,19 +66,22 @@ async def fullest_replicas(
     for name, number, candidates in leaderless:
         if candidates:
             request = ReplicaDigestRequest(name, number, 0, 0, 1)  # reads no batch
-            ends = {each: _end_of(await _ask(node, link_to, each, request)) for each in candidates}
+            ends = {
+                each: _end_of(await _fetch_digest(node, get_connection, each, request))
+                for each in candidates
+            }
             best = max(ends, key=ends.__getitem__)
             found[name, number, best] = max(0, ends[best][1])
     return found
 
 
-async def _ask(
-    node: Node, link_to: LinkTo, broker_id: int, request: ReplicaDigestRequest
+async def _fetch_digest(
+    node: Node, get_connection: GetConnection, broker_id: int, request: ReplicaDigestRequest
 ) -> ReplicaDigestResponse:
     if broker_id == node.config.node_id:
-        return await digest_of(node, request)
+        return await compute_digest(node, request)
     problem = f"the log of broker {broker_id} cannot be compared; try again, or stop that broker"
-    link = await link_to(broker_id, _CONNECT_S)
+    link = await get_connection(broker_id, _CONNECT_S)
     if link is None:
         raise RefusedError(ErrorCode.INVALID_REQUEST, f"{problem} (it is not connected)")
     try:

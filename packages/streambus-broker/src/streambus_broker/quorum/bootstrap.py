@@ -13,9 +13,9 @@ import hashlib
 from typing import TYPE_CHECKING
 
 from streambus_broker.config.addresses import parse_voters, split_address
-from streambus_broker.controller.describe import ANSWERING
+from streambus_broker.controller.describe import ACTIVE_STATES
 from streambus_broker.errors import BrokerError
-from streambus_broker.network.lineage import succeeds
+from streambus_broker.network.lineage import is_successor
 from streambus_broker.network.peers import PeerError, connect
 from streambus_protocol import DescribeClusterRequest, DescribeClusterResponse, NamedTuple
 
@@ -66,7 +66,7 @@ class NoClusterError(BrokerError):
         )
 
 
-class Origin(NamedTuple):
+class QuorumBootstrap(NamedTuple):
     """The metadata quorum that a broker belongs to.
 
     Attributes:
@@ -80,13 +80,13 @@ class Origin(NamedTuple):
     addresses: Mapping[int, tuple[str, int]]
 
 
-async def find_origin(
+async def discover_quorum(
     config: BrokerConfig,
     identity: Identity,
     random: Random,
     credentials: Credentials | None,
     logger: Logger,
-) -> Origin:
+) -> QuorumBootstrap:
     """Determine which quorum a broker belongs to.
 
     Raises:
@@ -95,17 +95,17 @@ async def find_origin(
     """
     voters = parse_voters(config.voters) if config.voters else {}
     if identity.group:
-        return Origin(identity.group, identity.founders, voters)
+        return QuorumBootstrap(identity.group, identity.founders, voters)
     if config.join:
         return await _query_members(config, credentials, logger)
     if len(voters) > 1:
         return await _bootstrap_or_rejoin(config, voters, credentials, logger)
     if not voters and config.node_id != _FIRST_NODE_ID:
         raise NoClusterError(config.node_id, config.data_dir)
-    return Origin(f"metadata-{random.getrandbits(128):032x}", (config.node_id,), {})
+    return QuorumBootstrap(f"metadata-{random.getrandbits(128):032x}", (config.node_id,), {})
 
 
-def _name_of(voters: Mapping[int, tuple[str, int]]) -> str:
+def _quorum_name(voters: Mapping[int, tuple[str, int]]) -> str:
     """The quorum's name, which all initial voters derive independently."""
     text = ",".join(f"{node}@{host}:{port}" for node, (host, port) in sorted(voters.items()))
     return "metadata-" + hashlib.sha256(text.encode()).hexdigest()[:32]
@@ -116,17 +116,19 @@ async def _bootstrap_or_rejoin(
     voters: Mapping[int, tuple[str, int]],
     credentials: Credentials | None,
     logger: Logger,
-) -> Origin:
+) -> QuorumBootstrap:
     """Bootstrap a quorum with the other voters, unless one of them already has a cluster."""
-    name = _name_of(voters)
+    name = _quorum_name(voters)
     others = [each for each in voters if each != config.node_id]
-    responses = await asyncio.gather(*(_cluster_of(n, voters[n], credentials) for n in others))
+    responses = await asyncio.gather(
+        *(_describe_voter_cluster(n, voters[n], credentials) for n in others)
+    )
     found = {voter: each for voter, each in zip(others, responses, strict=True) if each is not None}
     if not found:
-        return Origin(name, tuple(voters), voters)
+        return QuorumBootstrap(name, tuple(voters), voters)
     for response in found.values():
-        if succeeds(response.raft_group, name):  # these voters' cluster, after a recovery
-            return Origin(response.raft_group, (), voters)
+        if is_successor(response.raft_group, name):  # these voters' cluster, after a recovery
+            return QuorumBootstrap(response.raft_group, (), voters)
     for voter, response in found.items():
         own = next((each for each in response.members if each.broker_id == config.node_id), None)
         if own is not None and (
@@ -139,13 +141,13 @@ async def _bootstrap_or_rejoin(
                 " broker and mount it; otherwise it is rebuilt once a majority of the voters runs",
                 category="cluster",
             )
-            return Origin(response.raft_group, (), voters)
+            return QuorumBootstrap(response.raft_group, (), voters)
     # This is a late initial voter or a foreign broker. In the second case, its health check reports
     # that the voters belong to another cluster.
-    return Origin(name, (), voters)
+    return QuorumBootstrap(name, (), voters)
 
 
-async def _cluster_of(
+async def _describe_voter_cluster(
     voter: int, address: tuple[str, int], credentials: Credentials | None
 ) -> DescribeClusterResponse | None:
     """Request a voter's cluster description; None if it has no cluster or does not respond."""
@@ -159,10 +161,10 @@ async def _cluster_of(
 
 async def _query_members(
     config: BrokerConfig, credentials: Credentials | None, logger: Logger
-) -> Origin:
+) -> QuorumBootstrap:
     """Fetch the members of the cluster named by ``join``, retrying while it is starting."""
     address, loop = config.join, asyncio.get_running_loop()
-    ends_s, reported = loop.time() + JOIN_RETRY_FOR_S, False
+    deadline_s, reported = loop.time() + JOIN_RETRY_FOR_S, False
     while True:
         try:
             async with query_member(split_address(address), credentials) as (_, response):
@@ -173,16 +175,16 @@ async def _query_members(
             if response.members:
                 break
             problem = "it has no members yet"
-        if loop.time() >= ends_s:
+        if loop.time() >= deadline_s:
             raise JoinError(address, problem)
         if not reported:
             event = f"waiting for the cluster at {address}: {problem}"
             logger.warning("join", event, category="cluster")
             reported = True
         await asyncio.sleep(_JOIN_PAUSE_S)
-    taken = {each.broker_id: each for each in response.members}
-    own = taken.get(config.node_id)
-    if own is not None and own.state in ANSWERING:
+    members_by_id = {each.broker_id: each for each in response.members}
+    own = members_by_id.get(config.node_id)
+    if own is not None and own.state in ACTIVE_STATES:
         raise JoinError(
             address, f"it has a live broker {own.broker_id} already; choose another node id"
         )
@@ -190,7 +192,7 @@ async def _query_members(
     members.pop(config.node_id, None)
     if not members:
         raise JoinError(address, "it has no members yet; try again when it has formed")
-    return Origin(response.raft_group, (), members)
+    return QuorumBootstrap(response.raft_group, (), members)
 
 
 @contextlib.asynccontextmanager

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from streambus_broker.controller import votes
-from streambus_broker.controller.describe import member_state, troubles
+from streambus_broker.controller.describe import member_state, partition_problems
 from streambus_protocol import ClusterMember, DescribeClusterResponse, ErrorCode
 from streambus_raft.errors import StoppedError
 
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from streambus_broker.controller.state import ClusterState
     from streambus_broker.quorum.metadata import MetadataQuorum
 
-TROUBLE_MAX = 1_000  # partitions per response; the total is reported separately
+UNHEALTHY_PARTITIONS_MAX = 1_000  # partitions per response; the total is reported separately
 
 
 def describe_cluster(state: ClusterState, quorum: MetadataQuorum) -> DescribeClusterResponse:
@@ -50,16 +50,18 @@ def describe_cluster(state: ClusterState, quorum: MetadataQuorum) -> DescribeClu
                 leaders.get(number, 0),
                 replicas.get(number, 0),
                 votes.lag(status, number) if quorum.is_controller else -1,
-                votes.pending(state, status, broker) if quorum.is_controller else None,
+                votes.describe_pending_change(state, status, broker)
+                if quorum.is_controller
+                else None,
                 broker.replaced_by,
                 broker.level_min,
                 broker.level_max,
             )
         )
-    failure = []
-    for found in troubles(state):
-        failure.append(found)
-        if len(failure) == TROUBLE_MAX:
+    unhealthy = []
+    for found in partition_problems(state):
+        unhealthy.append(found)
+        if len(unhealthy) == UNHEALTHY_PARTITIONS_MAX:
             break
     controller = quorum.controller
     return DescribeClusterResponse(
@@ -72,6 +74,6 @@ def describe_cluster(state: ClusterState, quorum: MetadataQuorum) -> DescribeClu
         state.index,
         tuple(members),
         partitions,
-        tuple(failure),
+        tuple(unhealthy),
         state.cluster.level,
     )

@@ -48,10 +48,10 @@ async def inspect(directory: DataDirectory, config: BrokerConfig) -> None:
             if meta is not None:
                 found = stored_format(meta, config.data_dir, config.node_id)
             if meta is not None and found == Format.SINGLE_1:
-                from streambus_broker.quorum.format_1 import check_single  # rarely needed
+                from streambus_broker.quorum.format_1 import check_standalone  # rarely needed
 
                 with directory.reading("data") as data:
-                    check_single(meta, data, config)
+                    check_standalone(meta, data, config)
         if found == Format.NONE:
             with directory.reading("data") as data:
                 check_no_records(data, config.data_dir)

@@ -18,10 +18,10 @@ import ssl
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from streambus_broker.config.addresses import is_every_address, split_address
+from streambus_broker.config.addresses import is_wildcard_address, split_address
 from streambus_broker.network.peers import PeerConnection, PeerError
 from streambus_broker.quorum.bootstrap import JOIN_RETRY_FOR_S, JOIN_TIMEOUT_S, JoinError
-from streambus_broker.security.join_token import TokenText, hash_of
+from streambus_broker.security.join_token import TokenText, ca_fingerprint
 from streambus_broker.security.principal import BROKER, principal_of
 from streambus_client.errors import InputError
 from streambus_client.inputs.text import read_text
@@ -32,9 +32,9 @@ if TYPE_CHECKING:
     from streambus_broker.telemetry.logs import Logger
 
 _PAUSE_S = 0.2
-_HERE = ("localhost", "127.0.0.1", "::1")
+_LOOPBACK_HOSTS = ("localhost", "127.0.0.1", "::1")
 _KEY, _REQUEST = "broker.key", "broker.csr"
-_LATER = (ErrorCode.LEADER_NOT_AVAILABLE, ErrorCode.NO_QUORUM, ErrorCode.TOO_BUSY)
+_RETRIABLE = (ErrorCode.LEADER_NOT_AVAILABLE, ErrorCode.NO_QUORUM, ErrorCode.TOO_BUSY)
 
 
 async def enrol(config: BrokerConfig, logger: Logger) -> None:
@@ -50,18 +50,18 @@ async def enrol(config: BrokerConfig, logger: Logger) -> None:
     token = _read_token(config)
     request = await loop.run_in_executor(None, _make_request, folder)
     requested = EnrolRequest(config.node_id, token.token_id, token.secret, request, _hosts(config))
-    ends_s, reported = loop.time() + JOIN_RETRY_FOR_S, False
+    deadline_s, reported = loop.time() + JOIN_RETRY_FOR_S, False
     while True:
         try:
-            response = await _ask(config.join, token, requested)
+            response = await _request_certificate(config.join, token, requested)
             problem = response.detail or ""
             if not response.error:
                 break
-            if response.error not in _LATER:
+            if response.error not in _RETRIABLE:
                 raise JoinError(config.join, problem)
         except (PeerError, OSError, TimeoutError) as exc:
             problem = str(exc) or "it does not respond"
-        if loop.time() >= ends_s:
+        if loop.time() >= deadline_s:
             raise JoinError(config.join, problem)
         if not reported:
             event = f"waiting for a certificate from {config.join}: {problem}"
@@ -74,26 +74,28 @@ async def enrol(config: BrokerConfig, logger: Logger) -> None:
     logger.info("enrol", f"broker {config.node_id} has its certificate", folder=str(folder))
 
 
-async def _ask(address: str, token: TokenText, request: EnrolRequest) -> EnrolResponse:
+async def _request_certificate(
+    address: str, token: TokenText, request: EnrolRequest
+) -> EnrolResponse:
     """Verify the cluster's identity, and only then ask for the certificate.
 
     Raises:
         JoinError: The token belongs to a different cluster.
         PeerError, OSError, TimeoutError: The cluster does not respond.
     """
-    anybody = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    anybody.check_hostname = False
-    anybody.verify_mode = ssl.CERT_NONE  # CA certificates are public, and checked by hash
+    unverified = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    unverified.check_hostname = False
+    unverified.verify_mode = ssl.CERT_NONE  # CA certificates are public, and checked by hash
     query = EnrolRequest(request.broker_id, "", b"", b"", ())
-    authorities = (await _exchange(address, anybody, query)).authorities
-    if hash_of(authorities) != token.authorities:
+    authorities = (await _exchange(address, unverified, query)).authorities
+    if ca_fingerprint(authorities) != token.authorities:
         raise JoinError(address, "it is not the cluster that the token is for, or has changed its"
                         " CA since: create a new token")  # fmt: skip
-    known = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    known.minimum_version = ssl.TLSVersion.TLSv1_3
-    known.check_hostname = False  # a broker is known by its certificate's owner: see below
-    known.load_verify_locations(cadata=authorities.decode("ascii"))
-    return await _exchange(address, known, request)
+    verified = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    verified.minimum_version = ssl.TLSVersion.TLSv1_3
+    verified.check_hostname = False  # a broker is known by its certificate's owner: see below
+    verified.load_verify_locations(cadata=authorities.decode("ascii"))
+    return await _exchange(address, verified, request)
 
 
 async def _exchange(address: str, context: ssl.SSLContext, request: EnrolRequest) -> EnrolResponse:
@@ -123,12 +125,12 @@ def _read_token(config: BrokerConfig) -> TokenText:
 
 def _make_request(folder: Path) -> bytes:
     """Create a key and a signing request, or reuse those of an earlier attempt."""
-    from streambus_broker.security.authority import make_request, write_files
+    from streambus_broker.security.authority import make_csr, write_files
 
     with contextlib.suppress(FileNotFoundError):
         if (folder / _KEY).exists():
             return (folder / _REQUEST).read_bytes()
-    pair = make_request()
+    pair = make_csr()
     write_files(folder, {_REQUEST: pair.certificate, _KEY: pair.key})
     return pair.certificate
 
@@ -142,5 +144,7 @@ def _write(folder: Path, files: dict[str, bytes]) -> None:
 def _hosts(config: BrokerConfig) -> tuple[str, ...]:
     """The host names and addresses at which clients reach this broker."""
     reported = [split_address(each)[0] for each in (config.advertise, config.listen) if each]
-    named = [host for host in reported if not is_every_address(host)]
-    return tuple(dict.fromkeys([*_HERE, *named, socket.gethostname(), os.uname().nodename]))
+    named = [host for host in reported if not is_wildcard_address(host)]
+    return tuple(
+        dict.fromkeys([*_LOOPBACK_HOSTS, *named, socket.gethostname(), os.uname().nodename])
+    )

@@ -24,8 +24,8 @@ from streambus_broker.controller.records import ClusterRecord, TopicRecord
 from streambus_broker.controller.state import ClusterState
 from streambus_broker.errors import DataDirectoryError, StoredStateError
 from streambus_broker.log.keys import (
+    DIRECTORY_GENERATION_KEY,
     METADATA_END_KEY,
-    STAMP_KEY,
     TOTALS_BYTES,
     batch_key,
     epochs_key,
@@ -33,8 +33,8 @@ from streambus_broker.log.keys import (
 )
 from streambus_broker.network.peers import OutdatedPeerError, PeerError, connect
 from streambus_broker.partitions.epochs import LeaderEpochs
-from streambus_broker.quorum.identity import FORMAT_KEY, Identity, identity_entry, mark_of
-from streambus_broker.quorum.raft_log import begin_with_snapshot
+from streambus_broker.quorum.identity import FORMAT_KEY, Identity, identity_entry, storage_id_entry
+from streambus_broker.quorum.raft_log import reset_to_snapshot
 from streambus_protocol import COORDINATION_TOPIC, read_batch_header
 from streambus_raft import Membership, NodeId, encode_snapshot
 from streambus_storage import WriteBatch
@@ -52,7 +52,7 @@ _CLUSTER_KEY, _TOPIC_PREFIX, _TOPIC_END = b"cluster", b"topic/", b"topic0"
 _PROBE_TIMEOUT_S = 2.0
 
 
-def read_single(meta: LSMTree, config: BrokerConfig) -> ClusterState:
+def read_standalone(meta: LSMTree, config: BrokerConfig) -> ClusterState:
     """Convert a standalone broker's metadata to the state of a single-broker cluster.
 
     Raises:
@@ -60,7 +60,7 @@ def read_single(meta: LSMTree, config: BrokerConfig) -> ClusterState:
             brokers or another node id.
         StorageError: The tree cannot be read.
     """
-    path, only = config.data_dir, (config.node_id,)
+    path, replicas = config.data_dir, (config.node_id,)
     try:
         version = msgpack.unpackb(meta.get(FORMAT_KEY))
         if version != 1:
@@ -70,7 +70,7 @@ def read_single(meta: LSMTree, config: BrokerConfig) -> ClusterState:
     except (TypeError, ValueError, msgpack.UnpackException) as exc:
         remedy = "nothing was changed; start the release that wrote it, or restore it"
         raise StoredStateError(path, f"has metadata that cannot be read: {exc}", remedy) from exc
-    if config.join or (config.voters and tuple(parse_voters(config.voters)) != only):
+    if config.join or (config.voters and tuple(parse_voters(config.voters)) != replicas):
         raise StoredStateError(
             path,
             "belongs to a single broker, and cannot become part of another cluster",
@@ -91,28 +91,32 @@ def read_single(meta: LSMTree, config: BrokerConfig) -> ClusterState:
     state.cluster = ClusterRecord(cluster_id, next_partition_id, epochs_from=starts)
     for topic in topics:
         partitions = tuple(
-            each._replace(replicas=only, leader=only[0], leader_epoch=starts + 1, in_sync=only)
+            each._replace(
+                replicas=replicas, leader=replicas[0], leader_epoch=starts + 1, in_sync=replicas
+            )
             for each in topic.partitions
         )
         state.topics[topic.name] = replace(topic, partitions=partitions)
     return state
 
 
-def check_single(meta: LSMTree, data: LSMTree | None, config: BrokerConfig) -> None:
+def check_standalone(meta: LSMTree, data: LSMTree | None, config: BrokerConfig) -> None:
     """Check that a single broker can be migrated, and that its two trees belong together.
 
     Format 1 has no storage id that ties the metadata tree to the data tree. If mismatched trees
     were migrated, the broker would delete the records of partitions missing from the metadata.
 
     Raises:
-        StoredStateError: `read_single` rejects the metadata or the settings, or the records are
+        StoredStateError: `read_standalone` rejects the metadata or the settings, or the records are
             newer than the metadata.
         StorageError: A tree cannot be read.
     """
-    unused = partition_prefix(read_single(meta, config).cluster.next_partition_id)
+    unused = partition_prefix(read_standalone(meta, config).cluster.next_partition_id)
     if data is None or (last := data.last()) is None:
         return
-    if last[0] >= unused or any(data.get(key) for key in (STAMP_KEY, METADATA_END_KEY)):
+    if last[0] >= unused or any(
+        data.get(key) for key in (DIRECTORY_GENERATION_KEY, METADATA_END_KEY)
+    ):
         raise StoredStateError(
             config.data_dir,
             "has records that are newer than its metadata, or another broker's",
@@ -124,21 +128,22 @@ def migrate(meta: LSMTree, data: LSMTree, config: BrokerConfig, random: Random) 
     """Migrate a standalone broker's directory to a single-voter cluster, keeping the cluster id.
 
     Raises:
-        StoredStateError: `read_single` rejects the metadata or the settings; nothing was changed.
+        StoredStateError: `read_standalone` rejects the metadata or the settings; nothing was
+            changed.
         StorageError: A tree cannot be read or written; the next start repeats the migration.
     """
-    state, node_id = read_single(meta, config), config.node_id
+    state, node_id = read_standalone(meta, config), config.node_id
     group = f"metadata-{random.getrandbits(128):032x}"
     identity = Identity(node_id, random.randbytes(16), group, (node_id,))
     batch = WriteBatch()
-    batch.put(*mark_of(identity.storage_id))
+    batch.put(*storage_id_entry(identity.storage_id))
     for topic in state.topics.values():
         for each in topic.partitions:
             batch.put(epochs_key(each.partition_id), _epochs_of(data, each.partition_id).encode())
     data.write(batch, sync=True)
     batch = WriteBatch()
     snapshot = encode_snapshot(state.encode())
-    begin_with_snapshot(batch, state.index, Membership((NodeId(node_id),)), snapshot)
+    reset_to_snapshot(batch, state.index, Membership((NodeId(node_id),)), snapshot)
     batch.put(*identity_entry(identity))
     batch.put(FORMAT_KEY, msgpack.packb(_MIGRATED))
     batch.delete(_CLUSTER_KEY)

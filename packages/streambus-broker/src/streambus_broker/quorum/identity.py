@@ -32,7 +32,7 @@ _REPAIR_KEY = b"cluster/repaired"
 _CLUSTER_KEY = b"cluster/id"
 RECOVERING_KEY = b"cluster/recovering"
 """A key that exists in the metadata tree only while `streambus recover` rewrites the directory."""
-_OWN, _OWN_END = b"cluster/", b"cluster0"
+_LOCAL_PREFIX, _LOCAL_END = b"cluster/", b"cluster0"
 FORMAT_KEY = b"format"
 """A key that exists in the metadata tree of a standalone broker's format 1 directory."""
 REPLACE_REMEDY = (
@@ -69,7 +69,7 @@ class Identity(NamedTuple):
 def load_identity(
     meta: LSMTree, data: LSMTree, path: str, node_id: int, random: Random, *, repaired: bool = False
 ) -> Identity:
-    """Read the identity, or generate one for a new directory; `keep_group` stores it.
+    """Read the identity, or generate one for a new directory; `store_identity` stores it.
 
     A directory is new only if both trees are empty. Nothing is written here.
 
@@ -84,7 +84,7 @@ def load_identity(
 
     Raises:
         StoredStateError: The directory belongs to another broker, is incomplete, has an unsupported
-            format, has data but no identity, or is marked as damaged (see `note_damage`).
+            format, has data but no identity, or is marked as damaged (see `mark_corrupt`).
     """
     stored = meta.get(_META_KEY)
     if meta.get(RECOVERING_KEY) is not None:
@@ -99,7 +99,7 @@ def load_identity(
         if meta.first() is not None:
             raise StoredStateError(path, "has metadata without an identity", REPLACE_REMEDY)
         return Identity(node_id, random.randbytes(16))
-    return _check_mark(_decode(stored, path, node_id), data, path, repaired=repaired)
+    return _check_storage_id(_decode(stored, path, node_id), data, path, repaired=repaired)
 
 
 def read_identity(meta: LSMTree, data: LSMTree, path: str, *, repaired: bool) -> Identity | None:
@@ -112,12 +112,12 @@ def read_identity(meta: LSMTree, data: LSMTree, path: str, *, repaired: bool) ->
     stored = meta.get(_META_KEY)
     if stored is None:
         return None
-    return _check_mark(_decode(stored, path, None), data, path, repaired=repaired)
+    return _check_storage_id(_decode(stored, path, None), data, path, repaired=repaired)
 
 
-def _check_mark(identity: Identity, data: LSMTree, path: str, *, repaired: bool) -> Identity:
-    mark = data.get(_DATA_KEY)
-    if mark != identity.storage_id and not (repaired and mark is None):
+def _check_storage_id(identity: Identity, data: LSMTree, path: str, *, repaired: bool) -> Identity:
+    stored_id = data.get(_DATA_KEY)
+    if stored_id != identity.storage_id and not (repaired and stored_id is None):
         problem = "has metadata, and its records are gone or another broker's"
         raise StoredStateError(path, problem, REPLACE_REMEDY)
     return identity
@@ -148,7 +148,7 @@ def stored_format(meta: LSMTree, path: str, node_id: int) -> Format:
         return Format.NONE if meta.get(FORMAT_KEY) is None else Format.SINGLE_1
     _decode(stored, path, node_id)
     has_initial_voters = len(msgpack.unpackb(stored)) > len(Identity._fields)
-    return Format.CURRENT if has_initial_voters or noted_cluster_id(meta) else Format.MEMBER_1
+    return Format.CURRENT if has_initial_voters or stored_cluster_id(meta) else Format.MEMBER_1
 
 
 def _decode(stored: bytes, path: str, node_id: int | None) -> Identity:
@@ -169,7 +169,7 @@ def _decode(stored: bytes, path: str, node_id: int | None) -> Identity:
     return identity
 
 
-def keep_group(
+def store_identity(
     meta: LSMTree, data: LSMTree, identity: Identity, group: str, founders: tuple[int, ...]
 ) -> None:
     """Write the identity to the trees that lack it, in a new directory or after a repair."""
@@ -197,7 +197,7 @@ def replace_identity(
     batch.delete(_DAMAGE_KEY)
 
 
-def note_cluster_id(meta: LSMTree, cluster_id: str) -> None:
+def store_cluster_id(meta: LSMTree, cluster_id: str) -> None:
     """Store the cluster's id, so that a starting broker knows it before it replays its log.
 
     Raises:
@@ -206,22 +206,22 @@ def note_cluster_id(meta: LSMTree, cluster_id: str) -> None:
     meta.put(_CLUSTER_KEY, cluster_id.encode())
 
 
-def noted_cluster_id(meta: LSMTree) -> str:
+def stored_cluster_id(meta: LSMTree) -> str:
     """The stored id of the cluster; empty if the broker has not registered yet."""
     return (meta.get(_CLUSTER_KEY) or b"").decode()
 
 
-def read_own(meta: LSMTree) -> dict[bytes, bytes]:
+def read_local_entries(meta: LSMTree) -> dict[bytes, bytes]:
     """Read the metadata tree's entries that are not part of the Raft log."""
-    return dict(meta.scan(_OWN, _OWN_END))
+    return dict(meta.scan(_LOCAL_PREFIX, _LOCAL_END))
 
 
-def mark_of(storage_id: bytes) -> tuple[bytes, bytes]:
+def storage_id_entry(storage_id: bytes) -> tuple[bytes, bytes]:
     """The key and the value that hold the storage id in the data tree."""
     return _DATA_KEY, storage_id
 
 
-def note_scrub(meta: LSMTree, time_ms: int) -> None:
+def store_scrub_time(meta: LSMTree, time_ms: int) -> None:
     """Store the time of the last complete scrub, in milliseconds since 1970.
 
     Raises:
@@ -236,7 +236,7 @@ def last_scrub_ms(meta: LSMTree) -> int | None:
     return None if stored is None else int.from_bytes(stored, "big")
 
 
-def note_repair(meta: LSMTree, data: LSMTree, damaged: list[str], scrubbed_ms: int) -> None:
+def record_repair(meta: LSMTree, data: LSMTree, damaged: list[str], scrubbed_ms: int) -> None:
     """Mark all local logs as possibly incomplete, once after each `storage repair`.
 
     A repair can leave gaps or shorten a log. So the broker leaves every ISR, and replicates its
@@ -253,22 +253,22 @@ def note_repair(meta: LSMTree, data: LSMTree, damaged: list[str], scrubbed_ms: i
     """
     if has_new_repair(meta, damaged):
         data.put(repaired_key(ALL_PARTITIONS), b"", sync=True)
-        note_scrub(meta, scrubbed_ms)
+        store_scrub_time(meta, scrubbed_ms)
         meta.put(_REPAIR_KEY, msgpack.packb(damaged), sync=True)
 
 
 def has_new_repair(meta: LSMTree, damaged: list[str]) -> bool:
-    """Whether a repair has left damaged files that `note_repair` has not seen."""
-    noted = meta.get(_REPAIR_KEY) if damaged else None
-    return bool(set(damaged) - set(msgpack.unpackb(noted) if noted else ()))
+    """Whether a repair has left damaged files that `record_repair` has not seen."""
+    stored = meta.get(_REPAIR_KEY) if damaged else None
+    return bool(set(damaged) - set(msgpack.unpackb(stored) if stored else ()))
 
 
-def has_damage(meta: LSMTree) -> bool:
-    """Whether the data directory has been marked as corrupt by `note_damage`."""
+def is_marked_corrupt(meta: LSMTree) -> bool:
+    """Whether the data directory has been marked as corrupt by `mark_corrupt`."""
     return meta.get(_DAMAGE_KEY) is not None
 
 
-def note_damage(meta: LSMTree, problem: str) -> None:
+def mark_corrupt(meta: LSMTree, problem: str) -> None:
     """Mark this directory as corrupt, so that the broker refuses to start on it.
 
     Without the marker, a restarted broker would count as in sync, and could be elected although it

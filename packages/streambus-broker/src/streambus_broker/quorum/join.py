@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 _PAUSE_S = 0.2
 
 
-def seeds(config: BrokerConfig, group: str) -> list[tuple[str, int]]:
+def seed_addresses(config: BrokerConfig, group: str) -> list[tuple[str, int]]:
     """The addresses to which a broker sends its join request; empty for an initial voter.
 
     An initial voter that `streambus recover` has removed must rejoin through the other ``voters``.
@@ -39,7 +39,7 @@ def seeds(config: BrokerConfig, group: str) -> list[tuple[str, int]]:
     return [address for each, address in voters.items() if each != config.node_id]
 
 
-async def be_taken_in(
+async def join_quorum(
     node: Node, quorum: MetadataQuorum, own_record: Callable[[], BrokerRecord | None]
 ) -> None:
     """Ask the controller to add this broker to the metadata quorum, until it has registered.
@@ -63,10 +63,10 @@ async def be_taken_in(
     host, port = node.advertised
     request = AlterMemberRequest("add", node.config.node_id, host, port)
     tries = 0
-    address = seeds(node.config, quorum.name)[0]
+    address = seed_addresses(node.config, quorum.name)[0]
     while True:
         try:
-            address = await _ask(node, quorum, request, address)
+            address = await _request_join(node, quorum, request, address)
         except PeerError as error:
             node.cluster_logger.warning("join", str(error), category="cluster", sparse=True)
             tries += 1
@@ -81,20 +81,20 @@ def _contact_addresses(node: Node, quorum: MetadataQuorum) -> list[tuple[str, in
     """The seeds, and the addresses of the brokers in the local metadata."""
     brokers = node.state.brokers.values()
     known = [(each.host, each.port) for each in brokers if each.broker_id != node.config.node_id]
-    return [*seeds(node.config, quorum.name), *known]
+    return [*seed_addresses(node.config, quorum.name), *known]
 
 
 def _is_member(node: Node, quorum: MetadataQuorum) -> bool:
     return node.config.node_id in quorum.membership.members()
 
 
-def _is_forgotten(node: Node, quorum: MetadataQuorum, found: DescribeClusterResponse) -> bool:
+def _was_dropped(node: Node, quorum: MetadataQuorum, found: DescribeClusterResponse) -> bool:
     """Whether this broker is missing from the cluster's members and knows no controller."""
     known = any(each.broker_id == node.config.node_id for each in found.members)
     return quorum.controller is None and found.controller >= 0 and not known
 
 
-async def _ask(
+async def _request_join(
     node: Node, quorum: MetadataQuorum, request: AlterMemberRequest, address: tuple[str, int]
 ) -> tuple[str, int]:
     """Send one join request if necessary, and learn the addresses of all members.
@@ -120,7 +120,7 @@ async def _ask(
                 raise PeerError(f"this broker stays in its own cluster: {foreign}")
             raise foreign
         response = AlterMemberResponse(0, None)
-        if not _is_member(node, quorum) or _is_forgotten(node, quorum, found):
+        if not _is_member(node, quorum) or _was_dropped(node, quorum, found):
             response = await link.request(request, AlterMemberResponse, JOIN_TIMEOUT_S)
     for member in found.members:
         # A member that had not registered when this broker began may lead the quorum by now. This
@@ -132,7 +132,7 @@ async def _ask(
     return address
 
 
-async def withdraw(quorum: MetadataQuorum) -> None:
+async def leave_quorum(quorum: MetadataQuorum) -> None:
     """Ask the controller to remove this broker from the quorum, if it can be reached."""
     link = quorum.transport.link(quorum.controller or -1)
     if link is not None:

@@ -12,7 +12,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.controller import format_1, state_machine, votes
-from streambus_broker.controller.cluster_version import check_rise
+from streambus_broker.controller.cluster_version import check_upgrade
 from streambus_broker.controller.commands import (
     LEVEL_MAX,
     LEVEL_MIN,
@@ -27,14 +27,14 @@ from streambus_broker.controller.commands import (
     SetVote,
     decode_command,
     encode_command,
-    level_needed,
+    required_level,
 )
 from streambus_broker.controller.settings import level_of_setting
 from streambus_broker.controller.state import ClusterState
 from streambus_broker.controller.validation import check_changes, check_command
 from streambus_broker.errors import RefusedError, UncertainError
 from streambus_broker.network.peers import PeerError
-from streambus_broker.quorum.identity import note_cluster_id, noted_cluster_id
+from streambus_broker.quorum.identity import store_cluster_id, stored_cluster_id
 from streambus_broker.quorum.raft_log import TreeLogStorage
 from streambus_broker.quorum.raft_transport import RaftTransport
 from streambus_broker.quorum.shared_timeout import SharedTimeout
@@ -53,7 +53,7 @@ if TYPE_CHECKING:
     from streambus_broker.network.calls import Call
     from streambus_broker.network.peers import PeerConnection
     from streambus_broker.partitions.node import Node
-    from streambus_broker.quorum.bootstrap import Origin
+    from streambus_broker.quorum.bootstrap import QuorumBootstrap
     from streambus_broker.security.credentials import Credentials
     from streambus_broker.telemetry.logs import Logger
     from streambus_protocol import RaftMessagesRequest
@@ -99,29 +99,29 @@ class MetadataMachine:
         offline: Whether one thread makes all calls, without an event loop.
 
     Attributes:
-        applying: Called with the index of an entry before it is applied.
-        changed: Called with the changes and the topics that were deleted.
-        restored: Called on the event loop after a snapshot replaced the state.
+        before_apply: Called with the index of an entry before it is applied.
+        on_change: Called with the changes and the topics that were deleted.
+        on_restore: Called on the event loop after a snapshot replaced the state.
         broken: Called with the error if a snapshot cannot be installed.
-        history_end: The last index that was in the log when this process began. Entries up to there
-            are a replay, so their warnings are not logged again.
+        replay_end_index: The last index that was in the log when this process began. Entries up to
+            there are a replay, so their warnings are not logged again.
     """
 
     def __init__(self, state: ClusterState, logger: Logger, *, offline: bool = False) -> None:
         self.state = state
-        self.applying: Callable[[int], None] = lambda _index: None
-        self.changed: Callable[[Any, list[Any]], None] = lambda _changes, _deleted: None
-        self.restored: Callable[[], None] = lambda: None
+        self.before_apply: Callable[[int], None] = lambda _index: None
+        self.on_change: Callable[[Any, list[Any]], None] = lambda _changes, _deleted: None
+        self.on_restore: Callable[[], None] = lambda: None
         self.broken: Callable[[Exception], None] = lambda _error: None
-        self.history_end = 0
-        self._read: ClusterState | None = None
+        self.replay_end_index = 0
+        self._pending_snapshot: ClusterState | None = None
         self._logger = logger
         self._loop = None if offline else asyncio.get_running_loop()
 
     def apply(self, index: int, commands: Sequence[bytes]) -> list[Any]:
         """Apply commands; each result is (error code, detail, value, warnings)."""
         self._install()
-        self.applying(index)
+        self.before_apply(index)
         return [self._apply(index, command) for command in commands]
 
     def _apply(self, index: int, data: bytes) -> list[Any]:
@@ -134,25 +134,25 @@ class MetadataMachine:
             check_changes(changes)
         except RefusedError as error:
             # Warn the operators of the other brokers, too.
-            if isinstance(command, RegisterBroker) and index > self.history_end:
+            if isinstance(command, RegisterBroker) and index > self.replay_end_index:
                 self._logger.warning("register", error.detail, category="cluster", sparse=True)
             return [int(error.code), error.detail, None, []]
         except Exception as error:
             # The command may be valid in a newer release. That is possible only while the cluster
             # is forming, or if the cluster level is higher than this release supports.
-            may_be_later = not state.cluster.cluster_id or state.cluster.level > LEVEL_MAX
-            if may_be_later or isinstance(error, MemoryError):
+            may_be_newer_release = not state.cluster.cluster_id or state.cluster.level > LEVEL_MAX
+            if may_be_newer_release or isinstance(error, MemoryError):
                 raise
             detail = f"a malformed metadata command was refused: {error!r:.300}"
             self._logger.error("metadata", detail, category="cluster", index=index, sparse=True)
             return [int(ErrorCode.INVALID_REQUEST), detail, None, []]
         deleted = [state.topics[name] for name in changes.deleted]
         state.adopt(changes)
-        for warning in changes.warnings if index > self.history_end else ():
+        for warning in changes.warnings if index > self.replay_end_index else ():
             self._logger.error("metadata", warning, category="cluster", index=index)
         if not isinstance(command, NoteStamp | SetCheckpoint):
             state.changed_index = index
-            self.changed(changes, deleted)
+            self.on_change(changes, deleted)
         return [0, None, changes.result, list(changes.warnings)]
 
     def query(self, query: Any) -> Any:
@@ -167,9 +167,9 @@ class MetadataMachine:
 
     def restore(self, chunks: Iterable[bytes]) -> None:
         """Decode a snapshot in a worker thread; the event loop installs it."""
-        read = ClusterState()
-        read.load(b"".join(chunks))
-        self._read = read
+        restored = ClusterState()
+        restored.load(b"".join(chunks))
+        self._pending_snapshot = restored
         if self._loop is None:
             self._install()
         else:
@@ -183,10 +183,10 @@ class MetadataMachine:
 
     def _install(self) -> None:
         """Replace the state with the decoded snapshot, if there is one."""
-        read, self._read = self._read, None
-        if read is not None:
-            self.state.become(read)
-            self.restored()
+        restored, self._pending_snapshot = self._pending_snapshot, None
+        if restored is not None:
+            self.state.replace_with(restored)
+            self.on_restore()
 
 
 class MetadataQuorum:
@@ -206,7 +206,7 @@ class MetadataQuorum:
     def __init__(
         self,
         node_id: int,
-        origin: Origin,
+        origin: QuorumBootstrap,
         *,
         tree: LSMTree,
         state: ClusterState,
@@ -224,7 +224,7 @@ class MetadataQuorum:
         self._is_secured = credentials is not None
         self._clock_ms: Callable[[], int]
         self.vote_floor: VoteFloor
-        self._noted_id = noted_cluster_id(tree)
+        self._stored_cluster_id = stored_cluster_id(tree)
         self.transport = RaftTransport(
             node_id,
             origin.group,
@@ -236,7 +236,7 @@ class MetadataQuorum:
             credentials=credentials,
         )
         self._shared_timeout = SharedTimeout(_RESPONSE_TIMEOUT_S)
-        self._named = origin.addresses
+        self._configured_addresses = origin.addresses
         for member, address in origin.addresses.items():
             self.transport.set_peer(member, address)
         config = Config(
@@ -247,15 +247,15 @@ class MetadataQuorum:
             quorum_ticks=QUORUM_TICKS,
             storage_stall_ticks=STALL_TICKS,
         )
-        self._admitting = False  # another voter is about to be added
-        self.another_votes: Callable[[], None] = lambda: None
+        self._is_adding_voter = False  # another voter is about to be added
+        self.before_add_voter: Callable[[], None] = lambda: None
         self._storage = storage = TreeLogStorage(tree, random)
         self._logger = logger
         self.slow_sync = ""
-        storage.clock, storage.synced_in = steady_s, self._synced_in
+        storage.clock, storage.on_sync = steady_s, self._on_sync
         self._loop = asyncio.get_running_loop()
         self.storage_id = storage.state().storage_id
-        self.machine.history_end = storage.last_index()
+        self.machine.replay_end_index = storage.last_index()
         self.server = RaftServer(
             node_id,
             origin.founders,
@@ -274,9 +274,9 @@ class MetadataQuorum:
     @property
     def cluster_id(self) -> str:
         """The cluster's id, also before the log is replayed; empty while it is unknown."""
-        return self.state.cluster.cluster_id or self._noted_id
+        return self.state.cluster.cluster_id or self._stored_cluster_id
 
-    def _synced_in(self, took_s: float) -> None:
+    def _on_sync(self, took_s: float) -> None:
         """Log a slow sync of the metadata log; called by the thread that syncs."""
         self.slow_sync = ""
         if took_s >= SLOW_SYNC_S:
@@ -286,12 +286,12 @@ class MetadataQuorum:
             with contextlib.suppress(RuntimeError):  # the event loop has ended
                 self._loop.call_soon_threadsafe(warn)
 
-    def note_cluster_id(self) -> None:
+    def store_cluster_id(self) -> None:
         """Store the cluster's id for later starts; after a failure the next call tries again."""
-        if not self._noted_id:
+        if not self._stored_cluster_id:
             with contextlib.suppress(StorageError):
-                note_cluster_id(self._tree, self.cluster_id)
-                self._noted_id = self.cluster_id
+                store_cluster_id(self._tree, self.cluster_id)
+                self._stored_cluster_id = self.cluster_id
 
     def _has_bootstrap_of(self, cluster_id: str) -> bool:
         """Whether the log holds the command that formed a cluster, committed or not."""
@@ -310,9 +310,9 @@ class MetadataQuorum:
         return self.server.leadership.is_leader
 
     @property
-    def is_alone(self) -> bool:
+    def is_sole_voter(self) -> bool:
         """Whether this broker is the only voter: nobody else can elect or be elected."""
-        return not self._admitting and self.membership.voters == (self.node_id,)
+        return not self._is_adding_voter and self.membership.voters == (self.node_id,)
 
     @property
     def membership(self) -> Membership:
@@ -350,9 +350,9 @@ class MetadataQuorum:
             return False
         return True
 
-    def why_no_quorum(self) -> str:
+    def no_quorum_reason(self) -> str:
         """Explain why the metadata quorum is unavailable, as far as this broker knows."""
-        if self.vote_floor.is_log_short:
+        if self.vote_floor.has_lost_entries:
             return _SHORT_LOG
         voters = self.membership.voters
         missing = {
@@ -410,8 +410,8 @@ class MetadataQuorum:
                 await self.propose(SetVote(node_id, wanted=True))  # the voter has lost its disk
             await self.server.add_learner(node_id)
         elif action == "moved":
-            is_away = node_id in self.transport.problems and node_id in self.state.brokers
-            if is_away and all(address):
+            is_unreachable = node_id in self.transport.problems and node_id in self.state.brokers
+            if is_unreachable and all(address):
                 self.transport.set_peer(node_id, address)
         elif action in ("promote", "demote"):
             await self._request_role(node_id, wanted=action == "promote")
@@ -478,7 +478,7 @@ class MetadataQuorum:
             await self.propose(RemoveBroker(node_id))
         if node_id in self.membership.members():
             await self.server.change_membership([removal])
-        self.transport.forget_peer(node_id)
+        self.transport.remove_peer(node_id)
         await self._revoke(node_id)
 
     async def _revoke(self, node_id: int) -> None:
@@ -486,7 +486,7 @@ class MetadataQuorum:
         if self._is_secured:
             await self.propose(RevokeCertificates(f"{BROKER} {node_id}", self._clock_ms() // 1000))
 
-    async def take_step(self, gone: Collection[int]) -> None:
+    async def reconcile_membership(self, gone: Collection[int]) -> None:
         """As the controller, take the next membership step (`votes`); ignore a failure.
 
         Args:
@@ -497,7 +497,7 @@ class MetadataQuorum:
         step = votes.next_step(self.state, status)
         with contextlib.suppress(RefusedError, UncertainError, RaftError):
             if step.changes:
-                await self._change_votes(step.changes)
+                await self._change_voters(step.changes)
             elif step.command is not None:
                 if isinstance(step.command, RemoveBroker):  # first: no later step would retry it
                     await self._revoke(step.command.broker_id)
@@ -505,7 +505,7 @@ class MetadataQuorum:
             elif step.hand_over_to is not None:
                 await self.server.transfer_leadership(step.hand_over_to)
             elif not status.membership_pending:
-                for each in votes.strangers(self.state, status.membership):
+                for each in votes.stale_members(self.state, status.membership):
                     removal = Change(ChangeKind.REMOVE, each)
                     if (
                         each != self.node_id
@@ -513,35 +513,35 @@ class MetadataQuorum:
                         and not votes.quorum_risk(status, [removal])
                     ):
                         await self.server.change_membership([removal])
-                        self.transport.forget_peer(each)
+                        self.transport.remove_peer(each)
                         break
 
-    async def _change_votes(self, changes: Sequence[Change]) -> None:
+    async def _change_voters(self, changes: Sequence[Change]) -> None:
         """Change the voters. A lone voter first gives up its unlimited lease."""
         if any(change.kind == ChangeKind.VOTER for change in changes):
-            self._admitting = True
-            self.another_votes()
+            self._is_adding_voter = True
+            self.before_add_voter()
         try:
             await self.server.change_membership(changes)
         finally:
-            self._admitting = False
+            self._is_adding_voter = False
 
-    def messages_came(self, call: Call, request: RaftMessagesRequest) -> None:
+    def handle_raft_messages(self, call: Call, request: RaftMessagesRequest) -> None:
         """RAFT_MESSAGES: receive another member's messages; there is no response."""
         del call
-        self.transport.arrived(request)
+        self.transport.deliver(request)
 
-    def use_node(self, node: Node) -> None:
+    def attach_node(self, node: Node) -> None:
         """Connect the node to the quorum, so that it receives changes and can propose commands."""
         self.vote_floor = floor = VoteFloor(
             node.store.tree, self._storage, lambda: set(self.membership.voters) - {self.node_id}
         )
-        self.machine.applying = self.transport.acknowledging = floor.note
-        self.transport.admits = floor.admits
-        if floor.is_log_short:
+        self.machine.before_apply = self.transport.before_acknowledge = floor.record_position
+        self.transport.should_deliver = floor.should_deliver
+        if floor.has_lost_entries:
             node.cluster_logger.warning("start", _SHORT_LOG, category="cluster")
-        self.machine.changed = node.adopt
-        self.machine.restored = node.adopt_all
+        self.machine.on_change = node.adopt
+        self.machine.on_restore = node.apply_all_metadata
         self._clock_ms = node.clock_ms
         node.propose = self.propose
         node.voter_count = lambda: len(self.membership.voters)
@@ -557,10 +557,10 @@ class MetadataQuorum:
             RefusedError: The command was refused, or definitely not applied (NO_QUORUM).
             UncertainError: The command may still be applied.
         """
-        response, _ = await self.propose_warned(command, term=term)
+        response, _ = await self.propose_with_warnings(command, term=term)
         return response
 
-    async def propose_warned(
+    async def propose_with_warnings(
         self, command: Command, *, term: int | None = None
     ) -> tuple[Any, list[str]]:
         """Propose a command like `propose`, and return its warnings as well as its result."""
@@ -589,12 +589,12 @@ class MetadataQuorum:
         Raises:
             RefusedError: The cluster is at a lower level.
         """
-        present, needed = max(self.state.cluster.level, LEVEL_MIN), level_needed(command)
+        present, needed = max(self.state.cluster.level, LEVEL_MIN), required_level(command)
         if isinstance(command, SetClusterSettings):
             chosen = (key for key, value in command.settings if value is not None)
             needed = max(map(level_of_setting, chosen), default=needed)
         if isinstance(command, SetLevel):
-            check_rise(self.state, command.level)
+            check_upgrade(self.state, command.level)
         elif needed > present and not isinstance(command, FormCluster):
             raise RefusedError(
                 ErrorCode.UNSUPPORTED_VERSION,
@@ -603,7 +603,7 @@ class MetadataQuorum:
                 " new release",
             )
 
-    def follow_addresses(self) -> None:
+    def update_peer_addresses(self) -> None:
         """Connect to every broker at its registered address, and drop removed brokers.
 
         A broker may have moved since it registered. An address from the local settings is used
@@ -613,15 +613,20 @@ class MetadataQuorum:
         for broker in self.state.brokers.values():
             if broker.epoch < self.transport.learned_epoch(broker.broker_id):
                 continue  # another broker has reported a later registration
-            is_new = broker.epoch > self.machine.history_end
-            named, registered = self._named.get(broker.broker_id), (broker.host, broker.port)
-            if is_new or named is None:
+            is_new = broker.epoch > self.machine.replay_end_index
+            configured, registered = (
+                self._configured_addresses.get(broker.broker_id),
+                (broker.host, broker.port),
+            )
+            if is_new or configured is None:
                 self.transport.set_peer(broker.broker_id, registered)
             elif broker.broker_id in self.transport.problems:
                 failing = self.transport.address_of(broker.broker_id)
-                self.transport.set_peer(broker.broker_id, registered if failing == named else named)
-        for removed in votes.gone(self.state, self.membership):
-            self.transport.forget_peer(removed)
+                self.transport.set_peer(
+                    broker.broker_id, registered if failing == configured else configured
+                )
+        for removed in votes.departed_brokers(self.state, self.membership):
+            self.transport.remove_peer(removed)
 
     @contextlib.asynccontextmanager
     async def running(self) -> Any:

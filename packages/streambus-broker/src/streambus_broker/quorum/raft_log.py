@@ -48,7 +48,7 @@ if TYPE_CHECKING:
     from streambus_storage import LSMTree
 
 _ID = b"raft/id"
-_HARD = b"raft/hard"
+_HARD_STATE = b"raft/hard"
 _START = b"raft/start"
 _SNAPSHOT = b"raft/snapshot"
 _SNAPSHOT_DATA = b"raft/snapshot-data"
@@ -94,7 +94,7 @@ class TreeLogStorage:
     Attributes:
         has_gap: Whether a missing entry was found while the log was opened with ``salvage``.
         clock: Measures syncs, in seconds.
-        synced_in: Called with the duration of each background sync, by the thread that syncs.
+        on_sync: Called with the duration of each background sync, by the thread that syncs.
 
     Raises:
         StorageFullError: There is no disk space to create a new log.
@@ -105,18 +105,18 @@ class TreeLogStorage:
     def __init__(self, tree: LSMTree, random: Random, *, salvage: bool = False) -> None:
         self._tree = tree
         self.clock: Callable[[], float] = time.monotonic
-        self.synced_in: Callable[[float], None] = lambda _took_s: None
+        self.on_sync: Callable[[float], None] = lambda _took_s: None
         self._entries: list[Entry] = []
         self._start_index = 0
         self._start_term = Term(0)
-        self._saving = threading.Lock()  # snapshots are saved by another thread
+        self._snapshot_lock = threading.Lock()  # snapshots are saved by another thread
         try:
             self._load(random)
             self.has_gap = not self._load_entries()
             if self.has_gap and not salvage:
                 raise LogGapError(f"entry {self.last_index() + 1} is missing")
             if self.has_gap and self.last_index() < self._snapshot.index:
-                self._begin_at(self._snapshot, self._data)
+                self._reset_to(self._snapshot, self._snapshot_data)
                 self._load_entries()
         except DiskFullError as exc:
             raise StorageFullError(str(exc)) from exc
@@ -131,10 +131,10 @@ class TreeLogStorage:
             tree.put(_ID, self._id.to_bytes(8, "big"))  # synced with the first Raft write
         else:
             self._id = int.from_bytes(stored, "big")
-        hard = tree.get(_HARD)
-        self._hard = HardState() if hard is None else _hard_state(msgpack.unpackb(hard))
+        hard = tree.get(_HARD_STATE)
+        self._hard_state = HardState() if hard is None else _hard_state(msgpack.unpackb(hard))
         self._snapshot = _unpack_meta(tree.get(_SNAPSHOT)) or EMPTY_SNAPSHOT
-        self._data = tree.get(_SNAPSHOT_DATA) or b""
+        self._snapshot_data = tree.get(_SNAPSHOT_DATA) or b""
         self._partial = _unpack_meta(tree.get(_PARTIAL))
         self._partial_data = bytearray(tree.get(_PARTIAL_DATA) or b"")
         loss = tree.get(_LOSS)
@@ -161,7 +161,7 @@ class TreeLogStorage:
         """Return the persistent Raft state; see ``LogReader``."""
         return StorageState(
             self._id,
-            self._hard,
+            self._hard_state,
             self._snapshot,
             self._partial,
             len(self._partial_data),
@@ -210,7 +210,7 @@ class TreeLogStorage:
         """Read a chunk of a snapshot; see ``LogReader``."""
         if meta != self._snapshot:
             raise SnapshotGoneError(f"the snapshot at {meta.index} is no longer there")
-        return self._data[offset : offset + bytes_max]
+        return self._snapshot_data[offset : offset + bytes_max]
 
     # --- writing -------------------------------------------------------------------------------
 
@@ -218,16 +218,16 @@ class TreeLogStorage:
         """Apply one of Raft's writes atomically; see ``LogStorage``."""
         batch = WriteBatch()
         if write.hard_state is not None:
-            batch.put(_HARD, pack_value(write.hard_state))
+            batch.put(_HARD_STATE, pack_value(write.hard_state))
         partial, received = self._partial, self._partial_data
         if write.pieces:
-            partial, received = _with_pieces(partial, received, write.pieces)
+            partial, received = _append_chunks(partial, received, write.pieces)
             batch.put(_PARTIAL, _pack_meta(partial))
             batch.put(_PARTIAL_DATA, bytes(received))
         start, end = self._start_index, self.last_index()
         if write.snapshot is not None:
             try:
-                data = _whole(write.snapshot, partial, received)
+                data = _verify_snapshot(write.snapshot, partial, received)
             except SnapshotMismatchError:
                 self._drop_partial()
                 raise
@@ -237,10 +237,10 @@ class TreeLogStorage:
             _put_entries(write.entries, start, end, batch)
         self._write(batch)
         # Update memory only after the tree took the write: Raft retries it if the disk was full.
-        self._hard = write.hard_state or self._hard
+        self._hard_state = write.hard_state or self._hard_state
         self._partial, self._partial_data = partial, received
         if write.snapshot is not None:
-            self._begin_at(write.snapshot, data)
+            self._reset_to(write.snapshot, data)
         if write.entries:
             del self._entries[write.entries[0].index - self._start_index - 1 :]
             self._entries += write.entries
@@ -253,9 +253,9 @@ class TreeLogStorage:
         self._write(batch)
         self._partial, self._partial_data = None, bytearray()
 
-    def _begin_at(self, meta: SnapshotMeta, data: bytes) -> None:
+    def _reset_to(self, meta: SnapshotMeta, data: bytes) -> None:
         """Restart the log after a snapshot."""
-        self._snapshot, self._data = meta, data
+        self._snapshot, self._snapshot_data = meta, data
         self._partial, self._partial_data = None, bytearray()
         self._entries = []
         self._start_index, self._start_term = meta.index, meta.term
@@ -270,9 +270,9 @@ class TreeLogStorage:
         batch = WriteBatch()
         batch.put(_SNAPSHOT, _pack_meta(meta))
         batch.put(_SNAPSHOT_DATA, data)
-        with self._saving:
+        with self._snapshot_lock:
             self._write(batch, sync=True)
-            self._snapshot, self._data = meta, data
+            self._snapshot, self._snapshot_data = meta, data
         return meta
 
     def compact(self, index: int) -> None:
@@ -298,12 +298,12 @@ class TreeLogStorage:
         Raises:
             StorageError: The rewrite failed; nothing has changed.
         """
-        if not self._saving.acquire(blocking=False):
+        if not self._snapshot_lock.acquire(blocking=False):
             raise StorageError("a snapshot is being written: try again")
         try:
             self._rewrite(others)
         finally:
-            self._saving.release()
+            self._snapshot_lock.release()
 
     def _rewrite(self, others: Mapping[bytes, bytes]) -> None:
         batch = WriteBatch()
@@ -311,10 +311,10 @@ class TreeLogStorage:
         for key, value in others.items():
             batch.put(key, value)
         batch.put(_ID, self._id.to_bytes(8, "big"))
-        batch.put(_HARD, msgpack.packb(list(self._hard)))
+        batch.put(_HARD_STATE, msgpack.packb(list(self._hard_state)))
         if self._snapshot != EMPTY_SNAPSHOT:
             batch.put(_SNAPSHOT, _pack_meta(self._snapshot))
-            batch.put(_SNAPSHOT_DATA, self._data)
+            batch.put(_SNAPSHOT_DATA, self._snapshot_data)
         if self._partial is not None:
             batch.put(_PARTIAL, _pack_meta(self._partial))
             batch.put(_PARTIAL_DATA, bytes(self._partial_data))
@@ -345,7 +345,7 @@ class TreeLogStorage:
         began_s = self.clock()
 
         def synced(error: TreeError | None) -> None:
-            self.synced_in(self.clock() - began_s)
+            self.on_sync(self.clock() - began_s)
             done(None if error is None else StorageError(f"the metadata log: {error}"))
 
         try:
@@ -363,14 +363,14 @@ class TreeLogStorage:
         """Implement ``LogStorage.close``; the caller must close the underlying tree."""
 
 
-def begin_with_snapshot(batch: WriteBatch, index: int, membership: Membership, data: bytes) -> None:
+def reset_to_snapshot(batch: WriteBatch, index: int, membership: Membership, data: bytes) -> None:
     """Add writes to ``batch`` that replace the Raft log with a committed first-term snapshot."""
     batch.delete(_LOSS)
     _put_snapshot(SnapshotMeta(index, Term(1), membership, len(data), _checksum(data)), data, batch)
-    batch.put(_HARD, pack_value(HardState()._replace(term=Term(1), commit=index)))
+    batch.put(_HARD_STATE, pack_value(HardState()._replace(term=Term(1), commit=index)))
 
 
-def _with_pieces(
+def _append_chunks(
     partial: SnapshotMeta | None, received: bytearray, pieces: Iterable[SnapshotPiece]
 ) -> tuple[SnapshotMeta, bytearray]:
     """Return a partly received snapshot with more chunks appended, leaving the inputs unchanged."""
@@ -388,7 +388,9 @@ def _with_pieces(
     return partial, received
 
 
-def _whole(meta: SnapshotMeta, partial: SnapshotMeta | None, received: bytearray) -> bytes:
+def _verify_snapshot(
+    meta: SnapshotMeta, partial: SnapshotMeta | None, received: bytearray
+) -> bytes:
     """Return a received snapshot's bytes, after verifying their size and checksum."""
     data = bytes(received) if partial == meta else b""
     if len(data) != meta.size_bytes or (data and _checksum(data) != meta.checksum):

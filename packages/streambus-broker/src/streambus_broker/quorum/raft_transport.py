@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from streambus_broker.security.credentials import Credentials
     from streambus_raft import NodeId, PeerMessage, Receiver
 
-_PAUSE_S_MIN, _PAUSE_S_MAX = 0.05, 0.4
+_BACKOFF_S_MIN, _BACKOFF_S_MAX = 0.05, 0.4
 _TIMEOUT_S = 2.0
 _PROBE_S, _PROBE_TIMEOUT_S = 1.0, 1.0
 """The interval and the timeout of the probes that detect dead connections.
@@ -47,7 +47,7 @@ _RESPONSES = (HeartbeatReply, AppendReply)
 
 The replies themselves arrive on the incoming connection.
 """
-_ORDERS = (AppendRequest, Heartbeat)
+_LEADER_MESSAGES = (AppendRequest, Heartbeat)
 """The messages with which a leader changes or commits another node's log."""
 _FORWARD, _REFUSED, _CORE = b"f", b"r", b"c"
 
@@ -69,15 +69,16 @@ class RaftTransport:
     Attributes:
         metrics: Counters of messages and connections.
         problems: For each unreachable node, the reason.
-        reached_at: For each node, the IP address of the latest connection to it.
+        peer_ips: For each node, the IP address of the latest connection to it.
         was_removed: Whether a peer has rejected this broker's certificate because this broker was
             removed from the cluster.
-        superseded: Called when a peer belongs to a recovered cluster that has replaced this
+        on_superseded: Called when a peer belongs to a recovered cluster that has replaced this
             broker's cluster.
-        awake: Called when messages of another node arrive, so that periodic work can run without
-            waking the process separately.
-        admits: Returns whether an incoming message should be passed to Raft.
-        acknowledging: Called with the index up to which this node is about to acknowledge entries.
+        on_activity: Called when messages of another node arrive, so that periodic work can run
+            without waking the process separately.
+        should_deliver: Returns whether an incoming message should be passed to Raft.
+        before_acknowledge: Called with the index up to which this node is about to acknowledge
+            entries.
     """
 
     def __init__(
@@ -95,24 +96,24 @@ class RaftTransport:
         self.metrics = TransportMetrics()
         self.problems: dict[int, str] = {}
         self.is_other_cluster: dict[int, bool] = {}  # for each entry of `problems`
-        self.reached_at: dict[int, str] = {}
+        self.peer_ips: dict[int, str] = {}
         self.was_removed = False
-        self.superseded: Callable[[SupersededError], None] = lambda _error: None
-        self.awake: Callable[[], None] = lambda: None
-        self.admits: Callable[[PeerMessage], bool] = lambda _message: True
-        self.acknowledging: Callable[[int], None] = lambda _index: None
+        self.on_superseded: Callable[[SupersededError], None] = lambda _error: None
+        self.on_activity: Callable[[], None] = lambda: None
+        self.should_deliver: Callable[[PeerMessage], bool] = lambda _message: True
+        self.before_acknowledge: Callable[[int], None] = lambda _index: None
         self._node_id = node_id
         self._cluster_id = cluster_id
-        self._reported_gone = gone
+        self._on_peer_down = gone
         self._may_lead = may_lead
         self._do_handshake = handshake
         self._log_failure = complain
         self._credentials = credentials
-        self._gone: set[int] = set()
+        self._down_peers: set[int] = set()
         self._codec = Codec(group)
         self._addresses: dict[int, tuple[str, int]] = {}
         self._epochs: dict[int, int] = {}
-        self._links: dict[int, PeerConnection] = {}
+        self._connections: dict[int, PeerConnection] = {}
         self._tasks: dict[int, asyncio.Task[None]] = {}
         self._receiver: Receiver | None = None
 
@@ -138,40 +139,40 @@ class RaftTransport:
         """A node's address; None for an unknown node."""
         return self._addresses.get(node_id)
 
-    def forget_peer(self, node_id: int) -> None:
+    def remove_peer(self, node_id: int) -> None:
         """Stop connecting to a node."""
         self._addresses.pop(node_id, None)
-        self.reached_at.pop(node_id, None)
-        self._gone.discard(node_id)
+        self.peer_ips.pop(node_id, None)
+        self._down_peers.discard(node_id)
         self.problems.pop(node_id, None)
         task = self._tasks.pop(node_id, None)
         if task is not None:
             task.cancel()
 
     @property
-    def gone(self) -> frozenset[int]:
+    def down_peers(self) -> frozenset[int]:
         """Nodes whose connection broke, and whose address has refused connections since."""
-        return frozenset(self._gone)
+        return frozenset(self._down_peers)
 
     def is_connected(self, node_id: int) -> bool:
         """Whether there is a connection to a node."""
-        return node_id in self._links
+        return node_id in self._connections
 
     def link(self, node_id: int) -> PeerConnection | None:
         """Return the Raft connection to a node, which may also carry small requests."""
-        return self._links.get(node_id)
+        return self._connections.get(node_id)
 
-    async def link_within(self, node_id: int, wait_limit_s: float) -> PeerConnection | None:
+    async def wait_for_connection(self, node_id: int, wait_limit_s: float) -> PeerConnection | None:
         """Return the connection to a node, waiting for it in case either node has just started."""
-        for _ in range(round(wait_limit_s / _PAUSE_S_MIN)):
-            if node_id in self._links:
+        for _ in range(round(wait_limit_s / _BACKOFF_S_MIN)):
+            if node_id in self._connections:
                 break
-            await asyncio.sleep(_PAUSE_S_MIN)
-        return self._links.get(node_id)
+            await asyncio.sleep(_BACKOFF_S_MIN)
+        return self._connections.get(node_id)
 
     def links(self) -> list[PeerConnection]:
         """All connections that work."""
-        return list(self._links.values())
+        return list(self._connections.values())
 
     @asynccontextmanager
     async def running(self, receiver: Receiver) -> AsyncIterator[None]:
@@ -192,15 +193,15 @@ class RaftTransport:
 
     def send(self, to: NodeId, messages: Sequence[PeerMessage]) -> None:
         """Send messages to a node, or drop them if it is unreachable; see ``Transport``."""
-        link = self._links.get(to)
+        connection = self._connections.get(to)
         for message in messages:
             if isinstance(message, AppendReply) and not message.rejected:
-                self.acknowledging(message.index)
+                self.before_acknowledge(message.index)
         encoded = tuple(map(self._encode, messages))
-        if link is not None and self._is_foreign(link.cluster_id, messages):
-            link.close()
-            link = None
-        if link is None or not link.post(RaftMessagesRequest(self._node_id, encoded)):
+        if connection is not None and self._is_foreign(connection.cluster_id, messages):
+            connection.close()
+            connection = None
+        if connection is None or not connection.post(RaftMessagesRequest(self._node_id, encoded)):
             self.metrics.messages_dropped += len(messages)
             return
         self.metrics.messages_sent += len(messages)
@@ -216,9 +217,11 @@ class RaftTransport:
         own = self._cluster_id()
         if own or not other:
             return other not in ("", own)
-        return any(isinstance(each, _ORDERS) for each in messages) and not self._may_lead(other)
+        return any(isinstance(each, _LEADER_MESSAGES) for each in messages) and not self._may_lead(
+            other
+        )
 
-    def arrived(self, request: RaftMessagesRequest) -> None:
+    def deliver(self, request: RaftMessagesRequest) -> None:
         """Deliver another node's messages; drop them if a sender or a receiver is wrong."""
         receiver = self._receiver
         if receiver is None:
@@ -234,11 +237,11 @@ class RaftTransport:
             self.metrics.garbage += 1
             return
         self.metrics.messages_received += len(messages)
-        link = self._links.get(request.sender)
-        if link is not None and any(isinstance(each, _RESPONSES) for each in messages):
-            link.observe()
-        receiver.receive(list(filter(self.admits, messages)))
-        self.awake()
+        connection = self._connections.get(request.sender)
+        if connection is not None and any(isinstance(each, _RESPONSES) for each in messages):
+            connection.observe()
+        receiver.receive(list(filter(self.should_deliver, messages)))
+        self.on_activity()
 
     def _encode(self, message: PeerMessage) -> bytes:
         if isinstance(message, Forward | ForwardRefused):
@@ -268,45 +271,45 @@ class RaftTransport:
         former = self._tasks.pop(node_id, None)
         if former is not None:
             former.cancel()
-        task = asyncio.get_running_loop().create_task(self._keep(node_id))
+        task = asyncio.get_running_loop().create_task(self._maintain_connection(node_id))
         self._tasks[node_id] = task
 
-    async def _keep(self, node_id: int) -> None:
+    async def _maintain_connection(self, node_id: int) -> None:
         """Stay connected to a node, reconnecting after each failure."""
-        pause_s = _PAUSE_S_MIN
-        broke = False
+        backoff_s = _BACKOFF_S_MIN
+        was_disconnected = False
         while True:
             host, port = self._addresses[node_id]
             try:
-                link = await self._connect(host, port, node_id)
+                connection = await self._connect(host, port, node_id)
             except PeerError as error:
                 if self.problems.get(node_id) != str(error):
                     self.problems[node_id] = str(error)
                     self._log_failure(node_id, str(error))
                     if isinstance(error, SupersededError):
-                        self.superseded(error)
+                        self.on_superseded(error)
                 self.is_other_cluster[node_id] = error.code == ErrorCode.WRONG_CLUSTER
                 self.was_removed |= error.code == ErrorCode.UNKNOWN_BROKER
-                if broke and error.refused:
-                    broke = False
-                    self._gone.add(node_id)
-                    self._reported_gone(node_id)
-                await asyncio.sleep(pause_s)
-                pause_s = min(2 * pause_s, _PAUSE_S_MAX)
+                if was_disconnected and error.refused:
+                    was_disconnected = False
+                    self._down_peers.add(node_id)
+                    self._on_peer_down(node_id)
+                await asyncio.sleep(backoff_s)
+                backoff_s = min(2 * backoff_s, _BACKOFF_S_MAX)
                 continue
-            pause_s = _PAUSE_S_MIN
+            backoff_s = _BACKOFF_S_MIN
             self.metrics.connects += 1
-            self._links[node_id] = link
-            self.reached_at[node_id] = link.address
-            self._gone.discard(node_id)
+            self._connections[node_id] = connection
+            self.peer_ips[node_id] = connection.address
+            self._down_peers.discard(node_id)
             self.problems.pop(node_id, None)
             try:
-                await _until_dead(link)
-                broke = True
+                await _wait_until_closed(connection)
+                was_disconnected = True
             finally:
-                if self._links.get(node_id) is link:
-                    del self._links[node_id]
-                link.close()
+                if self._connections.get(node_id) is connection:
+                    del self._connections[node_id]
+                connection.close()
 
     async def _connect(self, host: str, port: int, node_id: int) -> PeerConnection:
         """Connect once.
@@ -314,7 +317,7 @@ class RaftTransport:
         Raises:
             PeerError: The peer is unreachable, or has the wrong identity.
         """
-        link = await connect(
+        connection = await connect(
             host,
             port,
             cluster_id=self._cluster_id(),
@@ -323,14 +326,14 @@ class RaftTransport:
             credentials=self._credentials,
         )
         try:
-            await self._do_handshake(link)
+            await self._do_handshake(connection)
         except BaseException:
-            link.close()
+            connection.close()
             raise
-        return link
+        return connection
 
 
-async def _until_dead(link: PeerConnection) -> None:
+async def _wait_until_closed(link: PeerConnection) -> None:
     """Wait until a connection closes, or the peer stops responding."""
     loop = asyncio.get_running_loop()
     ended = loop.create_task(link.closed.wait())
@@ -339,7 +342,7 @@ async def _until_dead(link: PeerConnection) -> None:
             await asyncio.wait((ended,), timeout=_PROBE_S)
             if ended.done():
                 return
-            if loop.time() - link.heard_s >= _PROBE_S:  # else the peer answered recently
+            if loop.time() - link.last_contact_s >= _PROBE_S:  # else the peer answered recently
                 await link.probe(_PROBE_TIMEOUT_S)
     except PeerError:
         return

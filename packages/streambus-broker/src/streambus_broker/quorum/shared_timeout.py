@@ -28,7 +28,7 @@ class SharedTimeout:
     def __init__(self, limit_s: float) -> None:
         self._limit_s = limit_s
         self._loop = asyncio.get_running_loop()
-        self._ends_s: dict[Any, float] = {}  # by task, the earliest first
+        self._deadlines_s: dict[Any, float] = {}  # by task, the earliest first
         self._cancelling: dict[Any, int] = {}  # how often each task was cancelled before
         self._has_timer = False
 
@@ -36,25 +36,25 @@ class SharedTimeout:
         loop = self._loop
         task: Any = asyncio.current_task(loop)
         self._cancelling[task] = task.cancelling()
-        self._ends_s[task] = loop.time() + self._limit_s
+        self._deadlines_s[task] = loop.time() + self._limit_s
         if not self._has_timer:
             self._has_timer = True
-            loop.call_later(self._limit_s, self._cancel_late)
+            loop.call_later(self._limit_s, self._cancel_expired)
 
     def __exit__(self, kind: object, error: BaseException | None, _trace: object) -> None:
         if kind is GeneratorExit:  # the event loop has ended
             return
         task: Any = asyncio.current_task(self._loop)
-        before, is_late = self._cancelling.pop(task), self._ends_s.pop(task, None) is None
-        if is_late and task.uncancel() <= before and kind is asyncio.CancelledError:
+        before, is_expired = self._cancelling.pop(task), self._deadlines_s.pop(task, None) is None
+        if is_expired and task.uncancel() <= before and kind is asyncio.CancelledError:
             raise TimeoutError from error
 
-    def _cancel_late(self) -> None:
+    def _cancel_expired(self) -> None:
         now_s = self._loop.time()
-        for task, ends_s in list(self._ends_s.items()):
-            if ends_s > now_s:
-                self._loop.call_later(max(ends_s - now_s, _DELAY_S_MIN), self._cancel_late)
+        for task, deadline_s in list(self._deadlines_s.items()):
+            if deadline_s > now_s:
+                self._loop.call_later(max(deadline_s - now_s, _DELAY_S_MIN), self._cancel_expired)
                 return
-            del self._ends_s[task]
+            del self._deadlines_s[task]
             task.cancel()
         self._has_timer = False

@@ -17,15 +17,15 @@ if TYPE_CHECKING:
     from streambus_broker.quorum.metadata import MetadataQuorum
 
 
-def check_current(node: Node, quorum: MetadataQuorum) -> None:
+def check_metadata_current(node: Node, quorum: MetadataQuorum) -> None:
     """Refuse a change, unless this broker knows the current users, grants and revocations.
 
     Raises:
         RefusedError: The broker has not caught up since its start, or has lost its lease. A retry
             may succeed.
     """
-    if node.knows_latest and (quorum.is_controller or not node.lapsed()):
+    if node.is_caught_up and (quorum.is_controller or not node.is_lease_expired()):
         return
-    why = "it has not caught up yet" if quorum.has_quorum else quorum.why_no_quorum()
+    why = "it has not caught up yet" if quorum.has_quorum else quorum.no_quorum_reason()
     detail = f"broker {node.config.node_id} cannot check the caller's permissions now: {why}"
     raise RefusedError(ErrorCode.NO_QUORUM, detail)

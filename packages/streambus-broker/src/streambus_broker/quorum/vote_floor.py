@@ -37,7 +37,7 @@ A sync of records may persist the position earlier. No request waits for this sy
 """
 
 
-def stored_mark(data: LSMTree) -> tuple[int, int]:
+def stored_metadata_position(data: LSMTree) -> tuple[int, int]:
     """The term and index of the last metadata entry that a data tree has recorded."""
     stored = data.get(METADATA_END_KEY)
     return (0, 0) if stored is None else _POSITION.unpack(stored)
@@ -61,56 +61,63 @@ class VoteFloor:
         self._data = data
         self._log = log
         self._other_voters = other_voters
-        self._mark = stored_mark(data)
-        self._floor = self._mark if self._end() < self._mark else None
+        self._stored_position = stored_metadata_position(data)
+        self._floor = (
+            self._stored_position if self._last_position() < self._stored_position else None
+        )
         self._unsynced: int | None = None  # the sequence number of the last unsynced write
-        self._shown: dict[int, tuple[int, int]] = {}
+        self._voter_positions: dict[int, tuple[int, int]] = {}
 
     @property
-    def is_log_short(self) -> bool:
+    def has_lost_entries(self) -> bool:
         """Whether metadata entries were missing at startup and the broker has yet to register."""
         return self._floor is not None
 
-    def note(self, index: int) -> None:
+    def record_position(self, index: int) -> None:
         """Record in the data tree that a metadata entry is being acknowledged or applied."""
         log = self._log
         index = min(index, log.last_index())
-        if index >= log.first_index() - 1 and (log.term(index), index) > self._mark:
+        if index >= log.first_index() - 1 and (log.term(index), index) > self._stored_position:
             self._write((log.term(index), index))
 
     def caught_up(self) -> None:
         """Lift the voting restriction, once this process's registration has been applied."""
         if self._floor is not None:
             self._floor = None
-            self._write(self._end())
+            self._write(self._last_position())
 
-    def admits(self, message: PeerMessage) -> bool:
+    def should_deliver(self, message: PeerMessage) -> bool:
         """Whether to pass a message to Raft.
 
         The result is False if the message could elect a candidate that lacks entries which this
         broker has acknowledged.
         """
-        if self._floor is None or self._end() >= self._floor:
+        if self._floor is None or self._last_position() >= self._floor:
             return True
         candidate: tuple[int, int]
         if isinstance(message, VoteRequest):
-            candidate = self._shown[message.sender] = (message.last_term, message.last_index)
+            candidate = self._voter_positions[message.sender] = (
+                message.last_term,
+                message.last_index,
+            )
         elif isinstance(message, VoteReply) and message.granted:
-            candidate = self._end()
+            candidate = self._last_position()
         else:
             return True
-        if self._shown.keys() >= set(self._other_voters()):
-            return candidate >= min(self._floor, max((self._end(), *self._shown.values())))
+        if self._voter_positions.keys() >= set(self._other_voters()):
+            return candidate >= min(
+                self._floor, max((self._last_position(), *self._voter_positions.values()))
+            )
         return candidate >= self._floor
 
-    def _end(self) -> tuple[int, int]:
+    def _last_position(self) -> tuple[int, int]:
         last = self._log.last_index()
         return self._log.term(last), last
 
     def _write(self, position: tuple[int, int]) -> None:
         with contextlib.suppress(StorageError):  # the next entry tries again
             sequence = self._data.put(METADATA_END_KEY, _POSITION.pack(*position))
-            self._mark = position
+            self._stored_position = position
             if self._unsynced is None:
                 asyncio.get_running_loop().call_later(_SYNC_DELAY_S, self._sync)
             self._unsynced = sequence

@@ -12,21 +12,21 @@ from streambus_broker.coordinators.entries import encode_entry
 from streambus_broker.coordinators.replay import Replay
 from streambus_broker.data_directory import DataDirectory
 from streambus_broker.errors import DataDirectoryError
-from streambus_broker.log.keys import ALL_PARTITIONS, STAMP_KEY
+from streambus_broker.log.keys import ALL_PARTITIONS, DIRECTORY_GENERATION_KEY
 from streambus_broker.log.partition import PartitionLog
 from streambus_broker.log.store import LogStore
 from streambus_broker.partitions.repaired import RepairedLogs
 from streambus_broker.partitions.replica_log import ReplicaLog, stored_partitions
 from streambus_broker.quorum.identity import (
     RECOVERING_KEY,
-    has_damage,
     has_new_repair,
-    noted_cluster_id,
+    is_marked_corrupt,
     read_identity,
+    stored_cluster_id,
 )
 from streambus_broker.quorum.metadata import MetadataMachine
 from streambus_broker.quorum.raft_log import TreeLogStorage
-from streambus_broker.quorum.vote_floor import stored_mark
+from streambus_broker.quorum.vote_floor import stored_metadata_position
 from streambus_broker.recovery.survey import LogSummary, Survey, decode_surveys
 from streambus_broker.telemetry.logs import Logger, LogSink
 from streambus_protocol import COORDINATION_TOPIC, NamedTuple
@@ -77,7 +77,7 @@ def read_survivor(path: str, environment: Environment) -> Survivor:
             cluster.
     """
     directory = DataDirectory(BrokerConfig(data_dir=path), environment)
-    with translated(path, "cannot be read", _UNREADABLE):
+    with translate_errors(path, "cannot be read", _UNREADABLE):
         if any(is_locked(f"{path}/{name}", environment.file_system) for name in ("meta", "data")):
             raise DataDirectoryError(path, "is in use", "stop its broker first")
         with directory.reading("meta") as meta, directory.reading("data") as data:
@@ -91,7 +91,7 @@ def read_survivor(path: str, environment: Environment) -> Survivor:
 def survey_trees(
     directory: DataDirectory, environment: Environment, meta: LSMTree, data: LSMTree
 ) -> Survivor:
-    """Summarize a directory's open metadata and data trees; call it within `translated`."""
+    """Summarize a directory's open metadata and data trees; call it within `translate_errors`."""
     path, damaged = directory.path, directory.damaged_files()
     identity = read_identity(meta, data, path, repaired=bool(damaged))
     if identity is None:
@@ -102,9 +102,12 @@ def survey_trees(
         return Survivor(
             directory, environment, own, () if meta.get(RECOVERING_KEY) is None else former
         )
-    state, silent = ClusterState(), Logger("cluster", LogSink(None, environment.clock_ms), "error")
-    term, index, membership = replay_log(log, MetadataMachine(state, silent, offline=True))
-    cluster_id = state.cluster.cluster_id or noted_cluster_id(meta)
+    state, null_logger = (
+        ClusterState(),
+        Logger("cluster", LogSink(None, environment.clock_ms), "error"),
+    )
+    term, index, membership = replay_log(log, MetadataMachine(state, null_logger, offline=True))
+    cluster_id = state.cluster.cluster_id or stored_cluster_id(meta)
     if not cluster_id:
         raise DataDirectoryError(path, "has never been part of a cluster", "leave it out")
     store, repaired = LogStore(data, path, 0), RepairedLogs(data).ids
@@ -115,10 +118,10 @@ def survey_trees(
         identity=identity,
         cluster_id=cluster_id,
         position=(term, index),
-        seen_position=stored_mark(data),
+        seen_position=stored_metadata_position(data),
         voter_sets=tuple(filter(None, (membership.voters, membership.outgoing))),
-        stamp=int.from_bytes(data.get(STAMP_KEY) or b""),
-        is_damaged=has_damage(meta) or log.has_gap or log.state().loss is not None,
+        stamp=int.from_bytes(data.get(DIRECTORY_GENERATION_KEY) or b""),
+        is_damaged=is_marked_corrupt(meta) or log.has_gap or log.state().loss is not None,
         repaired=tuple(sorted(repaired)),
         logs={each: _summary(open_log(store, each)) for each in stored},
         metadata=state.encode(),
@@ -139,14 +142,14 @@ def open_log(store: LogStore, partition_id: int) -> ReplicaLog:
 
 def read_shard(replica: ReplicaLog) -> Shard:
     """Replay a whole partition of the coordination log."""
-    playback = Replay(replica.store, replica.log)
-    while playback.play(replica.log.next_offset):
+    replay = Replay(replica.store, replica.log)
+    while replay.replay_to(replica.log.next_offset):
         pass
-    return playback.shard
+    return replay.shard
 
 
 @contextlib.contextmanager
-def translated(path: str, problem: str, remedy: str) -> Iterator[None]:
+def translate_errors(path: str, problem: str, remedy: str) -> Iterator[None]:
     """Turn the errors of trees and logs into a `DataDirectoryError`."""
     try:
         yield
@@ -160,7 +163,7 @@ def _unstarted_recovery(meta: LSMTree, data: LSMTree, log: TreeLogStorage) -> tu
     # A recovery writes its snapshot in term 1, and the first election raises the term. The metadata
     # position stored in the data tree shows the higher term even if the metadata log has lost
     # entries.
-    has_run = max(log.term(log.last_index()), stored_mark(data)[0]) > 1
+    has_run = max(log.term(log.last_index()), stored_metadata_position(data)[0]) > 1
     if stored is None or (has_run and meta.get(RECOVERING_KEY) is None):
         return ()
     return tuple(decode_surveys(stored))

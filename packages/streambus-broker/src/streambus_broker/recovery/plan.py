@@ -10,18 +10,18 @@ import hashlib
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from streambus_broker.controller.backup import EPOCHS_AHEAD, PRODUCERS_AHEAD, SCHEMAS_AHEAD
+from streambus_broker.controller.backup import EPOCH_MARGIN, PRODUCER_ID_MARGIN, SCHEMA_ID_MARGIN
 from streambus_broker.controller.brokers import NO_BROKER
 from streambus_broker.controller.commands import LEVEL_MAX, LEVEL_MIN
 from streambus_broker.controller.election import NO_LEADER
 from streambus_broker.controller.records import PartitionRecord
 from streambus_broker.controller.replication_growth import will_grow
-from streambus_broker.controller.topic_defaults import in_force
+from streambus_broker.controller.topic_defaults import effective_defaults
 from streambus_broker.controller.truncations import TRUNCATIONS_LEVEL, with_truncations
 from streambus_broker.controller.votes import VOTERS_MIN
 from streambus_broker.errors import RecoveryError
 from streambus_broker.network.lineage import successor_of
-from streambus_broker.recovery.replicas import DOUBTFUL, choose, is_current
+from streambus_broker.recovery.replicas import POSSIBLE_DATA_LOSS, is_current, plan_partition
 from streambus_protocol import NamedTuple
 from streambus_raft import new_membership
 
@@ -30,16 +30,16 @@ if TYPE_CHECKING:
 
     from streambus_broker.controller.records import TopicRecord
     from streambus_broker.controller.state import ClusterState
-    from streambus_broker.recovery.replicas import Choice
+    from streambus_broker.recovery.replicas import PartitionPlan
     from streambus_broker.recovery.survey import Survey
     from streambus_raft import Membership
 
-PARTITIONS_AHEAD = 1_000_000
+PARTITION_ID_GAP = 1_000_000
 """An upper bound on how many allocated partition ids the surviving metadata may be missing."""
 _DIGEST_DIGITS = 12
 
 
-class Plan(NamedTuple):
+class RecoveryPlan(NamedTuple):
     """The plan for rebuilding a cluster from its surviving brokers.
 
     Attributes:
@@ -58,28 +58,28 @@ class Plan(NamedTuple):
     state: ClusterState
     group: str
     membership: Membership
-    choices: dict[int, Choice]
+    choices: dict[int, PartitionPlan]
 
     @property
-    def ends(self) -> dict[int, int]:
+    def end_offsets(self) -> dict[int, int]:
         """The end offset of every partition, by id."""
         return {each: choice.log.end_offset for each, choice in self.choices.items()}
 
     @property
     def has_majority(self) -> bool:
         """Whether the survivors could elect a controller without a recovery."""
-        sound = {
+        healthy = {
             each
             for each, survey in self.surveys.items()
             if is_current(self.former, survey) and survey.seen_position <= self.newest.position
         }
         voter_sets = self.newest.voter_sets
         return bool(voter_sets) and all(
-            2 * len(sound.intersection(voters)) > len(voters) for voters in voter_sets
+            2 * len(healthy.intersection(voters)) > len(voters) for voters in voter_sets
         )
 
 
-def make_plan(given: Iterable[Survey]) -> Plan:
+def make_plan(given: Iterable[Survey]) -> RecoveryPlan:
     """Plan a recovery from the survivors' surveys, ignoring their order and any duplicates.
 
     Raises:
@@ -101,24 +101,36 @@ def make_plan(given: Iterable[Survey]) -> Plan:
     _keep_survivors(state, surveys)
     _skip_ids(state, surveys)
     choices = {
-        record.partition_id: choose(former, topic, number, surveys)
+        record.partition_id: plan_partition(former, topic, number, surveys)
         for topic in former.topics.values()
         for number, record in enumerate(topic.partitions)
     }
-    state.topics = {name: _placed(state, topic, choices) for name, topic in state.topics.items()}
+    state.topics = {
+        name: _reassign_topic(state, topic, choices) for name, topic in state.topics.items()
+    }
     if state.cluster.level >= TRUNCATIONS_LEVEL:
-        cut = {key: each.log.end_offset for key, each in choices.items() if each.status in DOUBTFUL}
-        state.truncations = with_truncations(state.truncations, state.topics.values(), cut)
-    voted = {each for voters in newest.voter_sets for each in voters}
-    ranked = sorted(surveys, key=lambda each: each not in voted)
+        truncation_offsets = {
+            key: each.log.end_offset
+            for key, each in choices.items()
+            if each.status in POSSIBLE_DATA_LOSS
+        }
+        state.truncations = with_truncations(
+            state.truncations, state.topics.values(), truncation_offsets
+        )
+    former_voters = {each for voters in newest.voter_sets for each in voters}
+    ranked = sorted(surveys, key=lambda each: each not in former_voters)
     membership = new_membership(ranked[:VOTERS_MIN], ranked[VOTERS_MIN:])
     group = successor_of(newest.identity.group, digest)
-    return Plan(surveys, newest, former, state, group, membership, choices)
+    return RecoveryPlan(surveys, newest, former, state, group, membership, choices)
 
 
-def default_factor(state: ClusterState) -> int:
+def default_replication_factor(state: ClusterState) -> int:
     """The cluster's default replication factor; -1 if it follows the number of brokers."""
-    return int(in_force(state.settings, state.topic_defaults).get("default_replication_factor", -1))
+    return int(
+        effective_defaults(state.settings, state.topic_defaults).get(
+            "default_replication_factor", -1
+        )
+    )
 
 
 def _by_node(given: Iterable[Survey]) -> dict[int, Survey]:
@@ -171,17 +183,19 @@ def _skip_ids(state: ClusterState, surveys: Mapping[int, Survey]) -> None:
         *(log.last_epoch for _, log in logs),
         *(record.leader_epoch for topic in state.topics.values() for record in topic.partitions),
     ]
-    last_id = max([cluster.next_partition_id, *(each for each, _ in logs)]) + PARTITIONS_AHEAD
+    last_id = max([cluster.next_partition_id, *(each for each, _ in logs)]) + PARTITION_ID_GAP
     state.cluster = cluster._replace(
-        epochs_from=max(epochs) + EPOCHS_AHEAD,
+        epochs_from=max(epochs) + EPOCH_MARGIN,
         next_partition_id=last_id + 1,
         skipped_ids=(*cluster.skipped_ids, (cluster.next_partition_id, last_id)),
     )
-    state.next_producer_id += PRODUCERS_AHEAD
-    state.schemas.next_id += SCHEMAS_AHEAD
+    state.next_producer_id += PRODUCER_ID_MARGIN
+    state.schemas.next_id += SCHEMA_ID_MARGIN
 
 
-def _placed(state: ClusterState, topic: TopicRecord, choices: Mapping[int, Choice]) -> TopicRecord:
+def _reassign_topic(
+    state: ClusterState, topic: TopicRecord, choices: Mapping[int, PartitionPlan]
+) -> TopicRecord:
     """Assign a topic's partitions to the survivors, with the chosen replica as the whole ISR.
 
     That replica is elected leader when its broker registers.
@@ -193,11 +207,11 @@ def _placed(state: ClusterState, topic: TopicRecord, choices: Mapping[int, Choic
             NO_LEADER,
             state.cluster.epochs_from,
             (choices[record.partition_id].leader,),
-            record.partition_epoch + EPOCHS_AHEAD,
+            record.partition_epoch + EPOCH_MARGIN,
         )
         for record in topic.partitions
     )
-    is_default = topic.replication_factor == VOTERS_MIN and default_factor(state) in (
+    is_default = topic.replication_factor == VOTERS_MIN and default_replication_factor(state) in (
         -1,
         VOTERS_MIN,
     )

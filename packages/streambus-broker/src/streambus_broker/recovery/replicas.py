@@ -5,7 +5,7 @@ from __future__ import annotations
 from enum import StrEnum
 from typing import TYPE_CHECKING
 
-from streambus_broker.controller.election import LogEnd, greatest
+from streambus_broker.controller.election import LogEnd, most_up_to_date
 from streambus_broker.log.keys import ALL_PARTITIONS
 from streambus_protocol import NamedTuple
 
@@ -26,10 +26,10 @@ class Status(StrEnum):
     NO_REPLICA = "no_surviving_replica"
 
 
-DOUBTFUL = (Status.POSSIBLY_BEHIND, Status.NO_REPLICA)
+POSSIBLE_DATA_LOSS = (Status.POSSIBLY_BEHIND, Status.NO_REPLICA)
 
 
-class Choice(NamedTuple):
+class PartitionPlan(NamedTuple):
     """One partition after the recovery.
 
     Attributes:
@@ -49,9 +49,9 @@ class Choice(NamedTuple):
     log: LogSummary
 
 
-def choose(
+def plan_partition(
     state: ClusterState, topic: TopicRecord, number: int, surveys: Mapping[int, Survey]
-) -> Choice:
+) -> PartitionPlan:
     """Choose the surviving replica that leads a partition after the recovery.
 
     The most up-to-date log among the replicas that may have been in sync wins. If there is no such
@@ -72,8 +72,8 @@ def choose(
         candidates = [*intact, *replicas, *(each for each in logs if logs[each].end_offset)]
     if not candidates:
         leader = sorted(surveys)[partition_id % len(surveys)]
-        return Choice(topic.name, number, Status.NO_REPLICA, leader, (leader,), logs[leader])
-    leader = greatest([LogEnd(each, *logs[each][:2]) for each in candidates])[0]
+        return PartitionPlan(topic.name, number, Status.NO_REPLICA, leader, (leader,), logs[leader])
+    leader = most_up_to_date([LogEnd(each, *logs[each][:2]) for each in candidates])[0]
     is_stale = any(each.last_epoch > record.leader_epoch for each in logs.values())
     if is_stale or set(members).isdisjoint(record.proven):
         status = Status.POSSIBLY_BEHIND
@@ -82,7 +82,7 @@ def choose(
     else:
         status = Status.IN_SYNC
     replicas = replicas if leader in replicas else (leader, *replicas)
-    return Choice(topic.name, number, status, leader, replicas, logs[leader])
+    return PartitionPlan(topic.name, number, status, leader, replicas, logs[leader])
 
 
 def is_repaired(survey: Survey, partition_id: int) -> bool:

@@ -6,19 +6,19 @@ from collections import Counter
 from itertools import groupby
 from typing import TYPE_CHECKING, Any
 
-from streambus_broker.controller.backup import moment_text
+from streambus_broker.controller.backup import format_restore_point
 from streambus_broker.controller.votes import VOTERS_MIN
-from streambus_broker.coordinators.corrections import corrections
+from streambus_broker.coordinators.corrections import build_corrections
 from streambus_broker.coordinators.entries import ClaimValue, Kind
 from streambus_broker.coordinators.shard import Shard
-from streambus_broker.recovery.plan import default_factor
-from streambus_broker.recovery.replicas import DOUBTFUL, Status
+from streambus_broker.recovery.plan import default_replication_factor
+from streambus_broker.recovery.replicas import POSSIBLE_DATA_LOSS, Status
 from streambus_protocol import COORDINATION_TOPIC
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
-    from streambus_broker.recovery.plan import Plan
+    from streambus_broker.recovery.plan import RecoveryPlan
 
 _MEANINGS = {
     Status.COMPLETE: "every acknowledged record is on a surviving replica",
@@ -28,7 +28,7 @@ _MEANINGS = {
 }
 
 
-def describe(plan: Plan) -> dict[str, Any]:
+def describe(plan: RecoveryPlan) -> dict[str, Any]:
     """The report as JSON values."""
     term, index = plan.newest.position
     return {
@@ -56,17 +56,17 @@ def describe(plan: Plan) -> dict[str, Any]:
     }
 
 
-def _coordination(plan: Plan) -> dict[str, list[Any]]:
+def _coordination(plan: RecoveryPlan) -> dict[str, list[Any]]:
     groups: list[dict[str, Any]] = []
-    rewound, aborted, fenced, ends = [], [], [], plan.ends
+    rewound, aborted, fenced, ends = [], [], [], plan.end_offsets
     for partition_id, choice in plan.choices.items():
         if choice.topic != COORDINATION_TOPIC:
             continue
         shard = Shard()
         for key, stored in plan.surveys[choice.leader].coordination.get(partition_id, ()):
-            shard.play(shard.next_offset, key, stored)
+            shard.replay(shard.next_offset, key, stored)
         groups += [{"group": name, "status": choice.status.value} for name in shard.groups]
-        for (kind, name, part), value in corrections(shard, ends, 0):
+        for (kind, name, part), value in build_corrections(shard, ends, 0):
             if isinstance(value, ClaimValue):
                 where = {"group": name, "topic": value.topic, "partition": value.partition}
                 before = shard.groups[name].claims[int(part)].offset
@@ -83,7 +83,7 @@ def _coordination(plan: Plan) -> dict[str, list[Any]]:
     }
 
 
-def _warnings(plan: Plan) -> Iterator[str]:
+def _warnings(plan: RecoveryPlan) -> Iterator[str]:
     surveys, position = plan.surveys.values(), plan.newest.position
     is_known = any(each.seen_position > position for each in surveys)
     yield (
@@ -93,20 +93,20 @@ def _warnings(plan: Plan) -> Iterator[str]:
     first = plan.former.cluster.next_partition_id
     if unknown := {each for survey in surveys for each in survey.logs if each >= first}:
         yield f"{len(unknown)} partitions of lost topics stay on disk, unreadable"
-    doubtful = {each.topic for each in plan.choices.values() if each.status in DOUBTFUL}
-    if COORDINATION_TOPIC in doubtful:
+    at_risk = {each.topic for each in plan.choices.values() if each.status in POSSIBLE_DATA_LOSS}
+    if COORDINATION_TOPIC in at_risk:
         yield "groups may have lost offsets, and groups that are not listed have lost all of them"
-    if doubtful and COORDINATION_TOPIC in plan.former.topics:
+    if at_risk and COORDINATION_TOPIC in plan.former.topics:
         yield "a committed transaction may have lost some of its records or offsets"
     if plan.former.backup is not None:
         yield f"the backup to {plan.former.backup.url} stops; keep it: it may hold newer records"
 
 
-def _next_steps(plan: Plan) -> Iterator[str]:
+def _next_steps(plan: RecoveryPlan) -> Iterator[str]:
     state, count = plan.state, len(plan.surveys)
-    yield f"start the recovered brokers ({_listed(plan.surveys)}) with their usual flags"
+    yield f"start the recovered brokers ({_format_list(plan.surveys)}) with their usual flags"
     yield "restart all clients, and re-create the links that copy from this cluster"
-    if default_factor(state) > count:
+    if default_replication_factor(state) > count:
         yield (
             "to create topics before more brokers have joined:"
             " `streambus cluster settings -c default_replication_factor=-1`"
@@ -123,10 +123,10 @@ def _next_steps(plan: Plan) -> Iterator[str]:
         yield "start a backup in a new repository: `streambus backup start URL`"
 
 
-def lines_of(report: dict[str, Any]) -> Iterator[str]:
+def format_report(report: dict[str, Any]) -> Iterator[str]:
     """The output of `describe` as text, without the next steps."""
     yield "cluster       {former_cluster_id} becomes {cluster_id}".format(**report)
-    roles = (_listed(report[each]) for each in ("voters", "learners", "removed_brokers"))
+    roles = (_format_list(report[each]) for each in ("voters", "learners", "removed_brokers"))
     yield "brokers       voters: {}; learners: {}; removed: {}".format(*roles)
     yield "metadata      of broker {broker}, up to entry {index}".format(**report["metadata"])
     for status, meaning in _MEANINGS.items():
@@ -134,9 +134,9 @@ def lines_of(report: dict[str, Any]) -> Iterator[str]:
             yield f"partitions    {len(partitions)} {status}: {meaning}"
             yield from _partition_lines(partitions)
     groups = Counter(each["status"] for each in report["groups"])
-    yield f"groups        {_listed(f'{count} {status}' for status, count in groups.items())}"
+    yield f"groups        {_format_list(f'{count} {status}' for status, count in groups.items())}"
     for each in report["groups"]:
-        if each["status"] in DOUBTFUL:
+        if each["status"] in POSSIBLE_DATA_LOSS:
             yield "  {group} may read records again".format(**each)
     for each in report["rewound_offsets"]:
         yield "  {group} is set back in {topic}[{partition}] from {from} to {to}".format(**each)
@@ -152,18 +152,20 @@ def _partition_lines(partitions: list[dict[str, Any]]) -> Iterator[str]:
     by_topic: dict[str, list[dict[str, Any]]] = {}
     for each in partitions:
         by_topic.setdefault(each["topic"], []).append(each)
-    for name, some in by_topic.items():
-        newest_ms = max(each["max_timestamp_ms"] for each in some)
-        newest = f"newest record {moment_text(newest_ms)}" if newest_ms >= 0 else "no records"
-        yield f"  {name}[{_ranges(each['partition'] for each in some)}]: {newest}"
+    for name, topic_partitions in by_topic.items():
+        newest_ms = max(each["max_timestamp_ms"] for each in topic_partitions)
+        newest = (
+            f"newest record {format_restore_point(newest_ms)}" if newest_ms >= 0 else "no records"
+        )
+        yield f"  {name}[{_format_ranges(each['partition'] for each in topic_partitions)}]: {newest}"
 
 
-def _ranges(numbers: Iterable[int]) -> str:
+def _format_ranges(numbers: Iterable[int]) -> str:
     """Write ascending numbers as ``0-3, 7``."""
     groups = groupby(enumerate(numbers), key=lambda pair: pair[1] - pair[0])
     runs = ([number for _, number in run] for _, run in groups)
-    return _listed(f"{run[0]}-{run[-1]}" if len(run) > 1 else run[0] for run in runs)
+    return _format_list(f"{run[0]}-{run[-1]}" if len(run) > 1 else run[0] for run in runs)
 
 
-def _listed(values: Iterable[object]) -> str:
+def _format_list(values: Iterable[object]) -> str:
     return ", ".join(map(str, values)) or "none"

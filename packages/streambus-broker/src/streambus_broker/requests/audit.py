@@ -18,7 +18,7 @@ NOTE_S = 10.0
 _BYTES_MAX = 4 * 1024 * 1024
 
 
-async def note_head(audit: AuditLog, node: Node, quorum: MetadataQuorum) -> None:
+async def checkpoint_audit_head(audit: AuditLog, node: Node, quorum: MetadataQuorum) -> None:
     """Record the audit log's newest entry in the metadata, if it has changed.
 
     The previously recorded entry is verified first, because this call overwrites the only
@@ -27,11 +27,11 @@ async def note_head(audit: AuditLog, node: Node, quorum: MetadataQuorum) -> None
     Raises:
         OSError: The log cannot be read.
     """
-    if not node.knows_latest:
+    if not node.is_caught_up:
         return
     try:
         if known := quorum.state.audited.get(quorum.node_id):
-            await audit.check_present(*known, is_new_directory=not quorum.machine.history_end)
+            await audit.check_present(*known, is_new_directory=not quorum.machine.replay_end_index)
         if audit.synced[0] and known != audit.synced:
             await quorum.propose(NoteAudit(quorum.node_id, *audit.synced))
     except (RefusedError, UncertainError):  # no controller or no space; the next call retries

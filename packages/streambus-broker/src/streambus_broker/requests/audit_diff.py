@@ -25,17 +25,17 @@ def _topics_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
     """Partitions, replicas and settings of the topics that a request names."""
     if getattr(request, "validate_only", False):
         return None
-    return _topics((getattr(each, "name", each) for each in request.topics), state)
+    return _describe_topics((getattr(each, "name", each) for each in request.topics), state)
 
 
 def _factor_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
     """Describe the topic whose replication factor the request changes, for the audit log."""
-    return _topics((request.topic,), state)
+    return _describe_topics((request.topic,), state)
 
 
 def _moves_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
     """The replicas of the partitions that a request reassigns."""
-    return _placed(((each.topic, each.partition) for each in request.moves), state)
+    return _describe_replicas(((each.topic, each.partition) for each in request.moves), state)
 
 
 def _leaders_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
@@ -57,14 +57,14 @@ def _balance_changed(request: Any, state: ClusterState) -> dict[str, Any] | None
 
 def _member_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
     """Describe the broker that a request changes, for the audit log."""
-    return {"action": request.action} | _broker(request.broker_id, state)
+    return {"action": request.action} | _describe_broker(request.broker_id, state)
 
 
 def _replacement_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
     """Describe the replaced broker and its replacement, for the audit log."""
     if request.action == "plan":
         return None
-    both = _broker(request.old_id, state) | _broker(request.new_id, state)
+    both = _describe_broker(request.old_id, state) | _describe_broker(request.new_id, state)
     return {"action": request.action} | both
 
 
@@ -148,7 +148,7 @@ def _link_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
     return {"action": request.action, f"link {request.name:.100}": settings}
 
 
-def _topics(names: Iterable[str], state: ClusterState) -> dict[str, Any]:
+def _describe_topics(names: Iterable[str], state: ClusterState) -> dict[str, Any]:
     details: dict[str, Any] = {}
     for name in names:
         topic = state.topics.get(name)
@@ -160,17 +160,19 @@ def _topics(names: Iterable[str], state: ClusterState) -> dict[str, Any]:
     return details
 
 
-def _placed(places: Iterable[tuple[str, int]], state: ClusterState) -> dict[str, Any]:
+def _describe_replicas(
+    partitions: Iterable[tuple[str, int]], state: ClusterState
+) -> dict[str, Any]:
     details: dict[str, Any] = {}
     count = 0
-    for count, (name, number) in enumerate(places, 1):
+    for count, (name, number) in enumerate(partitions, 1):
         topic = state.topics.get(name)
         if count <= _PARTITIONS_MAX and topic is not None and 0 <= number < len(topic.partitions):
             details[f"{name}[{number}]"] = list(topic.partitions[number].replicas)
     return details | {"partitions": count}
 
 
-def _broker(broker_id: int, state: ClusterState) -> dict[str, Any]:
+def _describe_broker(broker_id: int, state: ClusterState) -> dict[str, Any]:
     broker = state.brokers.get(broker_id)
     return {
         f"broker {broker_id}": broker
@@ -207,5 +209,5 @@ def change_describer(
     api: ApiKey, state: ClusterState
 ) -> Callable[[Any], dict[str, Any] | None] | None:
     """Make the function that describes an API's changes; None if it changes nothing."""
-    about = _DESCRIBERS.get(api)
-    return None if about is None else lambda request: about(request, state)
+    describe = _DESCRIBERS.get(api)
+    return None if describe is None else lambda request: describe(request, state)

@@ -9,8 +9,8 @@ from __future__ import annotations
 from enum import IntEnum, StrEnum
 from typing import TYPE_CHECKING, Protocol
 
-from streambus_broker.controller.acl_checks import denying_acl, is_allowed, right_for
-from streambus_broker.controller.grants import ADMIN, SOME_TOPIC, Grant
+from streambus_broker.controller.acl_checks import denying_acl, grant_operation_for, is_allowed
+from streambus_broker.controller.grants import ADMIN, ANY_TOPIC, Grant
 from streambus_broker.errors import RefusedError
 from streambus_broker.requests.meters import Meters
 from streambus_broker.security.principal import BROKER
@@ -61,7 +61,7 @@ class Resource(NamedTuple):
 
     Attributes:
         kind: ``topic``, ``group``, ``transaction``, ``user``, ``cluster``, ``grants``, ``acls`` or
-            ``audit``; `SOME_TOPIC`; ``broker`` for the sender of a request between brokers.
+            ``audit``; `ANY_TOPIC`; ``broker`` for the sender of a request between brokers.
         name: The resource's name; empty for singletons such as the cluster.
     """
 
@@ -74,19 +74,19 @@ GRANTS = Resource("grants", "")
 ACLS = Resource("acls", "")
 LINK_SOURCES = Resource("link sources", "")
 """The resource authorized when choosing a cluster link's source; needs the ``admin`` grant."""
-BACKUP_PLACE = Resource("the backup's place", "")
+BACKUP_REPOSITORY = Resource("the backup's place", "")
 """The backup repository, which receives all records and credentials. Requires ``admin``."""
 AUDIT = Resource("audit", "")
-WRITABLE = Resource(SOME_TOPIC, "")
+ANY_WRITABLE_TOPIC = Resource(ANY_TOPIC, "")
 """Any topic that the caller may write to."""
 _COORDINATION = Resource("topic", COORDINATION_TOPIC)
-_ALLOWED_MAX = 10_000
+_CACHE_ENTRIES_MAX = 10_000
 """The size limit of the authorization cache, over all callers."""
 _NAME_CHARACTERS_MAX = 249
 """Longer names are not cached: a prefix grant also matches names that are megabytes long."""
 
 
-class Rules(Protocol):
+class Authorizer(Protocol):
     """The pipeline's access checks; every method raises `RefusedError` to refuse."""
 
     def authenticate(self, connection: Connection, callers: Callers) -> None:
@@ -95,14 +95,14 @@ class Rules(Protocol):
     def authorise(self, connection: Connection, operation: Operation, resource: Resource) -> None:
         """Refuse a connection that may not perform the operation on the resource."""
 
-    def shows(self, connection: Connection, resource: Resource) -> bool:
+    def is_visible(self, connection: Connection, resource: Resource) -> bool:
         """Whether a listing for this connection may include the resource."""
 
     def meter(self, connection: Connection) -> Meter | None:
         """Return the caller's quota meter; None if it has no quota."""
 
 
-class GrantRules:
+class GrantAuthorizer:
     """The rules for authenticated clients: each user is limited by its grants and ACLs.
 
     Brokers may do everything, but only under their own id. Only they may send inter-broker
@@ -118,16 +118,16 @@ class GrantRules:
         self._optional = optional
         self._domain = domain
         self._state = state
-        self._allowed: dict[Principal, set[tuple[Operation, Resource]]] = {}
-        self._allowed_by = state.grants  # replaced whenever a grant or an ACL changes
-        self._allowed_count = 0
+        self._cache: dict[Principal, set[tuple[Operation, Resource]]] = {}
+        self._cached_grants = state.grants  # replaced whenever a grant or an ACL changes
+        self._cache_size = 0
         self._meters = Meters(state)
 
     def authenticate(self, connection: Connection, callers: Callers) -> None:
         """Reject a connection whose session has expired, or whose caller ``callers`` excludes."""
         if callers is Callers.ANYBODY:
             return
-        if connection.server.tick >= connection.ends_tick:
+        if connection.server.tick >= connection.expiry_tick:
             raise RefusedError(ErrorCode.NOT_AUTHENTICATED, "the session has expired; log in again")
         if self._optional and connection.principal is None:
             return
@@ -141,14 +141,14 @@ class GrantRules:
         Cost: one set lookup if the result is cached.
         """
         requested = (operation, resource)
-        if requested in connection.allowed and self._allowed_by is self._state.grants:
+        if requested in connection.permission_cache and self._cached_grants is self._state.grants:
             return
         self._authorize(connection, operation, resource)
         # Cache nothing for an anonymous client, whose permissions change if it logs in.
         if connection.principal is not None and len(resource.name) <= _NAME_CHARACTERS_MAX:
-            self._remember(connection, connection.principal, requested)
+            self._cache_permission(connection, connection.principal, requested)
 
-    def _remember(
+    def _cache_permission(
         self, connection: Connection, caller: Principal, allowed: tuple[Operation, Resource]
     ) -> None:
         """Cache a permission for all of the caller's connections, until any grant changes.
@@ -157,13 +157,13 @@ class GrantRules:
         evicted.
         """
         grants = self._state.grants
-        if self._allowed_by is not grants or self._allowed_count >= _ALLOWED_MAX:
-            for each in self._allowed.values():
+        if self._cached_grants is not grants or self._cache_size >= _CACHE_ENTRIES_MAX:
+            for each in self._cache.values():
                 each.clear()
-            self._allowed, self._allowed_by, self._allowed_count = {}, grants, 0
-        connection.allowed = known = self._allowed.setdefault(caller, set())
+            self._cache, self._cached_grants, self._cache_size = {}, grants, 0
+        connection.permission_cache = known = self._cache.setdefault(caller, set())
         known.add(allowed)
-        self._allowed_count += 1
+        self._cache_size += 1
 
     def _authorize(self, connection: Connection, operation: Operation, resource: Resource) -> None:
         """Raise `RefusedError` unless the caller may perform the operation on the resource."""
@@ -173,14 +173,14 @@ class GrantRules:
         if resource.kind == BROKER and caller.name != resource.name:
             detail = f"{caller} may not act as broker {resource.name}"
             raise RefusedError(ErrorCode.NOT_ALLOWED, detail)
-        if not self._may(caller, operation, resource):
+        if not self._is_allowed(caller, operation, resource):
             if acl := denying_acl(self._state, caller.name, operation.value, *resource):
                 detail = f"{caller.name} is denied by the ACL `{acl!s:.400}`"
                 raise RefusedError(ErrorCode.NOT_ALLOWED, detail)
-            operation = Operation(right_for(operation.value, resource.kind))
+            operation = Operation(grant_operation_for(operation.value, resource.kind))
             # Kafka's responses repeat the refusal for each partition, so a long name is cut.
             resource = resource._replace(name=resource.name[:_NAME_CHARACTERS_MAX])
-            wanted = _missing(operation, resource)
+            wanted = _required_grant(operation, resource)
             what = f"{operation.value} {resource.kind} {resource.name}".rstrip()
             if operation.value == resource.kind == "audit":
                 what = "read the audit log"
@@ -189,14 +189,14 @@ class GrantRules:
                 detail += ", or write, or manage"
             raise RefusedError(ErrorCode.NOT_ALLOWED, detail)
 
-    def shows(self, connection: Connection, resource: Resource) -> bool:
+    def is_visible(self, connection: Connection, resource: Resource) -> bool:
         """Whether a listing for this connection may include the resource."""
         if self._optional and connection.principal is None:
             return True
         caller = connection.principal
         if caller is None or caller.domain != self._domain:
             return False  # a health request needs no login
-        return self._may(caller, Operation.DESCRIBE, resource)
+        return self._is_allowed(caller, Operation.DESCRIBE, resource)
 
     def meter(self, connection: Connection) -> Meter | None:
         """Return the caller's quota meter; None if the caller has no quota."""
@@ -212,21 +212,24 @@ class GrantRules:
             raise RefusedError(ErrorCode.NOT_AUTHENTICATED, detail)
         return caller
 
-    def _may(self, caller: Principal, operation: Operation, resource: Resource) -> bool:
-        if resource == _COORDINATION and right_for(operation.value, "topic") == "describe":
+    def _is_allowed(self, caller: Principal, operation: Operation, resource: Resource) -> bool:
+        if (
+            resource == _COORDINATION
+            and grant_operation_for(operation.value, "topic") == "describe"
+        ):
             return True  # clients need it to find their group's coordinator
         return is_allowed(self._state, caller, operation.value, *resource)
 
 
-def _missing(operation: Operation, resource: Resource) -> str:
+def _required_grant(operation: Operation, resource: Resource) -> str:
     """The grant that would allow an operation, in command-line syntax."""
-    if resource.kind in (GRANTS.kind, ACLS.kind, LINK_SOURCES.kind, BACKUP_PLACE.kind):
+    if resource.kind in (GRANTS.kind, ACLS.kind, LINK_SOURCES.kind, BACKUP_REPOSITORY.kind):
         return ADMIN
     if resource.kind == "audit":
         return resource.kind
     if resource.kind == "cluster":
         return "monitor" if operation is Operation.DESCRIBE else operation.value
-    if resource.kind == SOME_TOPIC:
+    if resource.kind == ANY_TOPIC:
         return f"{operation.value} TOPIC"
     right = operation
     if operation is Operation.DESCRIBE:

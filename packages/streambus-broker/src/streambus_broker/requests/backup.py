@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from streambus_broker.backup.coordinator import behind
+from streambus_broker.backup.coordinator import lag_by_topic
 from streambus_broker.backup.store import check_url
 from streambus_broker.controller import state_machine
 from streambus_broker.controller.commands import Restore, SetBackup
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from streambus_broker.partitions.node import Node
     from streambus_broker.quorum.metadata import MetadataQuorum
 
-_KEEP_MS_MIN = 60_000
+_RETENTION_MS_MIN = 60_000
 _PARTITION_ID_MAX = 2**62
 
 
@@ -72,12 +72,14 @@ class BackupApi:
             RefusedError: The settings or the location are unusable, or the metadata cannot change
                 now.
         """
-        if request.keep_ms != -1 and request.keep_ms < _KEEP_MS_MIN:
-            detail = f"backup retention must be at least {_KEEP_MS_MIN // 1000} s, or -1 (forever)"
+        if request.keep_ms != -1 and request.keep_ms < _RETENTION_MS_MIN:
+            detail = (
+                f"backup retention must be at least {_RETENTION_MS_MIN // 1000} s, or -1 (forever)"
+            )
             raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
         try:
             url = check_url(request.url)
-            await self._backup_coordinator.open_place(url).claim(
+            await self._backup_coordinator.open_repository(url).claim(
                 self._node.state.cluster.cluster_id
             )
         except BackupError as error:
@@ -96,7 +98,7 @@ class BackupApi:
             for topic in state.topics.values()
             for record in topic.partitions
         }
-        missing = {} if ledger is None else behind(ledger, names)
+        missing = {} if ledger is None else lag_by_topic(ledger, names)
         topics = tuple(
             BackupTopic(topic.name, len(topic.partitions), missing.get(topic.name, -1))
             for topic in sorted(state.topics.values(), key=lambda each: each.name)
@@ -120,7 +122,7 @@ class BackupApi:
                 _dry_run(self._node.state, command)
                 await self._quorum.propose(command)
             elif request.action == "end":
-                await self._quorum.propose(Restore(b"", _opened(request.metadata)))
+                await self._quorum.propose(Restore(b"", _writable_topics(request.metadata)))
             else:
                 detail = f"action {request.action[:40]!r} is unknown"
                 raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
@@ -168,7 +170,7 @@ def _check_numbers(state: ClusterState) -> None:
         raise ValueError("partition ids must be unique and below the next free id")
 
 
-def _opened(metadata: bytes) -> tuple[str, ...]:
+def _writable_topics(metadata: bytes) -> tuple[str, ...]:
     """The saved topics that were writable, that is, not being imported.
 
     Raises:

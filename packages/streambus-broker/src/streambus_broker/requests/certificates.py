@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 from streambus_broker.controller.commands import RevokeCertificates
 from streambus_broker.errors import BrokerError, RefusedError
 from streambus_broker.network.peers import PeerError
-from streambus_broker.quorum.staleness import check_current
+from streambus_broker.quorum.staleness import check_metadata_current
 from streambus_broker.security.principal import Principal, parse_uri, principal_of
 from streambus_protocol import (
     ErrorCode,
@@ -27,13 +27,13 @@ if TYPE_CHECKING:
     from streambus_broker.network.calls import Call
     from streambus_broker.partitions.node import Node
     from streambus_broker.quorum.metadata import MetadataQuorum
-    from streambus_broker.security.authority import Pair
+    from streambus_broker.security.authority import CertificateAndKey
     from streambus_broker.security.credentials import Credentials
     from streambus_broker.telemetry.logs import Logger
 
 RENEW_S = 590.0
-"""The renewal check interval: ten minutes, minus the 10 s between `Renewal.maintain` calls."""
-_SIGN_S = 10.0
+"""The renewal check interval: ten minutes, minus the 10 s between `CertificateRenewer.maintain` calls."""
+_SIGN_TIMEOUT_S = 10.0
 
 
 class CertificatesApi:
@@ -55,20 +55,20 @@ class CertificatesApi:
             RefusedError: This broker may have missed a revocation.
         """
         if request.request:
-            check_current(self._node, self._quorum)
-        shown: dict[str, Any] = call.connection.transport.get_extra_info("peercert") or {}
-        owner, credentials = principal_of(shown), self._node.server.credentials
+            check_metadata_current(self._node, self._quorum)
+        certificate: dict[str, Any] = call.connection.transport.get_extra_info("peercert") or {}
+        owner, credentials = principal_of(certificate), self._node.server.credentials
         if owner is None or credentials is None:
             detail = "to renew a certificate, connect with the old one"
             return RenewCertificateResponse(ErrorCode.NOT_AUTHENTICATED, detail, b"", b"")
-        names = shown.get("subjectAltName", ())
+        names = certificate.get("subjectAltName", ())
         hosts = [name for kind, name in names if kind in ("DNS", "IP Address")]
         try:
             signed, trusted = await sign(credentials, request.request, owner, hosts)
         except BrokerError as error:
             return RenewCertificateResponse(ErrorCode.INVALID_REQUEST, str(error), b"", b"")
         if signed and (audit := self._node.server.audit) is not None:
-            audit.note("renewal", owner, call.connection.address, "certificate")
+            audit.log_event("renewal", owner, call.connection.address, "certificate")
         return RenewCertificateResponse(0, None, signed, trusted)
 
     async def revoke(
@@ -88,7 +88,7 @@ class CertificatesApi:
         return RevokeCertificatesResponse(0, None)
 
 
-class Renewal:
+class CertificateRenewer:
     """A background job that renews this broker's certificate and installs new CAs.
 
     Args:
@@ -116,26 +116,26 @@ class Renewal:
     async def check(self) -> None:
         """Renew the certificate if a third of its lifetime is left, or the CA has changed."""
         credentials = self._credentials
-        is_due = credentials.is_due(self._node.clock_ms())
-        response = await self._ask(b"")
+        is_due = credentials.needs_renewal(self._node.clock_ms())
+        response = await self._request_signature(b"")
         if response is None:  # the files are renewed externally
             return
-        trusted = credentials.trusted()
+        trusted = credentials.read_ca_certificates()
         if not is_due and response.authorities == trusted:
             return
         pair = await _in_thread(_make_request)
-        response = await self._ask(pair.certificate)
+        response = await self._request_signature(pair.certificate)
         if response is None:
             return
         files = {"ca.crt": response.authorities, "broker.crt": response.certificate}
         await _in_thread(_write, credentials.folder, files | {"broker.key": pair.key})
         credentials.check(self._node.clock_ms(), self._logger)
 
-    async def _ask(self, request: bytes) -> RenewCertificateResponse | None:
+    async def _request_signature(self, request: bytes) -> RenewCertificateResponse | None:
         """Get the certificate request signed by a broker; None if none has the CA private key."""
         credentials, problem = self._credentials, "no running broker has the CA private key"
         if credentials.has_authority:
-            own, hosts = credentials.own, credentials.hosts
+            own, hosts = credentials.principal, credentials.hosts
             signed, trusted = await sign(credentials, request, own, hosts)
             return RenewCertificateResponse(0, None, signed, trusted)
         for broker_id in self._node.state.live_brokers - {self._node.config.node_id}:
@@ -144,7 +144,7 @@ class Renewal:
                 continue
             try:
                 response = await link.request(
-                    RenewCertificateRequest(request), RenewCertificateResponse, _SIGN_S
+                    RenewCertificateRequest(request), RenewCertificateResponse, _SIGN_TIMEOUT_S
                 )
             except PeerError as error:
                 problem = str(error)
@@ -188,10 +188,10 @@ def _sign_now(
     return authority.sign(request, owner, hosts) if request else b"", authority.trusted
 
 
-def _make_request() -> Pair:
-    from streambus_broker.security.authority import make_request
+def _make_request() -> CertificateAndKey:
+    from streambus_broker.security.authority import make_csr
 
-    return make_request()
+    return make_csr()
 
 
 def _write(folder: str, files: dict[str, bytes]) -> None:

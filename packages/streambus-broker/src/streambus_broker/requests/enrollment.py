@@ -15,7 +15,7 @@ from streambus_broker.controller.commands import AddJoinToken, UseJoinToken
 from streambus_broker.errors import BrokerError, RefusedError
 from streambus_broker.network.peers import PeerError
 from streambus_broker.requests.certificates import sign
-from streambus_broker.security.join_token import TokenText, digest_of
+from streambus_broker.security.join_token import TokenText, hash_secret
 from streambus_broker.security.principal import BROKER, Principal
 from streambus_protocol import (
     EnrolRequest,
@@ -29,15 +29,15 @@ if TYPE_CHECKING:
     from streambus_broker.network.calls import Call
     from streambus_broker.partitions.node import Node
     from streambus_broker.quorum.metadata import MetadataQuorum
-    from streambus_broker.requests.logins import Logins
+    from streambus_broker.requests.logins import Authenticator
     from streambus_broker.security.credentials import Credentials
 
-_LASTS_MS_MAX = 7 * 86_400_000
-_SIGN_S = 10.0
+_LIFETIME_MS_MAX = 7 * 86_400_000
+_SIGN_TIMEOUT_S = 10.0
 _NO_TOKEN = "the token is invalid or has expired; create a new one: `streambus security token`"  # noqa: S105 - it says so
 
 
-class JoiningApi:
+class EnrollmentApi:
     """Handles NEW_TOKEN and ENROL.
 
     Args:
@@ -46,7 +46,7 @@ class JoiningApi:
         logins: Delays clients that guess tokens.
     """
 
-    def __init__(self, node: Node, quorum: MetadataQuorum, logins: Logins) -> None:
+    def __init__(self, node: Node, quorum: MetadataQuorum, logins: Authenticator) -> None:
         self._node = node
         self._quorum = quorum
         self._logins = logins
@@ -56,18 +56,18 @@ class JoiningApi:
         del call
         node = self._node
         try:
-            authorities = self._credentials().trusted()
-            if not 0 < request.lasts_ms <= _LASTS_MS_MAX:
+            authorities = self._credentials().read_ca_certificates()
+            if not 0 < request.lasts_ms <= _LIFETIME_MS_MAX:
                 raise RefusedError(
                     ErrorCode.INVALID_REQUEST, "a token is valid for at most seven days"
                 )
-            text = TokenText.make(authorities, node.random)
+            text = TokenText.generate(authorities, node.random)
             now_ms = node.clock_ms()
-            ends_ms = now_ms + request.lasts_ms
-            digest = digest_of(text.secret)
+            expires_ms = now_ms + request.lasts_ms
+            digest = hash_secret(text.secret)
             brokers = tuple(dict.fromkeys(request.brokers))
             await self._quorum.propose(
-                AddJoinToken(text.token_id, digest, brokers, now_ms, ends_ms)
+                AddJoinToken(text.token_id, digest, brokers, now_ms, expires_ms)
             )
         except RefusedError as error:
             return NewTokenResponse(error.code, error.detail, "")
@@ -78,15 +78,15 @@ class JoiningApi:
         try:
             credentials = self._credentials()
             if not request.token_id:
-                return EnrolResponse(0, None, b"", credentials.trusted())
+                return EnrolResponse(0, None, b"", credentials.read_ca_certificates())
             if not credentials.has_authority:
-                return await self._pass_on(call, request)
-            await self._check(call, request)
+                return await self._forward(call, request)
+            await self._verify_token(call, request)
             key = hashlib.sha256(request.request).digest()
             now_ms = self._node.clock_ms()
             used = UseJoinToken(request.token_id, request.broker_id, key, now_ms)
             await self._quorum.propose(used)
-            owner = Principal(credentials.own.domain, BROKER, str(request.broker_id))
+            owner = Principal(credentials.principal.domain, BROKER, str(request.broker_id))
             signed, trusted = await sign(credentials, request.request, owner, list(request.hosts))
         except RefusedError as error:
             return EnrolResponse(error.code, error.detail, b"", b"")
@@ -94,7 +94,7 @@ class JoiningApi:
             return EnrolResponse(ErrorCode.INVALID_REQUEST, str(error), b"", b"")
         server = self._node.server
         if server.audit is not None:
-            server.audit.note("login", owner, call.connection.address, "join token")
+            server.audit.log_event("login", owner, call.connection.address, "join token")
         return EnrolResponse(0, None, signed, trusted)
 
     def _credentials(self) -> Credentials:
@@ -104,16 +104,16 @@ class JoiningApi:
             raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
         return credentials
 
-    async def _check(self, call: Call, request: EnrolRequest) -> None:
+    async def _verify_token(self, call: Call, request: EnrolRequest) -> None:
         """Check that the caller knows the token's secret."""
-        await self._quorum.catch_up(_SIGN_S)
+        await self._quorum.catch_up(_SIGN_TIMEOUT_S)
         token = self._node.state.join_tokens.get(request.token_id)
-        kept = b"" if token is None else token.digest
-        if not hmac.compare_digest(kept, digest_of(request.secret)):
+        expected = b"" if token is None else token.digest
+        if not hmac.compare_digest(expected, hash_secret(request.secret)):
             await self._logins.refuse(call.connection.address, _NO_TOKEN)
             raise RefusedError(ErrorCode.NOT_AUTHENTICATED, _NO_TOKEN)
 
-    async def _pass_on(self, call: Call, request: EnrolRequest) -> EnrolResponse:
+    async def _forward(self, call: Call, request: EnrolRequest) -> EnrolResponse:
         """Forward the request to a broker that has the CA private key; one hop at most."""
         caller = call.connection.principal
         problem = "no running broker has the CA private key (ca.key)"
@@ -123,7 +123,7 @@ class JoiningApi:
                 if link is None:
                     continue
                 try:
-                    response = await link.request(request, EnrolResponse, _SIGN_S)
+                    response = await link.request(request, EnrolResponse, _SIGN_TIMEOUT_S)
                 except PeerError as error:
                     problem = str(error)
                     continue

@@ -24,7 +24,7 @@ from streambus_protocol import (
 )
 
 if TYPE_CHECKING:
-    from streambus_broker.coordinators.service import Coordinators
+    from streambus_broker.coordinators.service import CoordinatorService
     from streambus_broker.log.partition import PartitionLog
     from streambus_broker.network.calls import Call
     from streambus_broker.network.connection import Connection
@@ -76,32 +76,32 @@ class ProduceFastPath:
         self.timeout_ms = request.timeout_ms
 
 
-def remember_produce(call: Call, request: ProduceRequest, replica: Replica) -> None:
+def cache_produce(call: Call, request: ProduceRequest, replica: Replica) -> None:
     """Cache the prefix of a single-batch request, if the batch is its last field."""
     if not call.body or call.connection.server.fast_path_generation < 0 or call.meter is not None:
         return
     batch = request.partitions[0].batch
     size = len(batch)
-    mark_bytes = 2 if size < 1 << 8 else 3 if size < 1 << 16 else 5
-    prefix = call.body[: len(call.body) - size - mark_bytes]
-    last = batch_behind(call.body, len(prefix))
+    header_bytes = 2 if size < 1 << 8 else 3 if size < 1 << 16 else 5
+    prefix = call.body[: len(call.body) - size - header_bytes]
+    last = read_trailing_batch(call.body, len(prefix))
     # Not `last == batch`: a memoryview compares byte by byte, for milliseconds.
     if last is not None and len(last) == size and call.body.endswith(batch):
         call.connection.produce_fast_path = ProduceFastPath(prefix, call, replica, request)
 
 
-def batch_behind(body: bytes, start: int) -> bytes | memoryview | None:
+def read_trailing_batch(body: bytes, start: int) -> bytes | memoryview | None:
     """Read the msgpack binary value at ``start``; return None unless it ends the body.
 
     A short value is copied, which is cheaper than creating a view.
     """
-    mark = body[start] if start + 1 < len(body) else 0
-    if mark == _BIN_8:
+    type_byte = body[start] if start + 1 < len(body) else 0
+    if type_byte == _BIN_8:
         rest = body[start + 2 :]
         return rest if body[start + 1] == len(rest) else None
-    if mark == _BIN_16:
+    if type_byte == _BIN_16:
         begin = start + 3
-    elif mark == _BIN_32:
+    elif type_byte == _BIN_32:
         begin = start + 5
     else:
         return None
@@ -163,7 +163,7 @@ class FetchFastPath:
         self.rack = request.rack
 
 
-def remember_fetch(call: Call, request: FetchRequest, log: PartitionLog) -> None:
+def cache_fetch(call: Call, request: FetchRequest, log: PartitionLog) -> None:
     """Cache a single-partition fetch, if its offset can be located unambiguously."""
     if not call.body or call.connection.server.fast_path_generation < 0 or call.meter is not None:
         return
@@ -183,7 +183,7 @@ def remember_fetch(call: Call, request: FetchRequest, log: PartitionLog) -> None
         call.connection.fetch_fast_path = FetchFastPath(head, tail, call, log, request)
 
 
-def heartbeat_fast_path(coordinators: Coordinators, serve: Serve) -> Serve:
+def heartbeat_fast_path(coordinators: CoordinatorService, serve: Serve) -> Serve:
     """Wrap the GROUP_HEARTBEAT handler in a fast path for members of a stable group.
 
     Nearly all heartbeats repeat the previous one, apart from the sequence number and busy time. The
@@ -212,7 +212,7 @@ def heartbeat_fast_path(coordinators: Coordinators, serve: Serve) -> Serve:
                 and busy_ms < _INT_64
                 and connection.ready
             ):
-                coordinator = coordinators.last_of(group)
+                coordinator = coordinators.latest_for_group(group)
                 if coordinator and coordinator.repeat(connection, version, correlation_id, fields):
                     return None
         return serve(connection, version, correlation_id, body)

@@ -19,18 +19,18 @@ from typing import TYPE_CHECKING, Any
 
 import msgpack
 
-from streambus_broker.controller.truncations import lost_from
-from streambus_broker.log.delayed_fetch import Wait
-from streambus_broker.log.transactions import committed_only
-from streambus_broker.network.calls import Later, encode_plainly
+from streambus_broker.controller.truncations import first_lost_offset
+from streambus_broker.log.delayed_fetch import DelayedFetch
+from streambus_broker.log.transactions import filter_committed
+from streambus_broker.network.calls import DeferredResponse, encode_generic
 from streambus_broker.network.connection import response_frame
-from streambus_broker.network.duplicate_entries import refuse_repeated_partitions
+from streambus_broker.network.duplicate_entries import check_duplicate_partitions
 from streambus_broker.partitions.consumer_sessions import NO_REPLICA
 from streambus_broker.partitions.replica_selector import InSyncReplica, closest_replica
-from streambus_broker.requests.fast_path import remember_fetch
-from streambus_broker.requests.fetch_turns import FetchTurns
+from streambus_broker.requests.fast_path import cache_fetch
+from streambus_broker.requests.fetch_turns import FetchScheduler
 from streambus_broker.requests.native_session import fetch_in_session
-from streambus_broker.requests.session_fetch import Poll, SessionFetch
+from streambus_broker.requests.session_fetch import PendingFetch, SessionFetch
 from streambus_protocol import (
     FRAME_BYTES_MAX,
     ApiKey,
@@ -48,12 +48,16 @@ if TYPE_CHECKING:
     from streambus_broker.log.partition import PartitionLog
     from streambus_broker.network.calls import Call
     from streambus_broker.network.connection import Connection
-    from streambus_broker.partitions.consumer_sessions import ConsumerSession, FetchResult, Wanted
+    from streambus_broker.partitions.consumer_sessions import (
+        ConsumerSession,
+        FetchPosition,
+        FetchResult,
+    )
     from streambus_broker.partitions.leader import LeaderReplication
     from streambus_broker.partitions.node import Node
     from streambus_broker.requests.fast_path import FetchFastPath
 
-_ROOM_BYTES = 256 * 1024  # reserved in a frame for everything but records
+_FRAME_OVERHEAD_BYTES = 256 * 1024  # reserved in a frame for everything but records
 _FIELD_COUNTS = {0: 5, 1: 6, 2: 7}
 """The number of `FetchedPartition` fields in each API version that predates fetch sessions."""
 
@@ -66,21 +70,21 @@ class FetchApi:
 
     Attributes:
         bytes_max: The limit on the batches of one response.
-        turns: Schedules event loop time slices for the requests of fetch sessions.
+        scheduler: Schedules event loop time slices for the requests of fetch sessions.
         record_bytes: Bytes of batches sent.
-        waited: Fetches that had to wait.
-        sent_on: How often a consumer was sent from a leader here to a closer replica.
+        delayed_count: Fetches that had to wait.
+        redirects: How often a consumer was sent from a leader here to a closer replica.
         follower_reads: Non-empty responses served by follower replicas on this broker.
         follower_read_bytes: Bytes of batches in those responses.
         follower_refusals: Rack-aware fetches rejected by follower replicas on this broker.
     """
 
     def __init__(self, node: Node) -> None:
-        self.record_bytes = self.waited = self.sent_on = 0
+        self.record_bytes = self.delayed_count = self.redirects = 0
         self.follower_reads = self.follower_read_bytes = self.follower_refusals = 0
         self._node = node
-        self.turns = FetchTurns(node)
-        self.bytes_max = min(node.config.fetch_bytes_max, FRAME_BYTES_MAX - _ROOM_BYTES)
+        self.scheduler = FetchScheduler(node)
+        self.bytes_max = min(node.config.fetch_bytes_max, FRAME_BYTES_MAX - _FRAME_OVERHEAD_BYTES)
         node.server.complete_fetches = self.complete_fetches
 
     def handle(self, call: Call, request: FetchRequest | SessionFetch) -> Any:
@@ -90,8 +94,8 @@ class FetchApi:
             RefusedError: The request lists too many duplicate partitions.
         """
         if isinstance(request, SessionFetch):
-            return Poll(self._node, self, request.session, call, request).start()
-        refuse_repeated_partitions(request.partitions, self._node.logs)
+            return PendingFetch(self._node, self, request.session, call, request).start()
+        check_duplicate_partitions(request.partitions, self._node.logs)
         call.connection.fetch_fast_path = None
         if request.session_epoch >= 0:
             return fetch_in_session(self._node, self, call, request)
@@ -99,12 +103,12 @@ class FetchApi:
             [wanted] = request.partitions
             log = self._node.logs.get((wanted.topic, wanted.partition))
             if log is not None:
-                remember_fetch(call, request, log)
-        results, size_bytes, final = self._read(request, withheld=call.withholds_records)
-        if size_bytes >= request.bytes_min or final or not request.wait_max_ms:
+                cache_fetch(call, request, log)
+        results, size_bytes, respond_now = self._read(request, withheld=call.withholds_records)
+        if size_bytes >= request.bytes_min or respond_now or not request.wait_max_ms:
             self.record_bytes += size_bytes
             return results
-        self._wait(Later(call), request, size_bytes)
+        self._delay_fetch(DeferredResponse(call), request, size_bytes)
         return None
 
     def fast_path(self, serve: Callable[..., bytes | None]) -> Callable[..., bytes | None]:
@@ -130,7 +134,7 @@ class FetchApi:
 
         return quick
 
-    def complete_fetches(self, due: list[Wait]) -> None:
+    def complete_fetches(self, due: list[DelayedFetch]) -> None:
         """Complete delayed fetches that are ready or have timed out."""
         for wait in due:
             if wait.timer is not None:
@@ -138,13 +142,13 @@ class FetchApi:
             if callable(wait.payload):  # fetch sessions and cluster links do their own reads
                 wait.payload()
                 continue
-            later, request = wait.payload
-            if later.is_gone:
-                later.drop()
+            deferred, request = wait.payload
+            if deferred.is_gone:
+                deferred.drop()
                 continue
-            results, size_bytes, _ = self._read(request, withheld=later.withholds_records)
+            results, size_bytes, _ = self._read(request, withheld=deferred.withholds_records)
             self.record_bytes += size_bytes
-            later.respond(results)
+            deferred.respond(results)
 
     def _serve_fast_path(
         self, fast_path: FetchFastPath, correlation_id: int, body: bytes
@@ -156,8 +160,8 @@ class FetchApi:
         if (
             not log.log_start_offset <= offset < watermark
             or (fast_path.leader_epoch != log.leader_epoch and fast_path.leader_epoch >= 0)
-            or not self._serves(log, fast_path.rack)
-            or log.transactions.matters
+            or not self._can_serve(log, fast_path.rack)
+            or log.transactions.needs_filtering
             or log.deleted_to > log.log_start_offset
         ):
             return None
@@ -175,54 +179,63 @@ class FetchApi:
             self.follower_read_bytes += size_bytes
         return fast_path.to_response.frame(correlation_id, watermark, log.log_start_offset, batches)
 
-    def _wait(self, later: Later, request: FetchRequest, size_bytes: int) -> None:
+    def _delay_fetch(
+        self, deferred: DeferredResponse, request: FetchRequest, size_bytes: int
+    ) -> None:
         node = self._node
         ids = dict.fromkeys(
             node.logs[topic, partition].partition_id for topic, partition, *_ in request.partitions
         )
-        wait = Wait((later, request), request.bytes_min - size_bytes, tuple(ids))
+        wait = DelayedFetch((deferred, request), request.bytes_min - size_bytes, tuple(ids))
         node.waits.add(wait)
-        self.waited += 1
+        self.delayed_count += 1
         delay_ms = min(request.wait_max_ms, node.config.fetch_wait_ms_max)
-        wait.timer = node.loop.call_later(delay_ms / 1000, self._expired, wait)
+        wait.timer = node.loop.call_later(delay_ms / 1000, self._on_timeout, wait)
 
-    def _expired(self, wait: Wait) -> None:
-        if not wait.over:
+    def _on_timeout(self, wait: DelayedFetch) -> None:
+        if not wait.is_completed:
             self._node.waits.remove(wait)
             self.complete_fetches([wait])
 
     # --- replica selection ---------------------------------------------------------------------
 
-    def _serves(self, log: PartitionLog, rack: str | None) -> bool:
+    def _can_serve(self, log: PartitionLog, rack: str | None) -> bool:
         """Whether this broker may currently serve a consumer in ``rack``."""
         node = self._node
         if log.leads:
-            return not node.lapsed()
+            return not node.is_lease_expired()
         replica = node.replicas.get(log.partition_id)
-        return rack is not None and replica is not None and node.follows_in_step(replica)
+        return rack is not None and replica is not None and node.can_serve_follower_reads(replica)
 
-    def closer(self, log: PartitionLog, offset: int, rack: str) -> int:
+    def preferred_read_replica(self, log: PartitionLog, offset: int, rack: str) -> int:
         """The preferred read replica for a consumer in ``rack``; NO_REPLICA for none."""
         node = self._node
-        replica, me = node.replicas.get(log.partition_id), node.me
-        if replica is None or replica.leading is None or me is None or rack == node.config.rack:
+        replica, registration = node.replicas.get(log.partition_id), node.registration
+        if (
+            replica is None
+            or replica.leading is None
+            or registration is None
+            or rack == node.config.rack
+        ):
             return NO_REPLICA
-        leader = InSyncReplica(me.broker_id, me.rack, serving=True, log_end=log.next_offset)
+        leader = InSyncReplica(
+            registration.broker_id, registration.rack, serving=True, log_end=log.next_offset
+        )
         chosen = closest_replica(rack, offset, leader, self._followers(replica.leading))
-        if chosen == me.broker_id:
+        if chosen == registration.broker_id:
             return NO_REPLICA
-        self.sent_on += 1
-        node.fetch_sessions.read_from(chosen)
+        self.redirects += 1
+        node.fetch_sessions.record_follower_read(chosen)
         return chosen
 
-    def _followers(self, leading: LeaderReplication) -> Iterator[InSyncReplica]:
+    def _followers(self, leader_state: LeaderReplication) -> Iterator[InSyncReplica]:
         """The in-sync followers."""
         brokers = self._node.state.brokers
-        for broker_id, known in leading.followers.items():
+        for broker_id, progress in leader_state.followers.items():
             broker = brokers.get(broker_id)
-            if broker is not None and broker_id in leading.in_sync:
+            if broker is not None and broker_id in leader_state.in_sync:
                 serving = not (broker.fenced or broker.leaving)
-                yield InSyncReplica(broker_id, broker.rack, serving, known.fetched)
+                yield InSyncReplica(broker_id, broker.rack, serving, progress.fetch_offset)
 
     # --- reading -------------------------------------------------------------------------------
 
@@ -235,38 +248,44 @@ class FetchApi:
         """
         results: list[FetchResult] = []
         size_bytes = 0
-        final = not request.partitions or self._node.closing
+        respond_now = not request.partitions or self._node.closing
         bytes_max = 0 if withheld else min(request.bytes_max, self.bytes_max)
         for wanted in request.partitions:
             room_bytes, first = bytes_max - size_bytes, not (size_bytes or withheld)
-            result = self.read_one(wanted, room_bytes, request, first=first)
+            result = self.read_partition(wanted, room_bytes, request, first=first)
             results.append(result)
             size_bytes += len(result[4])
-            final = final or bool(result[0]) or result[5] != NO_REPLICA or result[6] >= 0
-            final = final or len(result[4]) >= wanted.bytes_max
-        return results, size_bytes, final or size_bytes >= bytes_max
+            respond_now = (
+                respond_now or bool(result[0]) or result[5] != NO_REPLICA or result[6] >= 0
+            )
+            respond_now = respond_now or len(result[4]) >= wanted.bytes_max
+        return results, size_bytes, respond_now or size_bytes >= bytes_max
 
-    def read_one(
-        self, wanted: Wanted, room_bytes: int, request: FetchRequest | ConsumerSession, first: bool
+    def read_partition(
+        self,
+        wanted: FetchPosition,
+        room_bytes: int,
+        request: FetchRequest | ConsumerSession,
+        first: bool,
     ) -> FetchResult:
         """Read one partition; with ``first``, the response's first batch may exceed the limits."""
         topic, partition, offset, leader_epoch, bytes_max = wanted
         node, rack = self._node, request.rack
         log = node.logs.get((topic, partition))
-        if log is None or not self._serves(log, rack):
+        if log is None or not self._can_serve(log, rack):
             self.follower_refusals += rack is not None and log is not None and not log.leads
-            code, detail = node.why_not(topic, partition)
+            code, detail = node.partition_error(topic, partition)
             return (code, detail, -1, -1, b"", NO_REPLICA, -1)
         if leader_epoch >= 0 and leader_epoch != log.leader_epoch:
-            lost = lost_from(node.state.truncations, log.partition_id, leader_epoch)
+            lost = first_lost_offset(node.state.truncations, log.partition_id, leader_epoch)
             return _wrong_epoch(log, leader_epoch, -1 if lost is None else lost)
-        committed = request.committed and log.transactions.matters
+        committed = request.committed and log.transactions.needs_filtering
         watermark = log.stable_offset if committed else log.high_watermark
         start = log.earliest_offset
         if not start <= offset <= log.next_offset:
             return _out_of_range(log, offset)
         if rack is not None:
-            replica = self.closer(log, offset, rack)
+            replica = self.preferred_read_replica(log, offset, rack)
             if replica != NO_REPLICA:
                 return (0, None, watermark, start, b"", replica, -1)
         if offset >= watermark or (room_bytes <= 0 and not first):
@@ -280,7 +299,7 @@ class FetchApi:
             return (code, detail, watermark, start, b"", NO_REPLICA, -1)
         next_offset = -1
         if committed:
-            batches, next_offset = committed_only(log.transactions, batches, watermark)
+            batches, next_offset = filter_committed(log.transactions, batches, watermark)
         if not log.leads and batches:
             self.follower_reads += 1
             self.follower_read_bytes += len(batches)
@@ -307,7 +326,7 @@ def encode_fetched(results: Any, call: Call) -> bytes:
     """Encode the fetch response frame, with a fast path for one partition without an error."""
     version, correlation_id = call.version, call.correlation_id
     if type(results) is FetchResponse:
-        return encode_plainly(results, call)
+        return encode_generic(results, call)
     if len(results) == 1 and not results[0][0] and results[0][5] == NO_REPLICA:
         _, _, watermark, log_start_offset, batches, _, next_offset = results[0]
         if not call.throttle_ms and next_offset < 0:

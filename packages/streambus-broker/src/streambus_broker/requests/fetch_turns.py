@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections import deque
 from typing import TYPE_CHECKING
 
-from streambus_broker.network.calls import TURN_S
+from streambus_broker.network.calls import TIME_SLICE_S
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -24,16 +24,16 @@ _PAUSE_S = 0.002
 _RECENT_S = 0.1
 
 
-class FetchTurns:
+class FetchScheduler:
     """The queue of fetches that have partitions to read.
 
     Attributes:
-        left_s: The seconds left in the current time slice. Each fetch subtracts the time it used,
-            and is queued if no time is left.
+        remaining_s: The seconds left in the current time slice. Each fetch subtracts the time it
+            used, and is queued if no time is left.
     """
 
     def __init__(self, node: Node) -> None:
-        self.left_s = _SLICE_S_MIN
+        self.remaining_s = _SLICE_S_MIN
         self._node = node
         self._queue: deque[Callable[[], None]] = deque()
         self._is_scheduled = False
@@ -63,8 +63,8 @@ class FetchTurns:
 
     def _run(self, scheduled_s: float) -> None:
         others_s = self._node.steady_s() - scheduled_s
-        self.left_s = min(max(others_s / 2, _SLICE_S_MIN), TURN_S)
-        while self._queue and self.left_s > 0:
+        self.remaining_s = min(max(others_s / 2, _SLICE_S_MIN), TIME_SLICE_S)
+        while self._queue and self.remaining_s > 0:
             self._queue.popleft()()
         self._is_scheduled = False
         self._node.server.flush_dirty()

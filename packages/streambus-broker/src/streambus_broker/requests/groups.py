@@ -10,13 +10,13 @@ from operator import attrgetter
 from typing import TYPE_CHECKING
 
 from streambus_broker.controller.acl_checks import is_allowed
-from streambus_broker.coordinators.coordinator import unknown_group
+from streambus_broker.coordinators.coordinator import unknown_group_error
 from streambus_broker.coordinators.group.classic import assigned_partitions, classic_members
 from streambus_broker.coordinators.group.membership import check_name
-from streambus_broker.coordinators.group.offsets import NewOffset
+from streambus_broker.coordinators.group.offsets import OffsetReset
 from streambus_broker.errors import RefusedError
-from streambus_broker.network.calls import Turn, free_gradually
-from streambus_broker.network.steps import Steps, collected, ordered
+from streambus_broker.network.calls import TimeSlice, free_gradually
+from streambus_broker.network.steps import Steps, collect_in_steps, sort_in_steps
 from streambus_broker.requests.fast_path import heartbeat_fast_path
 from streambus_protocol import (
     NO_OFFSET,
@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 
     from streambus_broker.controller.state import ClusterState
     from streambus_broker.coordinators.coordinator import Coordinator
-    from streambus_broker.coordinators.service import Coordinators
+    from streambus_broker.coordinators.service import CoordinatorService
     from streambus_broker.coordinators.shard import Group
     from streambus_broker.network.calls import Call
     from streambus_broker.partitions.node import Node
@@ -58,7 +58,7 @@ class GroupsApi:
         coordinators: This broker's coordinators.
     """
 
-    def __init__(self, node: Node, coordinators: Coordinators) -> None:
+    def __init__(self, node: Node, coordinators: CoordinatorService) -> None:
         self._node = node
         self._coordinators = coordinators
 
@@ -78,25 +78,25 @@ class GroupsApi:
     async def describe(self, call: Call, request: DescribeGroupsRequest) -> DescribeGroupsResponse:
         """DESCRIBE_GROUPS: list the members and the offsets of groups."""
         del call
-        found, turn = [], Turn(self._node.server, self._node.steady_s)
-        describe = partial(_described, self._node.state, details=request.details)
+        found, time_slice = [], TimeSlice(self._node.server, self._node.steady_s)
+        describe = partial(_describe_group, self._node.state, details=request.details)
         if request.groups is None:
             for coordinator in await self._coordinators.all():
                 await coordinator.committed()
                 groups = list(coordinator.shard.groups.values())
-                found += [await turn.run(describe(coordinator, each)) for each in groups]
-            found = await turn.run(ordered(found, attrgetter("group")))
+                found += [await time_slice.run(describe(coordinator, each)) for each in groups]
+            found = await time_slice.run(sort_in_steps(found, attrgetter("group")))
         for name in request.groups or ():
-            await turn.wait_if_over()
+            await time_slice.yield_if_expired()
             coordinator = self._coordinators.of(name)
             await coordinator.committed()
             group = coordinator.shard.groups.get(name)
             if group is None:
-                found.append(_missing(name))
+                found.append(_describe_unknown_group(name))
             else:
-                found.append(await turn.run(describe(coordinator, group)))
+                found.append(await time_slice.run(describe(coordinator, group)))
         response = DescribeGroupsResponse(0, None, tuple(found))
-        await turn.wait_if_over()
+        await time_slice.yield_if_expired()
         free_gradually(found)
         return response
 
@@ -107,16 +107,20 @@ class GroupsApi:
         if request.delete:
             coordinator.delete(request.group, dry_run=request.validate_only)
         else:
-            turn = Turn(self._node.server, self._node.steady_s)
+            time_slice = TimeSlice(self._node.server, self._node.steady_s)
             if len(request.offsets) > _MANY_OFFSETS:
-                await turn.wait()  # decoding has used up the first time slice
-            offsets = await turn.run(collected(self._placed(call, one) for one in request.offsets))
+                await time_slice.wait()  # decoding has used up the first time slice
+            offsets = await time_slice.run(
+                collect_in_steps(self._resolve_offset(call, one) for one in request.offsets)
+            )
             coordinator = self._coordinators.of(request.group)  # it may have changed meanwhile
-            await turn.run(coordinator.reset(request.group, offsets, dry_run=request.validate_only))
+            await time_slice.run(
+                coordinator.reset(request.group, offsets, dry_run=request.validate_only)
+            )
         await coordinator.committed()
         return AlterGroupResponse(0, None)
 
-    def _placed(self, call: Call, wanted: GroupOffset) -> NewOffset:
+    def _resolve_offset(self, call: Call, wanted: GroupOffset) -> OffsetReset:
         """Find the partition that an offset is for.
 
         Raises:
@@ -124,23 +128,23 @@ class GroupsApi:
                 low.
         """
         topic, number, offset = wanted
-        placed = self._coordinators.catalogue().topics.get(topic)
+        partitions = self._coordinators.catalogue().topics.get(topic)
         state, caller = self._node.state, call.connection.principal
-        if placed is None or not is_allowed(state, caller, "describe", "topic", topic):
+        if partitions is None or not is_allowed(state, caller, "describe", "topic", topic):
             detail = f"there is no topic {topic!r} that you may see"
             raise RefusedError(ErrorCode.UNKNOWN_TOPIC, detail)
-        if not 0 <= number < len(placed):
+        if not 0 <= number < len(partitions):
             raise RefusedError(
                 ErrorCode.UNKNOWN_PARTITION,
-                f"topic {topic!r} has no partition {number}; it has 0 to {len(placed) - 1}",
+                f"topic {topic!r} has no partition {number}; it has 0 to {len(partitions) - 1}",
             )
         if offset < -1:
             raise RefusedError(ErrorCode.INVALID_REQUEST, f"offset {offset} is below -1")
-        return NewOffset(placed[number].partition_id, topic, number, offset)
+        return OffsetReset(partitions[number].partition_id, topic, number, offset)
 
 
 def without_hidden_topics(
-    group: GroupDescription, is_shown: Callable[[str], bool]
+    group: GroupDescription, is_visible: Callable[[str], bool]
 ) -> GroupDescription:
     """Remove the topics that a caller may not see from a group's members and partitions.
 
@@ -149,27 +153,27 @@ def without_hidden_topics(
     hidden topics that are assigned only through Kafka's classic protocol are left out of the
     counts. Otherwise a member could discover which topics exist by including them in assignments.
     """
-    if not group.members and all(is_shown(one.topic) for one in group.partitions):
+    if not group.members and all(is_visible(one.topic) for one in group.partitions):
         return group
     members = tuple(
         member._replace(
-            topics=tuple(filter(is_shown, member.topics)),
-            busy_at=member.busy_at if all(is_shown(one.topic) for one in member.busy_at) else (),
+            topics=tuple(filter(is_visible, member.topics)),
+            busy_at=member.busy_at if all(is_visible(one.topic) for one in member.busy_at) else (),
         )
         for member in group.members
     )
-    partitions = tuple(one for one in group.partitions if is_shown(one.topic))
+    partitions = tuple(one for one in group.partitions if is_visible(one.topic))
     unclaimed = (one for one in group.partitions if one.epoch == _UNCLAIMED)
-    count = group.partition_count - sum(not is_shown(one.topic) for one in unclaimed)
+    count = group.partition_count - sum(not is_visible(one.topic) for one in unclaimed)
     return group._replace(members=members, partitions=partitions, partition_count=count)
 
 
-def _missing(name: str) -> GroupDescription:
-    error = unknown_group(name)
+def _describe_unknown_group(name: str) -> GroupDescription:
+    error = unknown_group_error(name)
     return GroupDescription(error.code, error.detail, name, "", -1, 0, 0, (), ())
 
 
-def _described(
+def _describe_group(
     state: ClusterState, coordinator: Coordinator, group: Group, *, details: bool
 ) -> Steps[GroupDescription]:
     value, is_classic = group.value, bool(group.classic)
@@ -193,12 +197,12 @@ def _described(
 
 
 def _members(coordinator: Coordinator, group: Group) -> tuple[GroupMember, ...]:
-    present, now_s = coordinator.sessions(group.name).present, coordinator.now_s()
+    present, now_s = coordinator.sessions(group.name).by_member, coordinator.now_s()
     found = []
     for member_id, member in sorted(group.members.items()):
         session = present.get(member_id)
         busy_ms = 0 if session is None else session.busy_ms
-        silent_ms = 0 if session is None else int((now_s - session.heard_s) * 1000)
+        silent_ms = 0 if session is None else int((now_s - session.last_heartbeat_s) * 1000)
         if busy_ms:  # add the time since the member's last heartbeat
             busy_ms += silent_ms
         busy_at = () if session is None else session.busy_at
@@ -214,17 +218,17 @@ def _members(coordinator: Coordinator, group: Group) -> tuple[GroupMember, ...]:
 def _partitions(
     state: ClusterState, coordinator: Coordinator, group: Group
 ) -> Steps[tuple[GroupPartition, ...]]:
-    asked_back = coordinator.sessions(group.name).asked_back
+    revocation_deadlines = coordinator.sessions(group.name).revocation_deadlines
     claims = coordinator.current_claims(group)
     owners = {
-        where: member.member_id
+        topic_partition: member.member_id
         for member in classic_members(group)
-        for where in assigned_partitions(member.assignment)
+        for topic_partition in assigned_partitions(member.assignment)
     }
     owners |= {
         (one.topic, one.partition): one.owner for one in claims if one.owner in group.members
     }
-    found = yield from collected(
+    found = yield from collect_in_steps(
         GroupPartition(
             topic=claim.topic,
             partition=claim.partition,
@@ -234,7 +238,7 @@ def _partitions(
             leader_epoch=claim.leader_epoch,
             finished_count=sum(stop - start for start, stop in claim.finished),
             committed_ms=claim.committed_ms,
-            moving=claim.epoch in asked_back,
+            moving=claim.epoch in revocation_deadlines,
             finished=tuple(map(OffsetRange._make, claim.finished)),
         )
         for claim in claims
@@ -246,4 +250,4 @@ def _partitions(
             found.append(
                 GroupPartition(topic, number, owner, _UNCLAIMED, NO_OFFSET, -1, 0, -1, moving=False)
             )
-    return tuple((yield from ordered(found, attrgetter("topic", "partition"))))
+    return tuple((yield from sort_in_steps(found, attrgetter("topic", "partition"))))

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from streambus_broker.controller.links import refuse_copy
-from streambus_broker.coordinators.topic import refuse_clients
+from streambus_broker.controller.links import check_not_mirror
+from streambus_broker.coordinators.topic import check_not_internal
 from streambus_broker.errors import RefusedError
 from streambus_broker.partitions.import_path import import_batches
 from streambus_protocol import ErrorCode, ImportResponse, ProtocolError
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from streambus_broker.partitions.replica import Replica
     from streambus_protocol import ImportRequest
 
-_ASKS = -1
+_QUERY_ONLY = -1
 _UNKNOWN = (b"", -1, -1, -1)
 
 
@@ -40,8 +40,8 @@ class ImportsApi:
             return ImportResponse(error.code, error.detail, *_UNKNOWN)
         code, detail = 0, None
         try:
-            if request.start_offset != _ASKS:
-                refuse_copy(self._node.state, request.topic)
+            if request.start_offset != _QUERY_ONLY:
+                check_not_mirror(self._node.state, request.topic)
                 await import_batches(self._node, replica, request)
         except StorageError as error:
             code, detail = self._node.storage.failed("import", error)
@@ -60,10 +60,10 @@ class ImportsApi:
         node, name = self._node, request.topic
         log = node.logs.get((name, request.partition))
         if log is None or not log.settings.importing:  # only a restore imports internal topics
-            refuse_clients(name)
+            check_not_internal(name)
         replica = None if log is None else node.replicas.get(log.partition_id)
-        if replica is None or replica.leading is None or node.closing or node.lapsed():
-            raise RefusedError(*node.why_not(name, request.partition))
+        if replica is None or replica.leading is None or node.closing or node.is_lease_expired():
+            raise RefusedError(*node.partition_error(name, request.partition))
         if request.topic_id not in (b"", node.state.topics[name].topic_id):
             raise RefusedError(
                 ErrorCode.IMPORT_CONFLICT,

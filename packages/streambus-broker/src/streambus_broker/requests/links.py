@@ -9,7 +9,7 @@ from streambus_broker.errors import RefusedError
 from streambus_protocol import DescribeLinksResponse, ErrorCode
 
 if TYPE_CHECKING:
-    from streambus_broker.coordinators.service import Coordinators
+    from streambus_broker.coordinators.service import CoordinatorService
     from streambus_broker.environment import Environment
     from streambus_broker.jobs import Jobs
     from streambus_broker.links.service import LinkService
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from streambus_protocol import DescribeLinksRequest
 
 _POLL_INTERVAL_S, _IDLE_INTERVAL_S = 0.05, 3600.0
-_FRESH_S = 0.5
+_CATCH_UP_TIMEOUT_S = 0.5
 
 
 class LinksApi:
@@ -41,7 +41,7 @@ class LinksApi:
         self,
         node: Node,
         quorum: MetadataQuorum,
-        coordinators: Coordinators,
+        coordinators: CoordinatorService,
         registry: Registry,
         environment: Environment,
     ) -> None:
@@ -57,7 +57,9 @@ class LinksApi:
     def problem(self) -> str | None:
         """Why a link is stalled on this broker; None if no link is."""
         links = {} if self.service is None else self.service.running
-        found = (f"link {name}: {why}" for name, each in links.items() if (why := each.obstacle))
+        found = (
+            f"link {name}: {why}" for name, each in links.items() if (why := each.first_problem)
+        )
         return next(found, None)
 
     def begin(self, jobs: Jobs) -> None:
@@ -71,14 +73,14 @@ class LinksApi:
 
     async def describe(self, call: Call, request: DescribeLinksRequest) -> Any:
         """DESCRIBE_LINKS; also answered without a controller, from the metadata on this broker."""
-        await self._quorum.catch_up(_FRESH_S)
+        await self._quorum.catch_up(_CATCH_UP_TIMEOUT_S)
         if not self._node.state.links:
             return DescribeLinksResponse(())
         return await self.handle(call, request)
 
     async def _run_check(self) -> float:
-        if self.service is not None or (self._node.state.links and self._node.knows_latest):
-            (self.service or await self._load()).arrange()
+        if self.service is not None or (self._node.state.links and self._node.is_caught_up):
+            (self.service or await self._load()).reconcile_links()
         return _IDLE_INTERVAL_S
 
     async def _load(self) -> LinkService:

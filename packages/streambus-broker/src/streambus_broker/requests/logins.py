@@ -18,9 +18,15 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.errors import RefusedError
 from streambus_broker.network.connection import NEVER_TICK
-from streambus_broker.security.attempts import Attempts
-from streambus_broker.security.loader import load_tokens
-from streambus_broker.security.login import Channel, Checks, Passed, Slow, begin
+from streambus_broker.security.attempts import LoginRateLimiter
+from streambus_broker.security.loader import load_token_verifier
+from streambus_broker.security.login import (
+    AuthResult,
+    BlockingStep,
+    Channel,
+    Verifiers,
+    begin_login,
+)
 from streambus_broker.security.principal import USER, Principal
 from streambus_protocol import ErrorCode, NamedTuple
 from streambus_protocol.sasl import OAUTHBEARER, PLAIN, SaslError, write_bearer, write_plain
@@ -32,21 +38,21 @@ if TYPE_CHECKING:
     from streambus_broker.security.login import Login
     from streambus_broker.telemetry.logs import Logger
 
-_PASSWORDS_AT_ONCE, _TOKENS_AT_ONCE = 2, 4
+_PASSWORD_CHECKS_MAX, _TOKEN_CHECKS_MAX = 2, 4
 """The limits on concurrent password checks and token checks, which run in threads.
 
 They are separate so that tokens waiting for an issuer's keys cannot block password logins.
 """
 _WAITING_MAX = 100
 """The limit on logins that wait for a thread; further logins get TOO_BUSY."""
-_HELD_MAX = 200
+_DELAYED_MAX = 200
 """The limit on failed logins whose responses are being delayed.
 
 Further failures are answered immediately, to leave capacity for other requests.
 """
 
 
-class _UnderWay(NamedTuple):
+class _PendingLogin(NamedTuple):
     """A login in progress, with its validated mechanism and the users known when it started."""
 
     login: Login
@@ -67,7 +73,7 @@ class LoginResponse(NamedTuple):
     session_ms: int = -1
 
 
-class Logins:
+class Authenticator:
     """Runs SASL logins, and manages the sessions that they open.
 
     Args:
@@ -81,12 +87,12 @@ class Logins:
     def __init__(self, node: Node, logger: Logger) -> None:
         self._node = node
         self._server = node.server
-        self._tokens = load_tokens(node.config, node.clock_ms)
+        self._tokens = load_token_verifier(node.config, node.clock_ms)
         self._logger = logger
-        self.attempts = Attempts()
-        self._for_passwords = asyncio.Semaphore(_PASSWORDS_AT_ONCE)
-        self._for_tokens = asyncio.Semaphore(_TOKENS_AT_ONCE)
-        self._waiting = self._held = 0
+        self.attempts = LoginRateLimiter()
+        self._password_slots = asyncio.Semaphore(_PASSWORD_CHECKS_MAX)
+        self._token_slots = asyncio.Semaphore(_TOKEN_CHECKS_MAX)
+        self._waiting = self._delayed_count = 0
 
     async def step(self, connection: Connection, mechanism: str, message: bytes) -> LoginResponse:
         """Handle a client's next message.
@@ -103,31 +109,31 @@ class Logins:
         if server.credentials is None:
             detail = "this broker has no certificates, and accepts all clients without a login"
             raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
-        if connection.is_validated:
+        if connection.is_verifying_login:
             raise RefusedError(ErrorCode.INVALID_REQUEST, "the previous login is still in progress")
         if not self.attempts.may_try(connection.address, server.loop.time()):
             detail = "too many failed logins from this address; try again in a moment"
             raise RefusedError(ErrorCode.TOO_BUSY, detail)
-        under_way, connection.login = connection.login, None
-        connection.is_validated = True
+        pending, connection.login = connection.login, None
+        connection.is_verifying_login = True
         try:
-            if under_way is None:
-                under_way = self._begin(connection, mechanism)
-            found = under_way.login.step(message)
-            if isinstance(found, Slow):
+            if pending is None:
+                pending = self._begin(connection, mechanism)
+            found = pending.login.step(message)
+            if isinstance(found, BlockingStep):
                 found = await self._verify_login(found)
             if isinstance(found, bytes):
-                connection.login = under_way
+                connection.login = pending
                 return LoginResponse(found)
-            lasts_ms = self._begin_session(connection, found, under_way)
-            return LoginResponse(found.reply, lasts_ms)
+            lifetime_ms = self._begin_session(connection, found, pending)
+            return LoginResponse(found.reply, lifetime_ms)
         except SaslError as error:
             await self.refuse(connection.address, str(error))
             raise RefusedError(ErrorCode.NOT_AUTHENTICATED, str(error)) from None
         finally:
-            connection.is_validated = False
+            connection.is_verifying_login = False
 
-    async def read_header(self, address: str, header: str) -> Principal | None:
+    async def authenticate_header(self, address: str, header: str) -> Principal | None:
         """Authenticate an HTTPS ``Authorization`` header; return None if that fails.
 
         Args:
@@ -144,33 +150,35 @@ class Logins:
             else:
                 user, _, password = base64.b64decode(text, validate=True).decode().partition(":")
                 mechanism, message = PLAIN, write_plain(user, password)
-            checks = Checks(self._node.state.users, self._tokens)
-            found = begin(mechanism, checks, Channel(True, None, False), "").step(message)
-            assert isinstance(found, Slow), "both mechanisms have one message"
-            passed = await self._verify_login(found)
+            checks = Verifiers(self._node.state.users, self._tokens)
+            found = begin_login(mechanism, checks, Channel(True, None, False), "").step(message)
+            assert isinstance(found, BlockingStep), "both mechanisms have one message"
+            result = await self._verify_login(found)
         except RefusedError:  # too many logins are being checked
             return None
         except (ValueError, SaslError) as error:
             problem = str(error) if isinstance(error, SaslError) else "invalid Authorization header"
             await self.refuse(address, problem)
             return None
-        return Principal(server.credentials.own.domain, USER, passed.user)
+        return Principal(server.credentials.principal.domain, USER, result.user)
 
-    def _begin(self, connection: Connection, mechanism: str) -> _UnderWay:
-        channel = Channel(connection.is_encrypted, connection.end_point, connection.offers_binding)
+    def _begin(self, connection: Connection, mechanism: str) -> _PendingLogin:
+        channel = Channel(
+            connection.is_encrypted, connection.channel_binding, connection.offers_binding
+        )
         nonce = f"{self._node.random.getrandbits(192):048x}"
         users = self._node.state.users
-        login = begin(mechanism, Checks(users, self._tokens), channel, nonce)
-        return _UnderWay(login, users, mechanism)
+        login = begin_login(mechanism, Verifiers(users, self._tokens), channel, nonce)
+        return _PendingLogin(login, users, mechanism)
 
-    async def _verify_login(self, slow: Slow) -> Passed:
+    async def _verify_login(self, check: BlockingStep) -> AuthResult:
         """Run a slow login check in a thread."""
         if self._waiting >= _WAITING_MAX:
             raise RefusedError(ErrorCode.TOO_BUSY, ErrorCode.TOO_BUSY.advice)
         self._waiting += 1
         try:
-            async with self._for_tokens if slow.asks_others else self._for_passwords:
-                return await self._server.loop.run_in_executor(None, slow.evaluate)
+            async with self._token_slots if check.asks_others else self._password_slots:
+                return await self._server.loop.run_in_executor(None, check.evaluate)
         finally:
             self._waiting -= 1
 
@@ -179,42 +187,44 @@ class Logins:
         server = self._server
         server.count_login("refused")
         if server.audit is not None:
-            server.audit.note("no_login", None, address, problem)
+            server.audit.log_event("no_login", None, address, problem)
         self._logger.warning("log_in", problem, address=address, sparse=True)
         delay_s = self.attempts.failed(address, server.loop.time())
-        if self._held < _HELD_MAX:
-            self._held += 1
+        if self._delayed_count < _DELAYED_MAX:
+            self._delayed_count += 1
             try:
                 await asyncio.sleep(delay_s)
             finally:
-                self._held -= 1
+                self._delayed_count -= 1
 
-    def _begin_session(self, connection: Connection, passed: Passed, under_way: _UnderWay) -> int:
+    def _begin_session(
+        self, connection: Connection, passed: AuthResult, pending: _PendingLogin
+    ) -> int:
         """Bind the user to the connection; return the ms until it must reauthenticate."""
         node, server = self._node, self._server
         assert server.credentials is not None
-        principal = Principal(server.credentials.own.domain, USER, passed.user)
+        principal = Principal(server.credentials.principal.domain, USER, passed.user)
         if connection.principal not in (None, principal):
             raise SaslError(f"the connection is already authenticated as {connection.principal}")
-        keys = under_way.users.session_keys(under_way.mechanism, passed.user)
-        if keys is not None and not node.state.users.still_has(passed.user, keys):
+        keys = pending.users.session_keys(pending.mechanism, passed.user)
+        if keys is not None and not node.state.users.has_credentials(passed.user, keys):
             raise SaslError("the password was changed during the login")
-        lasts_ms = node.config.session_ms_max
+        lifetime_ms = node.config.session_ms_max
         if passed.ends_ms is not None:
             left_ms = passed.ends_ms - node.clock_ms()
-            lasts_ms = left_ms if lasts_ms < 0 else min(lasts_ms, left_ms)
-            if lasts_ms <= 0:
+            lifetime_ms = left_ms if lifetime_ms < 0 else min(lifetime_ms, left_ms)
+            if lifetime_ms <= 0:
                 raise SaslError("the client's credentials have expired")
         connection.principal = principal
         connection.keys = keys
-        whole_s = -(-lasts_ms // 1000)
+        whole_s = -(-lifetime_ms // 1000)
         # Do not count the current tick, which may be about to end.
-        connection.ends_tick = NEVER_TICK if lasts_ms < 0 else server.tick + whole_s + 1
+        connection.expiry_tick = NEVER_TICK if lifetime_ms < 0 else server.tick + whole_s + 1
         connection.accept_large_frames()
         server.count_login("accepted")
         if server.audit is not None:
-            server.audit.note("login", principal, connection.address, under_way.mechanism)
-        return max(lasts_ms, 0)
+            server.audit.log_event("login", principal, connection.address, pending.mechanism)
+        return max(lifetime_ms, 0)
 
     def users_changed(self) -> None:
         """End the sessions of users who were removed, or whose password has changed."""
@@ -223,6 +233,6 @@ class Logins:
             caller = connection.principal
             if connection.keys is None or caller is None:
                 continue  # there was no password
-            if not users.still_has(caller.name, connection.keys):
+            if not users.has_credentials(caller.name, connection.keys):
                 detail = f"{caller.name} was removed, or the password was changed"
-                self._server.close_for(connection, "session_over", detail)
+                self._server.close_with_reason(connection, "session_over", detail)

@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING, Any
 from streambus_broker._version import __version__
 from streambus_broker.controller.acl_checks import is_allowed
 from streambus_broker.errors import RefusedError
-from streambus_broker.network.calls import Turn
-from streambus_broker.network.duplicate_entries import refuse_repeats
-from streambus_broker.network.lineage import succeeds
+from streambus_broker.network.calls import TimeSlice
+from streambus_broker.network.duplicate_entries import check_duplicates
+from streambus_broker.network.lineage import is_successor
 from streambus_broker.network.peers import BROKER_NAME
-from streambus_broker.network.steps import Steps, collected
+from streambus_broker.network.steps import Steps, collect_in_steps
 from streambus_broker.security.principal import BROKER
 from streambus_protocol import (
     COORDINATION_TOPIC,
@@ -37,9 +37,9 @@ if TYPE_CHECKING:
     from streambus_broker.quorum.metadata import MetadataQuorum
     from streambus_broker.requests.topics import TopicsApi
 
-FRESH_S = 2.0
+CATCH_UP_TIMEOUT_S = 2.0
 """How long a client that asks for unknown topics waits for metadata that is up to date."""
-LISTED_S = 0.5
+LISTING_CATCH_UP_S = 0.5
 """How long a request for a full listing waits for fresh metadata before the local copy is used."""
 
 
@@ -65,7 +65,7 @@ class MetadataApi:
             RefusedError: The client's certificate was revoked.
         """
         node = self._node
-        revoked = node.server.revoked(call.connection)
+        revoked = node.server.revoked_principal(call.connection)
         if revoked is not None:
             why = (
                 f"the certificate of {revoked} was revoked; run `streambus security issue` on the"
@@ -79,17 +79,17 @@ class MetadataApi:
         if cluster_id and request.cluster_id not in (None, cluster_id):
             error = ErrorCode.WRONG_CLUSTER
             detail = f"this broker belongs to cluster {cluster_id}, not {request.cluster_id!r:.100}"
-            if succeeds(cluster_id, request.cluster_id or ""):
+            if is_successor(cluster_id, request.cluster_id or ""):
                 detail += ": it was recovered and may have lost records; restart this client"
         else:
             connection = call.connection
             connection.is_peer = request.client_name == BROKER_NAME and node.server.may_be_broker(
                 connection
             )
-            if connection.exceeds and not connection.is_peer:
+            if connection.exceeded_limit and not connection.is_peer:
                 node.server.refuse_reserved(connection)
             else:
-                connection.handshake()
+                connection.complete_handshake()
         return HandshakeResponse(
             error,
             detail,
@@ -97,10 +97,10 @@ class MetadataApi:
             node.config.node_id,
             __version__,
             node.config.request_bytes_max,
-            self._served(),
+            self._api_versions(),
         )
 
-    def _served(self) -> tuple[ApiRange, ...]:
+    def _api_versions(self) -> tuple[ApiRange, ...]:
         """The API versions that this broker serves; they never change while it runs."""
         if not self._ranges:
             routes = self._node.server.routes
@@ -123,7 +123,7 @@ class MetadataApi:
         """
         if request.topics is None:
             known = not self._quorum.has_quorum
-        elif self._node.lapsed():
+        elif self._node.is_lease_expired():
             detail = (
                 "this broker runs, but has not heard from the controller for too long; it serves"
                 " records again when it reaches a majority of the voters"
@@ -133,17 +133,21 @@ class MetadataApi:
             topics = self._node.state.topics
             known = all(name in topics for name in request.topics)
         if not known:
-            return self._fresh(call, request)
-        return Turn(self._node.server, self._node.steady_s).start(self._describe(request))
+            return self._catch_up_and_describe(call, request)
+        return TimeSlice(self._node.server, self._node.steady_s).start(self._describe(request))
 
-    async def _fresh(self, call: Call, request: MetadataRequest) -> MetadataResponse:
+    async def _catch_up_and_describe(
+        self, call: Call, request: MetadataRequest
+    ) -> MetadataResponse:
         """Catch up with all acknowledged metadata changes, then respond."""
         node = self._node
-        fresh = await self._quorum.catch_up(LISTED_S if request.topics is None else FRESH_S)
-        turn = Turn(node.server, node.steady_s)
+        fresh = await self._quorum.catch_up(
+            LISTING_CATCH_UP_S if request.topics is None else CATCH_UP_TIMEOUT_S
+        )
+        time_slice = TimeSlice(node.server, node.steady_s)
         if request.topics is None:
-            await turn.wait()  # many listings may have caught up at once
-            return await turn.run(self._describe(request))
+            await time_slice.wait()  # many listings may have caught up at once
+            return await time_slice.run(self._describe(request))
         missing = [name for name in request.topics if name not in node.state.topics]
         if COORDINATION_TOPIC in missing and not node.closing:
             missing.remove(COORDINATION_TOPIC)
@@ -156,14 +160,14 @@ class MetadataApi:
             )
         # A stale copy cannot tell that a topic does not exist.
         unknown = ErrorCode.UNKNOWN_TOPIC if fresh else ErrorCode.LEADER_NOT_AVAILABLE
-        return await turn.run(self._describe(request, unknown))
+        return await time_slice.run(self._describe(request, unknown))
 
     def _describe(
         self, request: MetadataRequest, unknown: ErrorCode = ErrorCode.UNKNOWN_TOPIC
     ) -> Steps[MetadataResponse]:
         state = self._node.state
         names = sorted(state.topics) if request.topics is None else request.topics
-        refuse_repeats([name for name in request.topics or () if name in state.topics])
+        check_duplicates([name for name in request.topics or () if name in state.topics])
         records, alive = list(map(state.topics.get, names)), set(state.live_brokers)
         brokers = tuple(
             BrokerInfo(each.broker_id, each.host, each.port, each.rack)
@@ -188,7 +192,7 @@ class MetadataApi:
 
     @staticmethod
     def _topic(topic: TopicRecord, alive: set[int]) -> Steps[TopicInfo]:
-        partitions = yield from collected(
+        partitions = yield from collect_in_steps(
             PartitionInfo(
                 0 if record.leader >= 0 else ErrorCode.LEADER_NOT_AVAILABLE,
                 number,

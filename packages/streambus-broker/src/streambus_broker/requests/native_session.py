@@ -8,10 +8,10 @@ from streambus_broker.errors import RefusedError
 from streambus_broker.partitions.consumer_sessions import (
     NO_REPLICA,
     RACK_CHARACTERS_MAX,
+    CachedPartition,
     ConsumerSession,
-    Entry,
 )
-from streambus_broker.requests.session_fetch import Poll, access_of
+from streambus_broker.requests.session_fetch import PendingFetch, access_of
 from streambus_protocol import ErrorCode, FetchResponse
 
 if TYPE_CHECKING:
@@ -60,7 +60,7 @@ def fetch_in_session(node: Node, reader: Reader, call: Call, request: FetchReque
         session.close()
         return _NO_SESSION
     session.begin_request(node.loop.time())
-    return Poll(node, reader, session, call, request).start(session.apply(request))
+    return PendingFetch(node, reader, session, call, request).start(session.apply(request))
 
 
 class NativeSession(ConsumerSession):
@@ -75,10 +75,10 @@ class NativeSession(ConsumerSession):
         super().__init__(
             node.consumer_sessions, connection, access, request.rack, request.committed
         )
-        self.duplicates: dict[Entry, FetchResult] = {}
-        self._slots: dict[int, Entry] = {}
-        self._places: set[tuple[str, int]] = set()
-        self._is_kept = len(request.rack or "") <= RACK_CHARACTERS_MAX
+        self.duplicates: dict[CachedPartition, FetchResult] = {}
+        self._slots: dict[int, CachedPartition] = {}
+        self._partitions: set[tuple[str, int]] = set()
+        self._is_cached = len(request.rack or "") <= RACK_CHARACTERS_MAX
 
     def apply(self, request: FetchRequest) -> Steps[bool]:
         """Apply a request's removed partitions, added partitions and new fetch offsets.
@@ -91,8 +91,8 @@ class NativeSession(ConsumerSession):
                 self.remove(slots[slot])
             if not count % _STEP_PARTITIONS:
                 yield
-        for count, entry in enumerate(map(Entry, request.partitions, request.slots), 1):
-            self._is_kept &= self.cache.has_room(1, self.used_s)
+        for count, entry in enumerate(map(CachedPartition, request.partitions, request.slots), 1):
+            self._is_cached &= self.cache.has_capacity(1, self.used_s)
             self.add(entry)
             if not count % _STEP_PARTITIONS:
                 yield
@@ -102,27 +102,27 @@ class NativeSession(ConsumerSession):
                 self.move(moved, (topic, partition, offset, leader_epoch, bytes_max))
         return bool(self.duplicates)
 
-    def add(self, entry: Entry) -> None:
+    def add(self, entry: CachedPartition) -> None:
         """Add a partition under its slot number, unless the session already has the partition."""
-        place = entry.wanted[:2]
-        if place in self._places:
+        topic_partition = entry.wanted[:2]
+        if topic_partition in self._partitions:
             self.duplicates[entry] = _DUPLICATE
         else:
             super().add(entry)
-            self._places.add(place)
+            self._partitions.add(topic_partition)
             self._slots[entry.slot] = entry
 
-    def remove(self, entry: Entry) -> None:
+    def remove(self, entry: CachedPartition) -> None:
         """Remove a partition, and free its slot."""
         super().remove(entry)
-        self._places.remove(entry.wanted[:2])
+        self._partitions.remove(entry.wanted[:2])
         del self._slots[entry.slot]
 
-    def convert(self, entry: Entry, result: FetchResult) -> FetchResult:  # noqa: ARG002 - an override
+    def convert(self, entry: CachedPartition, result: FetchResult) -> FetchResult:  # noqa: ARG002 - an override
         """Return the result unchanged: the native protocol needs no conversion."""
         return result
 
-    def response(self, found: dict[Entry, Any]) -> FetchResponse:
+    def response(self, found: dict[CachedPartition, Any]) -> FetchResponse:
         """Build the response, and remove the partitions that are not served here."""
         for entry in found:
             if entry.offsets is None:
@@ -130,7 +130,7 @@ class NativeSession(ConsumerSession):
         if self.duplicates:
             found.update(self.duplicates)
             self.duplicates.clear()
-        if not self._is_kept:
+        if not self._is_cached:
             self.close()
             self.epoch = 0
         slots = tuple([entry.slot for entry in found])

@@ -6,7 +6,7 @@ from collections.abc import Coroutine
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.errors import RefusedError
-from streambus_broker.network.calls import Turn
+from streambus_broker.network.calls import TimeSlice
 from streambus_protocol import (
     EARLIEST,
     LATEST,
@@ -50,15 +50,19 @@ class OffsetsApi:
         Each timestamp lookup decodes a batch, so a large request yields to the event loop.
         """
         found: list[FoundOffset] = []
-        turn = Turn(self._node.server, self._node.steady_s)
+        time_slice = TimeSlice(self._node.server, self._node.steady_s)
         for query in request.partitions:
-            if found and turn.is_over:
-                return self._find_remaining(call, request, found, turn)
+            if found and time_slice.is_expired:
+                return self._find_remaining(call, request, found, time_slice)
             found.append(self._find(query, committed=request.committed))
         return ListOffsetsResponse(tuple(found))
 
     async def _find_remaining(
-        self, call: Call, request: ListOffsetsRequest, found: list[FoundOffset], turn: Turn
+        self,
+        call: Call,
+        request: ListOffsetsRequest,
+        found: list[FoundOffset],
+        time_slice: TimeSlice,
     ) -> ListOffsetsResponse:
         """Serve the remaining queries, yielding to other requests in between.
 
@@ -66,18 +70,18 @@ class OffsetsApi:
             RefusedError: The client has left.
         """
         for query in request.partitions[len(found) :]:
-            await turn.wait_if_over()
+            await time_slice.yield_if_expired()
             if call.connection.transport.is_closing():
                 raise RefusedError(ErrorCode.REQUEST_TIMED_OUT, "the client has disconnected")
             found.append(self._find(query, committed=request.committed))
         return ListOffsetsResponse(tuple(found))
 
-    def epoch_ends(
+    def offsets_for_leader_epoch(
         self, call: Call, request: OffsetForLeaderEpochRequest
     ) -> OffsetForLeaderEpochResponse | Coroutine[Any, Any, OffsetForLeaderEpochResponse]:
         """OFFSET_FOR_LEADER_EPOCH: where the records of a leader epoch end (KIP-101)."""
         del call
-        return Turn(self._node.server, self._node.steady_s).start(self._epoch_ends(request))
+        return TimeSlice(self._node.server, self._node.steady_s).start(self._epoch_ends(request))
 
     def _epoch_ends(
         self, request: OffsetForLeaderEpochRequest
@@ -85,15 +89,15 @@ class OffsetsApi:
         found = []
         for topic, partition, epoch in request.partitions:
             yield
-            replica = self._led(topic, partition)
+            replica = self._leader_replica(topic, partition)
             if replica is None:
-                found.append(EpochEndOffset(*self._node.why_not(topic, partition), -1, -1))
+                found.append(EpochEndOffset(*self._node.partition_error(topic, partition), -1, -1))
                 continue
-            end = replica.stored.epochs.end_of(epoch, replica.stored.log.next_offset)
+            end = replica.stored.epochs.end_offset_for(epoch, replica.stored.log.next_offset)
             found.append(EpochEndOffset(0, None, end.epoch, end.end_offset))
         return OffsetForLeaderEpochResponse(tuple(found))
 
-    def _led(self, topic: str, partition: int) -> Replica | None:
+    def _leader_replica(self, topic: str, partition: int) -> Replica | None:
         """Return the partition's local replica if this broker is its leader; otherwise None."""
         log = self._node.logs.get((topic, partition))
         replica = None if log is None else self._node.replicas.get(log.partition_id)
@@ -102,15 +106,15 @@ class OffsetsApi:
     def _find(self, query: OffsetQuery, *, committed: bool) -> FoundOffset:
         topic, partition, timestamp_ms = query
         node = self._node
-        replica = self._led(topic, partition)
-        if replica is None or replica.leading is None or node.lapsed():
-            return FoundOffset(*node.why_not(topic, partition), -1, -1, -1)
-        log, leading = replica.stored.log, replica.leading
+        replica = self._leader_replica(topic, partition)
+        if replica is None or replica.leading is None or node.is_lease_expired():
+            return FoundOffset(*node.partition_error(topic, partition), -1, -1, -1)
+        log, leader_state = replica.stored.log, replica.leading
         end = log.stable_offset if committed else log.high_watermark
         if timestamp_ms == EARLIEST:
             return FoundOffset(0, None, log.earliest_offset, -1, log.leader_epoch)
         if timestamp_ms == LATEST:
-            if leading.may_hide_records():
+            if leader_state.watermark_may_lag():
                 # A new leader's end may still be below the end that its predecessor reported.
                 code = ErrorCode.OFFSET_NOT_AVAILABLE
                 return FoundOffset(code, code.advice, -1, -1, -1)

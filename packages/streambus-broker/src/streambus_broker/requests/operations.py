@@ -12,19 +12,19 @@ from streambus_broker.controller.balancer import rebalance
 from streambus_broker.controller.commands import level_of_field
 from streambus_broker.controller.settings import (
     LEVEL,
-    list_in_force,
+    list_effective_settings,
     parse_cluster_settings,
     parse_level,
 )
 from streambus_broker.controller.truncations import TRUNCATIONS_LEVEL
 from streambus_broker.errors import RefusedError
-from streambus_broker.network.calls import in_thread
+from streambus_broker.network.calls import run_in_thread
 from streambus_broker.network.peers import PeerError
-from streambus_broker.partitions.catch_up import is_copied, progress_of
-from streambus_broker.partitions.digest import PIECE_BYTES, digest_of
-from streambus_broker.partitions.unclean_election import fullest_replicas
+from streambus_broker.partitions.catch_up import is_catching_up, progress_of
+from streambus_broker.partitions.digest import DIGEST_RANGE_BYTES, compute_digest
+from streambus_broker.partitions.unclean_election import find_best_replicas
 from streambus_broker.quorum.describe import describe_cluster
-from streambus_broker.requests.metadata import LISTED_S
+from streambus_broker.requests.metadata import LISTING_CATCH_UP_S
 from streambus_protocol import (
     COORDINATION_TOPIC,
     AlterClusterRequest,
@@ -68,7 +68,7 @@ _PROBE_S = 1.0
 _RANKING_LEVEL = level_of_field(c.ElectLeaders, "fullest")
 
 
-def _settled(state: ClusterState) -> dict[tuple[str, int], tuple[int, ...]]:
+def _stable_assignments(state: ClusterState) -> dict[tuple[str, int], tuple[int, ...]]:
     """The replicas of each partition that is not being reassigned."""
     return {
         (topic.name, number): record.replicas
@@ -96,7 +96,7 @@ class OperationsApi:
         """DESCRIBE_CLUSTER; waits briefly for up-to-date metadata."""
         del call, request
         if self._quorum.has_quorum:
-            await self._quorum.catch_up(LISTED_S)
+            await self._quorum.catch_up(LISTING_CATCH_UP_S)
         return describe_cluster(self._node.state, self._quorum)
 
     # --- members -------------------------------------------------------------------------------
@@ -166,7 +166,7 @@ class OperationsApi:
         state, old_id, new_id = self._node.state, request.old_id, request.new_id
         command: c.ReplaceBroker | c.CancelReplace
         if request.action == "cancel":
-            moves = broker_replacement.cancelled(state, old_id)
+            moves = broker_replacement.plan_cancellation(state, old_id)
             command = c.CancelReplace(old_id)
         elif request.action in ("begin", "plan"):
             moves = broker_replacement.plan(state, old_id, new_id)
@@ -187,16 +187,18 @@ class OperationsApi:
         """Handle REASSIGN: change which brokers host the replicas of partitions."""
         del call
         command = c.Reassign(tuple((*move,) for move in request.moves))
-        return ReassignResponse(*await self._proposed(command))
+        return ReassignResponse(*await self._propose_reassignment(command))
 
-    async def set_factor(
+    async def set_replication_factor(
         self, call: Call, request: SetReplicationFactorRequest
     ) -> SetReplicationFactorResponse:
         """Handle SET_REPLICATION_FACTOR: change a topic's number of replicas."""
         del call
         node, quorum, wanted = self._node, self._quorum, request.replication_factor
         if request.topic == COORDINATION_TOPIC:
-            await quorum.catch_up(LISTED_S)  # the default may have been lowered a moment ago
+            await quorum.catch_up(
+                LISTING_CATCH_UP_S
+            )  # the default may have been lowered a moment ago
             default = node.default_replication_factor()
             try:
                 replication_growth.check_factor(
@@ -205,16 +207,18 @@ class OperationsApi:
             except RefusedError as error:
                 return SetReplicationFactorResponse(error.code, error.detail)
         command = c.SetReplicationFactor(request.topic, wanted)
-        return SetReplicationFactorResponse(*await self._proposed(command))
+        return SetReplicationFactorResponse(*await self._propose_reassignment(command))
 
-    async def _proposed(self, command: c.Command) -> tuple[int, str | None]:
+    async def _propose_reassignment(self, command: c.Command) -> tuple[int, str | None]:
         """Propose a replica reassignment; return the error code (0 on success) and message."""
         try:
             remaining_isr = sorted(self._remaining_isr(command))
             responses = await asyncio.gather(*map(self._is_responsive, remaining_isr))
             if not all(responses):
-                silent = remaining_isr[responses.index(False)]
-                detail = f"broker {silent} would keep a replica, but does not respond; try again"
+                unresponsive = remaining_isr[responses.index(False)]
+                detail = (
+                    f"broker {unresponsive} would keep a replica, but does not respond; try again"
+                )
                 raise RefusedError(ErrorCode.NOT_ENOUGH_REPLICAS, detail)
             await self._quorum.propose(command)
         except RefusedError as error:
@@ -253,21 +257,21 @@ class OperationsApi:
     async def elect(self, call: Call, request: ElectLeadersRequest) -> ElectLeadersResponse:
         """Handle ELECT_LEADERS: run preferred or unclean leader elections."""
         del call
-        chosen = request.partitions
+        requested = request.partitions
         partitions = (
-            None if chosen is None else tuple((each.topic, each.partition) for each in chosen)
+            None if requested is None else tuple((each.topic, each.partition) for each in requested)
         )
         node, unclean = self._node, request.unclean
-        fullest: dict[tuple[str, int, int], int] = {}
+        best_replicas: dict[tuple[str, int, int], int] = {}
         try:
             if unclean and node.state.cluster.level >= _RANKING_LEVEL:
-                await self._quorum.catch_up(LISTED_S)
-                link_to = self._quorum.transport.link_within
-                fullest = await fullest_replicas(node, link_to, partitions)
-                unclean = bool(fullest)
-            ends = fullest.values() if node.state.cluster.level >= TRUNCATIONS_LEVEL else ()
-            elected, warnings = await self._quorum.propose_warned(
-                c.ElectLeaders(partitions, unclean, tuple(fullest), tuple(ends))
+                await self._quorum.catch_up(LISTING_CATCH_UP_S)
+                link_to = self._quorum.transport.wait_for_connection
+                best_replicas = await find_best_replicas(node, link_to, partitions)
+                unclean = bool(best_replicas)
+            ends = best_replicas.values() if node.state.cluster.level >= TRUNCATIONS_LEVEL else ()
+            elected, warnings = await self._quorum.propose_with_warnings(
+                c.ElectLeaders(partitions, unclean, tuple(best_replicas), tuple(ends))
             )
         except RefusedError as error:
             return ElectLeadersResponse(error.code, error.detail, 0, ())
@@ -277,19 +281,19 @@ class OperationsApi:
         """Handle REBALANCE: spread the replicas evenly over the brokers."""
         del call
         state, elected = self._node.state, 0
-        settled = _settled(state)
+        settled = _stable_assignments(state)
         loads = [each for each in state.loads() if each.able]
         planning = partial(rebalance, loads, settled, leaders_only=request.leaders_only)
         index = state.changed_index
-        plan = await in_thread(planning)
+        plan = await run_in_thread(planning)
         if state.changed_index != index:  # leave out the partitions that have moved meanwhile
-            now = _settled(state)
+            now = _stable_assignments(state)
             plan = {at: after for at, after in plan.items() if now.get(at) == settled[at]}
         moves = tuple(PlannedMove(*at, settled[at], after) for at, after in plan.items())
         try:
             if moves and not request.dry_run:
-                begun = tuple((*where, after) for where, after in plan.items())
-                await self._quorum.propose(c.Reassign(begun))
+                reassignments = tuple((*where, after) for where, after in plan.items())
+                await self._quorum.propose(c.Reassign(reassignments))
             if not request.dry_run:
                 elected = await self._quorum.propose(c.ElectLeaders(None, unclean=False))
         except RefusedError as error:
@@ -301,18 +305,18 @@ class OperationsApi:
         del call
         node = self._node
         throttle = node.fetch_sessions.throttle.bytes_per_s
-        chosen = None
+        requested = None
         if request.partitions is not None:
-            chosen = {(each.topic, each.partition) for each in request.partitions}
+            requested = {(each.topic, each.partition) for each in request.partitions}
         try:
             found = tuple(
                 progress_of(node, replica)
                 for replica in node.replicas.values()
                 if replica.leading is not None
                 and (
-                    is_copied(replica)
-                    if chosen is None
-                    else (replica.topic, replica.partition) in chosen
+                    is_catching_up(replica)
+                    if requested is None
+                    else (replica.topic, replica.partition) in requested
                 )
             )
         except StorageError as error:
@@ -324,8 +328,8 @@ class OperationsApi:
         """Handle REPLICA_DIGEST: hash a range of a local log, to compare it between replicas."""
         del call
         try:
-            is_urgent = request.bytes_max > PIECE_BYTES
-            return await digest_of(self._node, request, is_urgent=is_urgent)
+            is_urgent = request.bytes_max > DIGEST_RANGE_BYTES
+            return await compute_digest(self._node, request, is_urgent=is_urgent)
         except StorageError as error:
             code, detail = self._node.storage.failed("compare", error)
             return ReplicaDigestResponse(code, detail, -1, -1, -1, (), -1, 0, 0, b"")
@@ -346,5 +350,5 @@ class OperationsApi:
         except RefusedError as error:
             return AlterClusterResponse(error.code, error.detail, ())
         present = ClusterSetting(LEVEL, str(node.state.cluster.level), "cluster")
-        listed = list_in_force(node.state.settings, node.config, node.defaults)
+        listed = list_effective_settings(node.state.settings, node.config, node.defaults)
         return AlterClusterResponse(0, None, (*listed, present))

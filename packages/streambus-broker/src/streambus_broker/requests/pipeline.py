@@ -7,8 +7,8 @@
 Rules:
 
 - A handler takes the `Call` and the decoded message. It returns the response's message, or a
-  coroutine that computes it. To defer the response, the handler creates and keeps a `Later`, and
-  returns None. It also returns None if the request asks for no response.
+  coroutine that computes it. To defer the response, the handler creates and keeps a
+  `DeferredResponse`, and returns None. It also returns None if the request asks for no response.
 - A handler's error fails only its own request. A `RefusedError` is answered with its code. Any
   other error is logged, and answered with INTERNAL.
 - The stages before the handler see every resource that a request names.
@@ -23,7 +23,13 @@ from types import CoroutineType
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.errors import RefusedError, UncertainError
-from streambus_broker.network.calls import Call, Later, Turn, encode_ahead, encode_plainly
+from streambus_broker.network.calls import (
+    Call,
+    DeferredResponse,
+    TimeSlice,
+    encode_generic,
+    encode_incrementally,
+)
 from streambus_broker.network.connection import ApiStats, Route
 from streambus_broker.requests.meters import BYTES_IN, CHANGES, HANDLER
 from streambus_protocol import (
@@ -43,7 +49,7 @@ if TYPE_CHECKING:
     from streambus_broker.network.connection import Connection
     from streambus_broker.network.server import DataServer
     from streambus_broker.network.steps import Steps
-    from streambus_broker.requests.authorizer import Callers, Operation, Resource, Rules
+    from streambus_broker.requests.authorizer import Authorizer, Callers, Operation, Resource
     from streambus_broker.security.audit import AuditLog
 
     Serve = Callable[[Connection, int, int, bytes], bytes | None]
@@ -60,7 +66,7 @@ This keeps other clients from starving the connection by using up the limit.
 """
 
 
-class Row(NamedTuple):
+class ApiHandler(NamedTuple):
     """An entry of the API table: one API's handler, access rules and response encoder.
 
     Attributes:
@@ -85,7 +91,7 @@ class Row(NamedTuple):
     callers: Callers
     operation: Operation
     resources: Callable[[Any], Iterable[Resource]]
-    encode: Callable[[Any, Call], bytes] = encode_plainly
+    encode: Callable[[Any, Call], bytes] = encode_generic
     fast_path: Callable[[Serve], Serve] | None = None
     shown: Callable[[Any, Callable[[Resource], bool]], Any] | None = None
     changes: Callable[[Any], Mapping[str, Any] | None] | None = None
@@ -93,7 +99,7 @@ class Row(NamedTuple):
     narrow: Callable[[Any], Operation] | None = None
 
 
-def _result(response: Any) -> str:
+def _audit_outcome(response: Any) -> str:
     """The outcome of a change: ``ok``, or the first error in its response."""
     parts = getattr(response, "topics", None)
     for each in parts if isinstance(parts, tuple) else (response,):
@@ -117,18 +123,18 @@ class Pipeline:
             may be stale.
     """
 
-    def __init__(self, server: DataServer, rows: Iterable[Row]) -> None:
+    def __init__(self, server: DataServer, rows: Iterable[ApiHandler]) -> None:
         self.rows = tuple(rows)
         self.stats: dict[str, ApiStats] = {}
         self.check_current: Callable[[Call, Any], None] = lambda _call, _message: None
         self._server = server
-        self._rules: Rules | None = None
+        self._authorizer: Authorizer | None = None
         self._tasks: dict[asyncio.Task[None], Connection] = {}
         self._generation = 0
-        self._row_of = {row.api: row for row in self.rows}
+        self._by_api = {row.api: row for row in self.rows}
         for row in self.rows:
             stats = self.stats[row.api.name.lower()] = ApiStats()
-            serve = self._stages(row)
+            serve = self._build_handler(row)
             if row.fast_path is not None:
                 serve = row.fast_path(serve)
             for version in range(APIS[row.api].version_min, APIS[row.api].version_max + 1):
@@ -141,31 +147,31 @@ class Pipeline:
         return len(self._tasks)
 
     @property
-    def has_rules(self) -> bool:
+    def has_authorizer(self) -> bool:
         """Whether authorization is enabled."""
-        return self._rules is not None
+        return self._authorizer is not None
 
-    def use_rules(self, rules: Rules | None) -> None:
+    def set_authorizer(self, rules: Authorizer | None) -> None:
         """Apply these rules from the next request on; None disables authorization.
 
         Call this again whenever grants or ACLs change, even if ``rules`` is the same object.
         """
-        self._rules = rules
-        self._verdicts_changed()
+        self._authorizer = rules
+        self._invalidate_fast_paths()
 
-    def _verdicts_changed(self) -> None:
+    def _invalidate_fast_paths(self) -> None:
         """Invalidate all fast paths, so that each connection's next request is checked in full."""
         self._generation += 1
         traced = self._server.tracer is not None
         self._server.fast_path_generation = -1 if traced else self._generation
 
-    def trace(self) -> None:
+    def enable_tracing(self) -> None:
         """Disable the fast paths if the server has a tracer, so that every request has a span."""
-        self._verdicts_changed()
+        self._invalidate_fast_paths()
 
     # --- the stages ----------------------------------------------------------------------------
 
-    def _stages(self, row: Row) -> Serve:
+    def _build_handler(self, row: ApiHandler) -> Serve:
         """Make the function that serves an API."""
         api, encode = row.api, row.encode
         request_type = APIS[api].request
@@ -175,11 +181,11 @@ class Pipeline:
         ) -> bytes | None:
             message = decode_message(request_type, body, version)
             call = Call(connection, api, version, correlation_id, body, encode)
-            return self.pass_on(call, message)
+            return self.dispatch(call, message)
 
         return serve
 
-    def pass_on(self, call: Call, message: Any, named: Any = None) -> bytes | None:
+    def dispatch(self, call: Call, message: Any, named: Any = None) -> bytes | None:
         """Run a decoded request through the remaining stages, from authentication to encoding.
 
         Args:
@@ -193,38 +199,40 @@ class Pipeline:
         Raises:
             RefusedError, ProtocolError: The request as a whole is refused.
         """
-        row, server = self._row_of[call.api], self._server
-        if self._rules is not None:
-            self._authorize(self._rules, row, call, message if named is None else named)
+        row, server = self._by_api[call.api], self._server
+        if self._authorizer is not None:
+            self._authorize(self._authorizer, row, call, message if named is None else named)
         if server.audit is not None and row.changes and row.changes(message) is not None:
             self.check_current(call, message)
             work = partial(self._handle, row, call, message)
-            response: Any = self._change(server.audit, call, partial(row.changes, message), work)
+            response: Any = self._run_audited(
+                server.audit, call, partial(row.changes, message), work
+            )
         else:
             response = self._handle(row, call, message)
         if response is None:
             return None
-        if self._rules is not None and row.shown is not None:
-            response = self._show(self._rules, row.shown, call, response)
+        if self._authorizer is not None and row.shown is not None:
+            response = self._filter_response(self._authorizer, row.shown, call, response)
         if type(response) is CoroutineType:
             self.find(call, response)
             return None
         return None if call.defer(response) else call.finish(response)
 
-    def _handle(self, row: Row, call: Call, message: Any) -> Any:
+    def _handle(self, row: ApiHandler, call: Call, message: Any) -> Any:
         """Call the handler, within a span if there is a tracer."""
         tracer, meter = self._server.tracer, call.meter
         if tracer is None and meter is None:
             return row.handle(call, message)
         began_s = perf_counter()
-        with nullcontext() if tracer is None else tracer.handling(row.api):
+        with nullcontext() if tracer is None else tracer.handler_span(row.api):
             response = row.handle(call, message)
         if meter is not None:
-            meter.spend(HANDLER, perf_counter() - began_s, self._server.loop.time())
+            meter.charge(HANDLER, perf_counter() - began_s, self._server.loop.time())
         return response
 
     @staticmethod
-    async def _change(
+    async def _run_audited(
         audit: AuditLog, call: Call, describe: DescribeChanges, work: Callable[[], Any]
     ) -> Any:
         """Apply a change, with audit log entries before and after it.
@@ -241,7 +249,7 @@ class Pipeline:
             response = work()
             if type(response) is CoroutineType:
                 response = await response
-            result = _result(response)
+            result = _audit_outcome(response)
         except (RefusedError, UncertainError) as error:
             result = str(error)
             raise
@@ -250,29 +258,31 @@ class Pipeline:
         return response
 
     @staticmethod
-    def _show(rules: Rules, shown: Callable[..., Any], call: Call, response: Any) -> Any:
+    def _filter_response(
+        rules: Authorizer, shown: Callable[..., Any], call: Call, response: Any
+    ) -> Any:
         """Filter a ready or pending response down to the parts that the caller may see."""
-        shows = partial(rules.shows, call.connection)
+        is_visible = partial(rules.is_visible, call.connection)
         if type(response) is not CoroutineType:
-            return shown(response, shows)
+            return shown(response, is_visible)
 
         async def find() -> Any:
-            return shown(await response, shows)
+            return shown(await response, is_visible)
 
         return find()
 
-    def admit(self, call: Call, named: Any) -> None:
+    def authorize_request(self, call: Call, named: Any) -> None:
         """Authorize a request that the Kafka listener serves without a native handler.
 
-        Each change of that request has to go through `carry_out`.
+        Each change of that request has to go through `execute_change`.
 
         Raises:
             RefusedError: The caller is not authorized.
         """
-        if self._rules is not None:
-            self._authorize(self._rules, self._row_of[call.api], call, named)
+        if self._authorizer is not None:
+            self._authorize(self._authorizer, self._by_api[call.api], call, named)
 
-    async def carry_out(
+    async def execute_change(
         self,
         call: Call,
         message: Any,
@@ -291,14 +301,14 @@ class Pipeline:
             RefusedError: The caller is not authorized, or the audit log cannot be written; nothing
                 was changed. Errors of ``work`` also propagate.
         """
-        row, audit = self._row_of[call.api], self._server.audit
-        if self._rules is not None:
-            self._permit_request(self._rules, row, call, message)
+        row, audit = self._by_api[call.api], self._server.audit
+        if self._authorizer is not None:
+            self._check_request_access(self._authorizer, row, call, message)
         if audit is not None and row.changes is not None:
             tell = tell or partial(row.changes, message)
             if tell() is not None:
                 self.check_current(call, message)
-                return await self._change(audit, call, tell, work)
+                return await self._run_audited(audit, call, tell, work)
         return await work()
 
     def authorise_one(
@@ -308,23 +318,25 @@ class Pipeline:
 
         If ``operation`` is given, it is checked instead of the API's default operation.
         """
-        row, rules = self._row_of[api], self._rules
-        assert rules is not None, "called only if authorization is enabled"
+        row, authorizer = self._by_api[api], self._authorizer
+        assert authorizer is not None, "called only if authorization is enabled"
         try:
-            self._permit(rules, row, connection, operation or row.operation, (resource,))
+            self._check_access(authorizer, row, connection, operation or row.operation, (resource,))
         except RefusedError as error:
             return error
         return None
 
-    def _permit_request(self, rules: Rules, row: Row, call: Call, message: Any) -> None:
-        """Apply `_permit` to every resource of a request."""
+    def _check_request_access(
+        self, rules: Authorizer, row: ApiHandler, call: Call, message: Any
+    ) -> None:
+        """Apply `_check_access` to every resource of a request."""
         operation = call.operation or (row.narrow(message) if row.narrow else row.operation)
-        self._permit(rules, row, call.connection, operation, row.resources(message))
+        self._check_access(rules, row, call.connection, operation, row.resources(message))
 
-    def _permit(
+    def _check_access(
         self,
-        rules: Rules,
-        row: Row,
+        rules: Authorizer,
+        row: ApiHandler,
         connection: Connection,
         operation: Operation,
         resources: Iterable[Resource],
@@ -343,18 +355,18 @@ class Pipeline:
             audit = self._server.audit
             if audit is not None:
                 requested = " ".join((row.api.name.lower(), *(resource or ()))).rstrip()
-                audit.note("refusal", connection.principal, connection.address, requested)
+                audit.log_event("refusal", connection.principal, connection.address, requested)
             raise
 
     def meter_of(self, connection: Connection) -> Meter | None:
         """The meter of a connection's caller; None if it has no quota."""
-        return None if self._rules is None else self._rules.meter(connection)
+        return None if self._authorizer is None else self._authorizer.meter(connection)
 
-    def count_time(self, connection: Connection, began_s: float) -> None:
+    def charge_time(self, connection: Connection, began_s: float) -> None:
         """Charge a listener's work since ``began_s`` (`perf_counter`) to the handler quota."""
         meter = self.meter_of(connection)
         if meter is not None:
-            meter.spend(HANDLER, perf_counter() - began_s, self._server.loop.time())
+            meter.charge(HANDLER, perf_counter() - began_s, self._server.loop.time())
 
     def metered(self, connection: Connection, steps: Steps[Any]) -> Steps[Any]:
         """Charge each step of a computation to the handler quota."""
@@ -365,7 +377,7 @@ class Pipeline:
             except StopIteration as done:
                 return done.value
             finally:
-                self.count_time(connection, began_s)
+                self.charge_time(connection, began_s)
             yield
 
     def stats_of(self, name: str) -> ApiStats:
@@ -375,53 +387,57 @@ class Pipeline:
             found = self.stats[name] = ApiStats()
         return found
 
-    def _authorize(self, rules: Rules, row: Row, call: Call, message: Any) -> None:
+    def _authorize(self, rules: Authorizer, row: ApiHandler, call: Call, message: Any) -> None:
         """Authenticate, authorise, and charge the request to the caller's quota.
 
         Raises:
             RefusedError: The caller is not authorized.
         """
         connection = call.connection
-        self._permit_request(rules, row, call, message)
+        self._check_request_access(rules, row, call, message)
         call.meter = meter = rules.meter(connection)
         if meter is not None:
             now_s = self._server.loop.time()
-            meter.spend(BYTES_IN, call.size_bytes, now_s)
+            meter.charge(BYTES_IN, call.size_bytes, now_s)
             if row.changes is not None:
-                meter.spend(CHANGES, sum(1 for _ in row.resources(message)), now_s)
+                meter.charge(CHANGES, sum(1 for _ in row.resources(message)), now_s)
             if row.changes is not None or row.api is ApiKey.PRODUCE:
                 call.pause_ms_max = WRITER_PAUSE_MS_MAX  # group members neither write nor alter
 
     # --- asynchronous handlers -----------------------------------------------------------------
 
-    def find(self, call: Call, finding: Coroutine[Any, Any, Any]) -> None:
+    def find(self, call: Call, coroutine: Coroutine[Any, Any, Any]) -> None:
         """Compute the response in a task.
 
         Raises:
             RefusedError: Too many handler tasks are running.
         """
         if len(self._tasks) >= _TASKS_MAX and call.connection.pending >= _PENDING_GUARANTEED:
-            finding.close()
+            coroutine.close()
             raise RefusedError(ErrorCode.TOO_BUSY, ErrorCode.TOO_BUSY.advice)
-        task = self._server.loop.create_task(self._respond(Later(call), call, finding))
+        task = self._server.loop.create_task(self._respond(DeferredResponse(call), call, coroutine))
         self._tasks[task] = call.connection
-        self._server.task_began(call.connection)
-        task.add_done_callback(self._forget)
+        self._server.task_started(call.connection)
+        task.add_done_callback(self._on_task_done)
 
-    def _forget(self, task: asyncio.Task[None]) -> None:
+    def _on_task_done(self, task: asyncio.Task[None]) -> None:
         self._server.task_ended(self._tasks.pop(task))
 
-    async def _respond(self, later: Later, call: Call, finding: Coroutine[Any, Any, Any]) -> None:
+    async def _respond(
+        self, deferred: DeferredResponse, call: Call, coroutine: Coroutine[Any, Any, Any]
+    ) -> None:
         try:
-            response = await finding
-            await encode_ahead(response, call, Turn(self._server, self._server.steady_s))
-            later.respond(response)
+            response = await coroutine
+            await encode_incrementally(
+                response, call, TimeSlice(self._server, self._server.steady_s)
+            )
+            deferred.respond(response)
         except RefusedError as error:
-            later.refuse(error.code, error.detail)
+            deferred.refuse(error.code, error.detail)
         except ProtocolError as error:
-            later.refuse(error.code, str(error))
+            deferred.refuse(error.code, str(error))
         except UncertainError as error:
-            later.refuse(ErrorCode.REQUEST_TIMED_OUT, str(error))
+            deferred.refuse(ErrorCode.REQUEST_TIMED_OUT, str(error))
         except Exception as error:  # noqa: BLE001 - one bad request must not affect others
-            self._server.unexpected(call.api, error)
-            later.refuse(ErrorCode.INTERNAL, ErrorCode.INTERNAL.advice)
+            self._server.log_unexpected(call.api, error)
+            deferred.refuse(ErrorCode.INTERNAL, ErrorCode.INTERNAL.advice)

@@ -6,15 +6,15 @@ from functools import partial
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any
 
-from streambus_broker.coordinators.topic import refuse_clients
+from streambus_broker.coordinators.topic import check_not_internal
 from streambus_broker.errors import RefusedError
 from streambus_broker.log.transactions import TRANSACTIONAL
-from streambus_broker.network.calls import TURN_S, Call, Later
+from streambus_broker.network.calls import TIME_SLICE_S, Call, DeferredResponse
 from streambus_broker.network.connection import response_frame
 from streambus_broker.network.deadlines import Deadlines
-from streambus_broker.partitions.append import append, is_unannounced
+from streambus_broker.partitions.append import append, needs_add_partition
 from streambus_broker.partitions.node import call_when_committed
-from streambus_broker.requests.fast_path import batch_behind, remember_produce
+from streambus_broker.requests.fast_path import cache_produce, read_trailing_batch
 from streambus_broker.security.principal import user_of
 from streambus_protocol import (
     ACKS_ALL,
@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     from streambus_broker.network.connection import Connection
     from streambus_broker.partitions.leader import LeaderReplication
     from streambus_broker.partitions.node import Node
-    from streambus_broker.partitions.replica import Replica, Waiting
+    from streambus_broker.partitions.replica import CommitWaiter, Replica
     from streambus_broker.requests.fast_path import ProduceFastPath
     from streambus_protocol import PartitionAnswer
 
@@ -55,10 +55,10 @@ _STALL_RETRY_S = 0.002
 _TIMEOUT_MS = 10_000  # the longest wait for a write stall before a request gets TOO_BUSY
 _MAGIC_AT, _FLAGS_AT, _PRODUCER_AT = 24, 27, 56  # byte positions in a batch (flags: the low byte)
 _EPOCH_AT = _PRODUCER_AT + 12
-_TURN_BYTES = 256 * 1024  # a request yields to others after appending this many bytes
+_YIELD_BYTES = 256 * 1024  # a request yields to others after appending this many bytes
 
 
-class _Announcement(NamedTuple):
+class _PartitionToAdd(NamedTuple):
     """A partition that must be added to a transaction before its batch is appended."""
 
     place: int
@@ -68,69 +68,73 @@ class _Announcement(NamedTuple):
     epoch: int
 
 
-class _Pending:
+class _PendingProduce:
     """A produce request in progress. Most are appended in one step, and keep these defaults.
 
     Attributes:
         results: The outcomes of the batches so far.
-        ends: For each appended batch, its index in the request, its replica, the leadership that
-            appended it, and the offset to commit.
-        later: The response, once it is deferred.
+        appended: For each appended batch, its index in the request, its replica, the leadership
+            that appended it, and the offset to commit.
+        deferred: The response, once it is deferred.
         refused: The refusals of transaction coordinators, by the batch's index in the request.
         stalled: The next batch has hit a write stall.
-        stall_ends_s: When the request stops waiting for storage; None until its first stall.
+        stall_deadline_s: When the request stops waiting for storage; None until its first stall.
             After a stall, the request is abandoned when its connection closes.
     """
 
-    later: Later | None = None
+    deferred: DeferredResponse | None = None
     refused: Mapping[int, PartitionAnswer] = MappingProxyType({})
     stalled = False
-    stall_ends_s: float | None = None
+    stall_deadline_s: float | None = None
 
     def __init__(self, call: Call, request: ProduceRequest) -> None:
         self.call = call
         self.request = request
         self.results: list[_Result] = []
-        self.ends: list[tuple[int, Replica, LeaderReplication | None, int]] = []
+        self.appended: list[tuple[int, Replica, LeaderReplication | None, int]] = []
 
 
-class _Commit:
+class _DelayedProduce:
     """A produce request waiting for its batches to be committed; it does not retain the records."""
 
-    __slots__ = ("_deadlines", "_later", "_missing", "_results")
+    __slots__ = ("_deadlines", "_deferred", "_results", "_waiters")
 
     def __init__(
-        self, deadlines: Deadlines, later: Later, timeout_ms: int, results: list[_Result]
+        self,
+        deadlines: Deadlines,
+        deferred: DeferredResponse,
+        timeout_ms: int,
+        results: list[_Result],
     ) -> None:
         self._deadlines = deadlines
-        self._later = later
+        self._deferred = deferred
         self._results = results
-        self._missing: dict[int, tuple[Replica, Waiting]] = {}
+        self._waiters: dict[int, tuple[Replica, CommitWaiter]] = {}
         deadlines.add(self, timeout_ms / 1000)
 
-    def wait_for(self, node: Node, place: int, replica: Replica, end: int) -> None:
+    def wait_for(self, node: Node, index: int, replica: Replica, end: int) -> None:
         """Delay the response until a replica has committed the offsets before ``end``."""
-        waiting = call_when_committed(node, replica, end, partial(self._settle, place))
-        self._missing[place] = replica, waiting
+        waiting = call_when_committed(node, replica, end, partial(self._complete_partition, index))
+        self._waiters[index] = replica, waiting
 
-    def _settle(self, place: int, problem: str | None) -> None:
+    def _complete_partition(self, index: int, problem: str | None) -> None:
         """Record one partition's result: committed, or an unknown outcome."""
-        del self._missing[place]
+        del self._waiters[index]
         if problem is not None:
-            self._results[place] = (ErrorCode.NOT_LEADER, problem, -1, -1, -1)
-        if not self._missing:
+            self._results[index] = (ErrorCode.NOT_LEADER, problem, -1, -1, -1)
+        if not self._waiters:
             self._deadlines.remove(self)
-            self._later.respond(self._results)
+            self._deferred.respond(self._results)
 
     def expire(self) -> None:
         """Time out the request; its written batches may still be committed."""
         code = ErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND
         detail = "the batch was written, but timed out before reaching enough replicas"
-        for place, (replica, waiting) in self._missing.items():
-            replica.forget(waiting)
-            self._results[place] = (code, detail, -1, -1, -1)
-        self._missing.clear()
-        self._later.respond(self._results)
+        for index, (replica, waiting) in self._waiters.items():
+            replica.remove_waiter(waiting)
+            self._results[index] = (code, detail, -1, -1, -1)
+        self._waiters.clear()
+        self._deferred.respond(self._results)
 
 
 class ProduceApi:
@@ -162,23 +166,23 @@ class ProduceApi:
         """
         if request.acks not in _ACKS:
             raise InvalidAcksError(request.acks)
-        pending = _Pending(call, request)
-        unannounced = self._unannounced(request)
-        if unannounced:
-            pending.later = Later(call)
+        pending = _PendingProduce(call, request)
+        to_add = self._partitions_to_add(request)
+        if to_add:
+            pending.deferred = DeferredResponse(call)
             call.connection.hold_requests()
-            task = self._node.loop.create_task(self._announce(pending, unannounced))
+            task = self._node.loop.create_task(self._add_partitions(pending, to_add))
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
             return None
         if not self._append_all(pending):
             call.body = b""  # the request has its own copy of the batches
-            pending.later = Later(call)
+            pending.deferred = DeferredResponse(call)
             call.connection.hold_requests()
             self._resume_later(pending)
             return None
-        if call.body and len(pending.results) == len(pending.ends) == 1:
-            remember_produce(call, request, pending.ends[0][1])
+        if call.body and len(pending.results) == len(pending.appended) == 1:
+            cache_produce(call, request, pending.appended[0][1])
         return self._acknowledge(pending)
 
     def fast_path(self, serve: Callable[..., bytes | None]) -> Callable[..., bytes | None]:
@@ -196,7 +200,7 @@ class ProduceApi:
                 or fast_path.generation != server.fast_path_generation
             ):
                 return serve(connection, version, correlation_id, body)
-            batch = batch_behind(body, fast_path.size)
+            batch = read_trailing_batch(body, fast_path.size)
             replica = fast_path.replica
             log = replica.stored.log
             if batch is None or log.rewrite is not None:
@@ -217,7 +221,9 @@ class ProduceApi:
             if fast_path.acks == ACKS_ALL:
                 call = Call(connection, _PRODUCE, version, correlation_id, b"", encode_produced)
                 results: list[_Result] = [(0, None, offset, -1, log.log_start_offset)]
-                commit = _Commit(self._deadlines, Later(call), fast_path.timeout_ms, results)
+                commit = _DelayedProduce(
+                    self._deadlines, DeferredResponse(call), fast_path.timeout_ms, results
+                )
                 commit.wait_for(node, 0, replica, end)
             return None
 
@@ -225,10 +231,10 @@ class ProduceApi:
 
     # --- transactions --------------------------------------------------------------------------
 
-    def _unannounced(self, request: ProduceRequest) -> list[_Announcement]:
+    def _partitions_to_add(self, request: ProduceRequest) -> list[_PartitionToAdd]:
         """The request's partitions that are not yet added to their transactions."""
         found = []
-        for place, (topic, partition, batch) in enumerate(request.partitions):
+        for index, (topic, partition, batch) in enumerate(request.partitions):
             if len(batch) <= BATCH_HEADER_BYTES or not batch[_FLAGS_AT] & TRANSACTIONAL:
                 continue
             log = self._node.logs.get((topic, partition))
@@ -237,19 +243,23 @@ class ProduceApi:
                 continue  # the append reports the error
             transaction_id = int.from_bytes(batch[_PRODUCER_AT : _PRODUCER_AT + 8], "big")
             epoch = int.from_bytes(batch[_EPOCH_AT : _EPOCH_AT + 2], "big", signed=True)
-            if is_unannounced(replica.leading, log, transaction_id, epoch):
-                found.append(_Announcement(place, replica, replica.leading, transaction_id, epoch))
+            if needs_add_partition(replica.leading, log, transaction_id, epoch):
+                found.append(
+                    _PartitionToAdd(index, replica, replica.leading, transaction_id, epoch)
+                )
         return found
 
-    async def _announce(self, pending: _Pending, several: list[_Announcement]) -> None:
+    async def _add_partitions(
+        self, pending: _PendingProduce, to_add: list[_PartitionToAdd]
+    ) -> None:
         """Add the partitions to their transactions, then append."""
         client, user = pending.call.connection.address, user_of(pending.call.connection.principal)
         numbers, requested = [], []
-        for place, replica, leading, transaction_id, epoch in several:
-            batch = pending.request.partitions[place].batch
-            if replica.lingering is not None:
-                replica.lingering.batch_came()
-            numbers.append(leading.announced.begin(transaction_id))
+        for index, replica, leader_state, transaction_id, epoch in to_add:
+            batch = pending.request.partitions[index].batch
+            if replica.marker_linger is not None:
+                replica.marker_linger.on_batch()
+            numbers.append(leader_state.added_transactions.begin(transaction_id))
             requested.append(
                 Enlistment(
                     transaction_id, epoch, replica.partition_id, replica.topic, replica.partition,
@@ -259,37 +269,39 @@ class ProduceApi:
         responses = await self._node.add_to_transaction(requested)
         refused: dict[int, PartitionAnswer] = {}
         pending.refused = refused
-        for one, number, response in zip(several, numbers, responses, strict=True):
-            if one.replica.lingering is not None:
-                one.replica.lingering.write()
+        for one, number, response in zip(to_add, numbers, responses, strict=True):
+            if one.replica.marker_linger is not None:
+                one.replica.marker_linger.write()
             accepted = not response.error
-            one.leading.announced.answered(one.transaction_id, number, one.epoch, accepted=accepted)
+            one.leading.added_transactions.answered(
+                one.transaction_id, number, one.epoch, accepted=accepted
+            )
             if not accepted:
                 refused[one.place] = response
             if response.error == ErrorCode.NOT_ALLOWED:
-                pending.call.note_refusal(f"transaction {one.transaction_id}")
-        self._try_again(pending)
+                pending.call.audit_denial(f"transaction {one.transaction_id}")
+        self._resume(pending)
 
     # --- appending -----------------------------------------------------------------------------
 
-    def _append_all(self, pending: _Pending) -> bool:
+    def _append_all(self, pending: _PendingProduce) -> bool:
         """Append a request's remaining batches; False if it must continue later.
 
         Appending is deferred if storage has stalled writes to catch up on flushing, or if the
         request is so large or costly that it must yield to other requests.
         """
         node, results, request = self._node, pending.results, pending.request
-        turn_bytes, stop_s = 0, node.steady_s() + TURN_S
+        turn_bytes, stop_s = 0, node.steady_s() + TIME_SLICE_S
         for topic, partition, batch in request.partitions[len(results) :]:
-            if turn_bytes and (turn_bytes >= _TURN_BYTES or node.steady_s() >= stop_s):
+            if turn_bytes and (turn_bytes >= _YIELD_BYTES or node.steady_s() >= stop_s):
                 return False
             turn_bytes += len(batch)
             log = node.logs.get((topic, partition))
             try:
                 if log is None:
-                    raise RefusedError(*node.why_not(topic, partition))
+                    raise RefusedError(*node.partition_error(topic, partition))
                 if topic == COORDINATION_TOPIC:
-                    refuse_clients(topic)
+                    check_not_internal(topic)
                 if pending.refused and (refused := pending.refused.get(len(results))):
                     raise RefusedError(ErrorCode(refused.error), refused.detail or "")
                 replica = node.replicas[log.partition_id]
@@ -297,27 +309,29 @@ class ProduceApi:
             except (ProtocolError, StorageError, RefusedError) as error:
                 if isinstance(error, WriteStallError) and self._waits_for_storage(pending):
                     return False
-                results.append(self._refused(error))
+                results.append(self._error_result(error))
                 continue
             if count:  # else it was a duplicate
                 self.batches += 1
                 self.records += count
                 self.record_bytes += size_bytes
-            pending.ends.append((len(results), replica, replica.leading, end))
+            pending.appended.append((len(results), replica, replica.leading, end))
             results.append((0, None, offset, time_ms, log.log_start_offset))
         return True
 
-    def _waits_for_storage(self, pending: _Pending) -> bool:
+    def _waits_for_storage(self, pending: _PendingProduce) -> bool:
         """Record a write stall; return whether the request still has time to wait."""
         now_s = self._node.loop.time()
-        ends_s = pending.stall_ends_s or now_s + min(pending.request.timeout_ms, _TIMEOUT_MS) / 1000
-        pending.stalled = now_s < ends_s and not self._node.closing
+        deadline_s = (
+            pending.stall_deadline_s or now_s + min(pending.request.timeout_ms, _TIMEOUT_MS) / 1000
+        )
+        pending.stalled = now_s < deadline_s and not self._node.closing
         if pending.stalled:
-            self.stalled += pending.stall_ends_s is None
-            pending.stall_ends_s = ends_s
+            self.stalled += pending.stall_deadline_s is None
+            pending.stall_deadline_s = deadline_s
         return pending.stalled
 
-    def _refused(self, error: Exception) -> _Result:
+    def _error_result(self, error: Exception) -> _Result:
         if isinstance(error, StorageError):
             code, detail = self._node.storage.failed("append", error)
         else:
@@ -326,7 +340,7 @@ class ProduceApi:
         self.rejected[code] = self.rejected.get(code, 0) + 1
         return (code, detail, -1, -1, -1)
 
-    def _resume_later(self, pending: _Pending) -> None:
+    def _resume_later(self, pending: _PendingProduce) -> None:
         """Resume in the next loop iteration, or after a short delay during a write stall.
 
         The delay slows down a producer that is faster than the disk, without returning an error.
@@ -335,45 +349,49 @@ class ProduceApi:
         loop = self._node.loop
         if pending.stalled:
             pending.stalled = False
-            loop.call_later(_STALL_RETRY_S, self._try_again, pending)
+            loop.call_later(_STALL_RETRY_S, self._resume, pending)
         else:
-            loop.call_soon(self._try_again, pending)
+            loop.call_soon(self._resume, pending)
 
-    def _try_again(self, pending: _Pending) -> None:
+    def _resume(self, pending: _PendingProduce) -> None:
         connection = pending.call.connection
-        is_abandoned = pending.stall_ends_s is not None and connection.transport.is_closing()
+        is_abandoned = pending.stall_deadline_s is not None and connection.transport.is_closing()
         if not is_abandoned and not self._append_all(pending):
             self._resume_later(pending)
             return
         response = self._acknowledge(pending)
-        assert pending.later is not None
+        assert pending.deferred is not None
         if response is not None:
-            pending.later.respond(response)
+            pending.deferred.respond(response)
         elif pending.request.acks == ACKS_NONE:
-            pending.later.drop()
+            pending.deferred.drop()
         connection.release_requests()
         connection.server.flush_soon()
 
     # --- acknowledging -------------------------------------------------------------------------
 
-    def _acknowledge(self, pending: _Pending) -> list[_Result] | None:
+    def _acknowledge(self, pending: _PendingProduce) -> list[_Result] | None:
         """Return the results now, or defer the response until the batches are committed."""
         acks, results = pending.request.acks, pending.results
         if acks == ACKS_NONE:
             return None
         commit = None
-        for place, replica, leading, end in pending.ends:
-            if leading is None or replica.leading is not leading:  # leadership changed meanwhile
+        for index, replica, leader_state, end in pending.appended:
+            if (
+                leader_state is None or replica.leading is not leader_state
+            ):  # leadership changed meanwhile
                 detail = (
                     "the leader changed after the append; the batch may or may not be committed"
                 )
-                results[place] = (ErrorCode.NOT_LEADER, detail, -1, -1, -1)
+                results[index] = (ErrorCode.NOT_LEADER, detail, -1, -1, -1)
             elif acks == ACKS_ALL and not _is_committed(replica, end):
                 if commit is None:
                     pending.call.body = b""
-                    later = pending.later or Later(pending.call)
-                    commit = _Commit(self._deadlines, later, pending.request.timeout_ms, results)
-                commit.wait_for(self._node, place, replica, end)
+                    deferred = pending.deferred or DeferredResponse(pending.call)
+                    commit = _DelayedProduce(
+                        self._deadlines, deferred, pending.request.timeout_ms, results
+                    )
+                commit.wait_for(self._node, index, replica, end)
         return results if commit is None else None
 
 

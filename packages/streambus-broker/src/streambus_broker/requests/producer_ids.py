@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from streambus_broker.partitions.node import Node
     from streambus_broker.quorum.metadata import MetadataQuorum
 
-BLOCK = 1_000
+ID_BLOCK_SIZE = 1_000
 """The number of ids that a broker reserves at once."""
 RANDOM_BITS = 32
 PRODUCER_EPOCH_MAX = 2**15 - 1  # the batch header has 16 bits for it
@@ -42,27 +42,27 @@ class ProducerIdentity(NamedTuple):
     epoch: int
 
 
-class ProducerIds:
+class ProducerIdAllocator:
     """A broker's producer id allocator.
 
     Args:
         take_block: Permanently reserves a block of id numbers of the given size, and returns the
             block's first number.
-        taken: Returns the first unreserved number, according to this broker's metadata.
+        first_unreserved: Returns the first unreserved number, according to this broker's metadata.
         random: Makes ids that cannot be guessed.
     """
 
     def __init__(
         self,
         take_block: Callable[[int], Awaitable[int]],
-        taken: Callable[[], int],
+        first_unreserved: Callable[[], int],
         random: Random,
     ) -> None:
-        self._take_block = take_block
-        self._taken = taken
+        self._reserve_block = take_block
+        self._first_unreserved = first_unreserved
         self._random = random
         self._next = self._stop = 0
-        self._taking = asyncio.Lock()
+        self._lock = asyncio.Lock()
 
     async def take(self) -> ProducerIdentity:
         """Allocate an unused id.
@@ -71,10 +71,10 @@ class ProducerIds:
             RefusedError: The metadata cannot be changed now.
             UncertainError: The metadata quorum has not responded.
         """
-        async with self._taking:
+        async with self._lock:
             if self._next == self._stop:
-                first = await self._take_block(BLOCK)
-                self._next, self._stop = first, first + BLOCK
+                first = await self._reserve_block(ID_BLOCK_SIZE)
+                self._next, self._stop = first, first + ID_BLOCK_SIZE
             number = self._next
             self._next += 1
         return ProducerIdentity(number << RANDOM_BITS | self._random.getrandbits(RANDOM_BITS), 0)
@@ -93,7 +93,7 @@ class ProducerIds:
                 f"producer {producer_id} of epoch {epoch}: ids are 0 or more, epochs 0 to"
                 f" {PRODUCER_EPOCH_MAX}, and both -1 ask for a new id",
             )
-        if producer_id >> RANDOM_BITS >= self._taken():
+        if producer_id >> RANDOM_BITS >= self._first_unreserved():
             raise RefusedError(
                 ErrorCode.UNKNOWN_PRODUCER_ID, f"producer id {producer_id} was never allocated"
             )
@@ -114,7 +114,9 @@ class ProducersApi:
         def take_block(count: int) -> Awaitable[int]:
             return quorum.propose(TakeProducerIds(count))
 
-        self._ids = ProducerIds(take_block, lambda: node.state.next_producer_id, node.random)
+        self._ids = ProducerIdAllocator(
+            take_block, lambda: node.state.next_producer_id, node.random
+        )
 
     async def init(self, call: Call, request: InitProducerIdRequest) -> InitProducerIdResponse:
         """Handle INIT_PRODUCER_ID: allocate a producer id, or bump a producer's epoch."""

@@ -36,16 +36,19 @@ class SchemasApi:
         """
         from urllib.parse import parse_qsl, unquote
 
-        from streambus_broker.schemas.rest import Ask, handle_request  # most brokers never need it
+        from streambus_broker.schemas.rest import (  # most brokers never need it
+            RestRequest,
+            handle_request,
+        )
 
         async def pay() -> None:
             if call.meter is not None:  # throttling is applied when the response is sent
-                call.meter.spend(CHANGES, 1, call.connection.server.loop.time())
+                call.meter.charge(CHANGES, 1, call.connection.server.loop.time())
                 call.pause_ms_max = WRITER_PAUSE_MS_MAX
 
         path, _, query = request.path.partition("?")
         connection = call.connection
-        ask = Ask(
+        rest_request = RestRequest(
             request.method,
             tuple(unquote(part) for part in path.strip("/").split("/")),
             parse_qsl(query),
@@ -54,10 +57,10 @@ class SchemasApi:
             connection.address,
             pay,
         )
-        doubt = self._registry.doubt()
-        status, body = await handle_request(self._registry, ask)
+        staleness = self._registry.stale_reason()
+        status, body = await handle_request(self._registry, rest_request)
         if status == _FORBIDDEN:
             raise RefusedError(ErrorCode.NOT_ALLOWED, body["message"])
-        if status == _UNAVAILABLE and doubt:
+        if status == _UNAVAILABLE and staleness:
             raise RefusedError(ErrorCode.NO_QUORUM, body["message"])
         return SchemasResponse(0, None, status, json.dumps(body).encode())

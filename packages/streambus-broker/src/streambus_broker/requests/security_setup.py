@@ -5,10 +5,10 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from streambus_broker.quorum.staleness import check_current
-from streambus_broker.requests.audit import NOTE_S, note_head
-from streambus_broker.requests.authorizer import GrantRules
-from streambus_broker.requests.certificates import Renewal
+from streambus_broker.quorum.staleness import check_metadata_current
+from streambus_broker.requests.audit import NOTE_S, checkpoint_audit_head
+from streambus_broker.requests.authorizer import GrantAuthorizer
+from streambus_broker.requests.certificates import CertificateRenewer
 from streambus_broker.security.audit import MAINTENANCE_INTERVAL_S
 from streambus_broker.security.loader import RELOAD_S
 from streambus_broker.security.principal import BROKER
@@ -19,26 +19,28 @@ if TYPE_CHECKING:
     from streambus_broker.network.calls import Call
     from streambus_broker.partitions.node import Node
     from streambus_broker.quorum.metadata import MetadataQuorum
-    from streambus_broker.requests.logins import Logins
+    from streambus_broker.requests.logins import Authenticator
     from streambus_broker.requests.pipeline import Pipeline
     from streambus_broker.telemetry.logs import Logger
 
 
-def set_rules(node: Node, quorum: MetadataQuorum, pipeline: Pipeline, logins: Logins) -> None:
+def install_authorizer(
+    node: Node, quorum: MetadataQuorum, pipeline: Pipeline, logins: Authenticator
+) -> None:
     """Turn on authentication and authorisation, if the broker has certificates."""
     credentials = node.server.credentials
     if credentials is None:
         return
-    rules = GrantRules(credentials.own.domain, node.state, optional=credentials.optional)
-    node.grants_changed = lambda: pipeline.use_rules(rules)
+    rules = GrantAuthorizer(credentials.principal.domain, node.state, optional=credentials.optional)
+    node.grants_changed = lambda: pipeline.set_authorizer(rules)
     node.grants_changed()
     pipeline.check_current = partial(_check_change, node, quorum)
     node.users_changed = logins.users_changed
-    credentials.when_reloaded = node.server.close_revoked
+    credentials.on_reload = node.server.close_revoked
 
 
 def _check_change(node: Node, quorum: MetadataQuorum, call: Call, message: Any) -> None:
-    """Reject a change while this broker's access rules may be stale (`check_current`).
+    """Reject a change while this broker's access rules may be stale (`check_metadata_current`).
 
     A restart that the controller has authorised and forwarded is exempt.
 
@@ -48,7 +50,7 @@ def _check_change(node: Node, quorum: MetadataQuorum, call: Call, message: Any) 
     caller = call.connection.principal
     is_restart = isinstance(message, AlterMemberRequest) and message.action == "restart"
     if not (is_restart and caller is not None and caller.kind == BROKER):
-        check_current(node, quorum)
+        check_metadata_current(node, quorum)
 
 
 def start_maintenance(jobs: Jobs, node: Node, quorum: MetadataQuorum, logger: Logger) -> None:
@@ -56,11 +58,11 @@ def start_maintenance(jobs: Jobs, node: Node, quorum: MetadataQuorum, logger: Lo
     credentials, audit = node.server.credentials, node.server.audit
     if credentials is not None:
         jobs.every(RELOAD_S, "certificates", lambda: credentials.check(node.clock_ms(), logger))
-        renewal = Renewal(node, quorum, credentials, logger)
+        renewal = CertificateRenewer(node, quorum, credentials, logger)
         jobs.every(RELOAD_S, "renew_certificate", renewal.maintain)
     if audit is not None:
         jobs.every(MAINTENANCE_INTERVAL_S, "audit", audit.maintain)
-        jobs.every(NOTE_S, "audit_head", lambda: note_head(audit, node, quorum))
+        jobs.every(NOTE_S, "audit_head", lambda: checkpoint_audit_head(audit, node, quorum))
 
 
 def problems(node: Node) -> tuple[str, ...]:

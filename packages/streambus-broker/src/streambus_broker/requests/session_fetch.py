@@ -13,9 +13,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Protocol
 
-from streambus_broker.log.delayed_fetch import Wait
-from streambus_broker.network.calls import Later
-from streambus_broker.network.steps import Steps, at_once
+from streambus_broker.log.delayed_fetch import DelayedFetch
+from streambus_broker.network.calls import DeferredResponse
+from streambus_broker.network.steps import Steps, run_to_completion
 from streambus_broker.partitions.consumer_sessions import NO_REPLICA
 from streambus_protocol import NamedTuple
 
@@ -25,13 +25,13 @@ if TYPE_CHECKING:
     from streambus_broker.network.calls import Call
     from streambus_broker.network.connection import Connection
     from streambus_broker.partitions.consumer_sessions import (
+        CachedPartition,
         ConsumerSession,
-        Entry,
+        FetchPosition,
         FetchResult,
-        Wanted,
     )
     from streambus_broker.partitions.node import Node
-    from streambus_broker.requests.fetch_turns import FetchTurns
+    from streambus_broker.requests.fetch_turns import FetchScheduler
     from streambus_protocol import FetchPartition, FetchRequest
 
 _NO_ROOM = -1  # no more batches fit, not even a first batch that may exceed the size limits
@@ -62,11 +62,11 @@ class Reader(Protocol):
 
     bytes_max: int
     record_bytes: int
-    turns: FetchTurns
-    waited: int
+    scheduler: FetchScheduler
+    delayed_count: int
 
-    def read_one(
-        self, wanted: Wanted, room_bytes: int, request: ConsumerSession, first: bool
+    def read_partition(
+        self, wanted: FetchPosition, room_bytes: int, request: ConsumerSession, first: bool
     ) -> FetchResult:
         """Read one partition."""
 
@@ -80,16 +80,28 @@ def access_of(node: Node, connection: Connection) -> object:
     return node.server.fast_path_generation, state.grants, state.acls, connection.principal
 
 
-class Poll:
+class PendingFetch:
     """One request of a session, from its arrival to its response."""
 
     __slots__ = (
-        "_call", "_changes", "_found", "_is_final", "_later", "_left_out", "_node", "_reader",
-        "_request", "_room_bytes", "_session", "_share_bytes", "_size_bytes", "_unread",
+        "_call",
+        "_changes",
+        "_deferred",
+        "_node",
+        "_omitted",
+        "_reader",
+        "_remaining_bytes",
+        "_request",
+        "_respond_now",
+        "_results",
+        "_session",
+        "_share_bytes",
+        "_size_bytes",
+        "_unread",
         "deadline_s",
     )  # fmt: skip
-    _found: dict[Entry, Any]
-    _left_out: dict[Entry, None]
+    _results: dict[CachedPartition, Any]
+    _omitted: dict[CachedPartition, None]
 
     def __init__(
         self,
@@ -104,8 +116,8 @@ class Poll:
         self._session = session
         self._call = call
         self._request = request
-        self._later: Later | None = None
-        self._unread: list[Entry] = []
+        self._deferred: DeferredResponse | None = None
+        self._unread: list[CachedPartition] = []
         wait_ms = min(request.wait_max_ms, node.config.fetch_wait_ms_max)
         self.deadline_s = session.used_s + wait_ms / 1000
 
@@ -117,64 +129,64 @@ class Poll:
                 sent without waiting for records.
         """
         self._changes = changes
-        self._is_final = not self._request.wait_max_ms
+        self._respond_now = not self._request.wait_max_ms
         response, read_s = None, min(self._session.paced_until_s, self.deadline_s)
         if read_s > self._session.used_s:
             self._node.loop.call_at(read_s, self._resume)
         else:
-            response = self._proceed()
+            response = self._run_slice()
         if response is None:
-            self._later, self._session.poll = Later(self._call), self
+            self._deferred, self._session.poll = DeferredResponse(self._call), self
         return response
 
     def wake(self) -> None:
         """End the long poll because enough data arrived, a partition moved, or it timed out."""
         if self._session.poll is self and self._session.wait is not None:
             self._end_wait()
-            self._continue(self._proceed)
+            self._continue(self._run_slice)
 
     def interrupt(self) -> None:
         """Respond now, without reading more records."""
         self._end_wait()
-        self._continue(self._cut_short)
+        self._continue(self._finish_early)
 
-    def _begin(self) -> list[Entry]:
+    def _start_read_pass(self) -> list[CachedPartition]:
         """Start a read pass: dequeue the partitions to read, and return them in reverse order.
 
         A partition that changes afterwards is queued again.
         """
         node, session = self._node, self._session
-        has_lapsed, now_s = node.lapsed(), node.loop.time()
+        has_lapsed, now_s = node.is_lease_expired(), node.loop.time()
         if has_lapsed or now_s >= session.recheck_s:
             session.recheck(now_s, everything=has_lapsed)
         _, bytes_min, bytes_max = self._request[:3]
         bytes_max = min(bytes_max, self._reader.bytes_max, _RESPONSE_BYTES + max(bytes_min, 0))
-        self._room_bytes = self._share_bytes = bytes_max
+        self._remaining_bytes = self._share_bytes = bytes_max
         if bytes_min <= 1 < len(session.due):  # per-partition limits could undershoot bytes_min
             self._share_bytes = max(bytes_max // len(session.due), _SHARE_BYTES_MIN)
         self._unread, session.due = [*reversed(session.due)], {}
-        self._found, self._left_out, self._size_bytes = {}, {}, 0
+        self._results, self._omitted, self._size_bytes = {}, {}, 0
         if self._call.withholds_records:
-            self._room_bytes = _NO_ROOM
-        self._is_final |= node.closing
+            self._remaining_bytes = _NO_ROOM
+        self._respond_now |= node.closing
         session.begin_response()
         return self._unread
 
-    def _proceed(self) -> Any:
+    def _run_slice(self) -> Any:
         """Read partitions until the time slice ends.
 
         Then queue for another time slice, wait for more records, or return the response message.
         """
-        node, turns = self._node, self._reader.turns
-        if not self._apply_changes() or (turns.left_s <= 0 and self._session.due):
+        node, turns = self._node, self._reader.scheduler
+        if not self._apply_changes() or (turns.remaining_s <= 0 and self._session.due):
             turns.add(self._resume)
             return None
-        tree_reads, stop_s = node.store.tree_reads, node.steady_s() + turns.left_s
-        unread = self._unread or self._begin()
+        tree_reads, stop_s = node.store.tree_reads, node.steady_s() + turns.remaining_s
+        unread = self._unread or self._start_read_pass()
         while unread:
             self._read(unread.pop())
-            turns.left_s = stop_s - node.steady_s()
-            if unread and turns.left_s <= 0:
+            turns.remaining_s = stop_s - node.steady_s()
+            if unread and turns.remaining_s <= 0:
                 add = turns.add_backlog if node.store.tree_reads > tree_reads else turns.add
                 add(self._resume)
                 return None
@@ -186,29 +198,33 @@ class Poll:
             began_s = self._node.steady_s()
             try:
                 next(self._changes)
-                self._reader.turns.left_s -= self._node.steady_s() - began_s
+                self._reader.scheduler.remaining_s -= self._node.steady_s() - began_s
             except StopIteration as done:
                 self._changes = None
-                self._is_final |= done.value
+                self._respond_now |= done.value
         return self._changes is None
 
-    def _cut_short(self) -> Any:
+    def _finish_early(self) -> Any:
         if self._changes is not None:
-            at_once(self._changes)
-        unread = self._unread or self._begin()
-        self._room_bytes = _NO_ROOM
+            run_to_completion(self._changes)
+        unread = self._unread or self._start_read_pass()
+        self._remaining_bytes = _NO_ROOM
         while unread:
             self._read(unread.pop())
         return self._finish()
 
     def _finish(self) -> Any:
         """After reading: wait for more, or return the response's message."""
-        session, found = self._session, self._found
+        session, found = self._session, self._results
         missing_bytes = self._request.bytes_min - self._size_bytes
         # Do not wait if partitions changed between time slices: those changes would be missed.
-        waits = missing_bytes > 0 and self._room_bytes > 0 and not (self._is_final or session.due)
-        if self._left_out:
-            session.due = self._left_out | session.due
+        waits = (
+            missing_bytes > 0
+            and self._remaining_bytes > 0
+            and not (self._respond_now or session.due)
+        )
+        if self._omitted:
+            session.due = self._omitted | session.due
         if waits:
             for entry in found:
                 session.due[entry] = entry.offsets = None
@@ -224,15 +240,15 @@ class Poll:
         session.updates.clear()
         return session.response(found)
 
-    def _read(self, entry: Entry) -> None:
+    def _read(self, entry: CachedPartition) -> None:
         """Read a partition, and classify it: in the response, omitted for lack of room, or idle."""
-        session, wanted, room_bytes = self._session, entry.wanted, self._room_bytes
+        session, wanted, room_bytes = self._session, entry.wanted, self._remaining_bytes
         read_bytes = room_bytes if room_bytes < self._share_bytes else self._share_bytes
-        result = self._reader.read_one(wanted, read_bytes, session, room_bytes >= 0)
+        result = self._reader.read_partition(wanted, read_bytes, session, room_bytes >= 0)
         error, _, end, start, batches, replica, next_offset = result
         if error or replica != NO_REPLICA:
-            entry.offsets, self._is_final = None, True
-            self._found[entry] = session.convert(entry, result)
+            entry.offsets, self._respond_now = None, True
+            self._results[entry] = session.convert(entry, result)
             return
         topic, partition, offset, _, bytes_max = wanted
         log = self._node.logs[topic, partition]
@@ -242,19 +258,19 @@ class Poll:
         size_bytes = len(batches)
         fits = not self._size_bytes or room_bytes >= size_bytes <= bytes_max
         if fits and (batches or next_offset >= 0) and (converted := session.convert(entry, result)):
-            self._found[entry] = converted
+            self._results[entry] = converted
             self._size_bytes += size_bytes
-            self._room_bytes -= size_bytes
+            self._remaining_bytes -= size_bytes
             if next_offset >= 0 or size_bytes >= bytes_max:
-                self._is_final = True
+                self._respond_now = True
             return
         if known != entry.offsets:
             result = (0, None, end, start, b"", NO_REPLICA, -1)
             session.updates[entry] = session.convert(entry, result)
         if offset < end:
-            self._left_out[entry] = None
+            self._omitted[entry] = None
             if batches:
-                self._room_bytes = _NO_ROOM
+                self._remaining_bytes = _NO_ROOM
 
     def _resume(self) -> None:
         node, session = self._node, self._session
@@ -263,35 +279,35 @@ class Poll:
         if node.closing or session.access != access_of(node, session.connection):
             self.interrupt()
         else:
-            self._continue(self._proceed)
+            self._continue(self._run_slice)
 
     def _wait(self, missing_bytes: int) -> None:
         node, session = self._node, self._session
-        session.wait = Wait(self.wake, missing_bytes, ())
+        session.wait = DelayedFetch(self.wake, missing_bytes, ())
         node.waits.add(session.wait)
-        self._reader.waited += 1
+        self._reader.delayed_count += 1
         if session.timer is None or session.timer_s > self.deadline_s:
             _set_timer(node, session, self.deadline_s)
 
     def _end_wait(self) -> None:
         if self._session.wait is not None:
             self._node.waits.remove(self._session.wait)
-        self._session.wait, self._is_final = None, True
+        self._session.wait, self._respond_now = None, True
 
     def _continue(self, step: Callable[[], Any]) -> None:
         """Proceed with a deferred request, and send its response once that is ready."""
-        later = self._later
-        assert later is not None
+        deferred = self._deferred
+        assert deferred is not None
         try:
-            if not later.is_gone:
+            if not deferred.is_gone:
                 if (response := step()) is not None:
-                    later.respond(response)
+                    deferred.respond(response)
                 return
         except Exception as error:  # noqa: BLE001 - one bad response must not affect others
-            self._node.server.unexpected(self._call.api, error)
+            self._node.server.log_unexpected(self._call.api, error)
             self._call.connection.abort()
         self._session.poll = None
-        later.drop()
+        deferred.drop()
 
 
 def _set_timer(node: Node, session: ConsumerSession, when_s: float) -> None:

@@ -12,19 +12,19 @@ from streambus_broker.requests.audit import AuditApi
 from streambus_broker.requests.audit_diff import change_describer
 from streambus_broker.requests.authorizer import (
     ACLS,
+    ANY_WRITABLE_TOPIC,
     AUDIT,
-    BACKUP_PLACE,
+    BACKUP_REPOSITORY,
     CLUSTER,
     GRANTS,
     LINK_SOURCES,
-    WRITABLE,
     Callers,
     Operation,
     Resource,
 )
 from streambus_broker.requests.backup import BackupApi
 from streambus_broker.requests.certificates import CertificatesApi
-from streambus_broker.requests.enrollment import JoiningApi
+from streambus_broker.requests.enrollment import EnrollmentApi
 from streambus_broker.requests.fetch import FetchApi, encode_fetched
 from streambus_broker.requests.grants import GrantsApi
 from streambus_broker.requests.groups import GroupsApi, without_hidden_topics
@@ -32,7 +32,7 @@ from streambus_broker.requests.imports import ImportsApi
 from streambus_broker.requests.metadata import MetadataApi
 from streambus_broker.requests.offsets import OffsetsApi
 from streambus_broker.requests.operations import OperationsApi
-from streambus_broker.requests.pipeline import Row
+from streambus_broker.requests.pipeline import ApiHandler
 from streambus_broker.requests.produce import ProduceApi, encode_produced
 from streambus_broker.requests.producer_ids import ProducersApi
 from streambus_broker.requests.quotas import QuotasApi
@@ -48,16 +48,16 @@ if TYPE_CHECKING:
 
     from streambus_broker.backup.coordinator import BackupCoordinator
     from streambus_broker.coordinators.add_partitions import AddPartitionsManager
-    from streambus_broker.coordinators.service import Coordinators
-    from streambus_broker.liveness.control import Control
+    from streambus_broker.coordinators.service import CoordinatorService
+    from streambus_broker.liveness.control import ControllerService
     from streambus_broker.partitions.node import Node
     from streambus_broker.quorum.metadata import MetadataQuorum
     from streambus_broker.requests.links import LinksApi
-    from streambus_broker.requests.logins import Logins
+    from streambus_broker.requests.logins import Authenticator
     from streambus_broker.schemas.registry import Registry
     from streambus_broker.status.reporter import StatusReporter
 
-_lazy = partial(Row, is_urgent=False)
+_non_urgent = partial(ApiHandler, is_urgent=False)
 """Builds the row of an API whose requests are infrequent and tolerate a short delay."""
 
 
@@ -78,19 +78,19 @@ def make_handlers(node: Node) -> Handlers:
     return Handlers(ProduceApi(node), FetchApi(node))
 
 
-def make_table(
+def build_api_table(
     handlers: Handlers,
     node: Node,
     quorum: MetadataQuorum,
-    control: Control,
-    coordinators: Coordinators,
+    control: ControllerService,
+    coordinators: CoordinatorService,
     add_partitions: AddPartitionsManager,
-    logins: Logins,
+    logins: Authenticator,
     schemas: Registry,
     backup_coordinator: BackupCoordinator,
     status: StatusReporter,
-) -> Iterable[Row]:
-    """Build the API table: one `Row` with the handler and access rules of each API.
+) -> Iterable[ApiHandler]:
+    """Build the API table: one `ApiHandler` with the handler and access rules of each API.
 
     Args:
         handlers: The produce and fetch handlers.
@@ -115,18 +115,20 @@ def make_table(
     groups = GroupsApi(node, coordinators)
     transactions = TransactionsApi(node, coordinators, add_partitions)
     users = UsersApi(node, quorum, logins)
-    joining = JoiningApi(node, quorum, logins)
-    backup, saving = BackupApi(node, quorum, backup_coordinator), backup_coordinator.saving
+    enrollment = EnrollmentApi(node, quorum, logins)
+    backup, uploader = BackupApi(node, quorum, backup_coordinator), backup_coordinator.uploader
     anybody, client, broker = Callers.ANYBODY, Callers.CLIENT, Callers.BROKER
     describe, read, write = Operation.DESCRIBE, Operation.READ, Operation.WRITE
     manage, operate = Operation.MANAGE, Operation.OPERATE
     key = ApiKey
     rows = (
-        Row(key.HANDSHAKE, metadata.handshake, anybody, describe, _nothing),
-        Row(key.HEALTH, health, anybody, describe, _nothing, shown=_health_shown),
-        Row(key.BROKER_STATUS, report, client, describe, _cluster, shown=_status_shown),
-        Row(key.METADATA, metadata.metadata, client, describe, _names, shown=_topics_shown),
-        Row(
+        ApiHandler(key.HANDSHAKE, metadata.handshake, anybody, describe, _no_resources),
+        ApiHandler(key.HEALTH, health, anybody, describe, _no_resources, shown=_filter_health),
+        ApiHandler(key.BROKER_STATUS, report, client, describe, _cluster, shown=_filter_status),
+        ApiHandler(
+            key.METADATA, metadata.metadata, client, describe, _topic_names, shown=_filter_topics
+        ),
+        ApiHandler(
             key.PRODUCE,
             produce.handle,
             client,
@@ -135,16 +137,24 @@ def make_table(
             encode_produced,
             produce.fast_path,
         ),
-        Row(key.FETCH, fetch.handle, client, read, _partitions, encode_fetched, fetch.fast_path),
-        Row(key.LIST_OFFSETS, offsets.find, client, describe, _partitions),
-        Row(key.OFFSET_FOR_LEADER_EPOCH, offsets.epoch_ends, client, describe, _partitions),
-        Row(key.COUNT_MARKERS, markers, client, describe, _partitions),
-        Row(key.INIT_PRODUCER_ID, ProducersApi(node, quorum).init, client, write, _writable),
-        Row(key.CREATE_TOPICS, topics.create, client, manage, _topics),
-        Row(key.ALTER_TOPICS, topics.alter, client, manage, _topics),
-        Row(key.DELETE_TOPICS, topics.delete, client, manage, _names),
-        Row(key.DESCRIBE_TOPICS, topics.describe, client, describe, _names),
-        _lazy(
+        ApiHandler(
+            key.FETCH, fetch.handle, client, read, _partitions, encode_fetched, fetch.fast_path
+        ),
+        ApiHandler(key.LIST_OFFSETS, offsets.find, client, describe, _partitions),
+        ApiHandler(
+            key.OFFSET_FOR_LEADER_EPOCH,
+            offsets.offsets_for_leader_epoch,
+            client,
+            describe,
+            _partitions,
+        ),
+        ApiHandler(key.COUNT_MARKERS, markers, client, describe, _partitions),
+        ApiHandler(key.INIT_PRODUCER_ID, ProducersApi(node, quorum).init, client, write, _writable),
+        ApiHandler(key.CREATE_TOPICS, topics.create, client, manage, _topics),
+        ApiHandler(key.ALTER_TOPICS, topics.alter, client, manage, _topics),
+        ApiHandler(key.DELETE_TOPICS, topics.delete, client, manage, _topic_names),
+        ApiHandler(key.DESCRIBE_TOPICS, topics.describe, client, describe, _topic_names),
+        _non_urgent(
             key.GROUP_HEARTBEAT,
             groups.heartbeat,
             client,
@@ -152,64 +162,74 @@ def make_table(
             _subscription,
             fast_path=groups.fast_path,
         ),
-        Row(key.COMMIT_OFFSETS, groups.commit, client, read, _group),
-        Row(key.DESCRIBE_GROUPS, groups.describe, client, describe, _groups, shown=_groups_shown),
-        Row(key.ALTER_GROUP, groups.alter, client, manage, _group),
-        Row(key.END_TRANSACTION, transactions.end, client, read, _read_group),
-        Row(key.DESCRIBE_TRANSACTIONS, transactions.describe, client, describe, _cluster),
-        Row(key.ABORT_TRANSACTION, transactions.abort, client, operate, _cluster),
-        Row(key.DESCRIBE_CLUSTER, operations.describe, client, describe, _cluster),
-        Row(key.ALTER_MEMBER, operations.alter_member, client, operate, _cluster),
-        Row(key.REPLACE_BROKER, operations.replace, client, operate, _cluster),
-        Row(key.REASSIGN, operations.reassign, client, operate, _cluster),
-        Row(key.SET_REPLICATION_FACTOR, operations.set_factor, client, operate, _cluster),
-        Row(key.ELECT_LEADERS, operations.elect, client, operate, _cluster),
-        Row(key.REBALANCE, operations.rebalance, client, operate, _cluster),
-        Row(key.ALTER_CLUSTER, operations.settings, client, operate, _cluster),
-        Row(key.ALTER_GRANTS, GrantsApi(node.state, quorum).alter, client, manage, _access),
-        Row(key.ALTER_QUOTA, QuotasApi(node.state, quorum).alter, client, operate, _cluster),
-        Row(key.RENEW_CERTIFICATE, certificates.renew, client, describe, _nothing),
-        Row(key.REVOKE_CERTIFICATES, certificates.revoke, client, manage, _grants),
-        Row(key.READ_AUDIT, AuditApi(node).read, client, Operation.AUDIT, _audit),
-        Row(key.IMPORT, ImportsApi(node).handle, client, operate, _cluster),
-        Row(key.BACKUP, backup.backup, client, operate, _backup_action),
-        Row(key.RESTORE, backup.restore, client, manage, _grants),
-        Row(key.AUTHENTICATE, users.authenticate, anybody, describe, _nothing),
-        Row(key.NEW_TOKEN, joining.new_token, client, manage, _grants),
-        Row(key.ENROL, joining.enrol, anybody, describe, _nothing),
-        Row(key.ALTER_USER, users.alter, client, manage, _user, shown=_users_shown),
-        Row(key.SCHEMAS, SchemasApi(schemas).ask, client, describe, _nothing),
-        Row(key.DESCRIBE_REPLICAS, operations.replicas, client, describe, _cluster),
-        Row(key.REPLICA_DIGEST, operations.digest, client, describe, _cluster),
+        ApiHandler(key.COMMIT_OFFSETS, groups.commit, client, read, _group),
+        ApiHandler(
+            key.DESCRIBE_GROUPS, groups.describe, client, describe, _groups, shown=_filter_groups
+        ),
+        ApiHandler(key.ALTER_GROUP, groups.alter, client, manage, _group),
+        ApiHandler(key.END_TRANSACTION, transactions.end, client, read, _read_group),
+        ApiHandler(key.DESCRIBE_TRANSACTIONS, transactions.describe, client, describe, _cluster),
+        ApiHandler(key.ABORT_TRANSACTION, transactions.abort, client, operate, _cluster),
+        ApiHandler(key.DESCRIBE_CLUSTER, operations.describe, client, describe, _cluster),
+        ApiHandler(key.ALTER_MEMBER, operations.alter_member, client, operate, _cluster),
+        ApiHandler(key.REPLACE_BROKER, operations.replace, client, operate, _cluster),
+        ApiHandler(key.REASSIGN, operations.reassign, client, operate, _cluster),
+        ApiHandler(
+            key.SET_REPLICATION_FACTOR, operations.set_replication_factor, client, operate, _cluster
+        ),
+        ApiHandler(key.ELECT_LEADERS, operations.elect, client, operate, _cluster),
+        ApiHandler(key.REBALANCE, operations.rebalance, client, operate, _cluster),
+        ApiHandler(key.ALTER_CLUSTER, operations.settings, client, operate, _cluster),
+        ApiHandler(key.ALTER_GRANTS, GrantsApi(node.state, quorum).alter, client, manage, _access),
+        ApiHandler(key.ALTER_QUOTA, QuotasApi(node.state, quorum).alter, client, operate, _cluster),
+        ApiHandler(key.RENEW_CERTIFICATE, certificates.renew, client, describe, _no_resources),
+        ApiHandler(key.REVOKE_CERTIFICATES, certificates.revoke, client, manage, _grants),
+        ApiHandler(key.READ_AUDIT, AuditApi(node).read, client, Operation.AUDIT, _audit),
+        ApiHandler(key.IMPORT, ImportsApi(node).handle, client, operate, _cluster),
+        ApiHandler(key.BACKUP, backup.backup, client, operate, _backup_action),
+        ApiHandler(key.RESTORE, backup.restore, client, manage, _grants),
+        ApiHandler(key.AUTHENTICATE, users.authenticate, anybody, describe, _no_resources),
+        ApiHandler(key.NEW_TOKEN, enrollment.new_token, client, manage, _grants),
+        ApiHandler(key.ENROL, enrollment.enrol, anybody, describe, _no_resources),
+        ApiHandler(key.ALTER_USER, users.alter, client, manage, _user, shown=_filter_users),
+        ApiHandler(key.SCHEMAS, SchemasApi(schemas).ask, client, describe, _no_resources),
+        ApiHandler(key.DESCRIBE_REPLICAS, operations.replicas, client, describe, _cluster),
+        ApiHandler(key.REPLICA_DIGEST, operations.digest, client, describe, _cluster),
         *_cluster_rows(node, quorum, control),
-        Row(key.ENLIST, transactions.add_to_transaction, broker, operate, _broker),
-        Row(key.WRITE_MARKERS, transactions.markers, broker, operate, _broker),
-        Row(key.CHECK_TRANSACTIONS, transactions.check, broker, operate, _broker),
-        Row(key.BACKUP_ENDS, _as_handler(saving.ends), broker, operate, _broker),
-        Row(key.BACKUP_PAUSE, _as_handler(saving.pause), broker, operate, _broker),
-        Row(key.BACKUP_SAVE, _as_handler(saving.save), broker, operate, _broker),
-        Row(key.BACKUP_CHECK, _as_handler(saving.check), broker, operate, _broker),
+        ApiHandler(key.ENLIST, transactions.add_to_transaction, broker, operate, _broker),
+        ApiHandler(key.WRITE_MARKERS, transactions.markers, broker, operate, _broker),
+        ApiHandler(key.CHECK_TRANSACTIONS, transactions.check, broker, operate, _broker),
+        ApiHandler(
+            key.BACKUP_ENDS, _as_handler(uploader.report_end_offsets), broker, operate, _broker
+        ),
+        ApiHandler(key.BACKUP_PAUSE, _as_handler(uploader.pause), broker, operate, _broker),
+        ApiHandler(key.BACKUP_SAVE, _as_handler(uploader.save), broker, operate, _broker),
+        ApiHandler(key.BACKUP_CHECK, _as_handler(uploader.check), broker, operate, _broker),
     )
     return tuple(
-        row._replace(changes=change_describer(row.api, node.state), narrow=_NARROW.get(row.api))
+        row._replace(
+            changes=change_describer(row.api, node.state), narrow=_ACL_OPERATIONS.get(row.api)
+        )
         for row in rows
     )
 
 
-def _cluster_rows(node: Node, quorum: MetadataQuorum, control: Control) -> Iterable[Row]:
+def _cluster_rows(
+    node: Node, quorum: MetadataQuorum, control: ControllerService
+) -> Iterable[ApiHandler]:
     """Return the table rows of the inter-broker APIs that replicate records and metadata."""
     broker, operate, key = Callers.BROKER, Operation.OPERATE, ApiKey
     ends = _as_handler(partial(report_log_ends, node, quorum))
     return (
-        Row(key.REPLICA_FETCH, node.fetch_sessions.fetch, broker, operate, _broker),
-        Row(key.REPLICA_PROGRESS, node.fetch_sessions.progress, broker, operate, _cluster),
-        Row(key.REPLICA_ENDS, ends, broker, operate, _broker),
-        Row(key.KEEPALIVE, control.keepalive_came, broker, operate, _broker),
-        Row(key.RAFT_MESSAGES, quorum.messages_came, broker, operate, _sender),
+        ApiHandler(key.REPLICA_FETCH, node.fetch_sessions.fetch, broker, operate, _broker),
+        ApiHandler(key.REPLICA_PROGRESS, node.fetch_sessions.progress, broker, operate, _cluster),
+        ApiHandler(key.REPLICA_ENDS, ends, broker, operate, _broker),
+        ApiHandler(key.KEEPALIVE, control.handle_keepalive, broker, operate, _broker),
+        ApiHandler(key.RAFT_MESSAGES, quorum.handle_raft_messages, broker, operate, _sender),
     )
 
 
-def link_rows(links: LinksApi, node: Node) -> Iterable[Row]:
+def link_rows(links: LinksApi, node: Node) -> Iterable[ApiHandler]:
     """Return the table rows of the cluster link APIs.
 
     A source cluster lists only the resources that the caller may read.
@@ -218,15 +238,15 @@ def link_rows(links: LinksApi, node: Node) -> Iterable[Row]:
     describe, read, operate = Operation.DESCRIBE, Operation.READ, Operation.OPERATE
     changes = change_describer(key.ALTER_LINK, node.state)
     return (
-        Row(key.ALTER_LINK, links.handle, client, operate, _link_action, changes=changes),
-        Row(key.DESCRIBE_LINKS, links.describe, client, describe, _cluster),
-        Row(key.LINK_TOPICS, links.handle, client, describe, _nothing),
-        Row(key.LINK_GROUPS, links.handle, client, describe, _nothing),
-        Row(key.LINK_FETCH, links.handle, client, read, _partitions),
-        Row(key.LINK_CHECKPOINT, links.handle, client, operate, _cluster),
-        Row(key.LINK_PAUSE, links.handle, broker, operate, _broker),
-        Row(key.LINK_PROGRESS, links.handle, broker, operate, _broker),
-        Row(key.LINK_OFFSETS, links.handle, broker, operate, _broker),
+        ApiHandler(key.ALTER_LINK, links.handle, client, operate, _link_action, changes=changes),
+        ApiHandler(key.DESCRIBE_LINKS, links.describe, client, describe, _cluster),
+        ApiHandler(key.LINK_TOPICS, links.handle, client, describe, _no_resources),
+        ApiHandler(key.LINK_GROUPS, links.handle, client, describe, _no_resources),
+        ApiHandler(key.LINK_FETCH, links.handle, client, read, _partitions),
+        ApiHandler(key.LINK_CHECKPOINT, links.handle, client, operate, _cluster),
+        ApiHandler(key.LINK_PAUSE, links.handle, broker, operate, _broker),
+        ApiHandler(key.LINK_PROGRESS, links.handle, broker, operate, _broker),
+        ApiHandler(key.LINK_OFFSETS, links.handle, broker, operate, _broker),
     )
 
 
@@ -235,17 +255,17 @@ def _as_handler(handle: Callable[[Any], Any]) -> Callable[[Any, Any], Any]:
     return lambda _call, request: handle(request)
 
 
-def _alteration(request: Any) -> Operation:
+def _alter_topics_operation(request: Any) -> Operation:
     """Return the operation to authorize; ACLs distinguish new partitions from new settings."""
     if all(each.partitions == -1 for each in request.topics):
         return Operation.ALTER_CONFIGS
     return Operation.MANAGE if any(each.config for each in request.topics) else Operation.ALTER
 
 
-_NARROW: dict[ApiKey, Callable[[Any], Operation]] = {
+_ACL_OPERATIONS: dict[ApiKey, Callable[[Any], Operation]] = {
     ApiKey.CREATE_TOPICS: lambda _: Operation.CREATE,
     ApiKey.DELETE_TOPICS: lambda _: Operation.DELETE,
-    ApiKey.ALTER_TOPICS: _alteration,
+    ApiKey.ALTER_TOPICS: _alter_topics_operation,
     ApiKey.DESCRIBE_TOPICS: lambda _: Operation.INSPECT,
     ApiKey.ALTER_GROUP: lambda request: Operation.DELETE if request.delete else Operation.MANAGE,
     ApiKey.ALTER_QUOTA: lambda _: Operation.ALTER_CONFIGS,
@@ -259,13 +279,13 @@ _NARROW: dict[ApiKey, Callable[[Any], Operation]] = {
 # --- what a request names ----------------------------------------------------------------------
 
 
-def _nothing(_: Any) -> Iterable[Resource]:
+def _no_resources(_: Any) -> Iterable[Resource]:
     return ()
 
 
 def _writable(_: Any) -> Iterable[Resource]:
     """Require write access to at least one topic for allocating a producer id (KIP-679)."""
-    return (WRITABLE,)
+    return (ANY_WRITABLE_TOPIC,)
 
 
 def _audit(_: Any) -> Iterable[Resource]:
@@ -286,7 +306,7 @@ def _backup_action(request: Any) -> Iterable[Resource]:
 
     Only administrators may choose the repository, because its owner can read all the data.
     """
-    return (CLUSTER,) if request.action in ("status", "stop") else (BACKUP_PLACE,)
+    return (CLUSTER,) if request.action in ("status", "stop") else (BACKUP_REPOSITORY,)
 
 
 def _link_action(request: Any) -> Iterable[Resource]:
@@ -304,10 +324,10 @@ def _user(request: Any) -> Iterable[Resource]:
     return (Resource("user", "*" if request.action == "list" else request.user),)
 
 
-def _users_shown(response: Any, shows: Callable[[Resource], bool]) -> Any:
+def _filter_users(response: Any, is_visible: Callable[[Resource], bool]) -> Any:
     """Filter a response to the users that the caller may manage."""
     return response._replace(
-        users=tuple(e for e in response.users if shows(Resource("user", e.name)))
+        users=tuple(e for e in response.users if is_visible(Resource("user", e.name)))
     )
 
 
@@ -318,23 +338,23 @@ def _subscription(request: Any) -> Iterator[Resource]:
         yield Resource("topic", name)
 
 
-def _topics_shown(response: Any, shows: Callable[[Resource], bool]) -> Any:
+def _filter_topics(response: Any, is_visible: Callable[[Resource], bool]) -> Any:
     """The metadata of those topics that the caller may see."""
-    seen = tuple(topic for topic in response.topics if shows(Resource("topic", topic.name)))
-    return response._replace(topics=seen)
+    visible = tuple(topic for topic in response.topics if is_visible(Resource("topic", topic.name)))
+    return response._replace(topics=visible)
 
 
-def _health_shown(response: Any, shows: Callable[[Resource], bool]) -> Any:
+def _filter_health(response: Any, is_visible: Callable[[Resource], bool]) -> Any:
     """A broker's health; only callers who may see the cluster get the reasons."""
-    if shows(CLUSTER):
+    if is_visible(CLUSTER):
         return response
     return response._replace(
         components=tuple(one._replace(reason=None) for one in response.components)
     )
 
 
-def _status_shown(response: Any, shows: Callable[[Resource], bool]) -> Any:
-    return redact_topics(response, lambda topic: shows(Resource("topic", topic)))
+def _filter_status(response: Any, is_visible: Callable[[Resource], bool]) -> Any:
+    return redact_topics(response, lambda topic: is_visible(Resource("topic", topic)))
 
 
 def _cluster(_: Any) -> Iterable[Resource]:
@@ -351,7 +371,7 @@ def _sender(request: Any) -> Iterable[Resource]:
     return (Resource("broker", str(request.sender)),)
 
 
-def _names(request: Any) -> Iterator[Resource]:
+def _topic_names(request: Any) -> Iterator[Resource]:
     """Return the named topics to authorize; empty if the request is for all topics."""
     return (Resource("topic", name) for name in request.topics or ())
 
@@ -386,8 +406,10 @@ def _groups(request: Any) -> Iterator[Resource]:
     return (Resource("group", name) for name in request.groups or ())
 
 
-def _groups_shown(response: Any, shows: Callable[[Resource], bool]) -> Any:
+def _filter_groups(response: Any, is_visible: Callable[[Resource], bool]) -> Any:
     """Filter a response to the groups and topics that the caller may see."""
-    is_shown = cache(lambda topic: shows(Resource("topic", topic)))
-    seen = (each for each in response.groups if shows(Resource("group", each.group)))
-    return response._replace(groups=tuple(without_hidden_topics(each, is_shown) for each in seen))
+    is_shown = cache(lambda topic: is_visible(Resource("topic", topic)))
+    visible = (each for each in response.groups if is_visible(Resource("group", each.group)))
+    return response._replace(
+        groups=tuple(without_hidden_topics(each, is_shown) for each in visible)
+    )

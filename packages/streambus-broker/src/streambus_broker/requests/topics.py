@@ -10,17 +10,17 @@ from collections.abc import Coroutine
 from contextlib import closing
 from typing import TYPE_CHECKING, Any
 
-from streambus_broker.config.table import setting_text, settings_of
+from streambus_broker.config.table import format_setting, settings_of
 from streambus_broker.config.topics import TopicSettings as EffectiveSettings
 from streambus_broker.config.topics import parse_topic_settings
 from streambus_broker.controller import state_machine
 from streambus_broker.controller.commands import AlterTopic, CreateTopic, DeleteTopic
 from streambus_broker.controller.replication_growth import will_grow
-from streambus_broker.coordinators.topic import creation, refuse_clients
+from streambus_broker.coordinators.topic import check_not_internal, create_topic_command
 from streambus_broker.errors import RefusedError, UncertainError
-from streambus_broker.network.calls import Turn
-from streambus_broker.network.duplicate_entries import refuse_repeats
-from streambus_broker.network.steps import Steps, collected
+from streambus_broker.network.calls import TimeSlice
+from streambus_broker.network.duplicate_entries import check_duplicates
+from streambus_broker.network.steps import Steps, collect_in_steps
 from streambus_protocol import (
     AlterTopicsRequest,
     AlterTopicsResponse,
@@ -65,7 +65,7 @@ class TopicsApi:
         changes = (
             self._create(topic, validate_only=request.validate_only) for topic in request.topics
         )
-        return CreateTopicsResponse(await self._outcomes(changes, request.timeout_ms))
+        return CreateTopicsResponse(await self._run_changes(changes, request.timeout_ms))
 
     async def alter(self, call: Call, request: AlterTopicsRequest) -> AlterTopicsResponse:
         """Alter topics."""
@@ -73,7 +73,7 @@ class TopicsApi:
         changes = (
             self._alter(topic, validate_only=request.validate_only) for topic in request.topics
         )
-        return AlterTopicsResponse(await self._outcomes(changes, request.timeout_ms))
+        return AlterTopicsResponse(await self._run_changes(changes, request.timeout_ms))
 
     async def delete(self, call: Call, request: DeleteTopicsRequest) -> DeleteTopicsResponse:
         """Delete topics.
@@ -92,7 +92,7 @@ class TopicsApi:
             self._delete(name, topic_id, validate_only=request.validate_only)
             for name, topic_id in zip(request.topics, ids, strict=True)
         )
-        return DeleteTopicsResponse(await self._outcomes(changes, request.timeout_ms))
+        return DeleteTopicsResponse(await self._run_changes(changes, request.timeout_ms))
 
     def describe(
         self, call: Call, request: DescribeTopicsRequest
@@ -103,36 +103,36 @@ class TopicsApi:
             RefusedError: The request lists too many duplicate topics.
         """
         del call
-        refuse_repeats([name for name in request.topics if name in self._node.state.topics])
+        check_duplicates([name for name in request.topics if name in self._node.state.topics])
 
         def steps() -> Steps[DescribeTopicsResponse]:
-            topics = yield from collected(map(self._describe, request.topics))
+            topics = yield from collect_in_steps(map(self._describe, request.topics))
             return DescribeTopicsResponse(tuple(topics))
 
-        return Turn(self._node.server, self._node.steady_s).start(steps())
+        return TimeSlice(self._node.server, self._node.steady_s).start(steps())
 
     async def create_coordination(self) -> None:
         """Create the coordination log's topic, unless it already exists."""
         # The topic's partition ids depend on the cluster id and level. Clients retry until the
         # cluster has formed.
         if self._node.state.cluster.cluster_id:
-            await self._outcome(self._quorum.propose(creation(self._node)))
+            await self._run_change(self._quorum.propose(create_topic_command(self._node)))
 
     async def create_missing(self, names: Iterable[str]) -> None:
         """Create missing topics with the default settings, ignoring failures."""
         for name in dict.fromkeys(names):
             if name not in self._node.state.topics:
-                await self._outcome(self._create_default(name))
+                await self._run_change(self._create_default(name))
 
     # --- one change ----------------------------------------------------------------------------
 
     async def _create(self, topic: NewTopic, *, validate_only: bool) -> None:
-        refuse_clients(topic.name)
-        overrides = _parsed(topic.config)
+        check_not_internal(topic.name)
+        overrides = _parse_config(topic.config)
         node = self._node
         command = CreateTopic(
             topic.name,
-            self._id_of(topic),
+            self._new_topic_id(topic),
             node.default_partitions() if topic.partitions == -1 else topic.partitions,
             node.default_replication_factor()
             if topic.replication_factor == -1
@@ -141,17 +141,17 @@ class TopicsApi:
             node.config.partitions_max,
             grows=topic.replication_factor == -1 and will_grow(node.state),
         )
-        turn = Turn(node.server, node.steady_s)
+        time_slice = TimeSlice(node.server, node.steady_s)
         state_machine.plan(node.state, command)
         if not validate_only:
-            await turn.wait_if_over()
+            await time_slice.yield_if_expired()
             await self._quorum.propose(command)
             await node.backlog.done.wait()
             node.topics_logger.info(
                 "create_topic", "topic created", topic=topic.name, partitions=command.partitions
             )
 
-    def _id_of(self, topic: NewTopic) -> bytes:
+    def _new_topic_id(self, topic: NewTopic) -> bytes:
         """The id for a new topic.
 
         Raises:
@@ -178,12 +178,12 @@ class TopicsApi:
         node.topics_logger.info("create_topic", "topic created on demand", topic=name)
 
     async def _alter(self, alteration: TopicAlteration, *, validate_only: bool) -> None:
-        refuse_clients(alteration.name)
+        check_not_internal(alteration.name)
         node = self._node
         changed = {key: value for key, value in alteration.config.items() if value is not None}
         reset = tuple(key for key, value in alteration.config.items() if value is None)
-        overrides = _parsed(changed)
-        _parsed_keys(reset)
+        overrides = _parse_config(changed)
+        _check_config_keys(reset)
         command = AlterTopic(
             alteration.name,
             alteration.partitions,
@@ -197,7 +197,7 @@ class TopicsApi:
             node.topics_logger.info("alter_topic", "topic altered", topic=alteration.name)
 
     async def _delete(self, name: str, topic_id: bytes, *, validate_only: bool) -> None:
-        refuse_clients(name)
+        check_not_internal(name)
         node = self._node
         state_machine.plan(node.state, DeleteTopic(name, topic_id))
         if not validate_only:
@@ -217,12 +217,12 @@ class TopicsApi:
             source = "topic" if key in topic.overrides else "broker"
             if source == "broker" and getattr(effective, key) == getattr(builtin, key):
                 source = "default"
-            settings.append(TopicSetting(key, setting_text(getattr(effective, key)), source))
+            settings.append(TopicSetting(key, format_setting(getattr(effective, key)), source))
         return TopicSettings(0, None, tuple(settings), topic.topic_id)
 
     # --- results -------------------------------------------------------------------------------
 
-    async def _outcomes(
+    async def _run_changes(
         self, changes: Iterable[Coroutine[Any, Any, None]], timeout_ms: int
     ) -> tuple[TopicResult, ...]:
         """Apply changes sequentially.
@@ -230,18 +230,20 @@ class TopicsApi:
         A change is skipped once the request has timed out. The client has given up, and may have
         changed the topic again since.
         """
-        ends_s = self._node.loop.time() + timeout_ms / 1000
-        results, turn = [], Turn(self._node.server, self._node.steady_s)
+        deadline_s = self._node.loop.time() + timeout_ms / 1000
+        results, time_slice = [], TimeSlice(self._node.server, self._node.steady_s)
         for change in changes:
             with closing(change):  # a skipped coroutine must still be closed
-                await turn.wait_if_over()  # a refusal or dry run would never yield otherwise
-                results.append(await self._outcome(change, ends_s))
+                await (
+                    time_slice.yield_if_expired()
+                )  # a refusal or dry run would never yield otherwise
+                results.append(await self._run_change(change, deadline_s))
         return tuple(results)
 
-    async def _outcome(
-        self, change: Coroutine[Any, Any, None], ends_s: float = math.inf
+    async def _run_change(
+        self, change: Coroutine[Any, Any, None], deadline_s: float = math.inf
     ) -> TopicResult:
-        if self._node.loop.time() > ends_s:
+        if self._node.loop.time() > deadline_s:
             detail = "the request timed out before reaching this topic; nothing was changed"
             return TopicResult(ErrorCode.REQUEST_TIMED_OUT, detail)
         try:
@@ -253,7 +255,7 @@ class TopicsApi:
         return TopicResult(0, None)
 
 
-def _parsed(config: Mapping[str, str]) -> dict[str, int | bool | str]:
+def _parse_config(config: Mapping[str, str]) -> dict[str, int | bool | str]:
     if len(config) > _SETTINGS_MAX:  # each unknown setting is compared with every known name
         detail = (
             f"too many settings: the request has {len(config)} settings;"
@@ -267,7 +269,7 @@ def _parsed(config: Mapping[str, str]) -> dict[str, int | bool | str]:
     return good
 
 
-def _parsed_keys(keys: tuple[str, ...]) -> None:
+def _check_config_keys(keys: tuple[str, ...]) -> None:
     unknown = [key for key in keys if key not in settings_of(EffectiveSettings)]
     if unknown:
         known = ", ".join(settings_of(EffectiveSettings))

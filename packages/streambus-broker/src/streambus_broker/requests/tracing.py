@@ -17,7 +17,7 @@ async def trace_requests(server: DataServer, pipeline: Pipeline, node_id: int) -
     """Trace requests from now on, until cancelled; then export the remaining spans."""
     traces = await anyio.to_thread.run_sync(load_traces, node_id)
     server.tracer = traces
-    pipeline.trace()
+    pipeline.enable_tracing()
     try:
         await anyio.sleep_forever()
     finally:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from streambus_broker.coordinators.roles import check_coordinator
-from streambus_broker.coordinators.txn.hanging import decide
+from streambus_broker.coordinators.txn.hanging import resolve_outcomes
 from streambus_broker.coordinators.txn.limits import owner_of
 from streambus_broker.errors import RefusedError
 from streambus_broker.partitions.markers import write_markers
@@ -34,7 +34,7 @@ from streambus_protocol import (
 
 if TYPE_CHECKING:
     from streambus_broker.coordinators.add_partitions import AddPartitionsManager
-    from streambus_broker.coordinators.service import Coordinators
+    from streambus_broker.coordinators.service import CoordinatorService
     from streambus_broker.network.calls import Call
     from streambus_broker.partitions.node import Node
 
@@ -49,7 +49,7 @@ class TransactionsApi:
     """
 
     def __init__(
-        self, node: Node, coordinators: Coordinators, add_partitions: AddPartitionsManager
+        self, node: Node, coordinators: CoordinatorService, add_partitions: AddPartitionsManager
     ) -> None:
         self._node = node
         self._coordinators = coordinators
@@ -64,14 +64,14 @@ class TransactionsApi:
                 f"transaction {request.transaction_id} and group {request.group!r} have different"
                 " coordinators",
             )
-        await self._coordinators.loaded(number)
-        await self._coordinators.commits.allowed()
+        await self._coordinators.wait_loaded(number)
+        await self._coordinators.commit_gate.wait_open()
         coordinator = self._coordinators.at(number)
         user = user_of(call.connection.principal)
         try:
             coordinator.transactor.authorise(user, request.transaction_id)
         except RefusedError:
-            call.note_refusal(f"transaction {request.transaction_id}")
+            call.audit_denial(f"transaction {request.transaction_id}")
             raise
         coordinator.transactor.end(request, owner_of(user, call.connection.address))
         await coordinator.committed()
@@ -81,7 +81,7 @@ class TransactionsApi:
         """Handle ABORT_TRANSACTION: abort a transaction at an operator's request."""
         del call
         number = transaction_coordinator(request.transaction_id)
-        coordinator = await self._coordinators.loaded(number)
+        coordinator = await self._coordinators.wait_loaded(number)
         coordinator.transactor.abort(request.transaction_id)
         await coordinator.committed()
         return AbortTransactionResponse(0, None)
@@ -107,7 +107,7 @@ class TransactionsApi:
         if len(numbers) > 1:
             detail = "the transactions have different coordinators"
             raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
-        responses = await self._add_partitions.decide(
+        responses = await self._add_partitions.add_locally(
             numbers.pop(), request.partitions, request.broker_id
         )
         return EnlistResponse(tuple(responses))
@@ -117,7 +117,9 @@ class TransactionsApi:
     ) -> CheckTransactionsResponse:
         """Answer another broker's query about transactions that remain open in its partitions."""
         del call
-        return CheckTransactionsResponse(await decide(self._coordinators, request.transactions))
+        return CheckTransactionsResponse(
+            await resolve_outcomes(self._coordinators, request.transactions)
+        )
 
     async def markers(self, call: Call, request: WriteMarkersRequest) -> WriteMarkersResponse:
         """Write the transaction markers that a coordinator sends.

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from streambus_broker.network.calls import Call
     from streambus_broker.partitions.node import Node
     from streambus_broker.quorum.metadata import MetadataQuorum
-    from streambus_broker.requests.logins import Logins
+    from streambus_broker.requests.logins import Authenticator
 
 _SECRET_BYTES = 32
 
@@ -34,7 +34,7 @@ class UsersApi:
         logins: Authenticates clients.
     """
 
-    def __init__(self, node: Node, quorum: MetadataQuorum, logins: Logins) -> None:
+    def __init__(self, node: Node, quorum: MetadataQuorum, logins: Authenticator) -> None:
         self._node = node
         self._quorum = quorum
         self._logins = logins

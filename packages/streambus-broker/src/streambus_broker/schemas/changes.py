@@ -20,10 +20,10 @@ from streambus_broker.controller.schemas import (
 )
 from streambus_broker.errors import SchemaError
 from streambus_broker.schemas.contents import (
-    Sent,
+    SubmittedSchema,
     find_subject,
     find_version,
-    referring,
+    referenced_by,
 )
 
 if TYPE_CHECKING:
@@ -42,10 +42,10 @@ SIZE_BYTES_MAX = 256 * 1024 * 1024
 """The limit on the total size of schemas, which every broker holds in memory."""
 SUBJECT_CHARACTERS_MAX = 1_000
 
-NOT_PERMITTED, REFERRED_TO = 42205, 42206
+NOT_PERMITTED, REFERENCE_EXISTS = 42205, 42206
 
 
-def rule_of(schemas: Schemas, subject: str) -> str:
+def compatibility_of(schemas: Schemas, subject: str) -> str:
     """The compatibility rule for a subject's new versions."""
     record = schemas.subjects.get(subject)
     return (record.compatibility if record else "") or schemas.compatibility
@@ -59,16 +59,16 @@ def mode_of(schemas: Schemas, subject: str) -> str:
     return (record.mode if record else "") or schemas.mode
 
 
-def earlier(schemas: Schemas, subject: str) -> tuple[VersionRecord, ...]:
+def versions_to_check(schemas: Schemas, subject: str) -> tuple[VersionRecord, ...]:
     """The versions that a new version must be compatible with, newest first."""
-    record, rule = schemas.subjects.get(subject), rule_of(schemas, subject)
+    record, rule = schemas.subjects.get(subject), compatibility_of(schemas, subject)
     if record is None or rule == "NONE":
         return ()
     newest = record.live_versions[::-1]
     return newest if rule.endswith("_TRANSITIVE") else newest[:1]
 
 
-def known(
+def find_by_digest(
     schemas: Schemas, subject: str, digest: bytes, *, deleted: bool = False
 ) -> VersionRecord | None:
     """Find the newest version of a subject with this digest."""
@@ -79,7 +79,7 @@ def known(
     return None
 
 
-def check_writable(schemas: Schemas, subject: str, sent: Sent | None = None) -> None:
+def check_writable(schemas: Schemas, subject: str, sent: SubmittedSchema | None = None) -> None:
     """Check that a subject may be changed.
 
     Raises:
@@ -109,7 +109,7 @@ def _check_name(subject: str) -> None:
 
 
 def register(
-    schemas: Schemas, subject: str, sent: Sent, digest: bytes, text: str
+    schemas: Schemas, subject: str, sent: SubmittedSchema, digest: bytes, text: str
 ) -> tuple[ChangeSchemas, int]:
     """Add a version; return the change and the schema's id.
 
@@ -124,7 +124,7 @@ def register(
         SchemaError: The registry is full, or the id or version belongs to another schema.
     """
     _check_name(subject)
-    schema_id = sent.schema_id or _id_of(schemas, sent, digest) or schemas.next_id
+    schema_id = sent.schema_id or _find_existing_id(schemas, sent, digest) or schemas.next_id
     if schema_id > ID_MAX:
         raise SchemaError(NOT_PERMITTED, "the registry has run out of schema ids")
     record = schemas.records.get(schema_id)
@@ -152,7 +152,7 @@ def register(
     return change, schema_id
 
 
-def _id_of(schemas: Schemas, sent: Sent, digest: bytes) -> int | None:
+def _find_existing_id(schemas: Schemas, sent: SubmittedSchema, digest: bytes) -> int | None:
     """Find an existing id to reuse for a schema.
 
     The id belongs to an equal schema that references the same subjects, or that was hard-deleted.
@@ -193,12 +193,14 @@ def delete_subject(
         if not chosen:
             detail = f"Subject '{name}' was soft deleted.Set permanent=true to delete permanently"
             raise SchemaError(40404, detail)
-    _check_unreferred(schemas, name, chosen, permanent=permanent)
+    _check_unreferenced(schemas, name, chosen, permanent=permanent)
     numbers = [each.number for each in chosen]
     if permanent:
-        return _forget(schemas, name, None, chosen), numbers
-    hidden = tuple(each._replace(deleted=True) for each in subject.versions)
-    after = SubjectRecord(hidden, subject.next_version)  # resets the compatibility level and mode
+        return _hard_delete(schemas, name, None, chosen), numbers
+    soft_deleted = tuple(each._replace(deleted=True) for each in subject.versions)
+    after = SubjectRecord(
+        soft_deleted, subject.next_version
+    )  # resets the compatibility level and mode
     return ChangeSchemas(schemas.revision, (), {name: after}), numbers
 
 
@@ -226,44 +228,44 @@ def delete_version(
             " permanently"
         )
         raise SchemaError(40406, detail)
-    _check_unreferred(schemas, name, (version,), permanent=permanent)
+    _check_unreferenced(schemas, name, (version,), permanent=permanent)
     others = tuple(each for each in subject.versions if each != version)
     if permanent:
         after = subject._replace(versions=others) if others else None
-        return _forget(schemas, name, after, (version,)), number
-    hidden = tuple(sorted((*others, version._replace(deleted=True))))
-    after = subject._replace(versions=hidden)
+        return _hard_delete(schemas, name, after, (version,)), number
+    soft_deleted = tuple(sorted((*others, version._replace(deleted=True))))
+    after = subject._replace(versions=soft_deleted)
     return ChangeSchemas(schemas.revision, (), {name: after}), number
 
 
-def _check_unreferred(
+def _check_unreferenced(
     schemas: Schemas, name: str, versions: Iterable[VersionRecord], *, permanent: bool
 ) -> None:
     """Refuse to delete a schema that other schemas refer to."""
     for each in versions:
-        users = referring(schemas, name, each.number, deleted=permanent)
+        users = referenced_by(schemas, name, each.number, deleted=permanent)
         if users:
             detail = (
                 "One or more references exist to the schema"
                 f" {{subject={name},version={each.number}}}: schema ids {users[:10]}"
             )
-            raise SchemaError(REFERRED_TO, detail)
+            raise SchemaError(REFERENCE_EXISTS, detail)
 
 
-def _forget(
+def _hard_delete(
     schemas: Schemas, name: str, after: SubjectRecord | None, gone: Iterable[VersionRecord]
 ) -> ChangeSchemas:
     """Permanently remove versions, and texts that no other version uses; ids stay reserved."""
     left = {each.schema_id for each in after.versions} if after else set()
-    bare = [
+    tombstones = [
         schemas.records[schema_id]._replace(text="", references=(), more="")
         for schema_id in sorted({each.schema_id for each in gone} - left)
-        if schemas.uses[schema_id] == {name}
+        if schemas.subjects_by_id[schema_id] == {name}
     ]
-    return ChangeSchemas(schemas.revision, tuple(bare), {name: after})
+    return ChangeSchemas(schemas.revision, tuple(tombstones), {name: after})
 
 
-def set_rule(schemas: Schemas, subject: str | None, rule: str) -> ChangeSchemas:
+def set_compatibility(schemas: Schemas, subject: str | None, rule: str) -> ChangeSchemas:
     """Set the compatibility rule; an empty rule resets it.
 
     Raises:
@@ -277,7 +279,7 @@ def set_rule(schemas: Schemas, subject: str | None, rule: str) -> ChangeSchemas:
     if subject is None:
         return ChangeSchemas(schemas.revision, compatibility=rule or BACKWARD)
     before = schemas.subjects.get(subject) or SubjectRecord()
-    return _with_rules(schemas, subject, before._replace(compatibility=rule))
+    return _update_subject_config(schemas, subject, before._replace(compatibility=rule))
 
 
 def set_mode(schemas: Schemas, subject: str | None, mode: str, *, force: bool) -> ChangeSchemas:
@@ -295,18 +297,18 @@ def set_mode(schemas: Schemas, subject: str | None, mode: str, *, force: bool) -
     if mode and mode not in MODES:
         raise SchemaError(42204, f"Invalid mode {mode!r:.60}. Valid values are {', '.join(MODES)}")
     before = schemas.subjects.get(subject) if subject is not None else None
-    has_some = any(e.versions for e in schemas.subjects.values()) if subject is None else (
+    has_versions = any(e.versions for e in schemas.subjects.values()) if subject is None else (
         before is not None and bool(before.live_versions)
     )  # fmt: skip
-    if mode == IMPORT and has_some and not force:
+    if mode == IMPORT and has_versions and not force:
         detail = "Cannot import since found existing subjects; with force=true ids are compared"
         raise SchemaError(NOT_PERMITTED, detail)
     if subject is None:
         return ChangeSchemas(schemas.revision, mode=mode or READWRITE)
-    return _with_rules(schemas, subject, (before or SubjectRecord())._replace(mode=mode))
+    return _update_subject_config(schemas, subject, (before or SubjectRecord())._replace(mode=mode))
 
 
-def _with_rules(schemas: Schemas, name: str, after: SubjectRecord) -> ChangeSchemas:
+def _update_subject_config(schemas: Schemas, name: str, after: SubjectRecord) -> ChangeSchemas:
     _check_name(name)
-    is_nothing = not (after.versions or after.compatibility or after.mode)
-    return ChangeSchemas(schemas.revision, (), {name: None if is_nothing else after})
+    is_empty = not (after.versions or after.compatibility or after.mode)
+    return ChangeSchemas(schemas.revision, (), {name: None if is_empty else after})

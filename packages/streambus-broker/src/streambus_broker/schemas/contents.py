@@ -21,11 +21,11 @@ if TYPE_CHECKING:
 
 KINDS = ("AVRO", "JSON", "PROTOBUF")
 TEXT_BYTES_MAX = 1024 * 1024
-OTHERS_MAX = 1_000
+REFERENCES_MAX = 1_000
 """The most schemas that one schema may reference, directly or indirectly."""
-OTHERS_BYTES_MAX = 8 * 1024 * 1024
+REFERENCE_BYTES_MAX = 8 * 1024 * 1024
 LATEST = -1
-_KEPT = ("metadata", "ruleSet")
+_EXTRA_FIELDS = ("metadata", "ruleSet")
 _UNSUPPORTED = ("schemaTagsToAdd", "schemaTagsToRemove", "propagateSchemaTags")
 
 INVALID_SCHEMA = 42201
@@ -36,7 +36,7 @@ Source = tuple[str, tuple[tuple[str, str], ...]]
 """A schema's text, and the (name, text) of each referenced schema in dependency order."""
 
 
-class Sent(NamedTuple):
+class SubmittedSchema(NamedTuple):
     """A schema as a client sends it.
 
     Attributes:
@@ -59,7 +59,7 @@ class Sent(NamedTuple):
     omitted: tuple[str, ...] = ()
 
 
-def read_sent(body: Mapping[str, Any]) -> Sent:
+def parse_schema_request(body: Mapping[str, Any]) -> SubmittedSchema:
     """Read a schema out of a request; unknown fields are ignored.
 
     Raises:
@@ -83,20 +83,22 @@ def read_sent(body: Mapping[str, Any]) -> Sent:
     if refused := [key for key in _UNSUPPORTED if body.get(key)]:
         detail = f"{', '.join(refused)}: not supported; put tags in the schema or in metadata.tags"
         raise SchemaError(INVALID_SCHEMA, detail)
-    omitted = tuple(key for key in _KEPT if body.get(key) is None)
+    omitted = tuple(key for key in _EXTRA_FIELDS if body.get(key) is None)
     # Clients echo values from a lookup, so treat -1 as absent.
     schema_id, version = max(schema_id, 0), max(version, 0)
-    return Sent(kind, text, references, encode_kept(body), schema_id, version, omitted)
+    return SubmittedSchema(
+        kind, text, references, encode_extra_fields(body), schema_id, version, omitted
+    )
 
 
-def encode_kept(fields: Mapping[str, Any]) -> str:
+def encode_extra_fields(fields: Mapping[str, Any]) -> str:
     """Encode the metadata and rule set among ``fields`` as `SchemaRecord.more`.
 
     Raises:
         SchemaError: The encoded fields exceed the size limit.
     """
-    kept = {key: fields[key] for key in _KEPT if fields.get(key)}
-    more = json.dumps(kept, sort_keys=True) if kept else ""
+    extras = {key: fields[key] for key in _EXTRA_FIELDS if fields.get(key)}
+    more = json.dumps(extras, sort_keys=True) if extras else ""
     if len(more) > TEXT_BYTES_MAX:
         raise SchemaError(42209, f"metadata and ruleSet have more than {TEXT_BYTES_MAX:,} bytes")
     return more
@@ -181,7 +183,9 @@ def record_of(schemas: Schemas, schema_id: int) -> SchemaRecord:
     return record
 
 
-def fixed(schemas: Schemas, references: tuple[Reference, ...]) -> tuple[Reference, ...]:
+def resolve_references(
+    schemas: Schemas, references: tuple[Reference, ...]
+) -> tuple[Reference, ...]:
     """Resolve references to concrete version numbers.
 
     Raises:
@@ -211,62 +215,62 @@ def source_of(schemas: Schemas, text: str, references: tuple[Reference, ...]) ->
     """
     if not references:
         return text, ()
-    chosen: dict[str, SchemaRecord] = {}
+    resolved: dict[str, SchemaRecord] = {}
     level, size = references, 0
     while level:
-        further: list[Reference] = []
+        next_level: list[Reference] = []
         for each in level:
-            if each.name in chosen:
+            if each.name in resolved:
                 continue
             version = find_version(schemas, each.subject, each.version, deleted=True)
-            record = chosen[each.name] = record_of(schemas, version.schema_id)
+            record = resolved[each.name] = record_of(schemas, version.schema_id)
             size += len(record.text)
-            if len(chosen) > OTHERS_MAX or size > OTHERS_BYTES_MAX:
+            if len(resolved) > REFERENCES_MAX or size > REFERENCE_BYTES_MAX:
                 raise SchemaError(
                     INVALID_SCHEMA, "the schema references too many or too large schemas"
                 )
-            further += record.references
-        level = tuple(further)
+            next_level += record.references
+        level = tuple(next_level)
     ordered: dict[str, str] = {}
-    waiting = [(each.name, False) for each in reversed(references)]
+    stack = [(each.name, False) for each in reversed(references)]
     entered: set[str] = set()
-    while waiting:  # a schema's dependencies come before it
-        name, is_done = waiting.pop()
+    while stack:  # a schema's dependencies come before it
+        name, is_done = stack.pop()
         if is_done:
-            ordered.setdefault(name, chosen[name].text)
+            ordered.setdefault(name, resolved[name].text)
         elif name not in entered:
             entered.add(name)
-            waiting.append((name, True))
-            waiting += [(each.name, False) for each in reversed(chosen[name].references)]
+            stack.append((name, True))
+            stack += [(each.name, False) for each in reversed(resolved[name].references)]
     return text, tuple(ordered.items())
 
 
-def digest_of(schemas: Schemas, sent: Sent, normal: bytes) -> bytes:
+def digest_of(schemas: Schemas, sent: SubmittedSchema, canonical: bytes) -> bytes:
     """Compute a digest that is equal for equal schemas.
 
     Args:
         schemas: The current schemas.
         sent: The schema, with its references resolved to version numbers.
-        normal: Its normal form.
+        canonical: Its normal form.
     """
     if not sent.references and not sent.more:
-        return sha256(_PLAIN_FACTS[sent.kind] + normal).digest()
+        return sha256(_PLAIN_DIGEST_PREFIXES[sent.kind] + canonical).digest()
     used = [
         (each.name, find_version(schemas, each.subject, each.version, deleted=True).schema_id)
         for each in sent.references
     ]
-    return sha256(_facts(sent.kind, sorted(used), sent.more) + normal).digest()
+    return sha256(_digest_prefix(sent.kind, sorted(used), sent.more) + canonical).digest()
 
 
-def _facts(kind: str, used: list[tuple[str, int]], more: str) -> bytes:
+def _digest_prefix(kind: str, used: list[tuple[str, int]], more: str) -> bytes:
     """Encode the digest's inputs other than the normal form."""
     return json.dumps([kind, used, more]).encode() + b"\0"
 
 
-_PLAIN_FACTS = {kind: _facts(kind, [], "") for kind in KINDS}
+_PLAIN_DIGEST_PREFIXES = {kind: _digest_prefix(kind, [], "") for kind in KINDS}
 
 
-def referring(schemas: Schemas, subject: str, number: int, *, deleted: bool) -> list[int]:
+def referenced_by(schemas: Schemas, subject: str, number: int, *, deleted: bool) -> list[int]:
     """Return the ids of the schemas that reference a given version of a subject.
 
     Args:
@@ -289,6 +293,6 @@ def _is_used(schemas: Schemas, schema_id: int, *, deleted: bool) -> bool:
     """Whether a schema is registered under any subject."""
     return any(
         each.schema_id == schema_id and (deleted or not each.deleted)
-        for name in schemas.uses.get(schema_id, ())
+        for name in schemas.subjects_by_id.get(schema_id, ())
         for each in schemas.subjects[name].versions
     )

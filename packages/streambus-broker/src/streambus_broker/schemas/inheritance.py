@@ -11,16 +11,18 @@ from __future__ import annotations
 import json
 from typing import TYPE_CHECKING, Any
 
-from streambus_broker.schemas.contents import encode_kept
+from streambus_broker.schemas.contents import encode_extra_fields
 
 if TYPE_CHECKING:
     from streambus_broker.controller.schemas import Schemas
-    from streambus_broker.schemas.contents import Sent
+    from streambus_broker.schemas.contents import SubmittedSchema
 
 _VERSION = "confluent:version"
 
 
-def inherit(schemas: Schemas, subject: str, sent: Sent, number: int = 0) -> Sent:
+def inherit(
+    schemas: Schemas, subject: str, sent: SubmittedSchema, number: int = 0
+) -> SubmittedSchema:
     """Complete a schema with the fields that it inherits.
 
     Args:
@@ -33,19 +35,21 @@ def inherit(schemas: Schemas, subject: str, sent: Sent, number: int = 0) -> Sent
         SchemaError: The request's fields and the inherited fields together exceed the size limit.
     """
     record = schemas.subjects.get(subject)
-    alive = record.live_versions if record else ()
-    if record is None or not alive or sent.schema_id:
+    live_versions = record.live_versions if record else ()
+    if record is None or not live_versions or sent.schema_id:
         return sent
-    latest = json.loads(schemas.records[alive[-1].schema_id].more or "{}")
+    latest = json.loads(schemas.records[live_versions[-1].schema_id].more or "{}")
     inherited = {key: latest[key] for key in sent.omitted if key in latest}
     if not inherited:
         return sent
     if _VERSION in (properties := _properties(inherited)):
         properties[_VERSION] = str(number or sent.version or record.next_version)
-    return sent._replace(more=encode_kept(json.loads(sent.more or "{}") | inherited))
+    return sent._replace(more=encode_extra_fields(json.loads(sent.more or "{}") | inherited))
 
 
-def stored_forms(schemas: Schemas, subject: str, sent: Sent) -> list[Sent]:
+def inherited_variants(
+    schemas: Schemas, subject: str, sent: SubmittedSchema
+) -> list[SubmittedSchema]:
     """List the variants of a schema, with inherited fields, that may already be registered.
 
     Cost: one encoding for each version, if ``confluent:version`` is inherited.

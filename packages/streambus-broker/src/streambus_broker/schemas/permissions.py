@@ -41,7 +41,7 @@ class Permissions:
         self._state = state
         self._caller = caller
 
-    def may(self, operation: str, subject: str) -> bool:
+    def allows(self, operation: str, subject: str) -> bool:
         """Whether the caller may ``describe``, ``write`` or ``manage`` a subject."""
         caller = self._caller
         if is_allowed(self._state, caller, operation, "subject", subject):
@@ -55,16 +55,16 @@ class Permissions:
         Raises:
             SchemaError: The operation is not permitted.
         """
-        if not self.may(operation, subject):
+        if not self.allows(operation, subject):
             assert self._caller is not None
-            name, right = self._caller.name, "read" if operation == "describe" else operation
+            name, permission = self._caller.name, "read" if operation == "describe" else operation
             detail = (
                 f"{name} may not {operation} subject {subject}:"
-                f" `streambus grant {name} '{right} subject:{subject}'`"
+                f" `streambus grant {name} '{permission} subject:{subject}'`"
             )
             raise SchemaError(FORBIDDEN, detail)
 
-    def check_all(self, operation: str) -> None:
+    def check_cluster(self, operation: str) -> None:
         """Authorize a registry-wide operation, which needs a cluster permission.
 
         Raises:
@@ -73,12 +73,16 @@ class Permissions:
         if not is_allowed(self._state, self._caller, operation, "cluster", ""):
             assert self._caller is not None
             name = self._caller.name
-            right = "monitor" if operation == "describe" else operation
-            detail = f"{name} may not {operation} the registry: `streambus grant {name} {right}`"
+            permission = "monitor" if operation == "describe" else operation
+            detail = (
+                f"{name} may not {operation} the registry: `streambus grant {name} {permission}`"
+            )
             raise SchemaError(FORBIDDEN, detail)
 
     def may_read(self, schemas: Schemas, schema_id: int) -> bool:
         """Whether the caller may read a schema by id, which needs access to one of its subjects."""
         if self._caller is None:
             return True
-        return any(self.may("describe", each) for each in schemas.uses.get(schema_id, ()))
+        return any(
+            self.allows("describe", each) for each in schemas.subjects_by_id.get(schema_id, ())
+        )

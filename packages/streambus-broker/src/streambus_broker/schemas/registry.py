@@ -11,7 +11,7 @@ import asyncio
 from typing import TYPE_CHECKING, TypeVar
 
 from streambus_broker.errors import RefusedError, SchemaError, UncertainError
-from streambus_broker.quorum.staleness import check_current
+from streambus_broker.quorum.staleness import check_metadata_current
 from streambus_broker.schemas import changes, contents, inheritance
 from streambus_broker.schemas.worker_client import WorkerClient
 from streambus_protocol import ErrorCode, NamedTuple
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from streambus_broker.controller.schemas import SchemaRecord, Schemas, VersionRecord
     from streambus_broker.partitions.node import Node
     from streambus_broker.quorum.metadata import MetadataQuorum
-    from streambus_broker.schemas.contents import Sent, Source
+    from streambus_broker.schemas.contents import Source, SubmittedSchema
     from streambus_broker.schemas.permissions import Permissions
     from streambus_broker.security.principal import Principal
 
@@ -31,19 +31,19 @@ if TYPE_CHECKING:
 
 _T = TypeVar("_T")
 
-CHANGE_S = 15.0
+CHANGE_TIMEOUT_S = 15.0
 """The timeout of a registry change, including any controller election."""
 CATCH_UP_S = 1.0
 _RETRY_S = 0.1
 _TRIES_MAX = 20
-_KNOWN_MAX, _KNOWN_BYTES_MAX = 10_000, 32 * 1024 * 1024
+_CACHE_ENTRIES_MAX, _CACHE_BYTES_MAX = 10_000, 32 * 1024 * 1024
 """Limits of the digest cache, which avoids parsing the schemas that serializers resend."""
 _MAGIC = 0
-_HEAD_BYTES = 5
+_HEADER_BYTES = 5
 _DECODED_BYTES_MAX = 16 * 1024 * 1024
 
 
-class Decoded(NamedTuple):
+class DecodedPayload(NamedTuple):
     """The result of decoding a record key or value that starts with a schema id.
 
     Attributes:
@@ -69,7 +69,7 @@ class ParsedSchema(NamedTuple):
         objection: Why the schema is accepted only in import mode; empty if it is fully valid.
     """
 
-    sent: Sent
+    sent: SubmittedSchema
     digest: bytes
     text: str
     objection: str
@@ -84,7 +84,7 @@ class ParsedSchema(NamedTuple):
             raise SchemaError(42201, f"Invalid schema: {self.objection}")
 
 
-class Author(NamedTuple):
+class ChangeContext(NamedTuple):
     """The author of a change, for the audit log and the quota.
 
     Attributes:
@@ -94,7 +94,7 @@ class Author(NamedTuple):
         about: The target of the action.
         pay: Counts one change against the caller's quota, and may wait.
         doubt: Why the caller's permissions may have been stale when the request arrived
-            (`Registry.doubt`); empty if they were current.
+            (`Registry.stale_reason`); empty if they were current.
     """
 
     caller: Principal | None
@@ -117,9 +117,9 @@ class Registry:
         self.node = node
         self._quorum = quorum
         self._worker_client = WorkerClient()
-        self._known: dict[tuple[object, ...], tuple[bytes, str, str]] = {}
-        self._known_bytes = 0
-        self._changing = asyncio.Lock()
+        self._parse_cache: dict[tuple[object, ...], tuple[bytes, str, str]] = {}
+        self._cache_bytes = 0
+        self._change_lock = asyncio.Lock()
 
     @property
     def schemas(self) -> Schemas:
@@ -130,11 +130,11 @@ class Registry:
         """Stop the worker process that parses schemas."""
         self._worker_client.close()
 
-    def doubt(self) -> str:
+    def stale_reason(self) -> str:
         """Explain why this broker's copy of the permissions may be stale; empty if current."""
         try:
             if self.node.server.credentials is not None:
-                check_current(self.node, self._quorum)
+                check_metadata_current(self.node, self._quorum)
         except RefusedError as error:
             return error.detail
         return ""
@@ -146,13 +146,13 @@ class Registry:
             patient: Wait up to `CATCH_UP_S` even if this broker knows no controller.
         """
         quorum = self._quorum
-        if quorum.is_alone:
+        if quorum.is_sole_voter:
             return True
         return (patient or quorum.has_quorum) and await quorum.catch_up(CATCH_UP_S)
 
     # --- reading ---------------------------------------------------------------------------------
 
-    async def read(self, sent: Sent) -> ParsedSchema:
+    async def read(self, sent: SubmittedSchema) -> ParsedSchema:
         """Parse a schema, and compute its digest.
 
         Raises:
@@ -160,28 +160,30 @@ class Registry:
         """
         schemas = self.schemas
         if sent.references:
-            sent = sent._replace(references=contents.fixed(schemas, sent.references))
+            sent = sent._replace(references=contents.resolve_references(schemas, sent.references))
         source = contents.source_of(schemas, sent.text, sent.references)
         key = (sent.kind, source)
-        known = self._known.get(key)
-        if known is None:
-            known = await self._worker_client.ask([sent.kind], "read", sent.kind, source)
-            if len(self._known) >= _KNOWN_MAX or self._known_bytes > _KNOWN_BYTES_MAX:
-                self._known, self._known_bytes = {}, 0
-            self._known[key] = known
-            self._known_bytes += len(sent.text) + sum(map(len, known))
-        normal, text, objection = known
-        return ParsedSchema(sent, contents.digest_of(schemas, sent, normal), text, objection)
+        cached = self._parse_cache.get(key)
+        if cached is None:
+            cached = await self._worker_client.ask([sent.kind], "read", sent.kind, source)
+            if len(self._parse_cache) >= _CACHE_ENTRIES_MAX or self._cache_bytes > _CACHE_BYTES_MAX:
+                self._parse_cache, self._cache_bytes = {}, 0
+            self._parse_cache[key] = cached
+            self._cache_bytes += len(sent.text) + sum(map(len, cached))
+        canonical, text, objection = cached
+        return ParsedSchema(sent, contents.digest_of(schemas, sent, canonical), text, objection)
 
-    async def look_up(self, subject: str, sent: Sent, *, deleted: bool) -> VersionRecord | None:
+    async def look_up(
+        self, subject: str, sent: SubmittedSchema, *, deleted: bool
+    ) -> VersionRecord | None:
         """Find a schema in a subject: as it was sent, or else with the fields that it inherits.
 
         Raises:
             SchemaError: The schema is invalid.
         """
-        for form in (sent, *inheritance.stored_forms(self.schemas, subject, sent)):
+        for form in (sent, *inheritance.inherited_variants(self.schemas, subject, sent)):
             digest = (await self.read(form)).digest
-            found = changes.known(self.schemas, subject, digest, deleted=deleted)
+            found = changes.find_by_digest(self.schemas, subject, digest, deleted=deleted)
             if found is not None:
                 return found
         return None
@@ -190,7 +192,7 @@ class Registry:
         """A registered schema with its transitive references."""
         return contents.source_of(self.schemas, record.text, record.references)
 
-    async def serialized(self, record: SchemaRecord) -> str:
+    async def serialize(self, record: SchemaRecord) -> str:
         """Return a Protobuf schema as a base64 descriptor, and any other schema as its text."""
         if record.kind != "PROTOBUF":
             return record.text
@@ -199,8 +201,8 @@ class Registry:
         )
         return response
 
-    async def differences(
-        self, sent: Sent, earlier: Sequence[tuple[int, int]], rule: str
+    async def find_incompatibilities(
+        self, sent: SubmittedSchema, earlier: Sequence[tuple[int, int]], rule: str
     ) -> list[str]:
         """List a schema's incompatibilities with earlier versions.
 
@@ -231,14 +233,14 @@ class Registry:
             directions,
         )
         return [
-            f"{why} (version {number}, rule {rule})"
+            f"{reason} (version {number}, rule {rule})"
             for (number, _), reported in zip(records, found, strict=True)
-            for why in reported
+            for reason in reported
         ]
 
     async def decode(
         self, payloads: Sequence[bytes | None], permissions: Permissions
-    ) -> list[Decoded | None]:
+    ) -> list[DecodedPayload | None]:
         """Decode keys or values of records, as serializers for this registry write them.
 
         Never raises, and loads nothing until a payload has a schema id. Pass a whole page at once:
@@ -252,11 +254,11 @@ class Registry:
         Returns:
             One result per payload; None if the payload has no schema id that the caller may read.
         """
-        found: list[Decoded | None] = [None] * len(payloads)
-        chosen: dict[int, tuple[int, bytes]] = {}
+        found: list[DecodedPayload | None] = [None] * len(payloads)
+        to_decode: dict[int, tuple[int, bytes]] = {}
         sources: dict[int, tuple[str, Source]] = {}
         size = 0
-        for place, payload in enumerate(payloads):
+        for index, payload in enumerate(payloads):
             schema_id = schema_id_of(payload)
             if schema_id is None or payload is None:
                 continue
@@ -266,44 +268,46 @@ class Registry:
             if schema_id not in sources and not permissions.may_read(self.schemas, schema_id):
                 continue
             size += len(payload)
-            found[place] = Decoded(
+            found[index] = DecodedPayload(
                 schema_id, record.kind, "", "not decoded: the page exceeds the size limit"
             )
             if size <= _DECODED_BYTES_MAX:
-                chosen[place] = (schema_id, payload[_HEAD_BYTES:])
+                to_decode[index] = (schema_id, payload[_HEADER_BYTES:])
                 sources[schema_id] = (record.kind, self.source(record))
-        if not chosen:
+        if not to_decode:
             return found
         try:
             kinds = {kind for kind, _ in sources.values()}
             responses = await self._worker_client.ask(
-                kinds, "decode", sources, list(chosen.values())
+                kinds, "decode", sources, list(to_decode.values())
             )
         except SchemaError as error:
-            responses = [("", error.detail)] * len(chosen)
-        for (place, (schema_id, _)), (text, problem) in zip(chosen.items(), responses, strict=True):
-            found[place] = Decoded(schema_id, sources[schema_id][0], text, problem)
+            responses = [("", error.detail)] * len(to_decode)
+        for (index, (schema_id, _)), (text, problem) in zip(
+            to_decode.items(), responses, strict=True
+        ):
+            found[index] = DecodedPayload(schema_id, sources[schema_id][0], text, problem)
         return found
 
     # --- changing --------------------------------------------------------------------------------
 
-    async def change(self, author: Author, decide: Decide[_T]) -> _T:
+    async def apply_change(self, context: ChangeContext, decide: Decide[_T]) -> _T:
         """Apply a change; return the result of ``decide``.
 
         Args:
-            author: The caller and the action, written to the audit log before anything changes.
+            context: The caller and the action, written to the audit log before anything changes.
             decide: Returns the change for the current schemas (None for no change), and the result.
                 It is called again if another change came first.
 
         Raises:
             SchemaError: ``decide`` rejected the change, or the metadata cannot be changed now.
         """
-        decide = _once_a_revision(decide)
+        decide = _cache_per_revision(decide)
         if decide(self.schemas)[0] is not None:
-            if author.doubt:
-                raise SchemaError(50301, f"the schemas cannot change now: {author.doubt}")
-            await author.pay()  # outside the lock, so that throttling delays only this caller
-        async with self._changing:
+            if context.doubt:
+                raise SchemaError(50301, f"the schemas cannot change now: {context.doubt}")
+            await context.pay()  # outside the lock, so that throttling delays only this caller
+        async with self._change_lock:
             change, response = decide(self.schemas)
             if change is None:
                 return response
@@ -313,15 +317,15 @@ class Registry:
             result = "it has failed"
             try:
                 number = audit.begin_change(
-                    author.caller, author.address, author.what, author.about
+                    context.caller, context.address, context.what, context.about
                 )
                 await audit.sync()
             except RefusedError as error:
                 raise SchemaError(50001, error.detail) from error
             try:
-                made = await self._make(decide)
+                outcome = await self._make(decide)
                 result = "ok"
-                return made
+                return outcome
             except SchemaError as error:
                 result = error.detail
                 raise
@@ -331,8 +335,8 @@ class Registry:
     async def _make(self, decide: Decide[_T]) -> _T:
         """Propose a change, retrying until it is applied or times out."""
         loop, problem = self.node.server.loop, "the registry is busy"
-        ends_s = loop.time() + CHANGE_S
-        while loop.time() < ends_s:
+        deadline_s = loop.time() + CHANGE_TIMEOUT_S
+        while loop.time() < deadline_s:
             change, response = decide(self.schemas)
             if change is None:
                 return response
@@ -345,11 +349,11 @@ class Registry:
                     raise SchemaError(50001, problem) from error
                 await asyncio.sleep(_RETRY_S)
             await self._quorum.catch_up(CATCH_UP_S)
-            if self._is_made(change):  # by a proposal whose response was lost
+            if self._is_applied(change):  # by a proposal whose response was lost
                 return response
         raise SchemaError(50301, f"the schemas cannot change now: {problem}")
 
-    def _is_made(self, change: ChangeSchemas) -> bool:
+    def _is_applied(self, change: ChangeSchemas) -> bool:
         """Whether the schemas already reflect a change."""
         schemas = self.schemas
         return (
@@ -360,7 +364,7 @@ class Registry:
             and change.mode in ("", schemas.mode)
         )
 
-    async def register(self, author: Author, subject: str, sent: Sent) -> int:
+    async def register(self, context: ChangeContext, subject: str, sent: SubmittedSchema) -> int:
         """Register a schema under a subject, unless it is already there; return the schema id.
 
         Raises:
@@ -369,8 +373,8 @@ class Registry:
         for _ in range(_TRIES_MAX):
             schemas = self.schemas
             before = schemas.subjects.get(subject)
-            rules = changes.rule_of(schemas, subject), changes.mode_of(schemas, subject)
-            found = _id_if_same(sent, await self.look_up(subject, sent, deleted=False))
+            rules = changes.compatibility_of(schemas, subject), changes.mode_of(schemas, subject)
+            found = _matching_schema_id(sent, await self.look_up(subject, sent, deleted=False))
             if found is not None:
                 return found
             new = await self.read(inheritance.inherit(schemas, subject, sent))
@@ -378,36 +382,40 @@ class Registry:
             if not sent.schema_id:
                 new.check_new()
                 if before is not None:
-                    await self._check_fits(subject, new.sent)
+                    await self._check_compatible(subject, new.sent)
 
             def decide(
                 now: Schemas, new: ParsedSchema = new, assessed: object = (before, *rules)
             ) -> tuple[ChangeSchemas | None, int]:
                 read, digest, text, _ = new
-                there = _id_if_same(read, changes.known(now, subject, digest))
-                if there is not None:
-                    return None, there
-                rules = changes.rule_of(now, subject), changes.mode_of(now, subject)
+                existing_id = _matching_schema_id(
+                    read, changes.find_by_digest(now, subject, digest)
+                )
+                if existing_id is not None:
+                    return None, existing_id
+                rules = changes.compatibility_of(now, subject), changes.mode_of(now, subject)
                 if (now.subjects.get(subject), *rules) != assessed:
                     return None, 0  # compatibility must be checked again
-                contents.fixed(now, read.references)
+                contents.resolve_references(now, read.references)
                 return changes.register(now, subject, read, digest, text)
 
-            schema_id = await self.change(author, decide)
+            schema_id = await self.apply_change(context, decide)
             if schema_id:
                 return schema_id
         raise SchemaError(50301, f"subject {subject} changes too often: try again")
 
-    async def _check_fits(self, subject: str, sent: Sent) -> None:
+    async def _check_compatible(self, subject: str, sent: SubmittedSchema) -> None:
         """Check that a schema is compatible with the earlier versions.
 
         Raises:
             SchemaError: The schema is incompatible.
         """
         schemas = self.schemas
-        rule = changes.rule_of(schemas, subject)
-        earlier = [(each.number, each.schema_id) for each in changes.earlier(schemas, subject)]
-        found = await self.differences(sent, earlier, rule)
+        rule = changes.compatibility_of(schemas, subject)
+        earlier = [
+            (each.number, each.schema_id) for each in changes.versions_to_check(schemas, subject)
+        ]
+        found = await self.find_incompatibilities(sent, earlier, rule)
         if found:
             detail = (
                 "Schema being registered is incompatible with an earlier schema for subject"
@@ -416,21 +424,21 @@ class Registry:
             raise SchemaError(409, detail)
 
 
-def _once_a_revision(decide: Decide[_T]) -> Decide[_T]:
+def _cache_per_revision(decide: Decide[_T]) -> Decide[_T]:
     """Wrap ``decide`` so that its result is cached until the registry's revision changes."""
-    kept: dict[tuple[Schemas, int], tuple[ChangeSchemas | None, _T]] = {}
+    cache: dict[tuple[Schemas, int], tuple[ChangeSchemas | None, _T]] = {}
 
     def once(schemas: Schemas) -> tuple[ChangeSchemas | None, _T]:
         key = (schemas, schemas.revision)
-        if key not in kept:
-            kept.clear()
-            kept[key] = decide(schemas)
-        return kept[key]
+        if key not in cache:
+            cache.clear()
+            cache[key] = decide(schemas)
+        return cache[key]
 
     return once
 
 
-def _id_if_same(sent: Sent, found: VersionRecord | None) -> int | None:
+def _matching_schema_id(sent: SubmittedSchema, found: VersionRecord | None) -> int | None:
     """The schema id of the requested version, if that version already exists."""
     if found is None or sent.schema_id not in (0, found.schema_id):
         return None
@@ -439,6 +447,6 @@ def _id_if_same(sent: Sent, found: VersionRecord | None) -> int | None:
 
 def schema_id_of(payload: bytes | None) -> int | None:
     """Return the schema id that prefixes a record key or value; None if there is none."""
-    if payload is None or len(payload) < _HEAD_BYTES or payload[0] != _MAGIC:
+    if payload is None or len(payload) < _HEADER_BYTES or payload[0] != _MAGIC:
         return None
-    return int.from_bytes(payload[1:_HEAD_BYTES], "big")
+    return int.from_bytes(payload[1:_HEADER_BYTES], "big")

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
 DONE, INVALID, MISSING = 0, 1, 2
-HEAD_BYTES = 4
+LENGTH_BYTES = 4
 MEMORY_BYTES_MAX = 2 * 1024**3
 _FILES_MAX = 2_048
 _PARSED_MAX = 200
@@ -41,7 +41,7 @@ def main(limit_s: float) -> None:
         limit_s: The time limit of one task, in seconds. The process then exits by itself, in case
             the broker has died and cannot kill it.
     """
-    _limit()
+    _set_resource_limits()
     requests, responses = sys.stdin.buffer, os.fdopen(os.dup(1), "wb")
     os.dup2(2, 1)  # keep stray output out of the response stream
     while True:
@@ -67,7 +67,7 @@ def _run_task(task: Callable[..., Any], arguments: Sequence[Any]) -> list[Any]:
         return [INVALID, f"parsing failed: {error!r:.500}"]
 
 
-def _limit() -> None:
+def _set_resource_limits() -> None:
     """Limit memory use, and disable core dumps.
 
     Also raise the open file limit, because compiling a Protobuf schema needs one file descriptor
@@ -87,8 +87,8 @@ def _limit() -> None:
 
 def _receive(stream: BinaryIO) -> Any:
     """Read one length-prefixed message; None at the end of the stream."""
-    head = stream.read(HEAD_BYTES)
-    if len(head) < HEAD_BYTES:
+    head = stream.read(LENGTH_BYTES)
+    if len(head) < LENGTH_BYTES:
         return None
     return unpack(stream.read(int.from_bytes(head, "big")))
 
@@ -107,7 +107,7 @@ def pack(message: Any) -> bytes:
         body = pack_value(message)
     except UnicodeEncodeError:
         body = msgpack.packb(message, unicode_errors="backslashreplace")
-    return len(body).to_bytes(HEAD_BYTES, "big") + body
+    return len(body).to_bytes(LENGTH_BYTES, "big") + body
 
 
 # --- the tasks ---------------------------------------------------------------------------------
@@ -125,8 +125,12 @@ def _load(kind: str) -> None:
 
 def _read(kind: str, source: Any) -> tuple[bytes, str, str]:
     """Parse a schema; return its canonical form, the text to store, and any reason to reject it."""
-    form, parsed = format_of(kind), _parse(kind, Source(*source))
-    return form.normal(parsed), form.shown(parsed, source[0]), form.objection(parsed)
+    schema_format, parsed = format_of(kind), _parse(kind, Source(*source))
+    return (
+        schema_format.normal(parsed),
+        schema_format.shown(parsed, source[0]),
+        schema_format.objection(parsed),
+    )
 
 
 def _compare(kind: str, source: Any, earlier: Any, directions: str) -> list[list[str]]:
@@ -138,13 +142,13 @@ def _compare(kind: str, source: Any, earlier: Any, directions: str) -> list[list
         earlier: The earlier schemas.
         directions: ``B`` checks backward compatibility, and ``F`` forward compatibility.
     """
-    form, new = format_of(kind), _parse(kind, Source(*source))
+    schema_format, new = format_of(kind), _parse(kind, Source(*source))
     found = []
     for each in earlier:
         old = _parse(kind, Source(*each))
-        differences = form.differences(new, old) if "B" in directions else []
+        differences = schema_format.differences(new, old) if "B" in directions else []
         if "F" in directions:
-            differences += form.differences(old, new)
+            differences += schema_format.differences(old, new)
         found.append(differences)
     return found
 
@@ -153,7 +157,7 @@ def _serialize(source: Any) -> str:
     """Return a Protobuf schema as a descriptor in base64."""
     from streambus_broker.schemas.formats import protobuf
 
-    return protobuf.serialized(_parse("PROTOBUF", Source(*source)))
+    return protobuf.serialize_descriptor(_parse("PROTOBUF", Source(*source)))
 
 
 def _decode(schemas: dict[int, Any], records: Any) -> list[tuple[str, str]]:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from streambus_broker.errors import SchemaError
 from streambus_broker.schemas.worker import DONE, INVALID, MISSING
-from streambus_broker.schemas.worker_process import LOAD_S, WorkerProcess
+from streambus_broker.schemas.worker_process import LOAD_TIMEOUT_S, WorkerProcess
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Sequence
@@ -30,7 +30,7 @@ class WorkerClient:
 
     def __init__(self) -> None:
         self._worker: WorkerProcess | None = None
-        self._turn = asyncio.Lock()
+        self._lock = asyncio.Lock()
         self._waiting = 0
         self._is_closed = False
 
@@ -50,7 +50,7 @@ class WorkerClient:
             raise SchemaError(42901, "too many schemas are being parsed: try again in a moment")
         self._waiting += 1
         try:
-            async with self._turn:
+            async with self._lock:
                 code, response = await self._exchange(kinds, [task, *arguments])
         finally:
             self._waiting -= 1
@@ -66,13 +66,13 @@ class WorkerClient:
     async def _exchange(self, kinds: Collection[str], request: Sequence[Any]) -> Any:
         """Send a request to the worker, starting one if necessary."""
         if self._worker is not None:
-            response = await _ask(self._worker, kinds, request)
+            response = await _load_and_send(self._worker, kinds, request)
             if response is not None:
                 return response
             self._worker.close()  # it may have exited before this request
         self._check_open()
         worker = self._worker = await WorkerProcess.start()
-        response = None if self._is_closed else await _ask(worker, kinds, request)
+        response = None if self._is_closed else await _load_and_send(worker, kinds, request)
         if response is not None:
             return response
         worker.close()
@@ -92,11 +92,13 @@ class WorkerClient:
             self._worker.close()
 
 
-async def _ask(worker: WorkerProcess, kinds: Collection[str], request: Sequence[Any]) -> Any:
+async def _load_and_send(
+    worker: WorkerProcess, kinds: Collection[str], request: Sequence[Any]
+) -> Any:
     """Load the needed parsers in the worker, then send the request; None if the worker dies."""
     for kind in kinds:
         if kind not in worker.loaded:
-            response = await worker.exchange(["load", kind], LOAD_S)
+            response = await worker.exchange(["load", kind], LOAD_TIMEOUT_S)
             if response is None or response[0] != DONE:
                 return response
             worker.loaded.add(kind)

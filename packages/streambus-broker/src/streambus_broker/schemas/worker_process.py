@@ -12,17 +12,17 @@ import subprocess
 import sys
 from typing import TYPE_CHECKING, Any, cast
 
-from streambus_broker.schemas.worker import HEAD_BYTES, pack, unpack
+from streambus_broker.schemas.worker import LENGTH_BYTES, pack, unpack
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-LOAD_S = 60.0
+LOAD_TIMEOUT_S = 60.0
 """The timeout for loading libraries, which happens once per process and is slow under load."""
-IDLE_S = 300.0
+IDLE_TIMEOUT_S = 300.0
 _CHECK_S = 1.0
 """The interval between checks of the worker's deadline; cheaper than a timer per request."""
-_START = """\
+_BOOTSTRAP_CODE = """\
 import sys
 sys.path[:] = sys.argv[2:]
 from streambus_broker.schemas.worker import main
@@ -44,8 +44,8 @@ class WorkerProcess(asyncio.Protocol):
         self._loop = asyncio.get_running_loop()
         self._transport: asyncio.Transport | None = None
         self._received = bytearray()
-        self._run_task: asyncio.Future[Any] | None = None
-        self._deadline_s = self._loop.time() + IDLE_S
+        self._response_future: asyncio.Future[Any] | None = None
+        self._deadline_s = self._loop.time() + IDLE_TIMEOUT_S
         self._timer = self._loop.call_later(_CHECK_S, self._check_deadline)
 
     @classmethod
@@ -56,12 +56,12 @@ class WorkerProcess(asyncio.Protocol):
             OSError: The system cannot start another process.
         """
         loop = asyncio.get_running_loop()
-        own, its = socket.socketpair()
-        with own, its:  # a worker exits when its socket is closed
-            its.setblocking(True)  # the program may have set a default timeout for sockets
-            worker = cls(await loop.run_in_executor(None, _spawn, its))
+        parent_end, child_end = socket.socketpair()
+        with parent_end, child_end:  # a worker exits when its socket is closed
+            child_end.setblocking(True)  # the program may have set a default timeout for sockets
+            worker = cls(await loop.run_in_executor(None, _spawn, child_end))
             try:
-                await loop.create_connection(lambda: worker, sock=own.dup())
+                await loop.create_connection(lambda: worker, sock=parent_end.dup())
             except BaseException:
                 worker.close()
                 raise
@@ -73,9 +73,9 @@ class WorkerProcess(asyncio.Protocol):
             return None
         self._transport.write(pack(request))
         self._deadline_s = self._loop.time() + limit_s
-        self._run_task = self._loop.create_future()
+        self._response_future = self._loop.create_future()
         try:
-            return await self._run_task
+            return await self._response_future
         except asyncio.CancelledError:
             self.close()  # its response would be matched to the next request
             raise
@@ -88,7 +88,7 @@ class WorkerProcess(asyncio.Protocol):
         if self._transport is not None:
             self._transport.abort()
             self._transport = None
-        self._give(None)
+        self._complete_request(None)
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Store the transport that is connected to the worker."""
@@ -97,12 +97,14 @@ class WorkerProcess(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         """Collect a response."""
         self._received += data
-        if len(self._received) < HEAD_BYTES + int.from_bytes(self._received[:HEAD_BYTES], "big"):
+        if len(self._received) < LENGTH_BYTES + int.from_bytes(
+            self._received[:LENGTH_BYTES], "big"
+        ):
             return
-        body, self._received = self._received[HEAD_BYTES:], bytearray()
-        self._deadline_s = self._loop.time() + IDLE_S
+        body, self._received = self._received[LENGTH_BYTES:], bytearray()
+        self._deadline_s = self._loop.time() + IDLE_TIMEOUT_S
         try:
-            self._give(unpack(body))
+            self._complete_request(unpack(body))
         except ValueError:
             self.close()
 
@@ -111,8 +113,8 @@ class WorkerProcess(asyncio.Protocol):
         del exc
         self.close()
 
-    def _give(self, response: Any) -> None:
-        waiting, self._run_task = self._run_task, None
+    def _complete_request(self, response: Any) -> None:
+        waiting, self._response_future = self._response_future, None
         if waiting is not None and not waiting.done():
             waiting.set_result(response)
 
@@ -125,7 +127,7 @@ class WorkerProcess(asyncio.Protocol):
 
 def _spawn(channel: socket.socket) -> subprocess.Popen[bytes]:
     return subprocess.Popen(  # noqa: S603 - this program's own interpreter and modules
-        [sys.executable, "-c", _START, str(LOAD_S), *sys.path],
+        [sys.executable, "-c", _BOOTSTRAP_CODE, str(LOAD_TIMEOUT_S), *sys.path],
         stdin=channel.fileno(),
         stdout=channel.fileno(),
         stderr=subprocess.DEVNULL,

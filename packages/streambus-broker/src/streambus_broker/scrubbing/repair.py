@@ -14,24 +14,24 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from streambus_broker.log.keys import (
+    DIRECTORY_GENERATION_KEY,
     KEY,
-    STAMP_KEY,
     TOTALS,
     TOTALS_BYTES,
-    StartMark,
+    LogStartState,
     batch_key,
     compaction_key,
     deleted_key,
-    encode_start_mark,
+    encode_log_start,
     epochs_key,
+    log_start_key,
     partition_prefix,
     repaired_key,
-    start_mark_key,
 )
 from streambus_broker.log.partition import NO_TIMESTAMP
 from streambus_broker.network.peers import PeerError
 from streambus_broker.partitions.digest import comparable_from
-from streambus_broker.quorum.identity import mark_of
+from streambus_broker.quorum.identity import storage_id_entry
 from streambus_protocol import (
     FetchPartition,
     FetchRequest,
@@ -55,11 +55,11 @@ if TYPE_CHECKING:
     from streambus_protocol import BatchHeader
     from streambus_storage import Damage
 
-PIECE_BYTES = 1 << 20
+CHUNK_BYTES = 1 << 20
 _RESPONSE_TIMEOUT_S = 10.0
 
 
-class Span(NamedTuple):
+class DamagedSpan(NamedTuple):
     """An unreadable range of storage keys in one partition, and the corresponding offsets.
 
     Attributes:
@@ -79,7 +79,7 @@ class NotRepairedError(Exception):
     """Records could not be repaired; the message names the partition and the reason."""
 
 
-def span_of(damage: Damage, partition_id: int) -> Span | None:
+def span_of(damage: Damage, partition_id: int) -> DamagedSpan | None:
     """The part of a damaged range that belongs to one partition's log, if any. Pure."""
     lower, upper = partition_prefix(partition_id), partition_prefix(partition_id + 1)
     start, stop = max(damage.start, lower), min(damage.stop, upper)
@@ -87,17 +87,17 @@ def span_of(damage: Damage, partition_id: int) -> Span | None:
         return None
     first = 0 if start == lower else _offset_at(start)
     end = 2**63 - 1 if stop == upper else _offset_at(stop)
-    return Span(first, end, start, stop)
+    return DamagedSpan(first, end, start, stop)
 
 
-def _with_cleaned(replica: Replica, span: Span) -> Span:
+def _extend_over_compacted(replica: Replica, span: DamagedSpan) -> DamagedSpan:
     """Extend a span to the whole compacted part of the log, if the two overlap."""
-    log, number = replica.stored.log, replica.partition_id
-    alike_from = comparable_from(log)
-    if max(span.first, log.log_start_offset) >= alike_from:
+    log, partition_id = replica.stored.log, replica.partition_id
+    compacted_end = comparable_from(log)
+    if max(span.first, log.log_start_offset) >= compacted_end:
         return span
-    stop_key = max(span.stop_key, batch_key(number, alike_from))
-    return Span(0, max(span.end, alike_from), partition_prefix(number), stop_key)
+    stop_key = max(span.stop_key, batch_key(partition_id, compacted_end))
+    return DamagedSpan(0, max(span.end, compacted_end), partition_prefix(partition_id), stop_key)
 
 
 def _offset_at(key: bytes) -> int:
@@ -109,11 +109,13 @@ def _offset_at(key: bytes) -> int:
     return offset + (len(key) > KEY.size)
 
 
-def peers_of(replica: Replica, me: int) -> list[int]:
+def peers_of(replica: Replica, node_id: int) -> list[int]:
     """The brokers to copy from: the leader first, then the in-sync followers."""
     record = replica.record
     return [
-        each for each in dict.fromkeys((record.leader, *record.in_sync)) if each not in (me, -1)
+        each
+        for each in dict.fromkeys((record.leader, *record.in_sync))
+        if each not in (node_id, -1)
     ]
 
 
@@ -142,18 +144,18 @@ class Repairer:
             StorageError: The tree cannot be written, or another range cannot be read.
         """
         node = self._node
-        if not node.knows_latest:
+        if not node.is_caught_up:
             raise NotRepairedError("this broker has not loaded its replica assignment yet")
-        self._write_marks(damage)
+        self._rebuild_state_keys(damage)
         known = sorted(node.replicas)
-        self._drop_unknown(damage, known)  # first: replicas may be added during the repair
+        self._delete_orphans(damage, known)  # first: replicas may be added during the repair
         for partition_id in known:
             span = span_of(damage, partition_id)
             replica = node.replicas.get(partition_id)
             if span is not None and replica is not None:
                 await self.repair_span(replica, span, source)
 
-    def _write_marks(self, damage: Damage) -> None:
+    def _rebuild_state_keys(self, damage: Damage) -> None:
         """Rebuild damaged bookkeeping keys, such as log start offsets, from in-memory state."""
         start, stop = damage.start, min(damage.stop, partition_prefix(1))
         if start >= stop:
@@ -161,29 +163,29 @@ class Repairer:
         node, batch = self._node, WriteBatch()
         batch.delete_range(start, stop)
         found = []
-        marks = dict([mark_of(node.state.brokers[node.config.node_id].storage_id)])
-        marks[STAMP_KEY] = node.stamps.stored.to_bytes(8)
-        marks |= dict.fromkeys(map(repaired_key, node.repaired.ids), b"")
+        entries = dict([storage_id_entry(node.state.brokers[node.config.node_id].storage_id)])
+        entries[DIRECTORY_GENERATION_KEY] = node.stamps.stored.to_bytes(8)
+        entries |= dict.fromkeys(map(repaired_key, node.repaired.ids), b"")
         for replica in node.replicas.values():
-            stored, number = replica.stored, replica.partition_id
+            stored, partition_id = replica.stored, replica.partition_id
             log = stored.log
-            mark = StartMark(
+            mark = LogStartState(
                 log.log_start_offset, log.next_offset, log.end_position, log.max_timestamp_ms
             )
-            marks[start_mark_key(number)] = encode_start_mark(mark)
-            marks[epochs_key(number)] = stored.epochs.encode()
-            marks[compaction_key(number)] = log.compaction.encode()
-            marks[deleted_key(number)] = log.deleted_to.to_bytes(8)
+            entries[log_start_key(partition_id)] = encode_log_start(mark)
+            entries[epochs_key(partition_id)] = stored.epochs.encode()
+            entries[compaction_key(partition_id)] = log.compaction.encode()
+            entries[deleted_key(partition_id)] = log.deleted_to.to_bytes(8)
             found.append(stored)
-        for key, value in marks.items():
+        for key, value in entries.items():
             if start <= key < stop:
                 batch.put(key, value)
         node.store.tree.write(batch)
         for stored in found:  # without a snapshot, rebuilding producer state is slow
-            if stored.knows_producers:
+            if stored.has_producer_state:
                 stored.checkpoint()
 
-    def _drop_unknown(self, damage: Damage, known: list[int]) -> None:
+    def _delete_orphans(self, damage: Damage, known: list[int]) -> None:
         """Delete damaged key ranges of partitions that this broker no longer hosts."""
         batch = WriteBatch()
         start = max(damage.start, partition_prefix(1))
@@ -198,20 +200,22 @@ class Repairer:
             batch.delete_range(start, damage.stop)
         self._node.store.tree.write(batch)
 
-    async def repair_span(self, replica: Replica, span: Span, source: int | None) -> None:
+    async def repair_span(self, replica: Replica, span: DamagedSpan, source: int | None) -> None:
         """Restore one partition's unreadable records from another replica; see `repair`."""
         node, log = self._node, replica.stored.log
-        span = _with_cleaned(replica, span)
+        span = _extend_over_compacted(replica, span)
         position, start_key = max(span.first, log.log_start_offset), span.start_key
         while start_key < span.stop_key:
-            before = replica.stored.written().cuts, log.log_start_offset
+            before = replica.stored.write_position().cuts, log.log_start_offset
             end = min(span.end, log.next_offset)
             batches: list[tuple[BatchHeader, bytes]] = []
             if position < end:
-                batches = await self._copied(replica, max(position, log.earliest_offset), source)
+                batches = await self._fetch_from_peers(
+                    replica, max(position, log.earliest_offset), source
+                )
             if node.replicas.get(replica.partition_id) is not replica:
                 return  # the replica was removed from this broker meanwhile
-            if before != (replica.stored.written().cuts, log.log_start_offset):
+            if before != (replica.stored.write_position().cuts, log.log_start_offset):
                 position = max(position, log.log_start_offset)
                 continue
             wanted = [each for each in batches if span.first <= each[0].base_offset < end]
@@ -225,7 +229,7 @@ class Repairer:
     def _replace(
         self,
         replica: Replica,
-        span: Span,
+        span: DamagedSpan,
         start_key: bytes,
         stop_key: bytes,
         batches: list[tuple[BatchHeader, bytes]],
@@ -235,7 +239,7 @@ class Repairer:
         write.delete_range(start_key, stop_key)
         if batches:
             position, timestamp_ms = self._totals_before(replica, start_key)
-            timestamp_ms_max = self._timestamp_behind(replica, span.stop_key)
+            timestamp_ms_max = self._timestamp_after(replica, span.stop_key)
             for header, batch in batches:
                 newest_ms = max(timestamp_ms, header.max_timestamp_ms)
                 if header.max_timestamp_ms == NO_TIMESTAMP:  # the batch's append time is lost
@@ -261,7 +265,7 @@ class Repairer:
             found.close()
         return replica.stored.log.start_position, -1
 
-    def _timestamp_behind(self, replica: Replica, key: bytes) -> int:
+    def _timestamp_after(self, replica: Replica, key: bytes) -> int:
         """Return the log's running maximum timestamp at the next readable batch after ``key``."""
         stop = partition_prefix(replica.partition_id + 1)
         if key < stop:
@@ -276,7 +280,7 @@ class Repairer:
 
     # --- the other replicas --------------------------------------------------------------------
 
-    async def _copied(
+    async def _fetch_from_peers(
         self, replica: Replica, offset: int, source: int | None
     ) -> list[tuple[BatchHeader, bytes]]:
         """Fetch intact batches from a peer, starting with the batch that holds an offset.
@@ -289,33 +293,37 @@ class Repairer:
             peers = [source]
         for broker_id in peers:
             try:
-                return await self._ask(replica, broker_id, offset)
+                return await self._fetch_from(replica, broker_id, offset)
             except (NotRepairedError, PeerError, ProtocolError) as error:
                 reasons.append(f"broker {broker_id}: {error}")
         why = "; ".join(reasons) or "no other broker has a replica that is in sync"
         where = f"{replica.topic}[{replica.partition}]"
         raise NotRepairedError(f"no other broker can supply {where} from offset {offset} ({why})")
 
-    async def _ask(
+    async def _fetch_from(
         self, replica: Replica, broker_id: int, offset: int
     ) -> list[tuple[BatchHeader, bytes]]:
         link = self._link(broker_id)
         if link is None:
             raise NotRepairedError("is not connected")
         topic, partition = replica.topic, replica.partition
-        ends = ReplicaDigestRequest(topic, partition, offset, offset, 1)
-        known = await link.request(ends, ReplicaDigestResponse, _RESPONSE_TIMEOUT_S)
-        if known.error:
-            raise NotRepairedError(known.detail or "cannot describe its log")
+        digest_request = ReplicaDigestRequest(topic, partition, offset, offset, 1)
+        peer_log = await link.request(digest_request, ReplicaDigestResponse, _RESPONSE_TIMEOUT_S)
+        if peer_log.error:
+            raise NotRepairedError(peer_log.detail or "cannot describe its log")
         rack = self._node.state.brokers[broker_id].rack or ""  # followers serve only their rack
-        wanted = FetchPartition(topic, partition, offset, -1, PIECE_BYTES)
-        request = FetchRequest(0, 0, PIECE_BYTES, (wanted,), rack)
+        wanted = FetchPartition(topic, partition, offset, -1, CHUNK_BYTES)
+        request = FetchRequest(0, 0, CHUNK_BYTES, (wanted,), rack)
         (found,) = (await link.request(request, FetchResponse, _RESPONSE_TIMEOUT_S)).partitions
         if found.error or not found.batches:  # an empty response must not erase records
             raise NotRepairedError(found.detail or "has no records at that offset yet")
         log = replica.stored.log
-        lacks_mark = known.high_watermark <= log.compaction.mark(log.high_watermark).offset
-        if lacks_mark or known.log_start_offset > max(found.log_start_offset, offset):
+        lacks_compaction_marker = (
+            peer_log.high_watermark <= log.compaction.mark(log.high_watermark).offset
+        )
+        if lacks_compaction_marker or peer_log.log_start_offset > max(
+            found.log_start_offset, offset
+        ):
             raise NotRepairedError("has not finished compacting that part of its log")
         batches = []
         for header, view in iterate_batches(found.batches):

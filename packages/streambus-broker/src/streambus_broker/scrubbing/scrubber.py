@@ -19,14 +19,14 @@ from typing import TYPE_CHECKING, Any
 from streambus_broker.log.keys import batch_key, partition_of
 from streambus_broker.network.peers import PeerError
 from streambus_broker.partitions.digest import (
-    PIECE_BYTES,
-    cleaned_alike,
+    DIGEST_RANGE_BYTES,
     comparable_from,
-    digest_of,
+    compute_digest,
+    is_equally_compacted,
 )
-from streambus_broker.quorum.identity import last_scrub_ms, note_scrub, read_own
+from streambus_broker.quorum.identity import last_scrub_ms, read_local_entries, store_scrub_time
 from streambus_broker.scrubbing.repair import NotRepairedError, Repairer, peers_of, span_of
-from streambus_broker.scrubbing.voting import UNDECIDED, source_of
+from streambus_broker.scrubbing.voting import UNDECIDED, choose_repair_source
 from streambus_protocol import ErrorCode, ReplicaDigestRequest, ReplicaDigestResponse
 from streambus_raft.errors import RaftError
 from streambus_storage import ClosedError, CorruptionError, Damage, StorageError
@@ -45,7 +45,7 @@ CHECK_INTERVAL_S = 1.0
 NEVER = -1
 _SLICE_BYTES = 256 * 1024
 _RESPONSE_TIMEOUT_S = 30.0
-_AGAIN_S = 10.0
+_RETRY_DELAY_S = 10.0
 """The pause after a failed repair: other replicas may be offline, or still compacting."""
 _NO_MAJORITY = (
     "bring missing replicas back. Of two replicas, make the intact one the leader; if it leads"
@@ -54,7 +54,7 @@ _NO_MAJORITY = (
 
 
 @dataclass(slots=True, eq=False, repr=False)
-class Finding:
+class PendingRepair:
     """Damage that is not repaired yet.
 
     Attributes:
@@ -82,16 +82,16 @@ class Scrubber:
         node: This broker.
         quorum: The metadata quorum, which has the connections to other brokers.
         meta: The metadata tree.
-        aside: Runs a blocking function; in a thread, except under simulation.
+        run_blocking: Runs a blocking function; in a thread, except under simulation.
         logger: Logs damage and repairs.
 
     Attributes:
         findings: Damage that is not repaired yet, by file and offset.
         read_bytes: Bytes read from the disk and checked since the start.
         found: Damaged places that were found since the start.
-        mended: Damaged places that were repaired since the start.
-        done_ms: When the last round ended; before the first round, when this broker started timing
-            the scrub interval.
+        repaired_count: Damaged places that were repaired since the start.
+        last_completed_ms: When the last round ended; before the first round, when this broker
+            started timing the scrub interval.
     """
 
     def __init__(
@@ -99,31 +99,31 @@ class Scrubber:
         node: Node,
         quorum: MetadataQuorum,
         meta: LSMTree,
-        aside: Callable[..., Awaitable[Any]],
+        run_blocking: Callable[..., Awaitable[Any]],
         logger: Logger,
     ) -> None:
-        self.findings: dict[tuple[str, int], Finding] = {}
-        self.read_bytes = self.found = self.mended = 0
+        self.findings: dict[tuple[str, int], PendingRepair] = {}
+        self.read_bytes = self.found = self.repaired_count = 0
         self._node = node
         self._meta = meta
         self._paused_s = 0.0
         self._quorum = quorum
         self._link = link = quorum.transport.link
-        self._aside = aside
+        self._run_blocking = run_blocking
         self._logger = logger
         self._repairer = Repairer(node, link)
-        self._met: dict[str, CorruptionError] = {}
+        self._reported_errors: dict[str, CorruptionError] = {}
         self._repaired: set[tuple[str, int]] = set()
         """The (file, offset) of each corruption repaired during the current scrub.
 
         The scrub may have read these locations before the repair.
         """
-        self._own = read_own(meta)
-        self._due = asyncio.Event()
-        self.done_ms = last_scrub_ms(meta) or node.clock_ms()
+        self._local_entries = read_local_entries(meta)
+        self._wakeup = asyncio.Event()
+        self.last_completed_ms = last_scrub_ms(meta) or node.clock_ms()
         if last_scrub_ms(meta) is None:
             with contextlib.suppress(StorageError):
-                note_scrub(meta, self.done_ms)
+                store_scrub_time(meta, self.last_completed_ms)
 
     @property
     def problem(self) -> str | None:
@@ -142,99 +142,103 @@ class Scrubber:
             return False
         if not error.path.endswith(".sst"):
             return False
-        if error.path not in self._met and all(path != error.path for path, _ in self.findings):
+        if error.path not in self._reported_errors and all(
+            path != error.path for path, _ in self.findings
+        ):
             # Copy the error to drop its traceback, whose frames would keep obsolete SSTables on
             # disk.
-            self._met[error.path] = copy.copy(error)
-            self._due.set()
+            self._reported_errors[error.path] = copy.copy(error)
+            self._wakeup.set()
         return True
 
     # --- repair --------------------------------------------------------------------------------
 
-    async def maintain(self) -> None:
+    async def run_repairs(self) -> None:
         """Repair damage as it is found, forever."""
         while True:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(CHECK_INTERVAL_S):
-                    await self._due.wait()
-            self._due.clear()
-            met, self._met = self._met, {}
-            for error in met.values():
-                damage = await self._aside(self._node.store.tree.locate_damage, error)
+                    await self._wakeup.wait()
+            self._wakeup.clear()
+            errors, self._reported_errors = self._reported_errors, {}
+            for error in errors.values():
+                damage = await self._run_blocking(self._node.store.tree.locate_damage, error)
                 if damage is not None:
-                    self._note(damage)
-            for place, finding in list(self.findings.items()):
-                if self._node.steady_s() >= finding.due_s:
-                    await self._try(place, finding)
+                    self._record_damage(damage)
+            for location, pending in list(self.findings.items()):
+                if self._node.steady_s() >= pending.due_s:
+                    await self._attempt_repair(location, pending)
 
-    def _note(
+    def _record_damage(
         self,
         damage: Damage,
         source: int | None = None,
         dispute: tuple[Replica, ReplicaDigestRequest] | None = None,
     ) -> None:
-        place = damage.path, damage.offset
-        if place not in self.findings and place not in self._repaired:
+        location = damage.path, damage.offset
+        if location not in self.findings and location not in self._repaired:
             self.found += 1
-            self.findings[place] = Finding(damage, self._parts(damage), source, dispute)
+            self.findings[location] = PendingRepair(
+                damage, self._split_damage(damage), source, dispute
+            )
             self._logger.warning(
                 "scrub", "damage found", category="storage", path=damage.path,
                 offset=damage.offset, reason=damage.reason,
             )  # fmt: skip
-            self._due.set()
+            self._wakeup.set()
 
-    async def _try(self, place: tuple[str, int], finding: Finding) -> None:
+    async def _attempt_repair(self, location: tuple[str, int], pending: PendingRepair) -> None:
         """Repair one corrupt location, or record why the repair failed."""
-        damage = finding.damage
+        damage = pending.damage
         try:
             if os.path.dirname(damage.path) == self._meta.path:
-                await self._renew_metadata()
-            elif finding.dispute is None:
-                await self._repair_parts(finding, finding.source)
-            elif (source := await self._settle(*finding.dispute)) is not None:
-                await self._repair_parts(finding, source)
+                await self._rewrite_metadata()
+            elif pending.dispute is None:
+                await self._repair_parts(pending, pending.source)
+            elif (source := await self._retry_vote(*pending.dispute)) is not None:
+                await self._repair_parts(pending, source)
         except (NotRepairedError, StorageError, RaftError) as error:
             if isinstance(error, ClosedError):
                 return
-            if finding.reason is None:
+            if pending.reason is None:
                 self._logger.error(
                     "scrub", "damage cannot be repaired yet", category="storage", path=damage.path,
                     offset=damage.offset, error=str(error),
                 )  # fmt: skip
-            finding.reason = (
-                f"{error}; {_NO_MAJORITY if finding.dispute else self._way_out(finding)}"
+            pending.reason = (
+                f"{error}; {_NO_MAJORITY if pending.dispute else self._remedy(pending)}"
             )
-            finding.due_s = self._node.steady_s() + _AGAIN_S
+            pending.due_s = self._node.steady_s() + _RETRY_DELAY_S
             return
-        del self.findings[place]
-        self._repaired.add(place)
-        self.mended += 1
+        del self.findings[location]
+        self._repaired.add(location)
+        self.repaired_count += 1
         self._logger.info(
             "scrub", "damage repaired", path=damage.path, offset=damage.offset, reason=damage.reason
         )
 
-    def _parts(self, damage: Damage) -> list[Damage]:
+    def _split_damage(self, damage: Damage) -> list[Damage]:
         """Split damage into the key ranges present in its SSTable, usually one per partition."""
         ranges = self._node.store.tree.damaged_ranges(damage)
         return [damage._replace(start=start, stop=stop) for start, stop in ranges]
 
-    async def _repair_parts(self, finding: Finding, source: int | None) -> None:
+    async def _repair_parts(self, pending: PendingRepair, source: int | None) -> None:
         """Repair each damaged range that has an intact copy; then raise if any repair failed.
 
         The errors are those of `_repair_records`.
         """
         repaired, reason = None, None
-        for part in list(finding.parts):
+        for part in list(pending.parts):
             try:
                 repaired = await self._repair_records(part, source)
             except NotRepairedError as error:
                 reason = reason or str(error)
             else:
-                finding.parts.remove(part)
+                pending.parts.remove(part)
         if reason is not None:
             raise NotRepairedError(reason)
         if repaired is not None:
-            await self._let_go(repaired)
+            await self._compact_damaged_range(repaired)
 
     async def _repair_records(self, damage: Damage, source: int | None) -> Damage:
         """Repair a range together with any damage next to it; return the range that was repaired.
@@ -249,10 +253,10 @@ class Scrubber:
             try:
                 await self._repairer.repair(damage, source)
             except CorruptionError as error:
-                beside = await self._aside(self._node.store.tree.locate_damage, error)
+                adjacent = await self._run_blocking(self._node.store.tree.locate_damage, error)
                 first, last = partition_of(damage.start), partition_of(damage.stop)
                 start, stop = damage.start, damage.stop
-                for part in self._parts(beside) if beside else ():
+                for part in self._split_damage(adjacent) if adjacent else ():
                     if first <= partition_of(part.stop) and partition_of(part.start) <= last:
                         start, stop = min(start, part.start), max(stop, part.stop)
                 if (start, stop) == (damage.start, damage.stop):
@@ -261,27 +265,27 @@ class Scrubber:
             else:
                 return damage
 
-    async def _let_go(self, damage: Damage) -> None:
+    async def _compact_damaged_range(self, damage: Damage) -> None:
         """Compact the damaged SSTable, so that its file is deleted and compaction can resume."""
         with contextlib.suppress(StorageError):  # further corruption is repaired separately
-            await self._aside(self._node.store.tree.compact, damage.start, damage.stop)
+            await self._run_blocking(self._node.store.tree.compact, damage.start, damage.stop)
 
-    async def _renew_metadata(self) -> None:
+    async def _rewrite_metadata(self) -> None:
         """Rewrite the metadata from memory, and compact the damaged tables away.
 
         Raises:
             StorageError, RaftError: The damage is still there.
         """
-        self._quorum.rewrite_log(self._own)
-        note_scrub(self._meta, self.done_ms)
-        await self._aside(self._meta.compact)
+        self._quorum.rewrite_log(self._local_entries)
+        store_scrub_time(self._meta, self.last_completed_ms)
+        await self._run_blocking(self._meta.compact)
 
-    def _way_out(self, finding: Finding) -> str:
+    def _remedy(self, pending: PendingRepair) -> str:
         """Advice for the operator when no other broker can help."""
-        if os.path.dirname(finding.damage.path) == self._meta.path:
+        if os.path.dirname(pending.damage.path) == self._meta.path:
             return "empty this broker's directory and start it with --join: it is rebuilt"
         names = (
-            ", ".join(filter(None, map(self._named, finding.parts)))
+            ", ".join(filter(None, map(self._describe_range, pending.parts)))
             or "partition state entries (such as leader epochs and checkpoints)"
         )
         return (
@@ -290,7 +294,7 @@ class Scrubber:
             f" {self._node.store.tree.path}`"
         )
 
-    def _named(self, damage: Damage) -> str:
+    def _describe_range(self, damage: Damage) -> str:
         """Describe the topics, partitions and offsets in a damaged key range."""
         named = []
         low, high = (int.from_bytes(partition_of(key)) for key in (damage.start, damage.stop))
@@ -305,7 +309,7 @@ class Scrubber:
 
     # --- rounds --------------------------------------------------------------------------------
 
-    async def check(self) -> None:
+    async def scrub_if_due(self) -> None:
         """Run a complete scrub if one is due.
 
         The scrub is postponed while records cannot be written. Its memtable flush would fail, and
@@ -315,32 +319,32 @@ class Scrubber:
             StorageError: A file cannot be read.
         """
         node, config = self._node, self._node.config
-        due_ms = self.done_ms + config.scrub_interval_ms
-        if config.scrub_interval_ms == NEVER or node.clock_ms() < due_ms or not node.knows_latest:
+        due_ms = self.last_completed_ms + config.scrub_interval_ms
+        if config.scrub_interval_ms == NEVER or node.clock_ms() < due_ms or not node.is_caught_up:
             return
         if node.storage.error is not None:
             return
         self._repaired.clear()
         for tree in (node.store.tree, self._meta):
-            await self._aside(tree.flush)  # so that the memtable's data is checked too
-            await self._read(tree)
+            await self._run_blocking(tree.flush)  # so that the memtable's data is checked too
+            await self._scrub_tree(tree)
         for replica in list(node.replicas.values()):
             if node.replicas.get(replica.partition_id) is replica:
-                await self._read_through(replica)
-        self.done_ms = node.clock_ms()
-        note_scrub(self._meta, self.done_ms)
+                await self._scrub_replica(replica)
+        self.last_completed_ms = node.clock_ms()
+        store_scrub_time(self._meta, self.last_completed_ms)
         self._logger.info("scrub", "scrub completed", damaged=len(self.findings))
 
-    async def _read(self, tree: LSMTree) -> None:
+    async def _scrub_tree(self, tree: LSMTree) -> None:
         """Verify all SSTables of an LSM tree, and record any corruption."""
         steps = tree.scrub()
-        while read := await self._aside(_some_of, steps):
+        while read := await self._run_blocking(_scrub_slice, steps):
             for step in read:
                 if step.damage is not None:
-                    self._note(step.damage)
-            await self._pace(sum(step.size_bytes for step in read))
+                    self._record_damage(step.damage)
+            await self._throttle(sum(step.size_bytes for step in read))
 
-    async def _pace(self, size_bytes: int) -> None:
+    async def _throttle(self, size_bytes: int) -> None:
         """Sleep long enough to keep reads within the rate limit."""
         node = self._node
         self.read_bytes += size_bytes
@@ -348,7 +352,7 @@ class Scrubber:
         await asyncio.sleep(max(0, due_s - node.loop.time()))
         self._paused_s = node.loop.time()
 
-    async def _read_through(self, replica: Replica) -> None:
+    async def _scrub_replica(self, replica: Replica) -> None:
         """Verify each batch of a log and compare it with another replica, preferably the leader."""
         node, log = self._node, replica.stored.log
         position = comparable_from(log)
@@ -358,41 +362,43 @@ class Scrubber:
             clean_to = log.compaction.mark(log.high_watermark).clean_to
             stop = clean_to if position < clean_to else log.high_watermark  # voting rules differ
             request = ReplicaDigestRequest(
-                replica.topic, replica.partition, position, stop, PIECE_BYTES
+                replica.topic, replica.partition, position, stop, DIGEST_RANGE_BYTES
             )
             peers = peers_of(replica, node.config.node_id)
-            theirs = await self._digest_at(peers[0], request) if peers else None
-            if theirs is not None:
-                request = request._replace(stop_offset=theirs.next_offset, bytes_max=2**32 - 1)
+            remote = await self._request_digest(peers[0], request) if peers else None
+            if remote is not None:
+                request = request._replace(stop_offset=remote.next_offset, bytes_max=2**32 - 1)
             try:
-                mine = await digest_of(node, request)
+                local = await compute_digest(node, request)
             except CorruptionError as error:  # skip the range, which may never be repaired
-                position = max(await self._behind(replica, error), position + 1)
+                position = max(await self._offset_after_damage(replica, error), position + 1)
                 continue
-            end = request.stop_offset if mine.error else mine.next_offset
-            if mine.error == ErrorCode.CORRUPT_BATCH:
-                self._note(self._damage(replica, position, end, str(mine.detail)))
-            elif mine.error:
+            end = request.stop_offset if local.error else local.next_offset
+            if local.error == ErrorCode.CORRUPT_BATCH:
+                self._record_damage(self._make_damage(replica, position, end, str(local.detail)))
+            elif local.error:
                 return  # the log start offset advanced; the next scrub starts there
-            elif theirs is not None and mine.digest != theirs.digest:
+            elif remote is not None and local.digest != remote.digest:
                 await self._vote(replica, request)
-            await self._pace(mine.size_bytes)
+            await self._throttle(local.size_bytes)
             position = max(end, position + 1)
 
-    async def _behind(self, replica: Replica, error: CorruptionError) -> int:
+    async def _offset_after_damage(self, replica: Replica, error: CorruptionError) -> int:
         """The first offset after the corrupt range that a read encountered.
 
         Raises:
             CorruptionError: The corruption is not in an SSTable.
         """
-        damage = await self._aside(self._node.store.tree.locate_damage, error)
+        damage = await self._run_blocking(self._node.store.tree.locate_damage, error)
         if damage is None:
             raise error
         self.takes(error)
-        spans = [span_of(part, replica.partition_id) for part in self._parts(damage) or [damage]]
+        spans = [
+            span_of(part, replica.partition_id) for part in self._split_damage(damage) or [damage]
+        ]
         return max((span.end for span in spans if span), default=replica.stored.log.next_offset)
 
-    async def _digest_at(
+    async def _request_digest(
         self, broker_id: int, request: ReplicaDigestRequest
     ) -> ReplicaDigestResponse | None:
         """Request a peer's digest; None if the peer lacks the range, or may still compact it."""
@@ -410,15 +416,15 @@ class Scrubber:
         source, _ = await self._count_votes(replica, request)
         start, stop = request.start_offset, request.stop_offset
         if source == UNDECIDED:
-            damage = self._damage(
+            damage = self._make_damage(
                 replica, start, stop, "the records differ from another broker's replica"
             )
-            self._note(damage, dispute=(replica, request))
+            self._record_damage(damage, dispute=(replica, request))
         elif source is not None:
-            why = f"the records differ from the replica on broker {source}"
-            self._note(self._damage(replica, start, stop, why), source)
+            reason = f"the records differ from the replica on broker {source}"
+            self._record_damage(self._make_damage(replica, start, stop, reason), source)
 
-    async def _settle(self, replica: Replica, request: ReplicaDigestRequest) -> int | None:
+    async def _retry_vote(self, replica: Replica, request: ReplicaDigestRequest) -> int | None:
         """Compare differing replicas again after an inconclusive comparison.
 
         Return the broker to copy from, or None if no repair is needed.
@@ -441,24 +447,28 @@ class Scrubber:
     ) -> tuple[int | None, int]:
         """Compare a range on all replicas; return the repair source and the number of responses.
 
-        The source is the result of `source_of`.
+        The source is the result of `choose_repair_source`.
         """
-        node, log, me = self._node, replica.stored.log, self._node.config.node_id
-        digests = {me: await digest_of(node, request)}
-        for broker_id in peers_of(replica, me):
-            found = await self._digest_at(broker_id, request)
+        node, log, node_id = self._node, replica.stored.log, self._node.config.node_id
+        digests = {node_id: await compute_digest(node, request)}
+        for broker_id in peers_of(replica, node_id):
+            found = await self._request_digest(broker_id, request)
             if found is not None and found.next_offset >= request.stop_offset:
                 digests[broker_id] = found
         start, record = request.start_offset, replica.record
-        digests = {key: each for key, each in digests.items() if cleaned_alike(log, each, start)}
-        if me not in digests:
+        digests = {
+            key: each for key, each in digests.items() if is_equally_compacted(log, each, start)
+        }
+        if node_id not in digests:
             return None, 0
         cleaned = start < log.compaction.mark(log.high_watermark).clean_to
         replicas = len(record.replicas)
-        source = source_of(digests, me, record.leader, cleaned=cleaned, replicas=replicas)
+        source = choose_repair_source(
+            digests, node_id, record.leader, cleaned=cleaned, replicas=replicas
+        )
         return source, len(digests)
 
-    def _damage(self, replica: Replica, start: int, stop: int, why: str) -> Damage:
+    def _make_damage(self, replica: Replica, start: int, stop: int, why: str) -> Damage:
         """Describe batches that are readable, but corrupt or different from the right ones."""
         where = f"{replica.topic}[{replica.partition}]"
         return Damage(
@@ -467,7 +477,7 @@ class Scrubber:
         )  # fmt: skip
 
 
-def _some_of(steps: Iterator[Scrubbed]) -> list[Scrubbed]:
+def _scrub_slice(steps: Iterator[Scrubbed]) -> list[Scrubbed]:
     """Run scrub steps until `_SLICE_BYTES` are read; the result is empty once the scrub is done.
 
     A thread switch costs more than reading a block. The event loop can run during each read.
@@ -485,11 +495,11 @@ def scrub(
     node: Node,
     quorum: MetadataQuorum,
     meta: LSMTree,
-    aside: Callable[..., Awaitable[Any]],
+    run_blocking: Callable[..., Awaitable[Any]],
     logger: Callable[[str], Logger],
 ) -> Scrubber:
     """Run the scrubbing rounds and repairs in the background; see `Scrubber`."""
-    scrubber = Scrubber(node, quorum, meta, aside, logger("storage"))
-    jobs.every(CHECK_INTERVAL_S, "scrub", scrubber.check)
-    jobs.keep("mend", scrubber.maintain)
+    scrubber = Scrubber(node, quorum, meta, run_blocking, logger("storage"))
+    jobs.every(CHECK_INTERVAL_S, "scrub", scrubber.scrub_if_due)
+    jobs.keep("mend", scrubber.run_repairs)
     return scrubber

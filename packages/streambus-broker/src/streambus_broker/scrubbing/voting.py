@@ -25,7 +25,7 @@ UNDECIDED = -1
 """Returned when the correct replica cannot be determined, and the local copy may be wrong."""
 
 
-def source_of(
+def choose_repair_source(
     digests: Mapping[int, ReplicaDigestResponse],
     me: int,
     leader: int,
@@ -47,7 +47,7 @@ def source_of(
         replicas: How many replicas the partition has.
     """
     votes = Counter(each.digest for each in digests.values())
-    mine = digests[me]
+    local = digests[me]
 
     def rank(broker_id: int) -> tuple[int, int, bool, bool]:
         found = digests[broker_id]
@@ -55,12 +55,12 @@ def source_of(
         return batches, votes[found.digest], broker_id == leader, broker_id == me
 
     best = max(digests, key=rank)
-    theirs = digests[best]
-    if not cleaned or votes[theirs.digest] > votes[mine.digest]:
-        return None if theirs.digest == mine.digest else best
-    if theirs.digest == mine.digest:
-        rivals = (each for each in digests.values() if votes[each.digest] == votes[mine.digest])
-        return UNDECIDED if any(each.batches > mine.batches for each in rivals) else None
-    if theirs.batches < mine.batches:
+    winner = digests[best]
+    if not cleaned or votes[winner.digest] > votes[local.digest]:
+        return None if winner.digest == local.digest else best
+    if winner.digest == local.digest:
+        rivals = (each for each in digests.values() if votes[each.digest] == votes[local.digest])
+        return UNDECIDED if any(each.batches > local.batches for each in rivals) else None
+    if winner.batches < local.batches:
         return None
     return best if len(digests) == replicas else UNDECIDED

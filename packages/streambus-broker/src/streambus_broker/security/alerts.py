@@ -14,7 +14,7 @@ PROBLEMS: ContextVar[list[str]] = ContextVar("PROBLEMS")
 """Collects the reasons for a failed handshake, however its connection ends."""
 
 
-class Alerting(ssl.SSLObject):
+class AlertingSSLObject(ssl.SSLObject):
     """An SSL object that defers a handshake failure until its alert has been sent.
 
     The handshake then fails when the client sends more data, disconnects or times out.

@@ -13,13 +13,13 @@ from __future__ import annotations
 
 import ipaddress
 
-PLACES = 16
+SLOTS_PER_ADDRESS = 16
 DELAY_S_MIN, DELAY_S_MAX = 0.1, 5.0
 FAILURE_EXPIRY_S = 60.0
 _ADDRESSES_MAX = 10_000
 
 
-class _Address:
+class _AddressState:
     __slots__ = ("failures", "held_until_s", "last_s")
 
     def __init__(self) -> None:
@@ -28,38 +28,38 @@ class _Address:
         self.held_until_s: list[float] = []
 
 
-class Attempts:
+class LoginRateLimiter:
     """Rate-limits failed logins by address."""
 
     def __init__(self) -> None:
-        self._addresses: dict[str, _Address] = {}
+        self._addresses: dict[str, _AddressState] = {}
 
     def may_try(self, address: str, now_s: float) -> bool:
         """Whether a login from this address may be checked now."""
-        known = self._addresses.get(network_of(address))
-        if known is None:
+        state = self._addresses.get(network_of(address))
+        if state is None:
             return True
-        known.held_until_s = [until_s for until_s in known.held_until_s if until_s > now_s]
-        return len(known.held_until_s) < PLACES
+        state.held_until_s = [until_s for until_s in state.held_until_s if until_s > now_s]
+        return len(state.held_until_s) < SLOTS_PER_ADDRESS
 
     def failed(self, address: str, now_s: float) -> float:
         """Record a failed login; return the seconds by which to delay the response."""
         if len(self._addresses) >= _ADDRESSES_MAX:
-            self._forget(now_s)
-        known = self._addresses.setdefault(network_of(address), _Address())
-        if now_s - known.last_s > FAILURE_EXPIRY_S:
-            known.failures = 0
-        delay_s = min(DELAY_S_MIN * 2.0 ** min(known.failures, 10), DELAY_S_MAX)
-        known.failures += 1
-        known.last_s = now_s
-        known.held_until_s.append(now_s + delay_s)
+            self._evict_expired(now_s)
+        state = self._addresses.setdefault(network_of(address), _AddressState())
+        if now_s - state.last_s > FAILURE_EXPIRY_S:
+            state.failures = 0
+        delay_s = min(DELAY_S_MIN * 2.0 ** min(state.failures, 10), DELAY_S_MAX)
+        state.failures += 1
+        state.last_s = now_s
+        state.held_until_s.append(now_s + delay_s)
         return delay_s
 
-    def _forget(self, now_s: float) -> None:
+    def _evict_expired(self, now_s: float) -> None:
         self._addresses = {
-            address: known
-            for address, known in self._addresses.items()
-            if now_s - known.last_s <= FAILURE_EXPIRY_S
+            address: state
+            for address, state in self._addresses.items()
+            if now_s - state.last_s <= FAILURE_EXPIRY_S
         }
 
 

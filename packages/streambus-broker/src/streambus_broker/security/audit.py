@@ -25,7 +25,7 @@ from typing import TYPE_CHECKING, Any
 
 from streambus_broker._version import __version__
 from streambus_broker.errors import RefusedError
-from streambus_broker.security.tally import Event, Tally
+from streambus_broker.security.tally import Event, EventDeduplicator
 from streambus_protocol import AUDIT_START, FORGOTTEN, AuditReader, ErrorCode, seal_entry
 
 if TYPE_CHECKING:
@@ -60,7 +60,7 @@ class AuditLog:
 
     Attributes:
         number: The number of the newest entry; 0 while there is none.
-        seal: The newest entry's hash.
+        last_hash: The newest entry's hash.
         synced: The number and hash of the newest durable entry.
         lost: The number of events that could not be written since the newest entry.
         problem: Why the log is not writable; empty if it is writable.
@@ -76,7 +76,7 @@ class AuditLog:
         logger: Logger,
     ) -> None:
         self.number = 0
-        self.seal = AUDIT_START
+        self.last_hash = AUDIT_START
         self.lost = 0
         self.problem = ""
         self._folder = folder
@@ -86,23 +86,23 @@ class AuditLog:
         self._bytes_max = bytes_max
         self._logger = logger
         self._loop = asyncio.get_running_loop()
-        self._tally = Tally()
+        self._deduplicator = EventDeduplicator()
         self._file: AppendFile | None = None
-        self._syncing = asyncio.Lock()
-        self._was_compared = False
-        self._places: dict[int, tuple[int, int]] = {}
+        self._sync_lock = asyncio.Lock()
+        self._head_checked = False
+        self._read_positions: dict[int, tuple[int, int]] = {}
         self._reserve = f"{folder}/{_RESERVE}"
         self._reserve_bytes = min(_RESERVE_BYTES_MAX, bytes_max // _FILES)
         self._has_reserve = False
         files.make_directory(folder)
-        self._find_end()
-        self.synced = (self.number, self.seal)
-        self._try("start", {"version": __version__})
-        self._take_reserve()
+        self._recover_last_entry()
+        self.synced = (self.number, self.last_hash)
+        self._try_append("start", {"version": __version__})
+        self._reserve_space()
 
     # --- events ----------------------------------------------------------------------------------
 
-    def note(self, event: str, who: Principal | None, address: str, what: str) -> None:
+    def log_event(self, event: str, who: Principal | None, address: str, what: str) -> None:
         """Log an event, or only count it if it repeats a recent event.
 
         Args:
@@ -111,10 +111,10 @@ class AuditLog:
             address: The caller's address.
             what: The authentication method, or the denied operation.
         """
-        happening = Event(event, "" if who is None else str(who), address, _short(what))
-        reported = self._tally.is_new(happening, self._loop.time())
+        audit_event = Event(event, "" if who is None else str(who), address, _truncate(what))
+        reported = self._deduplicator.record(audit_event, self._loop.time())
         if reported is not None:
-            self._try(event, _facts(reported))
+            self._try_append(event, _event_fields(reported))
 
     def begin_change(
         self, who: Principal | None, address: str, what: str, before: Mapping[str, Any]
@@ -130,12 +130,12 @@ class AuditLog:
         Raises:
             RefusedError: The change cannot be logged, and must not be made.
         """
-        facts = _facts(Event("change", "" if who is None else str(who), address, what))
-        facts["before"] = _short(before)
-        is_written = self._try("change", facts)
-        if not is_written and what == "delete_topics" and self._spend_reserve():
+        fields = _event_fields(Event("change", "" if who is None else str(who), address, what))
+        fields["before"] = _truncate(before)
+        is_written = self._try_append("change", fields)
+        if not is_written and what == "delete_topics" and self._use_reserve():
             self.lost -= 1
-            is_written = self._try("change", facts)
+            is_written = self._try_append("change", fields)
         if not is_written:
             detail = f"changes are rejected while the audit log cannot be written: {self.problem}"
             raise RefusedError(ErrorCode.STORAGE_FULL, detail)
@@ -149,28 +149,32 @@ class AuditLog:
             result: ``ok``, or the error.
             after: The state of the affected resource after the change.
         """
-        self._try("outcome", {"of": number, "result": _short(result), "after": _short(after)})
+        self._try_append(
+            "outcome", {"of": number, "result": _truncate(result), "after": _truncate(after)}
+        )
 
-    async def check_present(self, number: int, seal: str, *, is_new_directory: bool) -> None:
+    async def check_present(self, number: int, entry_hash: str, *, is_new_directory: bool) -> None:
         """Check that the audit entry recorded in the cluster metadata exists, and log if not.
 
         The check runs once per broker start.
 
         Args:
             number: The entry's number.
-            seal: Its hash.
+            entry_hash: Its hash.
             is_new_directory: Whether the broker began with an empty data directory.
 
         Raises:
             RefusedError: The result of the check cannot be logged; retry.
             OSError: A file cannot be read.
         """
-        if not self._was_compared and number >= min(self._numbers(), default=0):
+        if not self._head_checked and number >= min(self._file_numbers(), default=0):
             line, _ = await self.read(number, 1)
-            facts = {"known": number, "new_directory": is_new_directory}
-            if f',"hash":"{seal}"}}'.encode() not in line and not self._try("missing", facts):
+            fields = {"known": number, "new_directory": is_new_directory}
+            if f',"hash":"{entry_hash}"}}'.encode() not in line and not self._try_append(
+                "missing", fields
+            ):
                 raise RefusedError(ErrorCode.STORAGE_FULL, self.problem)
-        self._was_compared = True
+        self._head_checked = True
         await self.sync()
 
     async def sync(self) -> None:
@@ -179,8 +183,8 @@ class AuditLog:
         Raises:
             RefusedError: The disk fails.
         """
-        async with self._syncing:
-            file, newest = self._file, (self.number, self.seal)
+        async with self._sync_lock:
+            file, newest = self._file, (self.number, self.last_hash)
             if file is None or self.synced == newest:
                 return
             try:
@@ -194,21 +198,21 @@ class AuditLog:
 
     async def maintain(self) -> None:
         """Log the counts of repeated events, sync, and remove old files; call it each second."""
-        for happening, times in self._tally.ended(self._loop.time()):
-            self._try(happening.event, _facts(happening) | {"times": times})
+        for audit_event, times in self._deduplicator.pop_expired(self._loop.time()):
+            self._try_append(audit_event.event, _event_fields(audit_event) | {"times": times})
         await self.sync()
-        self._take_reserve()
+        self._reserve_space()
         if self._file is not None and self._file.size >= self._bytes_max // _FILES:
-            async with self._syncing:
+            async with self._sync_lock:
                 self._file.close()
                 self._file = None
             self._remove_oldest()
 
     def close(self) -> None:
         """Log the counts of repeated events, and that the broker stops."""
-        for happening, times in self._tally.ended(float("inf")):
-            self._try(happening.event, _facts(happening) | {"times": times})
-        self._try("stop", {})
+        for audit_event, times in self._deduplicator.pop_expired(float("inf")):
+            self._try_append(audit_event.event, _event_fields(audit_event) | {"times": times})
+        self._try_append("stop", {})
         if self._file is not None:
             self._file.sync()
             self._file.close()
@@ -234,16 +238,16 @@ class AuditLog:
         return await self._loop.run_in_executor(None, self._read, first, bytes_max, newest)
 
     def _read(self, start: int, bytes_max: int, newest: int) -> tuple[bytes, int]:
-        names = self._numbers()
+        names = self._file_numbers()
         if not names or start > newest:
             return b"", newest + 1
-        begins = max((each for each in names if each <= start), default=names[0])
-        start = max(start, begins)
-        number, offset = self._places.pop(start, (begins, 0))
+        file_start = max((each for each in names if each <= start), default=names[0])
+        start = max(start, file_start)
+        number, offset = self._read_positions.pop(start, (file_start, 0))
         found: list[bytes] = []
         size = 0
-        content = self._content(number)[offset:]
-        at = start if offset else begins
+        content = self._read_file(number)[offset:]
+        at = start if offset else file_start
         for line in content.splitlines(keepends=True):
             if at >= start:
                 if (
@@ -256,43 +260,50 @@ class AuditLog:
                 size += len(line)
             offset += len(line)
             at += 1
-        self._places = {at: (number, offset)}
+        self._read_positions = {at: (number, offset)}
         later = next((each for each in names if each > number), None)
         if later is not None and at >= later:
-            self._places = {}
+            self._read_positions = {}
         return b"".join(found), at
 
     # --- files ---------------------------------------------------------------------------------
 
-    def _try(self, event: str, facts: Mapping[str, Any]) -> bool:
+    def _try_append(self, event: str, fields: Mapping[str, Any]) -> bool:
         """Write an entry, or count it as lost; return whether it was written."""
-        moment = datetime.fromtimestamp(self._clock_ms() / 1000, UTC).isoformat("T", "milliseconds")
-        entry = {"number": self.number + 1, "time": moment, "broker": self._node_id, "event": event}
+        timestamp = datetime.fromtimestamp(self._clock_ms() / 1000, UTC).isoformat(
+            "T", "milliseconds"
+        )
+        entry = {
+            "number": self.number + 1,
+            "time": timestamp,
+            "broker": self._node_id,
+            "event": event,
+        }
         if self.lost:
             entry["lost"] = self.lost
         try:
             if self._file is None:
                 self._file = self._create()
             if not self._file.size:
-                entry["follows"] = self.seal
-            line, seal = seal_entry(entry | dict(facts), self.seal)
+                entry["follows"] = self.last_hash
+            line, entry_hash = seal_entry(entry | dict(fields), self.last_hash)
             self._file.append(line)
         except OSError as error:
             self._fail(error)
             return False
         if self.problem:
             self._logger.info("audit", "the audit log is writable again", lost=self.lost)
-        self.number, self.seal, self.lost, self.problem = self.number + 1, seal, 0, ""
+        self.number, self.last_hash, self.lost, self.problem = self.number + 1, entry_hash, 0, ""
         return True
 
     def _fail(self, error: OSError) -> None:
         self.lost += 1
         if not self.problem:
-            reported = "the audit log cannot be written; changes are rejected until it is writable"
-            self._logger.error("audit", reported, category="storage", error=error)
+            message = "the audit log cannot be written; changes are rejected until it is writable"
+            self._logger.error("audit", message, category="storage", error=error)
         self.problem = error.strerror or str(error)
 
-    def _take_reserve(self) -> None:
+    def _reserve_space(self) -> None:
         """Reserve disk space for logging deletions, if possible; keeps an existing reserve."""
         if self._has_reserve:
             return
@@ -303,7 +314,7 @@ class AuditLog:
                 file.reserve(self._reserve_bytes)
             self._has_reserve = True
 
-    def _spend_reserve(self) -> bool:
+    def _use_reserve(self) -> bool:
         """Move the reserved space to the newest audit file; return whether there was any."""
         self._has_reserve = False
         try:
@@ -324,28 +335,28 @@ class AuditLog:
 
     def _remove_oldest(self) -> None:
         """Delete the oldest audit files to free space, after logging their deletion."""
-        numbers = self._numbers()
+        numbers = self._file_numbers()
         size = 0
-        for place in range(len(numbers) - 1, -1, -1):
-            size += self._size(numbers[place])
-            if size > self._bytes_max and place < len(numbers) - 1:
-                kept = numbers[place + 1]
-                if self._try(FORGOTTEN, {"kept_from": kept}):
-                    for number in numbers[: place + 1]:
+        for index in range(len(numbers) - 1, -1, -1):
+            size += self._size(numbers[index])
+            if size > self._bytes_max and index < len(numbers) - 1:
+                kept = numbers[index + 1]
+                if self._try_append(FORGOTTEN, {"kept_from": kept}):
+                    for number in numbers[: index + 1]:
                         self._files.unlink(self._path(number))
                 return
 
-    def _find_end(self) -> None:
+    def _recover_last_entry(self) -> None:
         """Recover the number and hash of the newest entry."""
-        for number in reversed(self._numbers()):
+        for number in reversed(self._file_numbers()):
             reader = AuditReader()
-            for _ in reader.read(self._content(number)):
+            for _ in reader.read(self._read_file(number)):
                 pass
             if reader.number:
-                self.number, self.seal = reader.number, reader.seal
+                self.number, self.last_hash = reader.number, reader.seal
                 return
 
-    def _numbers(self) -> list[int]:
+    def _file_numbers(self) -> list[int]:
         """The number of the first entry in each audit file, in ascending order."""
         names = self._files.list_directory(self._folder)
         return sorted(int(name.removesuffix(_SUFFIX)) for name in names if name.endswith(_SUFFIX))
@@ -360,7 +371,7 @@ class AuditLog:
         finally:
             file.close()
 
-    def _content(self, number: int) -> bytes:
+    def _read_file(self, number: int) -> bytes:
         file = self._files.open_read(self._path(number))
         try:
             return file.read(0, file.size())
@@ -368,16 +379,18 @@ class AuditLog:
             file.close()
 
 
-def _facts(happening: Event) -> dict[str, Any]:
-    names = {"who": happening.who, "from": happening.address, "what": happening.what}
+def _event_fields(audit_event: Event) -> dict[str, Any]:
+    names = {"who": audit_event.who, "from": audit_event.address, "what": audit_event.what}
     return {name: value for name, value in names.items() if value}
 
 
-def _short(reported: Any) -> Any:
+def _truncate(item: Any) -> Any:
     """Truncate long strings recursively, and limit the number of nonexistent resources."""
-    if isinstance(reported, str):
-        return reported if len(reported) <= _CHARACTERS_MAX else f"{reported[:_CHARACTERS_MAX]}..."
-    if not isinstance(reported, dict):
-        return reported
-    left_out = set([name for name, value in reported.items() if value is None][_ABSENT_MAX:])
-    return {_short(name): _short(value) for name, value in reported.items() if name not in left_out}
+    if isinstance(item, str):
+        return item if len(item) <= _CHARACTERS_MAX else f"{item[:_CHARACTERS_MAX]}..."
+    if not isinstance(item, dict):
+        return item
+    left_out = set([name for name, value in item.items() if value is None][_ABSENT_MAX:])
+    return {
+        _truncate(name): _truncate(value) for name, value in item.items() if name not in left_out
+    }

@@ -39,7 +39,7 @@ BROKER_DAYS = 90
 """How long a broker certificate is valid; `streambus_broker.security.renewal` renews it."""
 USER_DAYS = 730
 _CLOCK_SKEW = dt.timedelta(hours=1)
-_OURS = "StreamBus "
+_CA_NAME_PREFIX = "StreamBus "
 CERTIFICATE_FILE, KEY_FILE, BRIDGE_FILE = "ca.crt", "ca.key", "ca-bridge.crt"
 
 
@@ -47,7 +47,7 @@ class AuthorityError(BrokerError):
     """The CA's files are missing or invalid."""
 
 
-class Pair(NamedTuple):
+class CertificateAndKey(NamedTuple):
     """A certificate and its key, both as PEM.
 
     Attributes:
@@ -87,7 +87,7 @@ class Authority:
     ) -> None:
         self._certificate = certificate
         self._key = key
-        self._older = older
+        self._previous_cas = older
         self._bridge = bridge
         self._clock = clock or _now
         self.domain = _domain(certificate)
@@ -96,8 +96,8 @@ class Authority:
     def create(cls, clock: Callable[[], dt.datetime] | None = None) -> Authority:
         """Create a CA with a unique name; ``clock`` is as in the constructor."""
         key = ec.generate_private_key(ec.SECP256R1())
-        name = _name(_OURS + secrets.token_hex(8))
-        return cls(_authority(name, key, name, key), key, clock=clock)
+        name = _x509_name(_CA_NAME_PREFIX + secrets.token_hex(8))
+        return cls(_make_ca_certificate(name, key, name, key), key, clock=clock)
 
     @classmethod
     def load(cls, folder: Path) -> Authority:
@@ -109,21 +109,23 @@ class Authority:
         """
         finish_writing(folder)
         bridge = folder / BRIDGE_FILE
-        crossing = bridge.read_bytes() if bridge.exists() else b""
-        return read_authority(folder / CERTIFICATE_FILE, folder / KEY_FILE, crossing)
+        cross_signed = bridge.read_bytes() if bridge.exists() else b""
+        return read_authority(folder / CERTIFICATE_FILE, folder / KEY_FILE, cross_signed)
 
-    def succeeded(self) -> Authority:
+    def create_successor(self) -> Authority:
         """Create this CA's successor; both are trusted until the old CA is dropped."""
         key = ec.generate_private_key(ec.SECP256R1())
         name = self._certificate.subject
-        bridge = _authority(name, key, name, self._key)
-        older = _pem(self._certificate) + self._unexpired_older()  # an intermediate needs its root
-        return Authority(_authority(name, key, name, key), key, older, _pem(bridge))
+        bridge = _make_ca_certificate(name, key, name, self._key)
+        older = (
+            _pem(self._certificate) + self._unexpired_previous_cas()
+        )  # an intermediate needs its root
+        return Authority(_make_ca_certificate(name, key, name, key), key, older, _pem(bridge))
 
     @property
     def has_predecessor(self) -> bool:
         """Whether an earlier rotation is unfinished: a former CA is still trusted."""
-        return bool(self._bridge and self._unexpired_older())
+        return bool(self._bridge and self._unexpired_previous_cas())
 
     @property
     def has_root(self) -> bool:
@@ -131,19 +133,19 @@ class Authority:
         trusted = x509.load_pem_x509_certificates(self.trusted)
         return any(each.issuer == each.subject for each in trusted)
 
-    def _unexpired_older(self) -> bytes:
+    def _unexpired_previous_cas(self) -> bytes:
         """The other trusted certificates that have not expired, as PEM."""
-        older = x509.load_pem_x509_certificates(self._older) if self._older else []
+        older = x509.load_pem_x509_certificates(self._previous_cas) if self._previous_cas else []
         return b"".join(_pem(each) for each in older if each.not_valid_after_utc > self._clock())
 
-    def alone(self) -> Authority:
+    def without_predecessors(self) -> Authority:
         """This CA without its predecessors, whose certificates are then rejected."""
         return Authority(self._certificate, self._key)
 
     @property
     def trusted(self) -> bytes:
         """The trust roots, as PEM: the certificates of this CA and of former ones."""
-        return _pem(self._certificate) + self._older
+        return _pem(self._certificate) + self._previous_cas
 
     def files(self) -> dict[str, bytes]:
         """The files that `load` reads."""
@@ -163,7 +165,7 @@ class Authority:
             advice = "`streambus security rotate` creates a new CA"
             raise AuthorityError(f"the CA certificate has expired; {advice}")
 
-    def issue(self, kind: str, name: str, hosts: Iterable[str] = ()) -> Pair:
+    def issue(self, kind: str, name: str, hosts: Iterable[str] = ()) -> CertificateAndKey:
         """Create a key and sign its certificate.
 
         Args:
@@ -176,7 +178,7 @@ class Authority:
         """
         key = ec.generate_private_key(ec.SECP256R1())
         principal = Principal(self.domain, kind, name)
-        return Pair(self._sign(key.public_key(), principal, hosts), _key_pem(key))
+        return CertificateAndKey(self._sign(key.public_key(), principal, hosts), _key_pem(key))
 
     def sign(self, request: bytes, principal: Principal, hosts: Iterable[str]) -> bytes:
         """Issue a certificate for a certificate signing request (CSR).
@@ -191,12 +193,12 @@ class Authority:
                 certificate has expired.
         """
         try:
-            requested = x509.load_pem_x509_csr(request)
-            key = requested.public_key()
-            good = requested.is_signature_valid and isinstance(key, ec.EllipticCurvePublicKey)
+            csr = x509.load_pem_x509_csr(request)
+            key = csr.public_key()
+            is_valid = csr.is_signature_valid and isinstance(key, ec.EllipticCurvePublicKey)
         except (ValueError, TypeError, UnsupportedAlgorithm) as exc:
             raise AuthorityError(f"invalid signing request: {exc}") from exc
-        if not good:
+        if not is_valid:
             raise AuthorityError("a signing request needs an ECDSA key and a valid signature")
         assert isinstance(key, ec.EllipticCurvePublicKey)
         return self._sign(key, principal, hosts)
@@ -206,14 +208,16 @@ class Authority:
     ) -> bytes:
         self.check_valid()
         names: list[x509.GeneralName] = [x509.UniformResourceIdentifier(principal.uri)]
-        names += map(_host, dict.fromkeys(hosts))
+        names += map(_subject_alt_name, dict.fromkeys(hosts))
         uses, days = [ExtendedKeyUsageOID.CLIENT_AUTH], USER_DAYS
         if principal.kind == BROKER:
             uses.append(ExtendedKeyUsageOID.SERVER_AUTH)
             days = BROKER_DAYS
         issuer = self._certificate.subject
         certificate = (
-            _begin(_name(str(principal)), issuer, key, self._key.public_key(), days, self._clock())
+            _certificate_builder(
+                _x509_name(str(principal)), issuer, key, self._key.public_key(), days, self._clock()
+            )
             .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
             .add_extension(x509.SubjectAlternativeName(names), critical=False)
             .add_extension(x509.ExtendedKeyUsage(uses), critical=False)
@@ -235,23 +239,23 @@ def read_authority(certificate: Path, key: Path, bridge: bytes = b"") -> Authori
     """
     try:
         first, *others = x509.load_pem_x509_certificates(read_pem(certificate))
-        secret = serialization.load_pem_private_key(read_pem(key), None)
+        private_key = serialization.load_pem_private_key(read_pem(key), None)
     except (OSError, ValueError, TypeError) as exc:
         problem = f"{certificate} and {key} are not a CA certificate and its key: {exc}"
         raise AuthorityError(problem) from exc
-    if not isinstance(secret, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey):
+    if not isinstance(private_key, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey):
         raise AuthorityError(f"{key} is neither an ECDSA nor an RSA key")
-    if secret.public_key() != first.public_key():
+    if private_key.public_key() != first.public_key():
         raise AuthorityError(f"{key} is not the private key of {certificate}")
-    return Authority(first, secret, b"".join(map(_pem, others)), bridge)
+    return Authority(first, private_key, b"".join(map(_pem, others)), bridge)
 
 
-def make_request() -> Pair:
+def make_csr() -> CertificateAndKey:
     """Generate a key and its CSR; the CSR is returned in the ``certificate`` field."""
     key = ec.generate_private_key(ec.SECP256R1())
-    request = x509.CertificateSigningRequestBuilder().subject_name(_name("renewal"))
+    request = x509.CertificateSigningRequestBuilder().subject_name(_x509_name("renewal"))
     signed = request.sign(key, hashes.SHA256())
-    return Pair(signed.public_bytes(serialization.Encoding.PEM), _key_pem(key))
+    return CertificateAndKey(signed.public_bytes(serialization.Encoding.PEM), _key_pem(key))
 
 
 def write_files(folder: Path, files: dict[str, bytes]) -> None:
@@ -309,7 +313,7 @@ def sync_folder(folder: Path) -> None:
     RealFileSystem().sync_directory(os.fspath(folder))
 
 
-def _authority(
+def _make_ca_certificate(
     name: x509.Name,
     key: ec.EllipticCurvePrivateKey,
     issuer: x509.Name,
@@ -328,7 +332,9 @@ def _authority(
         decipher_only=False,
     )
     return (
-        _begin(name, issuer, key.public_key(), issuer_key.public_key(), AUTHORITY_DAYS, _now())
+        _certificate_builder(
+            name, issuer, key.public_key(), issuer_key.public_key(), AUTHORITY_DAYS, _now()
+        )
         .add_extension(x509.BasicConstraints(ca=True, path_length=1), critical=True)
         .add_extension(usage, critical=True)
         .sign(issuer_key, hashes.SHA256())
@@ -339,12 +345,12 @@ def _domain(certificate: x509.Certificate) -> str:
     """The name that identifies a CA in principal URIs; for an external CA, its subject's hash."""
     names = certificate.subject.get_attributes_for_oid(NameOID.COMMON_NAME)
     common = str(names[0].value) if names else ""
-    if common.startswith(_OURS):
-        return common.removeprefix(_OURS)
+    if common.startswith(_CA_NAME_PREFIX):
+        return common.removeprefix(_CA_NAME_PREFIX)
     return hashlib.sha256(certificate.subject.public_bytes()).hexdigest()[:16]
 
 
-def _begin(
+def _certificate_builder(
     subject: x509.Name,
     issuer: x509.Name,
     key: ec.EllipticCurvePublicKey,
@@ -372,11 +378,11 @@ def _now() -> dt.datetime:
     return dt.datetime.now(dt.UTC)
 
 
-def _name(text: str) -> x509.Name:
+def _x509_name(text: str) -> x509.Name:
     return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, text[:64])])
 
 
-def _host(host: str) -> x509.GeneralName:
+def _subject_alt_name(host: str) -> x509.GeneralName:
     try:
         return x509.IPAddress(ipaddress.ip_address(host))
     except ValueError:

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any
 from weakref import WeakSet
 
 from streambus_broker.errors import BrokerError
-from streambus_broker.security.alerts import Alerting
+from streambus_broker.security.alerts import AlertingSSLObject
 from streambus_broker.security.principal import BROKER, Principal, principal_of
 from streambus_client.errors import InputError
 from streambus_client.inputs.pem import pem_file, read_pem
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
 WARN_S = 14 * 86_400
 """Warn when a certificate expires within this time: it should have been renewed by then."""
-_RENEWED_AT = 1 / 3
+_RENEWAL_FRACTION = 1 / 3
 AUTHORITY, AUTHORITY_KEY = "ca.crt", "ca.key"
 CERTIFICATE, KEY = "broker.crt", "broker.key"
 COMMITTED_FILE = "committed-files"
@@ -81,11 +81,11 @@ class Credentials:
         optional: Whether clients and brokers without certificates are served as well.
         revoked: Each owner's revocation time, in Unix seconds. The owner's certificates issued up
             to that time are refused.
-        when_reloaded: Called after new files were loaded.
+        on_reload: Called after new files were loaded.
         folder: Where the files are.
-        own: The certificate's owner.
+        principal: The certificate's owner.
         hosts: The host names and addresses in the certificate.
-        begins_s: When the certificate becomes valid, in Unix seconds.
+        not_before_s: When the certificate becomes valid, in Unix seconds.
         expires_s: When the certificate expires, in Unix seconds.
         authority_expires_s: The earliest expiry of a CA in the chain, in Unix seconds.
         is_rotating: Whether two CAs with the same name are trusted, as they are between ``rotate``
@@ -98,9 +98,9 @@ class Credentials:
         CredentialsError: A file is missing or unreadable, or the certificate is not this broker's.
     """
 
-    own: Principal
+    principal: Principal
     hosts: list[str]
-    begins_s: float
+    not_before_s: float
     expires_s: float
     authority_expires_s: float
     is_rotating: bool
@@ -113,20 +113,20 @@ class Credentials:
         self.revoked: Mapping[str, int] = {}
         self.folder = folder
         self._node_id = node_id
-        self._end_points: dict[ssl.SSLContext, bytes | None] = {}
-        self.when_reloaded: Callable[[], None] = lambda: None
+        self._channel_bindings: dict[ssl.SSLContext, bytes | None] = {}
+        self.on_reload: Callable[[], None] = lambda: None
         self._authorities: set[bytes] = set()
         self._trusted: WeakSet[ssl.SSLContext] = WeakSet()
-        self._seen = self._stamps()
+        self._loaded_versions = self._file_versions()
         self._load()
 
-    def end_point_of(self, context: ssl.SSLContext | None) -> bytes | None:
+    def channel_binding(self, context: ssl.SSLContext | None) -> bytes | None:
         """The channel binding for a login on a new connection; None if there is none.
 
         Args:
             context: The connection's TLS context: the current or the previous one.
         """
-        return None if context is None else self._end_points.get(context)
+        return None if context is None else self._channel_bindings.get(context)
 
     def trusts(self, context: ssl.SSLContext | None) -> bool:
         """Whether all CAs of a connection's TLS context are still trusted."""
@@ -139,16 +139,16 @@ class Credentials:
             now_ms: Milliseconds since 1970.
             logger: Logs reloads and warnings.
         """
-        stamps = self._stamps()
-        if stamps != self._seen:
-            self._seen = stamps
+        versions = self._file_versions()
+        if versions != self._loaded_versions:
+            self._loaded_versions = versions
             try:
                 self._load()
             except CredentialsError as error:
                 logger.error("reload_certificates", str(error), category="config")
             else:
                 logger.info("reload_certificates", "new certificates are in use")
-                self.when_reloaded()
+                self.on_reload()
         if problem := self.problem(now_ms):
             logger.warning("check_certificates", problem, sparse=True)
 
@@ -165,10 +165,10 @@ class Credentials:
             return f"the broker's certificate {end}, and was not renewed: {advice}"
         return ""
 
-    def is_due(self, now_ms: int) -> bool:
+    def needs_renewal(self, now_ms: int) -> bool:
         """Whether the certificate needs renewal: a third of its lifetime is left."""
         left_s = self.expires_s - now_ms / 1000
-        return left_s < _RENEWED_AT * (self.expires_s - self.begins_s)
+        return left_s < _RENEWAL_FRACTION * (self.expires_s - self.not_before_s)
 
     @property
     def has_authority(self) -> bool:
@@ -185,27 +185,27 @@ class Credentials:
         if owner is None or certificate is None:
             return None
         revoked_s = self.revoked.get(str(owner))
-        return owner if revoked_s is None or made_s(certificate) > revoked_s else None
+        return owner if revoked_s is None or issued_at_s(certificate) > revoked_s else None
 
     @staticmethod
-    def left_s(certificate: Mapping[str, Any]) -> float:
+    def remaining_validity_s(certificate: Mapping[str, Any]) -> float:
         """Seconds until a certificate expires."""
         return ssl.cert_time_to_seconds(str(certificate["notAfter"])) - time.time()
 
-    def trusted(self) -> bytes:
+    def read_ca_certificates(self) -> bytes:
         """Read the trusted CA certificates from disk."""
         return read_pem(self._path(AUTHORITY))
 
-    def _stamps(self) -> list[tuple[int, int]]:
-        stamps = []
+    def _file_versions(self) -> list[tuple[int, int]]:
+        versions = []
         for name in (AUTHORITY, CERTIFICATE, KEY):
             try:
                 found = os.stat(self._path(name))
             except OSError:
-                stamps.append((0, 0))
+                versions.append((0, 0))
             else:
-                stamps.append((found.st_mtime_ns, found.st_ino))
-        return stamps
+                versions.append((found.st_mtime_ns, found.st_ino))
+        return versions
 
     def _path(self, name: str) -> str:
         return f"{self.folder}/{name}"
@@ -227,22 +227,22 @@ class Credentials:
                 remedy = f"`streambus security check` shows the dates; {_RENEW}"
                 raise CredentialsError(self.folder, problem, remedy, has_ended=True) from exc
             raise CredentialsError(self.folder, f"verification failed: {exc}") from exc
-        own = principal_of(certificate)
-        if own is None or (own.kind, own.name) != (BROKER, str(self._node_id)):
-            whose = "names no broker" if own is None else f"belongs to {own}"
+        principal = principal_of(certificate)
+        if principal is None or (principal.kind, principal.name) != (BROKER, str(self._node_id)):
+            whose = "names no broker" if principal is None else f"belongs to {principal}"
             problem = f"{CERTIFICATE} {whose}, and this is broker {self._node_id}"
             raise CredentialsError(self.folder, problem)
         http = self._context(ssl.PROTOCOL_TLS_SERVER)
         http.verify_mode = ssl.CERT_OPTIONAL
-        self.own, self.data, self.peer, self.http = own, data, peer, http
+        self.principal, self.data, self.peer, self.http = principal, data, peer, http
         authorities = set(data.get_ca_certs(binary_form=True))
         if not self._authorities <= authorities:
             self._trusted.clear()
         self._authorities = authorities
         self._trusted |= {data, http}
-        former = list(self._end_points.items())[-1:]
-        self._end_points = dict([*former, (data, end_point_of(in_der))])
-        self.begins_s = ssl.cert_time_to_seconds(str(certificate["notBefore"]))
+        former = list(self._channel_bindings.items())[-1:]
+        self._channel_bindings = dict([*former, (data, end_point_of(in_der))])
+        self.not_before_s = ssl.cert_time_to_seconds(str(certificate["notBefore"]))
         self.expires_s = ssl.cert_time_to_seconds(str(certificate["notAfter"]))
         self.authority_expires_s = _chain_expiry_s(certificate, data.get_ca_certs())
         self.is_rotating = len({each["subject"] for each in data.get_ca_certs()}) < len(authorities)
@@ -256,7 +256,7 @@ class Credentials:
         context.set_ecdh_curve(KEY_GROUP)
         if protocol == ssl.PROTOCOL_TLS_SERVER:
             context.num_tickets = 0  # no resumption; unread tickets turn a close into a TCP reset
-            context.sslobject_class = Alerting
+            context.sslobject_class = AlertingSSLObject
         try:
             with pem_file(self._path(AUTHORITY)) as authority:
                 context.load_verify_locations(authority)
@@ -295,11 +295,13 @@ def _expiry_warning(left_s: float) -> str:
     return f"expires in {int(left_s // 86_400)} days" if left_s > 0 else "has expired"
 
 
-def made_s(certificate: Mapping[str, Any]) -> float:
+def issued_at_s(certificate: Mapping[str, Any]) -> float:
     """A certificate's issue time in Unix seconds; StreamBus backdates its own by an hour."""
-    begins_s = ssl.cert_time_to_seconds(str(certificate["notBefore"]))
+    not_before_s = ssl.cert_time_to_seconds(str(certificate["notBefore"]))
     issuer = {name: value for part in certificate.get("issuer", ()) for name, value in part}
-    return begins_s + (3600 if str(issuer.get("commonName", "")).startswith("StreamBus ") else 0)
+    return not_before_s + (
+        3600 if str(issuer.get("commonName", "")).startswith("StreamBus ") else 0
+    )
 
 
 def _do_handshake(

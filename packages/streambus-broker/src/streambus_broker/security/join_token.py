@@ -10,7 +10,7 @@ from streambus_protocol import NamedTuple
 if TYPE_CHECKING:
     from random import Random
 
-_MARK = "sb1"
+_PREFIX = "sb1"
 _ID_BYTES, _SECRET_BYTES = 6, 20
 
 
@@ -29,17 +29,17 @@ class TokenText(NamedTuple):
 
     def __str__(self) -> str:
         """Format the token as `parse` expects."""
-        return f"{_MARK}.{self.authorities}.{self.token_id}.{self.secret.hex()}"
+        return f"{_PREFIX}.{self.authorities}.{self.token_id}.{self.secret.hex()}"
 
     def __repr__(self) -> str:
         """Hide the secret."""
         return f"TokenText({self.token_id}, ***)"
 
     @classmethod
-    def make(cls, authorities: bytes, random: Random) -> TokenText:
+    def generate(cls, authorities: bytes, random: Random) -> TokenText:
         """Generate a token for a cluster with these CA certificates, in PEM."""
         token_id = random.randbytes(_ID_BYTES).hex()
-        return cls(hash_of(authorities), token_id, random.randbytes(_SECRET_BYTES))
+        return cls(ca_fingerprint(authorities), token_id, random.randbytes(_SECRET_BYTES))
 
     @classmethod
     def parse(cls, text: str) -> TokenText:
@@ -49,7 +49,7 @@ class TokenText(NamedTuple):
             ValueError: The text is not a complete token.
         """
         parts = text.strip().split(".")
-        if len(parts) != 4 or parts[0] != _MARK:
+        if len(parts) != 4 or parts[0] != _PREFIX:
             raise ValueError("holds no token: a token begins with sb1. and has four parts")
         _, authorities, token_id, secret = parts
         if len(authorities) != 64 or len(secret) != 2 * _SECRET_BYTES or not token_id:
@@ -57,11 +57,11 @@ class TokenText(NamedTuple):
         return cls(authorities, token_id, bytes.fromhex(secret))
 
 
-def hash_of(authorities: bytes) -> str:
+def ca_fingerprint(authorities: bytes) -> str:
     """The hash by which a token identifies the CAs' certificates."""
     return hashlib.sha256(authorities).hexdigest()
 
 
-def digest_of(secret: bytes) -> bytes:
+def hash_secret(secret: bytes) -> bytes:
     """The digest of a token's secret, which brokers store."""
     return hashlib.sha256(secret).digest()

@@ -14,14 +14,14 @@ if TYPE_CHECKING:
 
     from streambus_broker.config.broker import BrokerConfig
     from streambus_broker.security.credentials import Credentials
-    from streambus_broker.security.login import Passed
+    from streambus_broker.security.login import AuthResult
 
 RELOAD_S = 10.0
 
 
-def load_tokens(
+def load_token_verifier(
     config: BrokerConfig, clock_ms: Callable[[], int]
-) -> Callable[[str], Passed] | None:
+) -> Callable[[str], AuthResult] | None:
     """Create the verifier of OAuth tokens; None if the broker accepts none.
 
     Raises:
@@ -30,10 +30,10 @@ def load_tokens(
     if not config.oauth_issuer:
         return None
     try:
-        from streambus_broker.security.tokens import Tokens
+        from streambus_broker.security.tokens import TokenVerifier
     except ImportError as exc:
         raise BrokerError("oauth_issuer needs `pip install 'PyJWT[crypto]>=2.15.1,<3'`") from exc
-    return Tokens(config, clock_ms).evaluate
+    return TokenVerifier(config, clock_ms).verify
 
 
 def load_credentials(config: BrokerConfig) -> Credentials | None:
@@ -48,7 +48,7 @@ def load_credentials(config: BrokerConfig) -> Credentials | None:
         return None
     from streambus_broker.security.credentials import Credentials, CredentialsError
 
-    _finish(folder)
+    _finish_interrupted_write(folder)
     try:
         return Credentials(folder, config.node_id, optional=config.security_optional)
     except CredentialsError as error:
@@ -57,7 +57,7 @@ def load_credentials(config: BrokerConfig) -> Credentials | None:
     return Credentials(folder, config.node_id, optional=config.security_optional)
 
 
-def _finish(folder: str) -> None:
+def _finish_interrupted_write(folder: str) -> None:
     """Complete a renewal or rotation interrupted by a crash, even if the old files are valid."""
     from streambus_broker.security.credentials import COMMITTED_FILE
 

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 WARN_DAYS = 28
 
 
-class Checked(NamedTuple):
+class CheckResult(NamedTuple):
     """The result of one check.
 
     Attributes:
@@ -38,7 +38,7 @@ class Checked(NamedTuple):
     problem: str
 
 
-def check_folder(folder: Path, now: dt.datetime) -> Iterator[Checked]:
+def check_folder(folder: Path, now: dt.datetime) -> Iterator[CheckResult]:
     """Check every certificate in a folder, recursively and in path order."""
     for path in sorted(folder.rglob("*.crt")):
         if path.name == BRIDGE_FILE:
@@ -46,24 +46,24 @@ def check_folder(folder: Path, now: dt.datetime) -> Iterator[Checked]:
         try:
             certificate = x509.load_pem_x509_certificate(read_pem(path))
         except (OSError, ValueError) as error:
-            yield Checked("", "", str(path), f"cannot be read: {error}")
+            yield CheckResult("", "", str(path), f"cannot be read: {error}")
             continue
         names = certificate.subject.get_attributes_for_oid(NameOID.COMMON_NAME)
         owner = str(names[0].value) if names else "nobody"
         problem = _expiry_problem(certificate, path, now) or _key_problem(certificate, path)
-        ends = certificate.not_valid_after_utc.date().isoformat()
-        yield Checked(owner, ends, str(path), problem)
+        expiry = certificate.not_valid_after_utc.date().isoformat()
+        yield CheckResult(owner, expiry, str(path), problem)
 
 
-def check_data(data_dir: Path) -> Iterator[Checked]:
+def check_data(data_dir: Path) -> Iterator[CheckResult]:
     """Check that other users of this machine cannot read a broker's data."""
     for name, what in (("data", "records"), ("meta", "metadata"), ("audit", "audit log")):
         folder = data_dir / name
         if folder.exists():
-            yield Checked(what, "", str(folder), _reading_problem(folder, data_dir))
+            yield CheckResult(what, "", str(folder), _permission_problem(folder, data_dir))
 
 
-def check_backup(folder: Path) -> Iterator[Checked]:
+def check_backup(folder: Path) -> Iterator[CheckResult]:
     """Check that a backup's folder, if this machine has it, is closed to other users.
 
     Group read permission is allowed, because the brokers that share the folder may run as different
@@ -72,20 +72,20 @@ def check_backup(folder: Path) -> Iterator[Checked]:
     if os.path.isdir(folder):
         problem = f"others on this machine may read it; chmod o= {folder}"
         is_open = folder.stat().st_mode & (stat.S_IROTH | stat.S_IXOTH)
-        yield Checked("backup", "", str(folder), problem if is_open else "")
+        yield CheckResult("backup", "", str(folder), problem if is_open else "")
 
 
-def check_password(profile: Path) -> Iterator[Checked]:
+def check_password(profile: Path) -> Iterator[CheckResult]:
     """Check that others cannot read the password of a client profile, if it has one."""
     path = profile / "password"
     if path.exists():
-        yield Checked("password", "", str(path), _reading_problem(path, profile))
+        yield CheckResult("password", "", str(path), _permission_problem(path, profile))
 
 
-def _reading_problem(path: Path, above: Path) -> str:
+def _permission_problem(path: Path, parent: Path) -> str:
     """Report a path that other users can read; a private parent folder protects it."""
-    if all(stat.S_IMODE(each.stat().st_mode) & 0o055 for each in (path, above)):
-        return f"others on this machine may read it; chmod -R go= {above}"
+    if all(stat.S_IMODE(each.stat().st_mode) & 0o055 for each in (path, parent)):
+        return f"others on this machine may read it; chmod -R go= {parent}"
     return ""
 
 

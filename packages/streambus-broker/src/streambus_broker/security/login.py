@@ -1,7 +1,7 @@
 """The server side of a SASL exchange. Pure.
 
 Native clients send SASL messages in AUTHENTICATE, and Kafka clients in Kafka's requests. An
-expensive step is returned as `Slow`, to be run off the event loop.
+expensive step is returned as `BlockingStep`, to be run off the event loop.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ class Channel(NamedTuple):
     offers_binding: bool
 
 
-class Passed(NamedTuple):
+class AuthResult(NamedTuple):
     """A successful authentication.
 
     Attributes:
@@ -58,7 +58,7 @@ class Passed(NamedTuple):
     ends_ms: int | None = None
 
 
-class Slow(NamedTuple):
+class BlockingStep(NamedTuple):
     """A step that would block the event loop, with computation or a network call.
 
     Attributes:
@@ -66,11 +66,11 @@ class Slow(NamedTuple):
         asks_others: Whether it may wait for an external server.
     """
 
-    evaluate: Callable[[], Passed]
+    evaluate: Callable[[], AuthResult]
     asks_others: bool = False
 
 
-class Keys(Protocol):
+class PasswordStore(Protocol):
     """A store of password keys."""
 
     def mechanism_of(self, user: str) -> str:
@@ -80,7 +80,7 @@ class Keys(Protocol):
         """The keys against which a password is checked; fake ones for an unknown user."""
 
 
-class Checks(NamedTuple):
+class Verifiers(NamedTuple):
     """The credentials against which a login is checked.
 
     Attributes:
@@ -88,14 +88,14 @@ class Checks(NamedTuple):
         tokens: Verifies an OAuth token; None if tokens are not accepted. Call it on a thread.
     """
 
-    passwords: Keys
-    tokens: Callable[[str], Passed] | None
+    passwords: PasswordStore
+    tokens: Callable[[str], AuthResult] | None
 
 
 class Login(Protocol):
     """One SASL exchange; it cannot continue after an error."""
 
-    def step(self, message: bytes) -> bytes | Passed | Slow:
+    def step(self, message: bytes) -> bytes | AuthResult | BlockingStep:
         """Process the client's next SASL message.
 
         Raises:
@@ -104,63 +104,63 @@ class Login(Protocol):
 
 
 class _Scram:
-    def __init__(self, mechanism: str, checks: Checks, channel: Channel, nonce: str) -> None:
+    def __init__(self, mechanism: str, verifiers: Verifiers, channel: Channel, nonce: str) -> None:
         self._server = ScramServer(
             mechanism,
-            partial(checks.passwords.keys, mechanism.removesuffix(PLUS)),
+            partial(verifiers.passwords.keys, mechanism.removesuffix(PLUS)),
             nonce,
             end_point=channel.end_point,
             offers_binding=channel.offers_binding,
         )
 
-    def step(self, message: bytes) -> bytes | Passed | Slow:
+    def step(self, message: bytes) -> bytes | AuthResult | BlockingStep:
         """See `Login`."""
         reply = self._server.step(message)
-        return Passed(self._server.user, reply) if self._server.is_done else reply
+        return AuthResult(self._server.user, reply) if self._server.is_done else reply
 
 
 class _Plain:
-    def __init__(self, mechanism: str, checks: Checks, channel: Channel, nonce: str) -> None:  # noqa: ARG002 - as all have them
+    def __init__(self, mechanism: str, verifiers: Verifiers, channel: Channel, nonce: str) -> None:  # noqa: ARG002 - as all have them
         if not channel.is_encrypted:
             raise SaslError("PLAIN sends the password in cleartext: use it with TLS")
-        self._keys = checks.passwords
+        self._keys = verifiers.passwords
 
-    def step(self, message: bytes) -> bytes | Passed | Slow:
+    def step(self, message: bytes) -> bytes | AuthResult | BlockingStep:
         """Process the client's next SASL message; see `Login`."""
         user, password = read_plain(message)
         mechanism = self._keys.mechanism_of(user)
-        kept = self._keys.keys(mechanism, user)
+        stored_keys = self._keys.keys(mechanism, user)
 
-        def evaluate() -> Passed:
-            if not check_password(mechanism, password, kept):
+        def evaluate() -> AuthResult:
+            if not check_password(mechanism, password, stored_keys):
                 raise SaslError("the name or the password is wrong")
-            return Passed(user)
+            return AuthResult(user)
 
-        return Slow(evaluate)
+        return BlockingStep(evaluate)
 
 
 class _Bearer:
-    def __init__(self, mechanism: str, checks: Checks, channel: Channel, nonce: str) -> None:  # noqa: ARG002 - as all have them
+    def __init__(self, mechanism: str, verifiers: Verifiers, channel: Channel, nonce: str) -> None:  # noqa: ARG002 - as all have them
         if not channel.is_encrypted:
             raise SaslError("OAUTHBEARER sends the token in cleartext: use it with TLS")
-        if checks.tokens is None:
+        if verifiers.tokens is None:
             raise SaslError("this broker does not accept tokens: see the oauth_* settings")
-        self._verify_login = checks.tokens
+        self._verify_login = verifiers.tokens
 
-    def step(self, message: bytes) -> bytes | Passed | Slow:
+    def step(self, message: bytes) -> bytes | AuthResult | BlockingStep:
         """Process the client's next SASL message; see `Login`."""
         name, token = read_bearer(message)
 
-        def evaluate() -> Passed:
-            passed = self._verify_login(token)
-            if name not in ("", passed.user):
+        def evaluate() -> AuthResult:
+            result = self._verify_login(token)
+            if name not in ("", result.user):
                 raise SaslError("the authorization ID must match the token's user")
-            return passed
+            return result
 
-        return Slow(evaluate, asks_others=True)
+        return BlockingStep(evaluate, asks_others=True)
 
 
-_MECHANISMS: dict[str, Callable[[str, Checks, Channel, str], Login]] = {
+_MECHANISMS: dict[str, Callable[[str, Verifiers, Channel, str], Login]] = {
     SCRAM_SHA_256: _Scram,
     SCRAM_SHA_512: _Scram,
     SCRAM_SHA_256 + PLUS: _Scram,
@@ -168,23 +168,25 @@ _MECHANISMS: dict[str, Callable[[str, Checks, Channel, str], Login]] = {
     PLAIN: _Plain,
     OAUTHBEARER: _Bearer,
 }
-_OPEN = (PLAIN, OAUTHBEARER)
+_CLEARTEXT_MECHANISMS = (PLAIN, OAUTHBEARER)
 """Mechanisms that send a secret in the clear."""
 
 
 def mechanisms(*, is_encrypted: bool) -> tuple[str, ...]:
     """List the mechanisms for clients that do not support channel binding."""
     return tuple(
-        name for name in _MECHANISMS if name[-5:] != PLUS and (is_encrypted or name not in _OPEN)
+        name
+        for name in _MECHANISMS
+        if name[-5:] != PLUS and (is_encrypted or name not in _CLEARTEXT_MECHANISMS)
     )
 
 
-def begin(mechanism: str, checks: Checks, channel: Channel, nonce: str) -> Login:
+def begin_login(mechanism: str, verifiers: Verifiers, channel: Channel, nonce: str) -> Login:
     """Begin a login.
 
     Args:
         mechanism: The name of the SASL mechanism that the client requested.
-        checks: The credentials against which the login is checked.
+        verifiers: The credentials against which the login is checked.
         channel: The connection that carries the login.
         nonce: Random text that was never used before.
 
@@ -195,4 +197,4 @@ def begin(mechanism: str, checks: Checks, channel: Channel, nonce: str) -> Login
     if make is None:
         # Do not echo the name: it may be a password typed into the wrong field.
         raise SaslError(f"this mechanism is not supported; use one of {', '.join(_MECHANISMS)}")
-    return make(mechanism, checks, channel, nonce)
+    return make(mechanism, verifiers, channel, nonce)

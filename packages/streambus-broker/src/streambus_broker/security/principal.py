@@ -48,7 +48,7 @@ def user_of(caller: Principal | None) -> str:
     return caller.name if caller is not None and caller.kind == USER else ""
 
 
-def is_name(text: str) -> bool:
+def is_valid_user_name(text: str) -> bool:
     """Whether a string is a valid user name."""
     return _NAME.fullmatch(text) is not None
 

@@ -10,8 +10,8 @@ from streambus_protocol import NamedTuple
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-QUIET_S = 60.0
-KINDS_MAX = 1_000
+WINDOW_S = 60.0
+DISTINCT_EVENTS_MAX = 1_000
 REFUSALS_PER_CALLER_MAX = 100
 """The most distinct denied requests tracked for one caller.
 
@@ -36,40 +36,40 @@ class Event(NamedTuple):
     what: str
 
 
-class Tally:
+class EventDeduplicator:
     """Counts repeated events. Too many distinct ones are counted together as ``others``."""
 
     def __init__(self) -> None:
-        self._known: dict[Event, list[float]] = {}
-        self._kinds: Counter[tuple[str, str]] = Counter()  # by event and caller
+        self._windows: dict[Event, list[float]] = {}
+        self._distinct_counts: Counter[tuple[str, str]] = Counter()  # by event and caller
 
-    def is_new(self, happening: Event, now_s: float) -> Event | None:
+    def record(self, event: Event, now_s: float) -> Event | None:
         """Count an event; return the event to log at once, or None for a repetition.
 
         Args:
-            happening: The event.
+            event: The event.
             now_s: Monotonic time.
         """
-        has_many = self._kinds[happening[:2]] >= REFUSALS_PER_CALLER_MAX
-        if happening.event == "refusal" and has_many and happening not in self._known:
-            happening = happening._replace(address="", what="others")
-        if len(self._known) >= KINDS_MAX and happening not in self._known:
-            happening = Event(happening.event, "others", "", "")
-        known = self._known.get(happening)
-        if known is not None:
-            known[1] += 1
+        has_many = self._distinct_counts[event[:2]] >= REFUSALS_PER_CALLER_MAX
+        if event.event == "refusal" and has_many and event not in self._windows:
+            event = event._replace(address="", what="others")
+        if len(self._windows) >= DISTINCT_EVENTS_MAX and event not in self._windows:
+            event = Event(event.event, "others", "", "")
+        window = self._windows.get(event)
+        if window is not None:
+            window[1] += 1
             return None
-        self._known[happening] = [now_s, 0]
-        self._kinds[happening[:2]] += 1
-        return happening
+        self._windows[event] = [now_s, 0]
+        self._distinct_counts[event[:2]] += 1
+        return event
 
-    def ended(self, now_s: float) -> Iterator[tuple[Event, int]]:
+    def pop_expired(self, now_s: float) -> Iterator[tuple[Event, int]]:
         """Yield each event whose one-minute counting window has ended, with its repeat count."""
-        for happening, (began_s, count) in list(self._known.items()):
-            if now_s - began_s >= QUIET_S:
-                del self._known[happening]
-                self._kinds[happening[:2]] -= 1
-                if not self._kinds[happening[:2]]:
-                    del self._kinds[happening[:2]]
+        for event, (began_s, count) in list(self._windows.items()):
+            if now_s - began_s >= WINDOW_S:
+                del self._windows[event]
+                self._distinct_counts[event[:2]] -= 1
+                if not self._distinct_counts[event[:2]]:
+                    del self._distinct_counts[event[:2]]
                 if count:
-                    yield happening, int(count)
+                    yield event, int(count)

@@ -24,8 +24,8 @@ from urllib.parse import urlsplit
 import jwt
 
 from streambus_broker.errors import BrokerError
-from streambus_broker.security.login import Passed
-from streambus_broker.security.principal import is_name
+from streambus_broker.security.login import AuthResult
+from streambus_broker.security.principal import is_valid_user_name
 from streambus_client.inputs.documents import parse_json
 from streambus_client.inputs.paths import read_bytes
 from streambus_client.inputs.text import decode_text
@@ -37,10 +37,10 @@ if TYPE_CHECKING:
     from streambus_broker.config.broker import BrokerConfig
 
 _ADMIN = "admin"
-_KINDS = ("RSA", "EC", "OKP")
+_KEY_TYPES = ("RSA", "EC", "OKP")
 _KEYS_BYTES_MAX = 64 * 1024
-_FETCH_S = 5.0
-_FRESH_S, _PAUSE_S = 3600.0, 10.0
+_FETCH_TIMEOUT_S = 5.0
+_KEYS_TTL_S, _REFETCH_INTERVAL_S_MIN = 3600.0, 10.0
 """The age at which issuer keys are refetched, and the minimum pause between refetches.
 
 The pause limits the refetches caused by tokens with an unknown key id.
@@ -68,7 +68,7 @@ class IssuerKeys:
     """
 
     def __init__(self, place: str) -> None:
-        self._place = place
+        self._location = place
         self._lock = threading.Lock()
         self._keys: dict[str | None, jwt.PyJWK] = {}
         self._fetched_s = self._tried_s = -math.inf
@@ -79,8 +79,8 @@ class IssuerKeys:
         """Return a key, refetching the keys if it is unknown. May block for some seconds."""
         now_s = time.monotonic()
         with self._lock:
-            is_due = now_s - self._fetched_s > _FRESH_S or key_id not in self._keys
-            if is_due and now_s - self._tried_s > _PAUSE_S:
+            is_due = now_s - self._fetched_s > _KEYS_TTL_S or key_id not in self._keys
+            if is_due and now_s - self._tried_s > _REFETCH_INTERVAL_S_MIN:
                 self._tried_s = now_s
                 try:
                     self._keys, self._fetched_s = self._read(), now_s
@@ -98,28 +98,28 @@ class IssuerKeys:
             TokensError: No usable key was found.
         """
         try:
-            if "://" in self._place:
-                text = fetch(self._place)
+            if "://" in self._location:
+                text = fetch(self._location)
             else:
-                text = read_bytes(self._place, _KEYS_BYTES_MAX)
+                text = read_bytes(self._location, _KEYS_BYTES_MAX)
             if len(text) > _KEYS_BYTES_MAX:
                 raise ValueError(f"more than {_KEYS_BYTES_MAX} bytes")
             listed = parse_json(decode_text(text, "it"), "it")["keys"]
             keys: dict[str | None, jwt.PyJWK] = {}
             for each in listed:
-                if each.get("kty") in _KINDS and each.get("use", "sig") == "sig":
+                if each.get("kty") in _KEY_TYPES and each.get("use", "sig") == "sig":
                     with suppress(jwt.PyJWTError):  # ignore unknown kinds (RFC 7517, section 5)
                         keys[each.get("kid")] = jwt.PyJWK(each)
         except (OSError, ValueError, TypeError, LookupError, AttributeError) as exc:
-            raise TokensError(self._place, f"holds no keys: {exc}") from exc
+            raise TokensError(self._location, f"holds no keys: {exc}") from exc
         except (http.client.HTTPException, RecursionError) as exc:
-            raise TokensError(self._place, f"holds no keys: {type(exc).__name__}") from exc
+            raise TokensError(self._location, f"holds no keys: {type(exc).__name__}") from exc
         if not keys:
-            raise TokensError(self._place, "holds no public key that can verify a token")
+            raise TokensError(self._location, "holds no public key that can verify a token")
         return keys
 
 
-class Tokens:
+class TokenVerifier:
     """Verifies OAuth tokens.
 
     Args:
@@ -137,7 +137,7 @@ class Tokens:
         self._clock_ms = clock_ms
         self._keys = IssuerKeys(config.oauth_keys)
 
-    def evaluate(self, token: str) -> Passed:
+    def verify(self, token: str) -> AuthResult:
         """Verify a token; return its user and expiry. May block for some seconds.
 
         Raises:
@@ -167,16 +167,16 @@ class Tokens:
         except (jwt.PyJWTError, ValueError, TypeError, AttributeError, RecursionError) as exc:
             raise SaslError(f"the token is invalid: {type(exc).__name__}") from None
         now_s = self._clock_ms() / 1000
-        ends_s = _time(claims, "exp", 0.0)
-        if ends_s <= now_s or _time(claims, "nbf", now_s) > now_s + _CLOCK_SKEW_S:
+        expires_s = _time_claim(claims, "exp", 0.0)
+        if expires_s <= now_s or _time_claim(claims, "nbf", now_s) > now_s + _CLOCK_SKEW_S:
             raise SaslError("the token has expired or is not valid yet")
         user = claims[self._claim]
-        if not isinstance(user, str) or not is_name(user) or user == _ADMIN:
+        if not isinstance(user, str) or not is_valid_user_name(user) or user == _ADMIN:
             raise SaslError(f"the token's claim {self._claim!r} is not an allowed user name")
-        return Passed(user, ends_ms=int(ends_s * 1000))
+        return AuthResult(user, ends_ms=int(expires_s * 1000))
 
 
-def _time(claims: dict[str, Any], name: str, missing: float) -> float:
+def _time_claim(claims: dict[str, Any], name: str, missing: float) -> float:
     """Read a timestamp claim of a token; return ``missing`` if the claim is absent.
 
     Raises:
@@ -197,19 +197,19 @@ def fetch(url: str) -> bytes:
     parts = urlsplit(url)
     if parts.scheme != "https" or not parts.hostname:
         raise ValueError("only https is supported")
-    ends_s = time.monotonic() + _FETCH_S
-    connection = http.client.HTTPSConnection(parts.hostname, parts.port, timeout=_FETCH_S)
+    deadline_s = time.monotonic() + _FETCH_TIMEOUT_S
+    connection = http.client.HTTPSConnection(parts.hostname, parts.port, timeout=_FETCH_TIMEOUT_S)
     try:
         path = parts.path or "/"
         connection.request("GET", f"{path}?{parts.query}" if parts.query else path)
         response = connection.getresponse()
         if response.status != http.client.OK:
             raise ValueError(f"the HTTP status is {response.status}")
-        pieces = b""
-        while piece := response.read1(_KEYS_BYTES_MAX):
-            pieces += piece
-            if len(pieces) > _KEYS_BYTES_MAX or time.monotonic() > ends_s:
+        body = b""
+        while chunk := response.read1(_KEYS_BYTES_MAX):
+            body += chunk
+            if len(body) > _KEYS_BYTES_MAX or time.monotonic() > deadline_s:
                 raise ValueError("the response is too large or too slow")
-        return pieces
+        return body
     finally:
         connection.close()

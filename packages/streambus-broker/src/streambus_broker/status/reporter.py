@@ -9,7 +9,7 @@ from streambus_broker._version import __version__
 from streambus_broker.controller.describe import placement_key
 from streambus_broker.controller.election import min_in_sync_of
 from streambus_broker.controller.topic_defaults import SETTING_NAMES
-from streambus_broker.network.calls import Turn
+from streambus_broker.network.calls import TimeSlice
 from streambus_broker.quorum.describe import describe_cluster
 from streambus_protocol import (
     BrokerCondition,
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from streambus_broker.network.steps import Steps
     from streambus_broker.partitions.node import Node
     from streambus_broker.quorum.metadata import MetadataQuorum
-    from streambus_broker.status.stalls import Stalls
+    from streambus_broker.status.stalls import StallDetector
     from streambus_broker.telemetry.health import Health
     from streambus_protocol import BrokerStatusRequest
 
@@ -47,7 +47,11 @@ class StatusReporter:
     """
 
     def __init__(
-        self, node: Node, quorum: MetadataQuorum, stalls: Stalls, health: Callable[[], Health]
+        self,
+        node: Node,
+        quorum: MetadataQuorum,
+        stalls: StallDetector,
+        health: Callable[[], Health],
     ) -> None:
         self.stalls = stalls
         self._node = node
@@ -64,18 +68,18 @@ class StatusReporter:
         self, request: BrokerStatusRequest
     ) -> BrokerStatusResponse | Coroutine[Any, Any, BrokerStatusResponse]:
         """Handle BROKER_STATUS."""
-        return Turn(self._node.server, self._node.steady_s).start(self.status(request))
+        return TimeSlice(self._node.server, self._node.steady_s).start(self.status(request))
 
     def status(self, request: BrokerStatusRequest) -> Steps[BrokerStatusResponse]:
         """The response to BROKER_STATUS."""
         layout = (yield from self._layout()) if request.with_layout else None
         node, credentials = self._node, self._node.server.credentials
-        own = (BrokerCondition(code, detail, (), -1) for code, detail in self._of_machine())
+        own = (BrokerCondition(code, detail, (), -1) for code, detail in self._local_conditions())
         return BrokerStatusResponse(
             self.health(),
-            node.me is not None and not node.lapsed() and not node.closing,
+            node.registration is not None and not node.is_lease_expired() and not node.closing,
             None if credentials is None else credentials.has_authority,
-            (*own, *self._of_peers(), *self.stalls.conditions()),
+            (*own, *self._peer_conditions(), *self.stalls.conditions()),
             layout,
         )
 
@@ -88,7 +92,7 @@ class StatusReporter:
             (yield from _placements(state)), bool(state.links),
         )  # fmt: skip
 
-    def _of_machine(self) -> Iterator[tuple[str, str]]:
+    def _local_conditions(self) -> Iterator[tuple[str, str]]:
         node, credentials = self._node, self._node.server.credentials
         refusal = node.disk.problem()
         if isinstance(refusal or node.storage.error, DiskFullError):
@@ -104,7 +108,7 @@ class StatusReporter:
         for key in node.conflicting_defaults:
             yield "defaults_conflict", SETTING_NAMES[key]
 
-    def _of_peers(self) -> Iterator[BrokerCondition]:
+    def _peer_conditions(self) -> Iterator[BrokerCondition]:
         transport = self._quorum.transport
         for peer, problem in sorted(transport.problems.items()):
             address = transport.address_of(peer)

@@ -10,7 +10,7 @@ from streambus_protocol import COORDINATION_TOPIC, BrokerCondition, PartitionNam
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from streambus_broker.coordinators.service import Coordinators
+    from streambus_broker.coordinators.service import CoordinatorService
     from streambus_broker.partitions.node import Node
     from streambus_broker.partitions.replica import Replica
 
@@ -25,7 +25,7 @@ _ABORT_S = 10.0
 """The time for an expired transaction to be aborted, and for its markers to be committed."""
 
 
-class Stalls:
+class StallDetector:
     """Measures how long the partitions led here have been waiting at the same offset.
 
     Args:
@@ -33,7 +33,7 @@ class Stalls:
         coordinators: This broker's coordinators.
     """
 
-    def __init__(self, node: Node, coordinators: Coordinators) -> None:
+    def __init__(self, node: Node, coordinators: CoordinatorService) -> None:
         self._node = node
         self._coordinators = coordinators
         self._since_s: dict[tuple[Replica, str, int], float] = {}
@@ -41,7 +41,7 @@ class Stalls:
     def check(self) -> None:
         """Start timing partitions that have begun to wait, and drop those that have progressed."""
         now_s, before = self._node.loop.time(), self._since_s
-        self._since_s = {wait: before.get(wait, now_s) for wait in self._waits()}
+        self._since_s = {wait: before.get(wait, now_s) for wait in self._waiting_partitions()}
 
     def conditions(self) -> list[BrokerCondition]:
         """Report the partitions that have made no progress for too long, grouped by cause."""
@@ -49,11 +49,11 @@ class Stalls:
         now_s = self._node.loop.time()
         found: dict[str, list[PartitionName]] = {}
         for (replica, kind, _), since_s in self._since_s.items():
-            if code := self._code(replica, kind, now_s - since_s):
+            if code := self._condition_code(replica, kind, now_s - since_s):
                 found.setdefault(code, []).append(PartitionName(replica.topic, replica.partition))
         return [BrokerCondition(code, "", tuple(names), -1) for code, names in found.items()]
 
-    def _code(self, replica: Replica, kind: str, waited_s: float) -> str | None:
+    def _condition_code(self, replica: Replica, kind: str, waited_s: float) -> str | None:
         if kind == "transaction_open":
             if waited_s >= self._node.config.transaction_timeout_ms / 1000 + _ABORT_S:
                 return "stable_offset_stuck"
@@ -64,18 +64,18 @@ class Stalls:
             return kind if kind == "records_hidden" else None
         return kind if waited_s >= STALL_S else None
 
-    def _waits(self) -> Iterator[tuple[Replica, str, int]]:
-        if self._node.lapsed():
+    def _waiting_partitions(self) -> Iterator[tuple[Replica, str, int]]:
+        if self._node.is_lease_expired():
             return
         for replica in self._node.replicas.values():
             leading, log = replica.leading, replica.stored.log
             if leading is None:
                 continue
-            if leading.may_hide_records():
+            if leading.watermark_may_lag():
                 yield replica, "records_hidden", leading.high_watermark
             if log.high_watermark < log.next_offset:
                 yield replica, "commit_stalled", log.high_watermark
-            if log.transactions.matters and log.stable_offset < log.high_watermark:
+            if log.transactions.needs_filtering and log.stable_offset < log.high_watermark:
                 yield replica, "transaction_open", log.stable_offset
             if replica.topic == COORDINATION_TOPIC:
                 try:

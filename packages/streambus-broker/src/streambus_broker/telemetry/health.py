@@ -13,13 +13,13 @@ from streambus_protocol import NamedTuple
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-LOOP_LAG_BAD_S = 1.0
+LOOP_LAG_DEGRADED_S = 1.0
 RECORDS = "records"
-_BESIDE_SERVING = (RECORDS, "backup", "links")
+_NON_CRITICAL = (RECORDS, "backup", "links")
 """Components that may fail while the broker still serves all other requests."""
 
 
-class Facts(NamedTuple):
+class HealthInputs(NamedTuple):
     """The facts from which a broker's health is judged.
 
     Attributes:
@@ -78,7 +78,7 @@ class Health(NamedTuple):
     components: tuple[Component, ...]
 
 
-def evaluate(facts: Facts) -> Health:
+def evaluate_health(facts: HealthInputs) -> Health:
     """Derive a broker's health from its facts."""
     components = (
         _network(facts),
@@ -93,12 +93,12 @@ def evaluate(facts: Facts) -> Health:
         Component("backup", "failed" if facts.backup_problem else "ok", facts.backup_problem),
         Component("links", "failed" if facts.link_problem else "ok", facts.link_problem),
     )
-    live = facts.loop_turned_s_ago < 10 * LOOP_LAG_BAD_S
-    ready = live and all(e.status != "failed" or e.name in _BESIDE_SERVING for e in components)
+    live = facts.loop_turned_s_ago < 10 * LOOP_LAG_DEGRADED_S
+    ready = live and all(e.status != "failed" or e.name in _NON_CRITICAL for e in components)
     return Health(live, ready, facts.uptime_ms, components)
 
 
-def _network(facts: Facts) -> Component:
+def _network(facts: HealthInputs) -> Component:
     if facts.closing:
         return Component("network", "failed", "the broker is shutting down")
     if not facts.serving:
@@ -108,42 +108,42 @@ def _network(facts: Facts) -> Component:
     return Component("network", "ok", None)
 
 
-def _storage(facts: Facts) -> Component:
+def _storage(facts: HealthInputs) -> Component:
     if facts.storage_error is None:
         return Component("storage", "ok", None)
     remedy = "restart the broker" if facts.storage_is_final else "resumes by itself"
     return Component("storage", "failed", f"{facts.storage_error} ({remedy})")
 
 
-def _loop(facts: Facts) -> Component:
-    if facts.loop_lag_s >= LOOP_LAG_BAD_S:
+def _loop(facts: HealthInputs) -> Component:
+    if facts.loop_lag_s >= LOOP_LAG_DEGRADED_S:
         return Component("event_loop", "degraded", f"lagged by {facts.loop_lag_s:.1f} s")
     return Component("event_loop", "ok", None)
 
 
-def _partitions(facts: Facts) -> Component:
+def _partitions(facts: HealthInputs) -> Component:
     if facts.offline_partitions:
         reason = f"{facts.offline_partitions} partitions have no leader"
         return Component("partitions", "degraded", reason)
     return Component("partitions", "ok", None)
 
 
-def _background(facts: Facts) -> Component:
+def _background(facts: HealthInputs) -> Component:
     if facts.failing_jobs:
         reasons = "; ".join(f"{name}: {why}" for name, why in facts.failing_jobs.items())
         return Component("background", "degraded", reasons)
     return Component("background", "ok", None)
 
 
-def _security(facts: Facts) -> Component:
+def _security(facts: HealthInputs) -> Component:
     status = "degraded" if facts.security_problems else "ok"
     return Component("security", status, "; ".join(facts.security_problems) or None)
 
 
-def _transactions(facts: Facts) -> Component:
+def _transactions(facts: HealthInputs) -> Component:
     return Component("transactions", "ok" if facts.untold is None else "degraded", facts.untold)
 
 
-def _cluster(facts: Facts) -> Component:
+def _cluster(facts: HealthInputs) -> Component:
     status = "ok" if facts.cluster_problem is None else "failed"
     return Component("cluster", status, facts.cluster_problem)

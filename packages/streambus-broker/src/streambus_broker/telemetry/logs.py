@@ -33,32 +33,32 @@ class Logger:
         self._sink = sink
         self._level = LEVEL_NUMBERS[level]
 
-    def debug(self, operation: str, event: str, **facts: Any) -> None:
+    def debug(self, operation: str, event: str, **fields: Any) -> None:
         """Log a detail for debugging."""
-        self._log("debug", operation, event, facts)
+        self._log("debug", operation, event, fields)
 
-    def info(self, operation: str, event: str, **facts: Any) -> None:
+    def info(self, operation: str, event: str, **fields: Any) -> None:
         """Log an event for operators; use ``sparse=True`` if untrusted clients can provoke it."""
-        self._log("info", operation, event, facts)
+        self._log("info", operation, event, fields)
 
-    def warning(self, operation: str, event: str, **facts: Any) -> None:
+    def warning(self, operation: str, event: str, **fields: Any) -> None:
         """Log a condition that will become a problem."""
-        self._log("warning", operation, event, facts)
+        self._log("warning", operation, event, fields)
 
-    def error(self, operation: str, event: str, *, category: str, **facts: Any) -> None:
+    def error(self, operation: str, event: str, *, category: str, **fields: Any) -> None:
         """Log a failure with its category.
 
         The category is ``storage``, ``network``, ``cluster``, ``config`` or ``internal``. It is
         optional at lower log levels.
         """
-        self._log("error", operation, event, {"category": category, **facts})
+        self._log("error", operation, event, {"category": category, **fields})
 
-    def _log(self, level: str, operation: str, event: str, facts: dict[str, Any]) -> None:
+    def _log(self, level: str, operation: str, event: str, fields: dict[str, Any]) -> None:
         if LEVEL_NUMBERS[level] >= self._level:
-            sparse = facts.pop("sparse", False)
-            if "category" in facts:
-                facts = {"error_category": facts.pop("category"), **facts}
-            self._sink.take(level, self._component, operation, event, facts, sparse=sparse)
+            sparse = fields.pop("sparse", False)
+            if "category" in fields:
+                fields = {"error_category": fields.pop("category"), **fields}
+            self._sink.take(level, self._component, operation, event, fields, sparse=sparse)
 
 
 class LogSink:
@@ -119,7 +119,7 @@ class LogSink:
         self._sparse_left = _SPARSE_PER_TICK
 
 
-class LibraryMessages(logging.Handler):
+class LibraryLogHandler(logging.Handler):
     """Forwards library warnings and errors from `logging` to the broker's log.
 
     Args:
@@ -133,18 +133,18 @@ class LibraryMessages(logging.Handler):
 
     def emit(self, record: logging.LogRecord) -> None:
         """Write one message."""
-        facts: dict[str, Any] = {"logger": record.name, "sparse": True}
+        fields: dict[str, Any] = {"logger": record.name, "sparse": True}
         if record.exc_info:
-            facts["error"] = record.exc_info[1]
+            fields["error"] = record.exc_info[1]
         if record.levelno >= logging.ERROR:
-            self._logger.error("library", record.getMessage(), category="internal", **facts)
+            self._logger.error("library", record.getMessage(), category="internal", **fields)
         else:
-            self._logger.warning("library", record.getMessage(), **facts)
+            self._logger.warning("library", record.getMessage(), **fields)
 
 
 def _iso(time_ms: int) -> str:
-    moment = datetime.fromtimestamp(time_ms / 1000, UTC)
-    return moment.isoformat(timespec="milliseconds").replace("+00:00", "Z")
+    timestamp = datetime.fromtimestamp(time_ms / 1000, UTC)
+    return timestamp.isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
 def open_log(config: BrokerConfig) -> TextIO:

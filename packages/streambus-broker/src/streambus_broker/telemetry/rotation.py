@@ -7,7 +7,7 @@ import logging
 from logging.handlers import RotatingFileHandler
 
 
-class _Lines(RotatingFileHandler):
+class _RaisingFileHandler(RotatingFileHandler):
     def handleError(self, record: logging.LogRecord) -> None:  # noqa: N802 - of the library
         """Raise the error, so that the writer can count the lost line."""
         del record
@@ -27,7 +27,9 @@ class RotatingLog(io.TextIOBase):
     """
 
     def __init__(self, path: str, bytes_max: int, files_max: int) -> None:
-        self._handler = _Lines(path, maxBytes=bytes_max, backupCount=files_max, encoding="utf-8")
+        self._handler = _RaisingFileHandler(
+            path, maxBytes=bytes_max, backupCount=files_max, encoding="utf-8"
+        )
 
     def write(self, text: str) -> int:
         """Write one line; a line is never split across files."""

@@ -50,10 +50,10 @@ class Traces:
             from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter
 
             processor = BatchSpanProcessor(OTLPSpanExporter())
-        named = Resource.create({"service.instance.id": str(node_id)})
-        if str(named.attributes[SERVICE_NAME]).startswith("unknown_service"):
-            named = named.merge(Resource({SERVICE_NAME: "streambus-broker"}))
-        self._provider = TracerProvider(resource=named)
+        resource = Resource.create({"service.instance.id": str(node_id)})
+        if str(resource.attributes[SERVICE_NAME]).startswith("unknown_service"):
+            resource = resource.merge(Resource({SERVICE_NAME: "streambus-broker"}))
+        self._provider = TracerProvider(resource=resource)
         self._provider.add_span_processor(processor)
         self._tracer = self._provider.get_tracer("streambus_broker")
 
@@ -75,7 +75,7 @@ class Traces:
             span.set_attribute("messaging.system", "streambus")
             yield
 
-    def handling(self, api: int) -> contextlib.AbstractContextManager[None]:
+    def handler_span(self, api: int) -> contextlib.AbstractContextManager[None]:
         """Open a span around a handler, unless one is open for the request's trace context."""
         if get_current_span().get_span_context().is_valid:
             return contextlib.nullcontext()

@@ -144,7 +144,7 @@ class SimulatedCluster:
         process = machine.begin(f"broker-{node_id}.{self._starts}")
         random = Random(self.simulation.random.random())
         serving = process.start(self._serve, machine, random)
-        serving.add_done_callback(lambda done: self._ended(machine, process, done))
+        serving.add_done_callback(lambda done: self._on_broker_exit(machine, process, done))
 
     def kill(self, node_id: int, *, power_loss: bool = False) -> None:
         """Kill a broker immediately, as SIGKILL does.
@@ -185,8 +185,8 @@ class SimulatedCluster:
 
         Returns when every broker is ready again.
         """
-        random, ends_s = self.simulation.random, self.now_s + duration_s
-        while self.now_s < ends_s:
+        random, deadline_s = self.simulation.random, self.now_s + duration_s
+        while self.now_s < deadline_s:
             node_id = random.choice(list(self.machines))
             kind = random.choice(("kill", "power", "pause", "isolate"))
             self.simulation.happened(kind, node_id)
@@ -209,9 +209,9 @@ class SimulatedCluster:
         Raises:
             SimulationError: A broker is not ready within 30 virtual seconds.
         """
-        ends_s = self.now_s + _READY_S
-        while not all(map(_serves, self.machines.values())):
-            if self.now_s > ends_s:
+        deadline_s = self.now_s + _READY_S
+        while not all(map(_is_ready, self.machines.values())):
+            if self.now_s > deadline_s:
                 raise SimulationError(f"seed {self.seed}: not every broker is ready")
             await asyncio.sleep(_POLL_INTERVAL_S)
 
@@ -233,7 +233,7 @@ class SimulatedCluster:
         assert broker.failure is not None
         raise broker.failure
 
-    def _ended(
+    def _on_broker_exit(
         self, machine: Machine, process: SimulatedProcess, serving: asyncio.Task[None]
     ) -> None:
         """Handle a broker that exited by itself: restart it if it found no cluster to join."""
@@ -251,9 +251,9 @@ class SimulatedCluster:
         self.simulation.loop.call_later(_RETRY_S, again)
 
 
-def _serves(machine: Machine) -> bool:
+def _is_ready(machine: Machine) -> bool:
     broker = machine.broker
-    return broker is not None and broker.node.me is not None
+    return broker is not None and broker.node.registration is not None
 
 
 def first_failing_seed(

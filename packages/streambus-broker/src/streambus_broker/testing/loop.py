@@ -133,7 +133,7 @@ class SimulatedProcess:
         self.heard_s = 0.0  # when a thread's latest result reaches the loop
         self._simulation = simulation
         self._tasks: list[asyncio.Task[Any]] = []
-        self._look_at = _TASKS_MIN
+        self._prune_threshold = _TASKS_MIN
         self._missed: list[Handle] = []
 
     def wall_clock_ms(self) -> int:
@@ -149,9 +149,9 @@ class SimulatedProcess:
     def adopt(self, task: asyncio.Task[Any]) -> None:
         """Track a task created in this process; finished tasks are dropped eventually."""
         self._tasks.append(task)
-        if len(self._tasks) > self._look_at:
+        if len(self._tasks) > self._prune_threshold:
             self._tasks = [each for each in self._tasks if not each.done()]
-            self._look_at = max(_TASKS_MIN, 2 * len(self._tasks))
+            self._prune_threshold = max(_TASKS_MIN, 2 * len(self._tasks))
 
     def pause(self) -> None:
         """Pause the process, as SIGSTOP does; its host still accepts data for it."""
@@ -189,19 +189,21 @@ class SimulatedProcess:
         # Defer the clean-up: the caller may be one of these tasks, and a running coroutine cannot
         # be closed.
         self._simulation.buried.update(dict.fromkeys(tasks))
-        self._simulation.loop.call_soon(_unwind_all, self, tasks, context=contextvars.Context())
+        self._simulation.loop.call_soon(
+            _close_coroutines, self, tasks, context=contextvars.Context()
+        )
 
 
-def _unwind_all(process: SimulatedProcess, tasks: list[asyncio.Task[Any]]) -> None:
+def _close_coroutines(process: SimulatedProcess, tasks: list[asyncio.Task[Any]]) -> None:
     """Close the coroutines of a dead process; their clean-up has no outside effect."""
     # Callbacks scheduled during cleanup belong to the dead process, so they are dropped.
     current_process.set(process)
     for task in tasks:
         task._log_destroy_pending = False  # type: ignore[attr-defined]  # it did not forget them
-        unwind(task)
+        close_coroutine(task)
 
 
-def unwind(task: asyncio.Task[Any]) -> None:
+def close_coroutine(task: asyncio.Task[Any]) -> None:
     """Close a task's coroutine, ignoring any awaits, errors and log output of its clean-up."""
     coroutine: Any = task.get_coro()
     disabled = logging.root.manager.disable

@@ -187,14 +187,14 @@ class SimulatedTransport(asyncio.Transport):
         self.write(b"".join(list_of_data))
 
     def close(self) -> None:
-        if self._closing or self._dead():
+        if self._closing or self._is_process_dead():
             return
         self._closing = True
         self._send(None)
-        self._network.loop.call_soon(self._lose, None, context=self._context)
+        self._network.loop.call_soon(self._connection_lost, None, context=self._context)
 
     def abort(self) -> None:
-        if not self._dead():
+        if not self._is_process_dead():
             self.fail(None)
 
     # --- the network's side --------------------------------------------------------------------
@@ -233,11 +233,13 @@ class SimulatedTransport(asyncio.Transport):
             return
         self._closing = True
         network = self._network
-        network.loop.call_soon(self._lose, error, context=self._context)
+        network.loop.call_soon(self._connection_lost, error, context=self._context)
         if not self.silent:
             peer = self.peer
             at_s = max(self._arrives_s, network.loop.now_s + network.latency_s())
-            network.at(at_s, peer.tell, peer._lose, ConnectionResetError("reset by peer"))
+            network.at(
+                at_s, peer.tell, peer._connection_lost, ConnectionResetError("reset by peer")
+            )
 
     def tell(self, call: Callable[..., object], *args: Any) -> None:
         """Run a callback in the process that owns this transport.
@@ -255,7 +257,7 @@ class SimulatedTransport(asyncio.Transport):
         if self.lost:
             return
         if piece is not None and self._reading and not self._inbox:  # the usual case
-            self._take(piece)
+            self._pass_to_protocol(piece)
             return
         self._inbox.append(piece)
         if self._reading:
@@ -284,7 +286,7 @@ class SimulatedTransport(asyncio.Transport):
         process = peer.process
         usual = piece is not None and peer._reading and not (peer._inbox or peer.lost)
         if usual and (process is None or process.runs):
-            peer._context.run(peer._take, piece)  # type: ignore[arg-type]  # it is "usual"
+            peer._context.run(peer._pass_to_protocol, piece)  # type: ignore[arg-type]  # it is "usual"
         else:
             self.land(piece)
 
@@ -300,9 +302,9 @@ class SimulatedTransport(asyncio.Transport):
             return
         # The peer process is dead: a running host sends a reset, a powered-off host nothing.
         network = self._network
-        if network.is_up(self.remote[0]) and not self._dead():
+        if network.is_up(self.remote[0]) and not self._is_process_dead():
             at_s = network.loop.now_s + network.latency_s()
-            network.at(at_s, self.tell, self._lose, ConnectionResetError("reset"))
+            network.at(at_s, self.tell, self._connection_lost, ConnectionResetError("reset"))
 
     def _drain(self) -> None:
         inbox = self._inbox
@@ -311,37 +313,37 @@ class SimulatedTransport(asyncio.Transport):
             if piece is None:
                 self._closing = True
                 self.protocol.eof_received()
-                self._lose(None)
+                self._connection_lost(None)
                 return
             while inbox and (following := inbox[0]) is not None:
                 piece += following
                 inbox.popleft()
-            self._take(piece)
+            self._pass_to_protocol(piece)
 
-    def _take(self, piece: bytes) -> None:
+    def _pass_to_protocol(self, piece: bytes) -> None:
         """Pass received bytes to the protocol."""
         size = len(piece)
         sender = self.peer
         sender._unread_bytes -= size
         if sender._write_paused:
-            sender._write_on()
+            sender._resume_if_drained()
         self._network.simulation.trace(self._label, size, "bytes")
         self.protocol.data_received(piece)
 
-    def _write_on(self) -> None:
+    def _resume_if_drained(self) -> None:
         """Resume writing if the buffer has drained to the low-water mark."""
         if self.get_write_buffer_size() <= self._low_bytes:
             self._write_paused = False
-            if not self._dead():
+            if not self._is_process_dead():
                 self._network.loop.call_soon(self.protocol.resume_writing, context=self._context)
 
-    def _lose(self, error: Exception | None) -> None:
+    def _connection_lost(self, error: Exception | None) -> None:
         if self.lost:
             return
         self.lost = self._closing = True
         self._inbox.clear()
         self._network.transports.pop(self, None)
-        if not self._dead():
+        if not self._is_process_dead():
             self.protocol.connection_lost(error)
 
     def accepted(self, server: SimulatedServer) -> None:
@@ -351,7 +353,7 @@ class SimulatedTransport(asyncio.Transport):
         self.protocol = server.factory()
         self.protocol.connection_made(self)
 
-    def _dead(self) -> bool:
+    def _is_process_dead(self) -> bool:
         return self.process is not None and not self.process.alive
 
 
@@ -490,7 +492,9 @@ class SimulatedNetwork:
                 if reset and not transport.silent:
                     peer = transport.peer
                     error = ConnectionResetError("reset by peer")
-                    self.at(self.loop.now_s + self.latency_s(), peer.tell, peer._lose, error)
+                    self.at(
+                        self.loop.now_s + self.latency_s(), peer.tell, peer._connection_lost, error
+                    )
 
     # --- what the loop asks for ----------------------------------------------------------------
 
@@ -523,7 +527,7 @@ class SimulatedNetwork:
         if (source, host) in self.no_route:
             raise OSError(113, "no route to host")
         for pause_s in _CONNECT_TRIES_S:
-            if self._reaches(source, host):
+            if self._is_reachable(source, host):
                 break
             await asyncio.sleep(pause_s)
         else:
@@ -542,7 +546,7 @@ class SimulatedNetwork:
         self.loop.call_soon(far.accepted, server, context=far._context)
         return near, near.protocol
 
-    def _reaches(self, one: str, other: str) -> bool:
+    def _is_reachable(self, one: str, other: str) -> bool:
         blocked = self.is_blocked(one, other) or self.is_blocked(other, one)
         return not blocked and self.is_up(other)
 

@@ -13,7 +13,12 @@ import msgpack
 import xxhash
 from anyio._backends import _asyncio as anyio_on_asyncio
 
-from streambus_broker.testing.loop import SimulatedLoop, SimulatedProcess, SimulationError, unwind
+from streambus_broker.testing.loop import (
+    SimulatedLoop,
+    SimulatedProcess,
+    SimulationError,
+    close_coroutine,
+)
 from streambus_broker.testing.network import Faults, SimulatedNetwork
 
 if TYPE_CHECKING:
@@ -186,5 +191,5 @@ class Simulation:
         """
         for task in {*self.buried, *asyncio.all_tasks(self.loop)}:
             anyio_on_asyncio._task_states.pop(task, None)
-            unwind(task)
+            close_coroutine(task)
         self.buried.clear()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from streambus_client._network.operations import Call, Pause, refresh
+from streambus_client._network.operations import Call, Pause, refresh_metadata
 from streambus_client.errors import ClientError, error_for
 from streambus_protocol import AuditReader, ReadAuditRequest
 
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from streambus_client._network.operations import Operation, Session
     from streambus_protocol import AuditHead, ReadAuditResponse
 
-_PIECE_BYTES = 4 * 1024 * 1024
+_CHUNK_BYTES = 4 * 1024 * 1024
 
 
 class AuditCheck(NamedTuple):
@@ -34,11 +34,11 @@ class AuditCheck(NamedTuple):
 def read_audit(session: Session, last: int, deadline: float) -> Operation[list[dict[str, Any]]]:
     """Return the newest entries of each live broker, ordered by time."""
     found: list[dict[str, Any]] = []
-    yield from refresh(session, (), deadline)
+    yield from refresh_metadata(session, (), deadline)
     for _, address in sorted(session.cluster.brokers.items()):
         start, reader = -last, AuditReader()
         while True:
-            response = yield from _piece(session, address, start, deadline)
+            response = yield from _read_chunk(session, address, start, deadline)
             found += reader.read(response.lines)
             if not response.lines:
                 break
@@ -50,10 +50,10 @@ def verify_audit(session: Session, deadline: float) -> Operation[tuple[AuditChec
     """Read every entry of every broker, and verify that none was changed."""
     checks: list[AuditCheck] = []
     heads: dict[int, AuditHead] = {}
-    yield from refresh(session, (), deadline)
+    yield from refresh_metadata(session, (), deadline)
     brokers = dict(sorted(session.cluster.brokers.items()))
     for address in brokers.values():  # fetch the recorded heads first: logs only grow
-        response = yield from _piece(session, address, 1, deadline)
+        response = yield from _read_chunk(session, address, 1, deadline)
         for head in response.heads:
             heads[head.broker_id] = max(head, heads.get(head.broker_id, head))
     for broker_id, address in brokers.items():
@@ -61,25 +61,25 @@ def verify_audit(session: Session, deadline: float) -> Operation[tuple[AuditChec
         if broker_id in heads:
             reader.expect(heads.pop(broker_id))
         while True:
-            response = yield from _piece(session, address, start, deadline)
+            response = yield from _read_chunk(session, address, start, deadline)
             count += sum(1 for _ in reader.read(response.lines))
             if not response.lines:
                 break
             start = response.next
         checks.append(AuditCheck(broker_id, count, tuple(reader.finish())))
-    away = "the broker is down, so its audit log was not verified: retry when it is back"
-    checks += [AuditCheck(broker_id, 0, (away,)) for broker_id in heads]
+    down_message = "the broker is down, so its audit log was not verified: retry when it is back"
+    checks += [AuditCheck(broker_id, 0, (down_message,)) for broker_id in heads]
     return tuple(checks)
 
 
-def _piece(
+def _read_chunk(
     session: Session, address: Address, start: int, deadline: float
 ) -> Operation[ReadAuditResponse]:
     """Read part of one broker's audit log, retrying until the deadline."""
     backoff = session.backoff()
     while True:
         try:
-            request = ReadAuditRequest(start, _PIECE_BYTES)
+            request = ReadAuditRequest(start, _CHUNK_BYTES)
             response: ReadAuditResponse = yield Call(
                 address, request, session.options.request_timeout_s
             )

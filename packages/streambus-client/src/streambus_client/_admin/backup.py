@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
-from streambus_client._admin.topics import at_controller
-from streambus_client._arguments import INT_64_MAX, check_bytes, text_of, whole_number
+from streambus_client._admin.topics import request_controller
+from streambus_client._arguments import INT_64_MAX, check_bytes, validate_int, validate_str
 from streambus_protocol import BackupRequest, RestoreRequest
 
 if TYPE_CHECKING:
@@ -61,22 +61,22 @@ def alter_backup(
     """Start, stop or describe the backup."""
     request = BackupRequest(
         action,
-        text_of("url", url),
-        _limit("keep_ms", keep_ms),
-        _limit("throttle_bytes_per_s", throttle_bytes_per_s),
+        validate_str("url", url),
+        _encode_limit("keep_ms", keep_ms),
+        _encode_limit("throttle_bytes_per_s", throttle_bytes_per_s),
     )
-    response = yield from at_controller(session, request, "the backup", _code, deadline)
+    response = yield from request_controller(session, request, "the backup", _error_of, deadline)
     is_reported = response.last_ms >= 0 and response.exact_ms != _NOT_REPORTED
     return BackupStatus(
         response.url,
-        _known(response.keep_ms),
-        _known(response.first_ms),
-        _known(response.last_ms),
-        _known(response.verified_ms),
+        _none_if_negative(response.keep_ms),
+        _none_if_negative(response.first_ms),
+        _none_if_negative(response.last_ms),
+        _none_if_negative(response.verified_ms),
         response.problem,
-        {each.topic: _known(each.behind_records) for each in response.topics},
-        _known(response.restored_ms),
-        _known(response.exact_ms),
+        {each.topic: _none_if_negative(each.behind_records) for each in response.topics},
+        _none_if_negative(response.restored_ms),
+        _none_if_negative(response.exact_ms),
         response.exact_ms == response.last_ms if is_reported else None,
     )
 
@@ -87,17 +87,17 @@ def restore_metadata(
     """Begin or end the restore of a whole cluster."""
     check_bytes("metadata", metadata)
     request = RestoreRequest(action, metadata or b"")
-    yield from at_controller(session, request, "the restore", _code, deadline)
+    yield from request_controller(session, request, "the restore", _error_of, deadline)
     session.cluster.topics.clear()
 
 
-def _limit(argument: str, value: Any) -> int:
-    return _UNLIMITED if value is None else whole_number(argument, value, 0, INT_64_MAX)
+def _encode_limit(argument: str, value: Any) -> int:
+    return _UNLIMITED if value is None else validate_int(argument, value, 0, INT_64_MAX)
 
 
-def _known(number: int) -> int | None:
+def _none_if_negative(number: int) -> int | None:
     return None if number < 0 else number
 
 
-def _code(response: Any) -> tuple[int, str | None]:
+def _error_of(response: Any) -> tuple[int, str | None]:
     return response.error, response.detail

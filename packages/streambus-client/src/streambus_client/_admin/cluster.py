@@ -6,15 +6,15 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Literal, get_args
 
-from streambus_client._admin.topics import at_controller
+from streambus_client._admin.topics import request_controller
 from streambus_client._arguments import (
     INT_16_MAX,
     check_topic,
-    flag_of,
-    node_of,
-    nodes_of,
-    partitions_of,
-    whole_number,
+    validate_bool,
+    validate_int,
+    validate_node_id,
+    validate_node_ids,
+    validate_partitions,
 )
 from streambus_client.errors import InvalidArgumentError
 from streambus_protocol import (
@@ -130,15 +130,15 @@ class Election:
     warnings: tuple[str, ...]
 
 
-def _code(response: Any) -> tuple[int, str | None]:
+def _error_of(response: Any) -> tuple[int, str | None]:
     return response.error, response.detail
 
 
 def describe_cluster(session: Session, deadline: float) -> Operation[ClusterDescription]:
     """Describe the members, and the partitions that need attention."""
     request = DescribeClusterRequest()
-    response = yield from at_controller(
-        session, request, "the cluster", _code, deadline, repeatable=True
+    response = yield from request_controller(
+        session, request, "the cluster", _error_of, deadline, repeatable=True
     )
     return ClusterDescription(
         response.cluster_id,
@@ -160,9 +160,9 @@ def alter_member(
         raise InvalidArgumentError(
             "action", f"is {action!r}; use {', '.join(get_args(MemberAction))}"
         )
-    node_id = node_of(node_id)
+    node_id = validate_node_id(node_id)
     request = AlterMemberRequest(action, node_id, "", 0)
-    yield from at_controller(session, request, f"broker {node_id}", _code, deadline)
+    yield from request_controller(session, request, f"broker {node_id}", _error_of, deadline)
 
 
 def reassign(
@@ -173,13 +173,13 @@ def reassign(
     """Start or cancel partition reassignments."""
     if not isinstance(moves, Mapping):
         raise InvalidArgumentError("moves", f"is {moves!r}; use a dict of partitions to node ids")
-    named = partitions_of(moves)
-    replicas = [None if to is None else nodes_of(to) for to in moves.values()]
+    named = validate_partitions(moves)
+    replicas = [None if to is None else validate_node_ids(to) for to in moves.values()]
     request = ReassignRequest(
         tuple(PartitionMove(*where, to) for where, to in zip(named, replicas, strict=True))
     )
     subject = ", ".join(map(str, named[:3]))
-    yield from at_controller(session, request, subject, _code, deadline)
+    yield from request_controller(session, request, subject, _error_of, deadline)
     for where in named:
         session.cluster.mark_stale(where.topic)
 
@@ -189,9 +189,9 @@ def set_replication_factor(
 ) -> Operation[None]:
     """Start changing a topic's replication factor."""
     check_topic(topic)
-    factor = whole_number("factor", factor, 1, INT_16_MAX)
+    factor = validate_int("factor", factor, 1, INT_16_MAX)
     request = SetReplicationFactorRequest(topic, factor)
-    yield from at_controller(session, request, f"topic {topic!r}", _code, deadline)
+    yield from request_controller(session, request, f"topic {topic!r}", _error_of, deadline)
     session.cluster.mark_stale(topic)
 
 
@@ -202,9 +202,9 @@ def elect_leaders(
     deadline: float,
 ) -> Operation[Election]:
     """Run a leader election."""
-    chosen = None
+    selected = None
     if partitions is not None:
-        chosen = tuple(NamedPartition(*where) for where in partitions_of(partitions))
-    request = ElectLeadersRequest(chosen, flag_of("unclean", unclean))
-    response = yield from at_controller(session, request, "the election", _code, deadline)
+        selected = tuple(NamedPartition(*where) for where in validate_partitions(partitions))
+    request = ElectLeadersRequest(selected, validate_bool("unclean", unclean))
+    response = yield from request_controller(session, request, "the election", _error_of, deadline)
     return Election(response.elected, tuple(response.warnings))

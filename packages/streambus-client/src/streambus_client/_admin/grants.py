@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from streambus_client._admin.settings import alteration_text
-from streambus_client._admin.topics import at_controller
-from streambus_client._arguments import text_of, texts_of
+from streambus_client._admin.settings import format_config_changes
+from streambus_client._admin.topics import request_controller
+from streambus_client._arguments import validate_str, validate_strs
 from streambus_client.errors import InvalidArgumentError
 from streambus_protocol import AlterGrantsRequest, AlterQuotaRequest, RevokeCertificatesRequest
 
@@ -21,9 +21,9 @@ def alter_grants(
 ) -> Operation[dict[str, tuple[str, ...]]]:
     """Change a user's grants, and return the grants of all users."""
     request = AlterGrantsRequest(
-        text_of("user", user), texts_of("add", add), texts_of("remove", remove)
+        validate_str("user", user), validate_strs("add", add), validate_strs("remove", remove)
     )
-    response = yield from at_controller(session, request, "grants", _code, deadline)
+    response = yield from request_controller(session, request, "grants", _error_of, deadline)
     return dict(response.grants)
 
 
@@ -31,8 +31,10 @@ def alter_quota(
     session: Session, holder: str, limits: Mapping[str, object | None] | None, deadline: float
 ) -> Operation[dict[str, dict[str, int]]]:
     """Change the quota of a user, a role or the default; return all quotas."""
-    request = AlterQuotaRequest(text_of("holder", holder), alteration_text(limits, "limits"))
-    response = yield from at_controller(session, request, "quotas", _code, deadline)
+    request = AlterQuotaRequest(
+        validate_str("holder", holder), format_config_changes(limits, "limits")
+    )
+    response = yield from request_controller(session, request, "quotas", _error_of, deadline)
     return {name: dict(each) for name, each in response.quotas.items()}
 
 
@@ -40,9 +42,9 @@ def revoke_certificates(session: Session, name: str, kind: str, deadline: float)
     """Revoke all current certificates of a user or broker."""
     if kind not in ("user", "broker"):
         raise InvalidArgumentError("kind", f'is {kind!r}; use "user" or "broker"')
-    request = RevokeCertificatesRequest(kind, text_of("name", name))
-    yield from at_controller(session, request, "certificates", _code, deadline)
+    request = RevokeCertificatesRequest(kind, validate_str("name", name))
+    yield from request_controller(session, request, "certificates", _error_of, deadline)
 
 
-def _code(response: Any) -> tuple[int, str | None]:
+def _error_of(response: Any) -> tuple[int, str | None]:
     return response.error, response.detail

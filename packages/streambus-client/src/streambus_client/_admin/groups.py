@@ -9,21 +9,21 @@ from typing import TYPE_CHECKING, Any
 
 from streambus_client._arguments import (
     INT_64_MAX,
-    flag_of,
-    partitions_of,
-    text_of,
-    whole_number,
+    validate_bool,
+    validate_int,
+    validate_partitions,
+    validate_str,
 )
 from streambus_client._consumer.offsets import list_offsets
-from streambus_client._group.requests import at_coordinator
+from streambus_client._group.requests import request_coordinator
 from streambus_client._network.operations import (
     Call,
     Operation,
     Pause,
     Session,
-    at_leader,
     leader,
-    refresh,
+    refresh_metadata,
+    request_leader,
     request_one,
 )
 from streambus_client._types import TopicPartition
@@ -202,7 +202,9 @@ def query_coordinators(
         ClientError: a coordinator could not be reached before the deadline.
     """
     responses = []
-    yield from refresh(session, None, deadline)  # requesting the topic by name would create it
+    yield from refresh_metadata(
+        session, None, deadline
+    )  # requesting the topic by name would create it
     requested: set[Address] = set()
     for number in range(session.cluster.partition_count(COORDINATION_TOPIC) or 0):
         where = TopicPartition(COORDINATION_TOPIC, number)
@@ -234,19 +236,19 @@ def describe_group(
         GroupNotFoundError: the group does not exist.
         ClientError: the responsible coordinator could not be reached before the deadline.
     """
-    group = yield from _described(session, name, deadline)
+    group = yield from _fetch_description(session, name, deadline)
     queries = {TopicPartition(each.topic, each.partition): LATEST for each in group.partitions}
     try:
-        ends = yield from list_offsets(session, queries, deadline)
+        end_offsets = yield from list_offsets(session, queries, deadline)
     except BrokerError:  # a topic was deleted meanwhile: its offsets are deleted
-        ends = {}
-    markers = yield from _count_markers(session, group, ends, deadline)
+        end_offsets = {}
+    markers = yield from _count_markers(session, group, end_offsets, deadline)
     ages_ms: dict[TopicPartition, int | None] = {}
     for each in group.partitions:
         where = TopicPartition(each.topic, each.partition)
-        if where in ends and each.offset >= 0:
+        if where in end_offsets and each.offset >= 0:
             ages_ms[where] = 0
-            if each.offset + each.finished_count + markers.get(where, 0) < ends[where]:
+            if each.offset + each.finished_count + markers.get(where, 0) < end_offsets[where]:
                 first_ms = yield from _timestamp_at(session, where, each.offset, deadline)
                 ages_ms[where] = None if first_ms is None else max(now_ms - first_ms, 0)
     return GroupInfo(
@@ -269,7 +271,7 @@ def describe_group(
                 member_id=each.member_id,
                 offset=None if each.offset < 0 else each.offset,
                 expired=each.offset == OFFSET_EXPIRED,
-                latest=ends.get(TopicPartition(each.topic, each.partition)),
+                latest=end_offsets.get(TopicPartition(each.topic, each.partition)),
                 finished_beyond=each.finished_count,
                 committed_ms=None if each.committed_ms < 0 else each.committed_ms,
                 moving=each.moving,
@@ -287,7 +289,7 @@ def committed_offsets(
 ) -> Operation[dict[TopicPartition, int]]:
     """The committed offsets of a group; empty if it has none, or does not exist yet."""
     try:
-        group = yield from _described(session, name, deadline)
+        group = yield from _fetch_description(session, name, deadline)
     except GroupNotFoundError:
         return {}
     return {
@@ -310,32 +312,32 @@ def reset_offsets(
     Raises:
         GroupNotEmptyError: the group has members.
         OffsetOutOfRangeError: an offset is beyond the end of its partition.
-        ClientError: as for ``at_coordinator``.
+        ClientError: as for ``request_coordinator``.
     """
-    name, dry_run = text_of("name", name), flag_of("validate_only", dry_run)
+    name, dry_run = validate_str("name", name), validate_bool("validate_only", dry_run)
     if not isinstance(offsets, Mapping):
         raise InvalidArgumentError(
             "offsets", f"is {offsets!r}; use a dict of partitions to offsets"
         )
     wanted = {
-        where: None if offset is None else whole_number("offsets", offset, 0, INT_64_MAX)
-        for where, offset in zip(partitions_of(offsets), offsets.values(), strict=True)
+        where: None if offset is None else validate_int("offsets", offset, 0, INT_64_MAX)
+        for where, offset in zip(validate_partitions(offsets), offsets.values(), strict=True)
     }
-    chosen = {where: offset for where, offset in wanted.items() if offset is not None}
-    ends = yield from list_offsets(session, dict.fromkeys(chosen, LATEST), deadline)
-    for where, offset in chosen.items():
-        if offset > ends[where]:
+    new_offsets = {where: offset for where, offset in wanted.items() if offset is not None}
+    end_offsets = yield from list_offsets(session, dict.fromkeys(new_offsets, LATEST), deadline)
+    for where, offset in new_offsets.items():
+        if offset > end_offsets[where]:
             raise OffsetOutOfRangeError(
                 ErrorCode.OFFSET_OUT_OF_RANGE,
                 str(where),
-                f"offset {offset} is not within 0 to {ends[where]}, where the log ends",
+                f"offset {offset} is not within 0 to {end_offsets[where]}, where the log ends",
             )
     entries = tuple(
         GroupOffset(*where, NO_OFFSET if offset is None else offset)
         for where, offset in wanted.items()
     )
     request = AlterGroupRequest(name, entries, delete=False, validate_only=dry_run)
-    yield from at_coordinator(session, name, request, deadline)
+    yield from request_coordinator(session, name, request, deadline)
 
 
 def delete_group(session: Session, name: str, deadline: float, *, dry_run: bool) -> Operation[None]:
@@ -344,23 +346,28 @@ def delete_group(session: Session, name: str, deadline: float, *, dry_run: bool)
     Raises:
         GroupNotFoundError: the group does not exist.
         GroupNotEmptyError: the group has members.
-        ClientError: as for ``at_coordinator``.
+        ClientError: as for ``request_coordinator``.
     """
-    name, dry_run = text_of("name", name), flag_of("validate_only", dry_run)
+    name, dry_run = validate_str("name", name), validate_bool("validate_only", dry_run)
     request = AlterGroupRequest(name, (), delete=True, validate_only=dry_run)
-    yield from at_coordinator(session, name, request, deadline)
+    yield from request_coordinator(session, name, request, deadline)
 
 
 def _count_markers(
-    session: Session, group: GroupDescription, ends: Mapping[TopicPartition, int], deadline: float
+    session: Session,
+    group: GroupDescription,
+    end_offsets: Mapping[TopicPartition, int],
+    deadline: float,
 ) -> Operation[dict[TopicPartition, int]]:
     """Count the transaction markers in a group's lag; older brokers do not support this."""
     by_leader: dict[Address, dict[TopicPartition, MarkerQuery]] = {}
     for each in group.partitions:
         where = TopicPartition(each.topic, each.partition)
-        if 0 <= each.offset < ends.get(where, 0) and (each.finished or not each.finished_count):
+        if 0 <= each.offset < end_offsets.get(where, 0) and (
+            each.finished or not each.finished_count
+        ):
             address = yield from leader(session, where, deadline)
-            query = MarkerQuery(*where, each.offset, ends[where], each.finished)
+            query = MarkerQuery(*where, each.offset, end_offsets[where], each.finished)
             by_leader.setdefault(address, {})[where] = query
     counts: dict[TopicPartition, int] = {}
     for address, queries in by_leader.items():
@@ -379,16 +386,18 @@ def _timestamp_at(
     try:
         for _ in range(_SKIPPED_MARKERS_MAX):
             request = FetchRequest(0, 1, 1, (FetchPartition(*where, offset, -1, 1),))
-            response = yield from at_leader(
-                session, where, request, _fetched_code, deadline, repeatable=True
+            response = yield from request_leader(
+                session, where, request, _fetch_error_of, deadline, repeatable=True
             )
             if not response.partitions[0].batches:
                 break
             for header, view in iterate_batches(response.partitions[0].batches):
                 if not header.flags & BatchFlags.CONTROL:
                     columns = decode_columns(view)
-                    for place, time_ms in zip(columns.offsets, columns.timestamps_ms, strict=True):
-                        if place >= offset:
+                    for record_offset, time_ms in zip(
+                        columns.offsets, columns.timestamps_ms, strict=True
+                    ):
+                        if record_offset >= offset:
                             return time_ms
                 offset = header.next_offset
     except (ClientError, BatchError):  # for example, the topic was deleted
@@ -396,15 +405,15 @@ def _timestamp_at(
     return None
 
 
-def _fetched_code(response: FetchResponse) -> tuple[int, str | None]:
+def _fetch_error_of(response: FetchResponse) -> tuple[int, str | None]:
     partition = response.partitions[0]
     return partition.error, partition.detail
 
 
-def _described(session: Session, name: str, deadline: float) -> Operation[GroupDescription]:
-    name = text_of("name", name)
+def _fetch_description(session: Session, name: str, deadline: float) -> Operation[GroupDescription]:
+    name = validate_str("name", name)
     request = DescribeGroupsRequest((name,), details=True)
-    response = yield from at_coordinator(session, name, request, deadline)
+    response = yield from request_coordinator(session, name, request, deadline)
     (group,) = response.groups
     if group.error:
         raise error_for(group.error, f"group {name!r}", group.detail or "")

@@ -6,8 +6,14 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from streambus_client._arguments import INT_32_MAX, INT_64_MAX, flag_of, partitions_of, whole_number
-from streambus_client._network.operations import at_leader
+from streambus_client._arguments import (
+    INT_32_MAX,
+    INT_64_MAX,
+    validate_bool,
+    validate_int,
+    validate_partitions,
+)
+from streambus_client._network.operations import request_leader
 from streambus_client.errors import InvalidArgumentError
 from streambus_protocol import (
     FetchPartition,
@@ -22,7 +28,7 @@ if TYPE_CHECKING:
     from streambus_client._network.operations import Operation, Session
     from streambus_client._types import TopicPartition
 
-_ASKS = -1
+_QUERY_ONLY = -1
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,13 +67,13 @@ def read_slice(
     session: Session, partition: TopicPartition, offset: int, bytes_max: int, deadline: float
 ) -> Operation[LogSlice]:
     """Read whole batches without decoding them."""
-    [partition] = partitions_of([partition])
-    offset = whole_number("offset", offset, 0, INT_64_MAX)
-    bytes_max = whole_number("bytes_max", bytes_max, 0, INT_32_MAX)
-    place = FetchPartition(*partition, offset, -1, bytes_max)
-    request = FetchRequest(0, 0, bytes_max, (place,), None, committed=True)
-    response = yield from at_leader(
-        session, partition, request, _code_of_fetched, deadline, repeatable=True
+    [partition] = validate_partitions([partition])
+    offset = validate_int("offset", offset, 0, INT_64_MAX)
+    bytes_max = validate_int("bytes_max", bytes_max, 0, INT_32_MAX)
+    fetch_partition = FetchPartition(*partition, offset, -1, bytes_max)
+    request = FetchRequest(0, 0, bytes_max, (fetch_partition,), None, committed=True)
+    response = yield from request_leader(
+        session, partition, request, _fetch_error_of, deadline, repeatable=True
     )
     [found] = response.partitions
     next_offset = found.next_offset
@@ -82,7 +88,11 @@ def import_position(
     session: Session, partition: TopicPartition, deadline: float
 ) -> Operation[ImportPosition]:
     """Request the import position from a partition's leader."""
-    return (yield from _ask(session, partition, b"", _ASKS, _ASKS, b"", -1, -1, deadline))
+    return (
+        yield from _send_import(
+            session, partition, b"", _QUERY_ONLY, _QUERY_ONLY, b"", -1, -1, deadline
+        )
+    )
 
 
 def import_batches(
@@ -99,33 +109,33 @@ def import_batches(
     deadline: float,
 ) -> Operation[ImportPosition]:
     """Append batches at their own offsets; skip batches that the log already has."""
-    start = whole_number("start", start, 0, INT_64_MAX)
-    end = whole_number("end", end, start, INT_64_MAX)
+    start = validate_int("start", start, 0, INT_64_MAX)
+    end = validate_int("end", end, start, INT_64_MAX)
     return (
-        yield from _ask(
+        yield from _send_import(
             session,
             partition,
-            _bytes_of("topic_id", topic_id),
+            _validate_bytes("topic_id", topic_id),
             start,
             end,
-            _bytes_of("batches", batches),
-            whole_number("log_start", log_start, -1, INT_64_MAX),
-            whole_number("source_epoch", source_epoch, -1, INT_32_MAX),
+            _validate_bytes("batches", batches),
+            validate_int("log_start", log_start, -1, INT_64_MAX),
+            validate_int("source_epoch", source_epoch, -1, INT_32_MAX),
             deadline,
-            verbatim=flag_of("verbatim", verbatim),
-            sync=flag_of("sync", sync),
+            verbatim=validate_bool("verbatim", verbatim),
+            sync=validate_bool("sync", sync),
         )
     )
 
 
-def _bytes_of(argument: str, value: Any) -> bytes:
+def _validate_bytes(argument: str, value: Any) -> bytes:
     """Validate bytes; a buffer is copied, because a retry sends it again."""
     if not isinstance(value, bytes | bytearray | memoryview):
         raise InvalidArgumentError(argument, f"is {type(value).__name__}, not bytes")
     return bytes(value)
 
 
-def _ask(
+def _send_import(
     session: Session,
     partition: TopicPartition,
     topic_id: bytes,
@@ -139,7 +149,7 @@ def _ask(
     verbatim: bool = False,
     sync: bool = True,
 ) -> Operation[ImportPosition]:
-    [partition] = partitions_of([partition])
+    [partition] = validate_partitions([partition])
     timeout_ms = int(session.options.request_timeout_s * 1000)
     request = ImportRequest(
         partition.topic,
@@ -155,7 +165,9 @@ def _ask(
         sync,
     )
     check = partial(_check_batches, batches)
-    response = yield from at_leader(session, partition, request, _code, deadline, on_failure=check)
+    response = yield from request_leader(
+        session, partition, request, _error_of, deadline, on_failure=check
+    )
     return ImportPosition(
         response.topic_id, response.log_start_offset, response.next_offset, response.source_epoch
     )
@@ -170,10 +182,10 @@ def _check_batches(batches: bytes) -> None:
         raise InvalidArgumentError("batches", f"cannot be imported: {error}") from error
 
 
-def _code_of_fetched(response: Any) -> tuple[int, str | None]:
+def _fetch_error_of(response: Any) -> tuple[int, str | None]:
     [found] = response.partitions
     return found.error, found.detail
 
 
-def _code(response: Any) -> tuple[int, str | None]:
+def _error_of(response: Any) -> tuple[int, str | None]:
     return response.error, response.detail

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Any
 
 from streambus_client._addresses import parse_addresses
 from streambus_client._admin.cluster import describe_cluster
-from streambus_client._admin.topics import at_controller
-from streambus_client._arguments import flag_of, text_of, texts_of, timeout_of
+from streambus_client._admin.topics import request_controller
+from streambus_client._arguments import validate_bool, validate_str, validate_strs, validate_timeout
 from streambus_client._network.operations import Pause, request_any
 from streambus_client.errors import RequestTimedOutError, error_for
 from streambus_protocol import AlterLinkRequest, DescribeLinksRequest, ErrorCode
@@ -108,7 +108,7 @@ def list_links(session: Session, deadline: float) -> Operation[list[LinkStatus]]
 
 def link_status(session: Session, name: str, deadline: float) -> Operation[LinkStatus]:
     """Describe one link."""
-    name = text_of("name", name)
+    name = validate_str("name", name)
     for link in (yield from list_links(session, deadline)):
         if link.name == name:
             return link
@@ -129,20 +129,20 @@ def alter_link(
     """Send a link request to the controller."""
     request = AlterLinkRequest(
         action,
-        text_of("name", name),
+        validate_str("name", name),
         None if source is None else ",".join(map(str, parse_addresses(source))),
         _patterns("topics", topics),
         _patterns("groups", groups),
-        None if profile is None else text_of("profile", profile),
-        None if atomic is None else flag_of("atomic", atomic),
+        None if profile is None else validate_str("profile", profile),
+        None if atomic is None else validate_bool("atomic", atomic),
     )
     # An older broker would ignore the `atomic` field and report success.
     if atomic and (yield from describe_cluster(session, deadline)).level < _ATOMIC_LEVEL:
         detail = f"an atomic link needs cluster level {_ATOMIC_LEVEL}: upgrade, and finalize it"
         raise error_for(ErrorCode.INVALID_REQUEST, f"link {name!r}", detail)
     done_code = ErrorCode.UNKNOWN_LINK if action == "delete" else None
-    yield from at_controller(
-        session, request, f"link {name!r}", _code, deadline, done_code, repeatable=True
+    yield from request_controller(
+        session, request, f"link {name!r}", _error_of, deadline, done_code, repeatable=True
     )
 
 
@@ -150,8 +150,8 @@ def promote_link(
     session: Session, name: str, timeout: float | None, *, now: bool
 ) -> Operation[LinkStatus]:
     """Start a link's promotion (failover), and wait until it completes."""
-    action = "promote_now" if flag_of("now", now) else "promote"
-    timeout = timeout_of(timeout)
+    action = "promote_now" if validate_bool("now", now) else "promote"
+    timeout = validate_timeout(timeout)
     yield from alter_link(
         session, session.clock() + session.options.request_timeout_s, action, name
     )
@@ -159,7 +159,7 @@ def promote_link(
     def promoted(link: LinkStatus, _: float) -> bool:
         return link.state == "promoted"
 
-    return (yield from _wait(session, name, "the promotion", promoted, timeout))
+    return (yield from _poll_until(session, name, "the promotion", promoted, timeout))
 
 
 def wait_for_link(session: Session, name: str, timeout: float | None) -> Operation[LinkStatus]:
@@ -181,10 +181,10 @@ def wait_for_link(session: Session, name: str, timeout: float | None) -> Operati
             if each.state != "local"
         )
 
-    return (yield from _wait(session, name, "the copies", settled, timeout_of(timeout)))
+    return (yield from _poll_until(session, name, "the copies", settled, validate_timeout(timeout)))
 
 
-def _wait(
+def _poll_until(
     session: Session,
     name: str,
     subject: str,
@@ -204,39 +204,45 @@ def _wait(
             )
             if holds(link, requested - began):
                 return link
-            behind = sum(each.lag_records or 0 for each in link.topics)
-            why = next(iter(link.problems), f"it is {link.state}, and {behind} record(s) behind")
+            lag_records = sum(each.lag_records or 0 for each in link.topics)
+            reason = next(
+                iter(link.problems), f"it is {link.state}, and {lag_records} record(s) behind"
+            )
             if timeout is not None and session.clock() >= began + timeout:
-                raise RequestTimedOutError(f"waited {timeout:g} s for {what}: {why}")
-            session.waits.note(what, why, began)
+                raise RequestTimedOutError(f"waited {timeout:g} s for {what}: {reason}")
+            session.waits.record(what, reason, began)
             yield Pause(_POLL_S)
     finally:
-        session.waits.over(what)
+        session.waits.finish(what)
 
 
 def _patterns(argument: str, given: str | Sequence[str] | None) -> tuple[str, ...] | None:
     if given is None:
         return None
-    return texts_of(argument, [given] if isinstance(given, str) else given)
+    return validate_strs(argument, [given] if isinstance(given, str) else given)
 
 
 def _status(link: LinkDescription) -> LinkStatus:
     topics = tuple(
         LinkTopic(
-            each.topic, each.state, each.partition_count, _known(each.lag_records),
-            _known(each.lag_bytes), _known(each.lag_ms), each.measured, each.problem,
+            each.topic, each.state, each.partition_count, _none_if_negative(each.lag_records),
+            _none_if_negative(each.lag_bytes), _none_if_negative(each.lag_ms), each.measured, each.problem,
             each.cut_records, each.cut_files, each.atomic, each.dropped_records, each.dropped_files,
         )
         for each in link.copies
     )  # fmt: skip
     return LinkStatus(
-        *link[:7], _known(link.group_count), topics, link.atomic, _known(link.checkpoint_age_ms)
+        *link[:7],
+        _none_if_negative(link.group_count),
+        topics,
+        link.atomic,
+        _none_if_negative(link.checkpoint_age_ms),
     )
 
 
-def _known(number: int) -> int | None:
+def _none_if_negative(number: int) -> int | None:
     return None if number < 0 else number
 
 
-def _code(response: Any) -> tuple[int, str | None]:
+def _error_of(response: Any) -> tuple[int, str | None]:
     return response.error, response.detail

@@ -5,9 +5,9 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
-from streambus_client._admin.settings import alteration_text
-from streambus_client._admin.topics import at_controller, cluster_info
-from streambus_client._arguments import flag_of, node_of, partitions_of
+from streambus_client._admin.settings import format_config_changes
+from streambus_client._admin.topics import cluster_info, request_controller
+from streambus_client._arguments import validate_bool, validate_node_id, validate_partitions
 from streambus_client._network.operations import request_one
 from streambus_client._types import TopicPartition
 from streambus_client.errors import BrokerUnreachableError, ConnectionLostError, error_for
@@ -104,7 +104,7 @@ def _seconds_left(copied: ReplicaCopy | CopyProgress) -> float | None:
     return missing / copied.bytes_per_s if copied.bytes_per_s else None
 
 
-def _code(response: Any) -> tuple[int, str | None]:
+def _error_of(response: Any) -> tuple[int, str | None]:
     return response.error, response.detail
 
 
@@ -112,9 +112,9 @@ def copy_progress(
     session: Session, partitions: Iterable[TopicPartition] | None, deadline: float
 ) -> Operation[CopyProgress]:
     """Ask every broker for the copy progress of the partitions that it leads."""
-    named = None
+    selected = None
     if partitions is not None:
-        named = tuple(NamedPartition(*where) for where in partitions_of(partitions))
+        selected = tuple(NamedPartition(*where) for where in validate_partitions(partitions))
     info = yield from cluster_info(session, deadline)
     found: list[ReplicaCopy] = []
     throttle = -1
@@ -125,23 +125,23 @@ def copy_progress(
         left_s = max(0.001, min(session.options.request_timeout_s, deadline - session.clock()))
         try:
             response = yield from request_one(
-                session, address, DescribeReplicasRequest(named), left_s
+                session, address, DescribeReplicasRequest(selected), left_s
             )
         except (BrokerUnreachableError, ConnectionLostError):
             continue  # the broker is stopping or down, and will lose its leaderships
         if response.error:
             raise error_for(response.error, f"broker {broker.node_id}", response.detail or "")
         throttle = response.throttle_bytes_per_s
-        for place in response.partitions:
-            for each in place.replicas:
-                adding = each.broker_id in place.adding
-                if each.state == "in_sync" and not adding and named is None:
+        for entry in response.partitions:
+            for each in entry.replicas:
+                adding = each.broker_id in entry.adding
+                if each.state == "in_sync" and not adding and selected is None:
                     continue
                 found.append(
                     ReplicaCopy(
-                        TopicPartition(place.topic, place.partition),
+                        TopicPartition(entry.topic, entry.partition),
                         each.broker_id,
-                        place.leader,
+                        entry.leader,
                         each.state,
                         adding,
                         each.copied_bytes,
@@ -162,8 +162,10 @@ def rebalance(
     session: Session, dry_run: bool, leaders_only: bool, deadline: float
 ) -> Operation[tuple[ReplicaMove, ...]]:
     """Spread replicas and leaders evenly."""
-    request = RebalanceRequest(flag_of("dry_run", dry_run), flag_of("leaders_only", leaders_only))
-    response = yield from at_controller(session, request, "the cluster", _code, deadline)
+    request = RebalanceRequest(
+        validate_bool("dry_run", dry_run), validate_bool("leaders_only", leaders_only)
+    )
+    response = yield from request_controller(session, request, "the cluster", _error_of, deadline)
     return _moves(response.moves)
 
 
@@ -171,11 +173,11 @@ def replace_broker(
     session: Session, action: str, old_id: int, new_id: int, deadline: float
 ) -> Operation[tuple[ReplicaMove, ...]]:
     """Begin, plan or cancel the replacement of a broker."""
-    old_id = node_of(old_id)
-    new_id = new_id if action == "cancel" else node_of(new_id)
+    old_id = validate_node_id(old_id)
+    new_id = new_id if action == "cancel" else validate_node_id(new_id)
     request = ReplaceBrokerRequest(action, old_id, new_id)
     subject = f"replacing broker {old_id}"
-    response = yield from at_controller(session, request, subject, _code, deadline)
+    response = yield from request_controller(session, request, subject, _error_of, deadline)
     return _moves(response.moves)
 
 
@@ -183,8 +185,8 @@ def alter_cluster(
     session: Session, settings: Mapping[str, object | None] | None, deadline: float
 ) -> Operation[tuple[ClusterSetting, ...]]:
     """Change cluster settings, and return all settings."""
-    request = AlterClusterRequest(alteration_text(settings, "settings"))
-    response = yield from at_controller(session, request, "the cluster", _code, deadline)
+    request = AlterClusterRequest(format_config_changes(settings, "settings"))
+    response = yield from request_controller(session, request, "the cluster", _error_of, deadline)
     return tuple(ClusterSetting(*each) for each in response.settings)
 
 

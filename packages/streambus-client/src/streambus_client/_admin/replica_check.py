@@ -11,7 +11,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
-from streambus_client._arguments import nodes_of, partitions_of
+from streambus_client._arguments import validate_node_ids, validate_partitions
 from streambus_client._network.operations import request_one
 from streambus_client.errors import ClientError
 from streambus_protocol import ReplicaDigestRequest
@@ -54,8 +54,8 @@ def compare_replicas(
 
     A replica that is unreachable, or that is corrupt, is also reported as a difference.
     """
-    [partition] = partitions_of([partition])
-    replicas = nodes_of(replicas)
+    [partition] = validate_partitions([partition])
+    replicas = validate_node_ids(replicas)
     found: list[ReplicaDifference] = []
 
     def ask(node_id: int, start: int, stop: int, bytes_max: int) -> Operation[Any]:
@@ -89,52 +89,56 @@ def compare_replicas(
     first, *others = ends
     start = max(each.log_start_offset for each in ends.values())
     stop = min(each.high_watermark for each in ends.values())
-    found += _other_epochs(partition, ends, start, stop)
+    found += _epoch_differences(partition, ends, start, stop)
     compared_bytes, step = 0, RANGE_BYTES
     while start < stop and len(found) < DIFFERENCES_MAX and others:
-        mine = yield from ask(first, start, stop, step)
-        if mine is None:
+        reference = yield from ask(first, start, stop, step)
+        if reference is None:
             return compared_bytes, tuple(found)
-        digests = {first: mine.digest}
+        digests = {first: reference.digest}
         for node_id in list(others):
-            theirs = yield from ask(node_id, start, mine.next_offset, 2**32 - 1)
-            if theirs is None:
+            other = yield from ask(node_id, start, reference.next_offset, 2**32 - 1)
+            if other is None:
                 others.remove(node_id)
             else:
-                digests[node_id] = theirs.digest
-        usual, differ = _minority(digests)
-        if differ and mine.batches > 1:
-            step = max(1, min(step, mine.size_bytes) // 16)  # one batch may exceed the step
+                digests[node_id] = other.digest
+        majority_node, outliers = _find_outliers(digests)
+        if outliers and reference.batches > 1:
+            step = max(1, min(step, reference.size_bytes) // 16)  # one batch may exceed the step
             continue
         found += [
             ReplicaDifference(
-                partition, node_id, f"has a different batch from broker {usual}", start
+                partition, node_id, f"has a different batch from broker {majority_node}", start
             )
-            for node_id in differ
+            for node_id in outliers
         ]
-        compared_bytes += mine.size_bytes
-        start = mine.next_offset
-        if not differ:
+        compared_bytes += reference.size_bytes
+        start = reference.next_offset
+        if not outliers:
             step = min(RANGE_BYTES, step * 4)
     return compared_bytes, tuple(found)
 
 
-def _minority(values: dict[int, Any]) -> tuple[int, list[int]]:
+def _find_outliers(values: dict[int, Any]) -> tuple[int, list[int]]:
     """Return the first broker with the most common value, and the brokers that disagree."""
-    usual = max(values, key=lambda node_id: list(values.values()).count(values[node_id]))
-    return usual, [node_id for node_id, value in values.items() if value != values[usual]]
+    majority_node = max(values, key=lambda node_id: list(values.values()).count(values[node_id]))
+    return majority_node, [
+        node_id for node_id, value in values.items() if value != values[majority_node]
+    ]
 
 
-def _other_epochs(
+def _epoch_differences(
     partition: TopicPartition, ends: dict[int, Any], start: int, stop: int
 ) -> list[ReplicaDifference]:
     """Replicas whose leader epochs between two offsets differ from those of the majority."""
-    usual, differ = _minority({each: _epochs(end, start, stop) for each, end in ends.items()})
+    majority_node, outliers = _find_outliers(
+        {each: _epochs(end, start, stop) for each, end in ends.items()}
+    )
     return [
         ReplicaDifference(
-            partition, node_id, f"has different leader epochs from broker {usual}", start
+            partition, node_id, f"has different leader epochs from broker {majority_node}", start
         )
-        for node_id in differ
+        for node_id in outliers
     ]
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from typing import TYPE_CHECKING, Any
 
-from streambus_client._arguments import text_of
+from streambus_client._arguments import validate_str
 from streambus_client._network.operations import request_any
 from streambus_client.errors import (
     IncompatibleSchemaError,
@@ -33,7 +33,7 @@ def request_schemas(
         sent = b"" if body is None else json.dumps(body).encode()
     except (TypeError, ValueError) as error:
         raise InvalidArgumentError("body", f"cannot be written as JSON: {error}") from error
-    request = SchemasRequest(method, text_of("path", path), sent)
+    request = SchemasRequest(method, validate_str("path", path), sent)
     response, _ = yield from request_any(session, request, deadline)
     if response.error:
         raise error_for(response.error, "schemas", response.detail or "")

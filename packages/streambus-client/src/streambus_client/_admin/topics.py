@@ -6,7 +6,7 @@ import hashlib
 from typing import TYPE_CHECKING, Any
 
 from streambus_client._addresses import Address
-from streambus_client._arguments import INT_32_MAX, check_topic, flag_of, whole_number
+from streambus_client._arguments import INT_32_MAX, check_topic, validate_bool, validate_int
 from streambus_client._consumer.core import time_query
 from streambus_client._consumer.offsets import list_offsets
 from streambus_client._network.metadata import NO_NODE
@@ -15,7 +15,7 @@ from streambus_client._network.operations import (
     Operation,
     RetryDeadline,
     Session,
-    refresh,
+    refresh_metadata,
     request_any,
     request_one,
     response_timeout_s,
@@ -77,18 +77,18 @@ def create_topic(
     repeat an id, and mistake a topic from an earlier run for the topic that it just created.
     """
     check_topic(name)
-    partitions = _count_of("partitions", partitions)
-    replication_factor = _count_of("replication_factor", replication_factor)
-    drawn = session.options.random.randbytes(16)
-    seed = drawn + repr((session.clock(), name)).encode()
+    partitions = _validate_count("partitions", partitions)
+    replication_factor = _validate_count("replication_factor", replication_factor)
+    random_bytes = session.options.random.randbytes(16)
+    seed = random_bytes + repr((session.clock(), name)).encode()
     topic_id = hashlib.blake2b(seed, digest_size=16).digest()
     new = NewTopic(name, partitions, replication_factor, dict(config), topic_id)
-    timeout_ms = _left_ms(session, deadline)
-    flag_of("if_not_exists", if_not_exists)
-    request = CreateTopicsRequest((new,), timeout_ms, flag_of("validate_only", validate_only))
+    timeout_ms = _remaining_ms(session, deadline)
+    validate_bool("if_not_exists", if_not_exists)
+    request = CreateTopicsRequest((new,), timeout_ms, validate_bool("validate_only", validate_only))
     try:
-        yield from at_controller(
-            session, request, f"topic {name!r}", _only_topic, deadline, repeatable=True
+        yield from request_controller(
+            session, request, f"topic {name!r}", _topic_error_of, deadline, repeatable=True
         )
     except TopicExistsError:
         if not if_not_exists:
@@ -107,13 +107,13 @@ def delete_topic(
     successful.
     """
     check_topic(name)
-    validate_only = flag_of("validate_only", validate_only)
+    validate_only = validate_bool("validate_only", validate_only)
     found = yield from _topic_id(session, name, deadline)
     ids = (found,) if found else ()
-    request = DeleteTopicsRequest((name,), _left_ms(session, deadline), validate_only, ids)
+    request = DeleteTopicsRequest((name,), _remaining_ms(session, deadline), validate_only, ids)
     done = None if validate_only or found is None else ErrorCode.UNKNOWN_TOPIC
-    yield from at_controller(
-        session, request, f"topic {name!r}", _only_topic, deadline, done, repeatable=True
+    yield from request_controller(
+        session, request, f"topic {name!r}", _topic_error_of, deadline, done, repeatable=True
     )
     if not validate_only:
         session.cluster.topics.pop(name, None)
@@ -123,11 +123,11 @@ def _topic_id(session: Session, name: str, deadline: float) -> Operation[bytes |
     """A topic's id; empty if the broker sends no ids, None for an unknown topic."""
 
     def code_of(response: DescribeTopicsResponse) -> tuple[int, str | None]:
-        found = _only(response.topics, "the topic")
+        found = _single_result(response.topics, "the topic")
         return (0, None) if found.error == ErrorCode.UNKNOWN_TOPIC else (found.error, found.detail)
 
     request = DescribeTopicsRequest((name,))
-    response: DescribeTopicsResponse = yield from at_controller(
+    response: DescribeTopicsResponse = yield from request_controller(
         session, request, f"topic {name!r}", code_of, deadline, repeatable=True
     )
     found = response.topics[0]
@@ -147,12 +147,12 @@ def alter_topic(
     Repeating the change after a lost response has no further effect.
     """
     check_topic(name)
-    count = -1 if partitions is None else _count_of("partitions", partitions)
+    count = -1 if partitions is None else _validate_count("partitions", partitions)
     change = TopicAlteration(name, count, dict(config))
-    validate_only = flag_of("validate_only", validate_only)
-    request = AlterTopicsRequest((change,), _left_ms(session, deadline), validate_only)
-    yield from at_controller(
-        session, request, f"topic {name!r}", _only_topic, deadline, repeatable=True
+    validate_only = validate_bool("validate_only", validate_only)
+    request = AlterTopicsRequest((change,), _remaining_ms(session, deadline), validate_only)
+    yield from request_controller(
+        session, request, f"topic {name!r}", _topic_error_of, deadline, repeatable=True
     )
     session.cluster.mark_stale(name)
     session.cluster.prefer_controller()  # so that the next call sees the change
@@ -160,9 +160,9 @@ def alter_topic(
 
 def list_topics(session: Session, deadline: float) -> Operation[list[TopicListing]]:
     """List all topics by name."""
-    response = yield from refresh(session, None, deadline)
+    response = yield from refresh_metadata(session, None, deadline)
     return [
-        TopicListing(topic.name, len(topic.partitions), _replication(topic))
+        TopicListing(topic.name, len(topic.partitions), _replication_factor(topic))
         for topic in sorted(response.topics, key=lambda topic: topic.name)
         if not topic.error
     ]
@@ -170,9 +170,9 @@ def list_topics(session: Session, deadline: float) -> Operation[list[TopicListin
 
 def describe_topic(session: Session, name: str, deadline: float) -> Operation[TopicDescription]:
     """Describe a topic; unavailable offsets are -1."""
-    topic = yield from _topic(session, name, deadline)
+    topic = yield from _fetch_topic(session, name, deadline)
     settings, _ = yield from request_any(session, DescribeTopicsRequest((name,)), deadline)
-    described = _only(settings.topics, "the settings")
+    described = _single_result(settings.topics, "the settings")
     if described.error:
         raise error_for(described.error, f"topic {name!r}", described.detail or "")
     led = [entry.partition for entry in topic.partitions if entry.leader != NO_NODE]
@@ -202,14 +202,14 @@ def describe_topic(session: Session, name: str, deadline: float) -> Operation[To
         partitions=partitions,
         config=config,
         config_sources={setting.name: setting.source for setting in described.settings},
-        replication_factor=_replication(topic),
+        replication_factor=_replication_factor(topic),
     )
 
 
 def min_in_sync(config: Mapping[str, str], replica_count: int) -> int:
     """The min_insync_replicas in force under a topic's settings; a majority by default."""
-    chosen = config.get("min_insync_replicas", "")
-    return min(int(chosen), replica_count) if chosen.isdecimal() else replica_count // 2 + 1
+    configured = config.get("min_insync_replicas", "")
+    return min(int(configured), replica_count) if configured.isdecimal() else replica_count // 2 + 1
 
 
 def topic_offsets(
@@ -217,7 +217,7 @@ def topic_offsets(
 ) -> Operation[list[PartitionOffsets]]:
     """Return each partition's start and end offsets, and optionally its offset for a time."""
     time_ms = None if time is None else time_query(time)
-    topic = yield from _topic(session, name, deadline)
+    topic = yield from _fetch_topic(session, name, deadline)
     where = [TopicPartition(name, number) for number in range(len(topic.partitions))]
     earliest = yield from list_offsets(session, dict.fromkeys(where, EARLIEST), deadline)
     latest = yield from list_offsets(session, dict.fromkeys(where, LATEST), deadline)
@@ -237,7 +237,7 @@ def topic_offsets(
 
 def cluster_info(session: Session, deadline: float) -> Operation[ClusterInfo]:
     """The cluster as one broker sees it."""
-    response: MetadataResponse = yield from refresh(session, None, deadline)
+    response: MetadataResponse = yield from refresh_metadata(session, None, deadline)
     offline, under_replicated, partition_total = [], [], 0
     for topic in response.topics:
         for entry in topic.partitions:
@@ -292,7 +292,7 @@ def broker_health(session: Session, deadline: float) -> Operation[list[BrokerHea
     return healths
 
 
-def at_controller(
+def request_controller(
     session: Session,
     request: tuple[Any, ...],
     subject: str,
@@ -318,7 +318,7 @@ def at_controller(
     with RetryDeadline(session, "the controller", deadline) as retry:
         while True:
             if session.cluster.controller not in session.cluster.brokers:
-                yield from refresh(session, (), deadline)
+                yield from refresh_metadata(session, (), deadline)
             address = session.cluster.brokers.get(session.cluster.controller)
             failure: ClientError
             if address is None:
@@ -345,26 +345,26 @@ def at_controller(
             yield retry.pause(failure)
 
 
-def _count_of(argument: str, value: int) -> int:
+def _validate_count(argument: str, value: int) -> int:
     """Check that a partition or replica count is an integer; the brokers validate its value."""
-    return whole_number(argument, value, -INT_32_MAX, INT_32_MAX, "or leave it out")
+    return validate_int(argument, value, -INT_32_MAX, INT_32_MAX, "or leave it out")
 
 
-def _topic(session: Session, name: str, deadline: float) -> Operation[TopicInfo]:
+def _fetch_topic(session: Session, name: str, deadline: float) -> Operation[TopicInfo]:
     check_topic(name)
-    response = yield from refresh(session, (name,), deadline)
-    topic: TopicInfo = _only(response.topics, "the topic")
+    response = yield from refresh_metadata(session, (name,), deadline)
+    topic: TopicInfo = _single_result(response.topics, "the topic")
     if topic.error:
         raise error_for(topic.error, f"topic {name!r}")
     return topic
 
 
-def _only_topic(response: Any) -> tuple[int, str | None]:
-    result = _only(response.topics, "the topic")
+def _topic_error_of(response: Any) -> tuple[int, str | None]:
+    result = _single_result(response.topics, "the topic")
     return result.error, result.detail
 
 
-def _only(entries: Sequence[Any], what: str) -> Any:
+def _single_result(entries: Sequence[Any], what: str) -> Any:
     if len(entries) != 1:
         raise ProtocolViolationError(
             f"a broker returned {len(entries)} results for {what}; expected one"
@@ -372,7 +372,7 @@ def _only(entries: Sequence[Any], what: str) -> Any:
     return entries[0]
 
 
-def _replication(topic: TopicInfo) -> int:
+def _replication_factor(topic: TopicInfo) -> int:
     return max((len(entry.replicas) for entry in topic.partitions), default=0)
 
 
@@ -380,5 +380,5 @@ def _or_latest(offset: int, latest: int) -> int:
     return latest if offset < 0 else offset
 
 
-def _left_ms(session: Session, deadline: float) -> int:
+def _remaining_ms(session: Session, deadline: float) -> int:
     return max(1, int((deadline - session.clock()) * 1000))

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from streambus_client._admin.groups import query_coordinators
-from streambus_client._network.operations import Operation, Session, at_leader
+from streambus_client._network.operations import Operation, Session, request_leader
 from streambus_client._types import TopicPartition
 from streambus_client.errors import TransactionNotFoundError
 from streambus_protocol import (
@@ -63,8 +63,8 @@ def describe_transaction(
         TransactionNotFoundError: the coordinator does not know this id.
         ClientError: the coordinator could not be reached before the deadline.
     """
-    response: DescribeTransactionsResponse = yield from at_leader(
-        session, _home(number), DescribeTransactionsRequest((number,)),
+    response: DescribeTransactionsResponse = yield from request_leader(
+        session, _coordinator_partition(number), DescribeTransactionsRequest((number,)),
         lambda got: (got.error, got.detail), deadline, repeatable=True,
     )  # fmt: skip
     if not response.transactions:
@@ -85,13 +85,13 @@ def abort_transaction(session: Session, number: int, deadline: float) -> Operati
         ClientError: the coordinator could not be reached before the deadline.
     """
     yield from describe_transaction(session, number, deadline)
-    yield from at_leader(
-        session, _home(number), AbortTransactionRequest(number),
+    yield from request_leader(
+        session, _coordinator_partition(number), AbortTransactionRequest(number),
         lambda got: (got.error, got.detail), deadline, repeatable=True,
     )  # fmt: skip
 
 
-def _home(number: int) -> TopicPartition:
+def _coordinator_partition(number: int) -> TopicPartition:
     return TopicPartition(COORDINATION_TOPIC, transaction_coordinator(number))
 
 

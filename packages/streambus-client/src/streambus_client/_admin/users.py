@@ -6,8 +6,13 @@ import secrets
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from streambus_client._admin.topics import at_controller
-from streambus_client._arguments import INT_64_MAX, duration, node_of, text_of
+from streambus_client._admin.topics import request_controller
+from streambus_client._arguments import (
+    INT_64_MAX,
+    validate_duration,
+    validate_node_id,
+    validate_str,
+)
 from streambus_client.errors import InvalidArgumentError
 from streambus_protocol import AlterUserRequest, NewTokenRequest, PasswordKeys
 
@@ -45,10 +50,10 @@ def alter_user(
 
     The password is not sent: brokers get its SCRAM keys. Deriving them takes some milliseconds.
     """
-    user = text_of("user", user)
-    keys = () if password is None else _keys_of(password)
+    user = validate_str("user", user)
+    keys = () if password is None else _derive_scram_keys(password)
     request = AlterUserRequest(action, user, keys)
-    response = yield from at_controller(session, request, "users", _code, deadline)
+    response = yield from request_controller(session, request, "users", _error_of, deadline)
     return [User(each.name, bool(each.mechanisms), each.grants) for each in response.users]
 
 
@@ -58,14 +63,14 @@ def new_join_token(
     """Make a token for new brokers."""
     if not isinstance(brokers, Iterable):
         raise InvalidArgumentError("brokers", f"is {brokers!r}; use a list of node ids")
-    numbers = tuple(map(node_of, brokers))
-    lasts_ms = min(duration("lasts_s", lasts_s) * 1000, INT_64_MAX)
-    request = NewTokenRequest(numbers, int(lasts_ms))
-    response = yield from at_controller(session, request, "token", _code, deadline)
+    node_ids = tuple(map(validate_node_id, brokers))
+    lasts_ms = min(validate_duration("lasts_s", lasts_s) * 1000, INT_64_MAX)
+    request = NewTokenRequest(node_ids, int(lasts_ms))
+    response = yield from request_controller(session, request, "token", _error_of, deadline)
     return str(response.token)
 
 
-def _keys_of(password: str) -> tuple[PasswordKeys, ...]:
+def _derive_scram_keys(password: str) -> tuple[PasswordKeys, ...]:
     from streambus_protocol.sasl import SCRAM_SHA_256, SCRAM_SHA_512, make_keys
 
     if type(password) is not str or not password:
@@ -76,5 +81,5 @@ def _keys_of(password: str) -> tuple[PasswordKeys, ...]:
     )
 
 
-def _code(response: Any) -> tuple[int, str | None]:
+def _error_of(response: Any) -> tuple[int, str | None]:
     return response.error, response.detail

@@ -35,7 +35,7 @@ from streambus_client._admin.reassignments import (
 )
 from streambus_client._admin.replica_check import compare_replicas
 from streambus_client._admin.schemas import request_schemas
-from streambus_client._admin.settings import alteration_text, config_text
+from streambus_client._admin.settings import format_config, format_config_changes
 from streambus_client._admin.topics import (
     alter_topic,
     broker_health,
@@ -53,7 +53,7 @@ from streambus_client._admin.transactions import (
 )
 from streambus_client._admin.users import alter_user, new_join_token
 from streambus_client._aio._driver import AsyncClient
-from streambus_client._arguments import INT_64_MAX, flag_of, whole_number
+from streambus_client._arguments import INT_64_MAX, validate_bool, validate_int
 from streambus_client._health.survey import cluster_health
 from streambus_client._options import ClientOptions, wall_clock_ms
 
@@ -170,7 +170,7 @@ class AsyncAdmin(AsyncClient):
                 name,
                 partitions,
                 replication_factor,
-                config_text(config),
+                format_config(config),
                 if_not_exists,
                 validate_only,
                 self._deadline(),
@@ -222,7 +222,7 @@ class AsyncAdmin(AsyncClient):
                 self._session,
                 name,
                 partitions,
-                alteration_text(config),
+                format_config_changes(config),
                 validate_only,
                 self._deadline(),
             )
@@ -393,7 +393,7 @@ class AsyncAdmin(AsyncClient):
             BrokerError: the change was rejected; the message says why.
             BrokerUnreachableError: no broker responded in time.
         """
-        action = "plan" if flag_of("dry_run", dry_run) else "begin"
+        action = "plan" if validate_bool("dry_run", dry_run) else "begin"
         return await self._run(
             replace_broker(self._session, action, old_id, new_id, self._deadline())
         )
@@ -631,7 +631,7 @@ class AsyncAdmin(AsyncClient):
             BrokerError: the cluster has no TLS certificates, and therefore keeps no audit log.
             BrokerUnreachableError: a broker did not respond in time.
         """
-        count = whole_number("last", last, 1, 1_000_000)
+        count = validate_int("last", last, 1, 1_000_000)
         return await self._run(read_audit(self._session, count, self._deadline()))
 
     async def verify_audit(self) -> tuple[AuditCheck, ...]:
@@ -661,7 +661,7 @@ class AsyncAdmin(AsyncClient):
             TransactionNotFoundError: no transaction has this id.
             ClientError: the responsible coordinator could not be reached.
         """
-        number = whole_number("transaction_id", transaction_id, 0, INT_64_MAX)
+        number = validate_int("transaction_id", transaction_id, 0, INT_64_MAX)
         return await self._run(describe_transaction(self._session, number, self._deadline()))
 
     async def abort_transaction(self, transaction_id: int) -> None:
@@ -672,7 +672,7 @@ class AsyncAdmin(AsyncClient):
             TransactionAbortedError: the transaction is already committed.
             ClientError: the responsible coordinator could not be reached.
         """
-        number = whole_number("transaction_id", transaction_id, 0, INT_64_MAX)
+        number = validate_int("transaction_id", transaction_id, 0, INT_64_MAX)
         await self._run(abort_transaction(self._session, number, self._deadline()))
 
     # --- Schema registry --------------------------------------------------------------------------

@@ -16,62 +16,65 @@ from typing import TYPE_CHECKING, Any
 import anyio
 
 from streambus_client._aio._signal import Signal
-from streambus_client._callbacks import call_back
-from streambus_client._network.operations import Call, refresh
+from streambus_client._callbacks import run_callbacks
+from streambus_client._network.operations import Call, refresh_metadata
 from streambus_client._producer.encoding import encode_pending
-from streambus_client._producer.wakeups import UPKEEP, Loop
+from streambus_client._producer.wakeups import MAINTENANCE, LoopId
 from streambus_client.errors import ClientError, ConnectionLostError
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from streambus_client._aio._pool import AsyncConnectionPool
-    from streambus_client._aio._tasks import Tasks
+    from streambus_client._aio._tasks import BackgroundTasks
     from streambus_client._network.operations import LeaderCheck
     from streambus_client._producer.core import ProducerCore
     from streambus_client._producer.sender import Callbacks, CallResult, ProduceCall
     from streambus_protocol import ProduceResponse
 
-_AFTER_BUG_S = 0.5
+_ERROR_BACKOFF_S = 0.5
 _log = logging.getLogger("streambus_client")
 
 
-class AsyncBackground:
+class AsyncBackgroundSender:
     """The background tasks of one producer, which start when the first record is submitted.
 
     Args:
         core: the producer's state machine, which decides what to send and performs no I/O.
         pool: the connections for batches, separate from those for single sends and metadata.
         tasks: the client's tasks.
-        carry_out: the function that performs the I/O of an operation, such as a metadata refresh.
+        run_operation: the function that performs the I/O of an operation, such as a metadata
+            refresh.
     """
 
     def __init__(
         self,
         core: ProducerCore,
         pool: AsyncConnectionPool,
-        tasks: Tasks,
-        carry_out: Callable[[Any], Awaitable[Any]],
+        tasks: BackgroundTasks,
+        run_operation: Callable[[Any], Awaitable[Any]],
     ) -> None:
         self._core = core
         self._pool = pool
-        self._carry_out = carry_out
+        self._run_operation = run_operation
         self._tasks = tasks
         self._wakeups = core.sender.wakeups
-        self.room = Signal()
+        self.space_available = Signal()
         self.done = Signal()
 
     def start(self) -> None:
         """Start the maintenance task if it is not running; that task starts the sender tasks."""
-        if UPKEEP not in self._wakeups.alarms:
+        if MAINTENANCE not in self._wakeups.alarms:
             self.start_or_wake()
 
     def start_or_wake(self) -> None:
         """Start the tasks, or wake them all, so that due batches are sent."""
-        self._tasks.keep(self._refresh_leaders, self._repeat, UPKEEP, self._refresh_leaders)
+        self._tasks.keep(
+            self._maintenance_step, self._run_loop, MAINTENANCE, self._maintenance_step
+        )
         self._wakeups.wake_all()
 
-    async def _repeat(self, loop: Loop, step: Callable[[Signal], Awaitable[None]]) -> None:
+    async def _run_loop(self, loop: LoopId, step: Callable[[Signal], Awaitable[None]]) -> None:
         """Repeat a step until the client closes; if a step fails, fail all pending futures."""
         work = Signal()
         try:
@@ -82,8 +85,8 @@ class AsyncBackground:
                 except Exception as error:  # noqa: BLE001 - an internal error must not be silent
                     _log.exception("the producer's background sender failed")
                     failed = ClientError(f"the background sender failed: {error!r}")
-                    self._finish(self._core.abandon(failed))
-                    await anyio.sleep(_AFTER_BUG_S)
+                    self._notify_completed(self._core.abandon(failed))
+                    await anyio.sleep(_ERROR_BACKOFF_S)
         except Exception:
             raise  # raised by a signal handler; the task is restarted
         except BaseException:
@@ -94,59 +97,59 @@ class AsyncBackground:
 
     def _log_losses(self) -> None:
         """Log unacknowledged records when the client or its event loop shuts down."""
-        left = sum(batch.count for batch in self._core.accumulator.pending())
-        if left and not self._tasks.ending:
+        unacknowledged = sum(batch.count for batch in self._core.accumulator.pending())
+        if unacknowledged and not self._tasks.closing:
             _log.error(
                 "the event loop ended before %d submitted record(s) were acknowledged; they may "
                 "be lost: await flush() or close() first",
-                left,
+                unacknowledged,
             )
             self._core.accumulator.drain()  # report only once
 
-    async def _refresh_leaders(self, work: Signal) -> None:
+    async def _maintenance_step(self, work: Signal) -> None:
         """Expire overdue batches, find leaders, and start a task for each leader."""
         sender = self._core.sender
         now = self._core.session.clock()
         callbacks = sender.expire(now)
         topics = sender.topics_without_leader(now)
         needs_sequencer = sender.needs_sequencer(now)
-        for node in sender.nodes_due(now):
-            self._tasks.keep(node, self._repeat, node, partial(self._serve, node))
+        for node in sender.ready_nodes(now):
+            self._tasks.keep(node, self._run_loop, node, partial(self._send_step, node))
         if callbacks is not None:
-            self._finish(callbacks)
+            self._notify_completed(callbacks)
         if needs_sequencer:
-            await self._take_sequencer()
+            await self._init_producer_id()
         if topics:
             await self._find_leaders(topics)
         elif callbacks is None and not needs_sequencer:
             await work.wait(sender.pause_s(now))
 
-    async def _take_sequencer(self) -> None:
+    async def _init_producer_id(self) -> None:
         session, sender = self._core.session, self._core.sender
         callbacks: Callbacks = []
         try:
-            await self._carry_out(
+            await self._run_operation(
                 self._core.get_sequencer(*sender.lookup_timeouts(session.clock()))
             )
         except ClientError as error:
             callbacks = sender.sequencer_failed(error, session.clock())
         self._wakeups.wake_all()
-        self._finish(callbacks)
+        self._notify_completed(callbacks)
 
     async def _find_leaders(self, topics: list[str]) -> None:
         session, sender = self._core.session, self._core.sender
         failure: ClientError | None = None
         try:
-            await self._carry_out(
-                refresh(session, topics, *sender.lookup_timeouts(session.clock()))
+            await self._run_operation(
+                refresh_metadata(session, topics, *sender.lookup_timeouts(session.clock()))
             )
         except ClientError as error:
             failure = error
-        callbacks = sender.leaders_requested(topics, failure, session.clock())
+        callbacks = sender.on_metadata_result(topics, failure, session.clock())
         self._wakeups.wake_all()
-        self._finish(callbacks)
+        self._notify_completed(callbacks)
 
-    async def _serve(self, node: int, work: Signal) -> None:
+    async def _send_step(self, node: int, work: Signal) -> None:
         """Send the next produce request to one leader, or wait until a batch is ready."""
         sender = self._core.sender
         now = self._core.session.clock()
@@ -166,7 +169,7 @@ class AsyncBackground:
                 result = error
             except Exception as error:  # noqa: BLE001 - a bug fails only these batches
                 result = ClientError(f"the background sender failed: {error!r}")
-        self._finish(core.sender.report(call, result, core.session.clock()))
+        self._notify_completed(core.sender.complete_call(call, result, core.session.clock()))
 
     def _encode(self, call: ProduceCall) -> bool:
         """Encode the call's batches, failing unencodable ones; return whether any is left."""
@@ -174,7 +177,7 @@ class AsyncBackground:
             try:
                 encode_pending(batch, self._core.options.codec)
             except ClientError as error:
-                self._finish(self._core.sender.unencodable(call, batch, error))
+                self._notify_completed(self._core.sender.fail_unencodable(call, batch, error))
         return bool(call.batches)
 
     async def _exchange(self, call: ProduceCall) -> ProduceResponse | None:
@@ -183,22 +186,22 @@ class AsyncBackground:
         address = session.cluster.brokers.get(call.node_id)
         if address is None:
             raise ConnectionLostError(f"broker {call.node_id}", "the broker left the cluster")
-        timeout_s = core.sender.wait_limit_s(call, session.clock())
+        timeout_s = core.sender.response_timeout_s(call, session.clock())
         connect_s = min(timeout_s, core.sender.connect_timeout_s(call))
         leader_check = core.sender.leader_check(call)
         request = call.request(core.options.acks, core.ack_timeout_ms)
         response: ProduceResponse | None = await self._pool.call(
             Call(address, request, timeout_s, core.options.acks != 0, connect_s),
-            None if leader_check is None else partial(self._give_up, leader_check),
+            None if leader_check is None else partial(self._should_abandon, leader_check),
         )
         return response
 
-    async def _give_up(self, leader_check: LeaderCheck) -> bool:
-        gives_up: bool = await self._carry_out(leader_check())
-        return gives_up
+    async def _should_abandon(self, leader_check: LeaderCheck) -> bool:
+        should_abandon: bool = await self._run_operation(leader_check())
+        return should_abandon
 
-    def _finish(self, callbacks: Callbacks) -> None:
+    def _notify_completed(self, callbacks: Callbacks) -> None:
         """Wake all waiters, then run the callbacks."""
-        self.room.notify()
+        self.space_available.notify()
         self.done.notify()
-        call_back(callbacks)
+        run_callbacks(callbacks)

@@ -19,14 +19,14 @@ import anyio
 from anyio.abc import SocketAttribute
 
 from streambus_client._network.connection import (
-    CLOSED_AT_ONCE,
-    LOGIN_S,
-    TLS_CLOSED_AT_ONCE,
+    CLOSED_IN_HANDSHAKE,
+    LOGIN_TIMEOUT_S,
+    TLS_CLOSED_IN_HANDSHAKE,
     ConnectionCore,
     Response,
 )
 from streambus_client._network.operations import OVERDUE_S, LeaderCheckSchedule
-from streambus_client._network.sockets import NO_TLS, prepare, refusal_in
+from streambus_client._network.sockets import NO_TLS, configure_socket, find_certificate_error
 from streambus_client._network.sockets import reason_of as reason_of_socket
 from streambus_client.errors import (
     ClientError,
@@ -45,10 +45,15 @@ if TYPE_CHECKING:
     from streambus_client._security import Security
 
 RECEIVE_BYTES = 256 * 1024
-_LOST = (OSError, anyio.EndOfStream, anyio.BrokenResourceError, anyio.ClosedResourceError)
+_CONNECTION_ERRORS = (
+    OSError,
+    anyio.EndOfStream,
+    anyio.BrokenResourceError,
+    anyio.ClosedResourceError,
+)
 
 
-class Reply:
+class ResponseFuture:
     """The response to one request: pending, received or failed."""
 
     __slots__ = ("_event", "error", "on_done", "response")
@@ -103,7 +108,7 @@ class AsyncConnection:
         self.closed = False
         self.session_s = math.inf  # seconds until the client must reauthenticate
         self._session = session
-        self._replies: dict[int, Reply] = {}
+        self._replies: dict[int, ResponseFuture] = {}
         self._send_lock = anyio.Lock(fast_acquire=True)  # writing yields anyway
         self._stream: ByteStream | None = None
 
@@ -123,20 +128,24 @@ class AsyncConnection:
                 assert self._stream is not None
                 raw = self._stream.extra(SocketAttribute.raw_socket, None)  # noqa: S610 - not Django's
                 if isinstance(raw, socket.socket):
-                    prepare(raw)
+                    configure_socket(raw)
                 await self._stream.send(self.core.handshake())
                 while self.core.broker is None:
                     self.core.receive(await self._stream.receive(RECEIVE_BYTES))
                 if self._session.options.login is not None:
-                    limit.deadline = max(limit.deadline, anyio.current_time() + LOGIN_S)
-                    await self._log_in(self._session.options.login, self._request_first)
+                    limit.deadline = max(limit.deadline, anyio.current_time() + LOGIN_TIMEOUT_S)
+                    await self._log_in(self._session.options.login, self._request_inline)
                 endpoints.answered(endpoint)
                 return
         except TimeoutError:
             pass
-        except _LOST as error:
-            closed = CLOSED_AT_ONCE if self._session.options.tls is None else TLS_CLOSED_AT_ONCE
-            refused = refusal_in(error)
+        except _CONNECTION_ERRORS as error:
+            closed = (
+                CLOSED_IN_HANDSHAKE
+                if self._session.options.tls is None
+                else TLS_CLOSED_IN_HANDSHAKE
+            )
+            refused = find_certificate_error(error)
             reason = refused or (reason_of(error) if endpoint is None else closed)
         except BaseException:
             await self.close("opening was interrupted")
@@ -147,28 +156,28 @@ class AsyncConnection:
         raise ConnectionLostError(self.name, reason, is_refused=bool(refused))
 
     async def _log_in(
-        self, login: Security, ask: Callable[[tuple[Any, ...]], Awaitable[Response]]
+        self, login: Security, send_request: Callable[[tuple[Any, ...]], Awaitable[Response]]
     ) -> None:
         """Authenticate the client.
 
         Args:
             login: Name and password.
-            ask: Sends a request and returns its response.
+            send_request: Sends a request and returns its response.
         """
         from anyio.streams.tls import TLSAttribute
 
-        from streambus_client._network.login import LoginSteps
+        from streambus_client._network.login import SaslAuthenticator
 
         assert self._stream is not None
         certificate = self._stream.extra(TLSAttribute.peer_certificate_binary)  # noqa: S610 - not Django's
-        steps = LoginSteps(self.core, login, certificate or b"")
+        steps = SaslAuthenticator(self.core, login, certificate or b"")
         message = await anyio.to_thread.run_sync(steps.begin)
         while message is not None:
-            response = await ask(message)
+            response = await send_request(message)
             message = await anyio.to_thread.run_sync(steps.answered, response)
-        self.session_s = steps.lasts_s
+        self.session_s = steps.reauth_after_s
 
-    async def _request_first(self, message: tuple[Any, ...]) -> Response:
+    async def _request_inline(self, message: tuple[Any, ...]) -> Response:
         """Send a request and read its response, before `read` has started."""
         assert self._stream is not None
         _, frame = self.core.request(message)
@@ -178,7 +187,7 @@ class AsyncConnection:
             responses = self.core.receive(await self._stream.receive(RECEIVE_BYTES))
         return responses[0]
 
-    async def _request_meanwhile(self, message: tuple[Any, ...]) -> Response:
+    async def _request_via_reader(self, message: tuple[Any, ...]) -> Response:
         """Send a request while `read` is running."""
         reply = await self.begin(message)
         await reply.wait()
@@ -186,14 +195,14 @@ class AsyncConnection:
             raise reply.error or ConnectionLostError(self.name, "it was closed")
         return reply.response
 
-    async def keep_session(self) -> None:
+    async def reauthenticate_loop(self) -> None:
         """Reauthenticate periodically, before the session expires."""
         login = self._session.options.login
         while login is not None and not self.closed and self.session_s < math.inf:
             await anyio.sleep(self.session_s)
             if not self.closed:
                 try:
-                    await self._log_in(login, self._request_meanwhile)
+                    await self._log_in(login, self._request_via_reader)
                 except ClientError as error:  # the next connection reports the error
                     await self.close(str(error))
 
@@ -201,16 +210,16 @@ class AsyncConnection:
         """Connect to the first resolved address that accepts, and return that address."""
         host, port = self.address
         found: list[tuple[Any, ...]] = [(None, None, None, None, (host, port))]
-        if not _is_literal(host):
+        if not _is_ip_address(host):
             resolved = await anyio.getaddrinfo(host, port, type=socket.SOCK_STREAM)
             found = self._session.endpoints.ordered(resolved)
         for left, (*_, endpoint) in zip(range(len(found), 0, -1), found, strict=True):
-            share_s = max((deadline - anyio.current_time()) / left, 0.001)
+            attempt_timeout_s = max((deadline - anyio.current_time()) / left, 0.001)
             try:
-                with anyio.fail_after(share_s):
+                with anyio.fail_after(attempt_timeout_s):
                     self._stream = await anyio.connect_tcp(endpoint[0], endpoint[1])
                     if (tls := self._session.options.tls) is not None:
-                        self._stream = await _encrypt(self._stream, tls.context(), host)
+                        self._stream = await _start_tls(self._stream, tls.context(), host)
             except (OSError, TimeoutError):
                 self._session.endpoints.silent(endpoint)
                 if left == 1:
@@ -225,13 +234,13 @@ class AsyncConnection:
         *,
         answered: bool = True,
         on_done: Callable[[], None] | None = None,
-    ) -> Reply:
+    ) -> ResponseFuture:
         """Send a request; the returned reply receives its response.
 
         Raises:
             ConnectionLostError: the write failed.
         """
-        reply = Reply(on_done)
+        reply = ResponseFuture(on_done)
         correlation_id, frame = self.core.request(message, answered=answered)
         if answered:
             self._replies[correlation_id] = reply
@@ -240,7 +249,7 @@ class AsyncConnection:
                 if self.closed or self._stream is None:  # may have closed during the lock wait
                     raise anyio.ClosedResourceError
                 await self._stream.send(frame)
-        except _LOST as error:
+        except _CONNECTION_ERRORS as error:
             self._replies.pop(correlation_id, None)
             await self.close(reason_of(error))
             raise ConnectionLostError(self.name, reason_of(error)) from error
@@ -273,28 +282,31 @@ class AsyncConnection:
             reply = await self.begin(message, answered=answered)
             if not answered:
                 return None
-            await self._watch(reply, gives_up, overdue_s)
+            await self._wait_for_response(reply, gives_up, overdue_s)
             return reply.message()
         await self.close("a request timed out")
         raise RequestTimedOutError(f"{self.name} did not respond within {timeout_s:.3g} s")
 
-    async def _watch(
-        self, reply: Reply, gives_up: Callable[[], Awaitable[bool]] | None, overdue_s: float
+    async def _wait_for_response(
+        self,
+        reply: ResponseFuture,
+        gives_up: Callable[[], Awaitable[bool]] | None,
+        overdue_s: float,
     ) -> None:
         """Wait for a response; close the connection if the request is abandoned."""
         waits, what = self._session.waits, f"a response from {self.name}"
-        looks = LeaderCheckSchedule(anyio.current_time() + overdue_s)
+        leader_checks = LeaderCheckSchedule(anyio.current_time() + overdue_s)
         try:
             while not reply.done:
-                with anyio.CancelScope(deadline=looks.at):
+                with anyio.CancelScope(deadline=leader_checks.at):
                     await reply.wait()
                 if not reply.done:
-                    waits.note(what, "it is overdue")
+                    waits.record(what, "it is overdue")
                     if gives_up is not None and await gives_up() and not reply.done:
                         await self.close("the broker is unresponsive and no longer the leader")
-                    looks.done(anyio.current_time())
+                    leader_checks.done(anyio.current_time())
         finally:
-            waits.over(what)
+            waits.finish(what)
 
     async def close(self, reason: str) -> None:
         """Close the connection (idempotent); waiting callers get ``ConnectionLostError``."""
@@ -312,13 +324,13 @@ class AsyncConnection:
         try:
             while stream is not None and not self.closed:
                 data = await stream.receive(RECEIVE_BYTES)
-                if self._session.circuits.troubled:
+                if self._session.circuits.failing:
                     self._session.circuits.answered(self.address)
                 for response in self.core.receive(data):
                     reply = self._replies.pop(response.correlation_id, None)
                     if reply is not None:
                         reply.end(response, None)
-        except _LOST as error:
+        except _CONNECTION_ERRORS as error:
             await self.close(reason_of(error))
         except ClientError as error:
             for reply in self._replies.values():
@@ -343,7 +355,7 @@ def reason_of(error: BaseException) -> str:
     return str(error) or type(error).__name__
 
 
-async def _encrypt(stream: ByteStream, context: ssl.SSLContext, host: str) -> ByteStream:
+async def _start_tls(stream: ByteStream, context: ssl.SSLContext, host: str) -> ByteStream:
     """Upgrade the connection to TLS.
 
     Raises:
@@ -359,7 +371,7 @@ async def _encrypt(stream: ByteStream, context: ssl.SSLContext, host: str) -> By
         raise ConnectionError(NO_TLS) from error
 
 
-def _is_literal(host: str) -> bool:
+def _is_ip_address(host: str) -> bool:
     try:
         ipaddress.ip_address(host)
     except ValueError:

@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING, Any
 from streambus_client._aio._member import AsyncMemberClient
 from streambus_client._arguments import (
     INT_64_MAX,
-    duration,
-    partition_of,
-    timeout_of,
-    whole_number,
+    validate_duration,
+    validate_int,
+    validate_partition,
+    validate_timeout,
 )
 from streambus_client._compat import AsyncConsumerAliases
 from streambus_client._consumer.core import time_query
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Iterable, Sequence
     from random import Random
 
-    from streambus_client._aio._transactions import AsyncDeadLetters
+    from streambus_client._aio._transactions import AsyncDeadLetterProducer
     from streambus_client._group.options import (
         CommitMode,
         ConsumerHealth,
@@ -194,7 +194,7 @@ class AsyncConsumer(AsyncMemberClient, AsyncConsumerAliases):
             InvalidArgumentError: ``to`` is not a valid position, or the partition is not assigned.
             TransactionStateError: an open transaction has read from the partition.
         """
-        await self._seek(topic, partition_of(partition), to)
+        await self._seek(topic, validate_partition(partition), to)
 
     async def positions(self) -> dict[TopicPartition, int]:
         """Return, for each partition, the offset of the next record to be delivered.
@@ -268,10 +268,10 @@ class AsyncConsumer(AsyncMemberClient, AsyncConsumerAliases):
             ProtocolViolationError: a batch is corrupt. The consumer's position does not advance
                 past that batch.
         """
-        records_max = whole_number(
+        records_max = validate_int(
             "max_records", max_records, 1, INT_64_MAX, "to set a wait in seconds, pass timeout="
         )
-        return await self._poll(records_max, duration("timeout", timeout, zero=True))
+        return await self._poll(records_max, validate_duration("timeout", timeout, zero=True))
 
     def batches(self, timeout: float | None = None) -> AsyncIterator[RecordColumns]:
         """Iterate over batches of records as columns, the fastest way to consume.
@@ -282,7 +282,7 @@ class AsyncConsumer(AsyncMemberClient, AsyncConsumerAliases):
         Raises:
             ClientError: as for ``poll``, while iterating.
         """
-        return self._batches(timeout_of(timeout))
+        return self._batches(validate_timeout(timeout))
 
     # --- The group --------------------------------------------------------------------------------
 
@@ -322,14 +322,14 @@ class AsyncConsumer(AsyncMemberClient, AsyncConsumerAliases):
             InvalidArgumentError: an argument is invalid, or this consumer is not in a group.
             ClientError: as for ``poll``.
         """
-        count = whole_number("workers", workers, 1, WORKERS_MAX)
+        count = validate_int("workers", workers, 1, WORKERS_MAX)
         check_run(handler, order, retry, dead_letters)
-        await self._work(handler, count, order, retry, dead_letters, self._open_dead_letters)
+        await self._run_workers(handler, count, order, retry, dead_letters, self._open_dead_letters)
 
-    def _open_dead_letters(self, topic: str) -> AsyncDeadLetters:
-        from streambus_client._aio._transactions import AsyncDeadLetters  # slow to import
+    def _open_dead_letters(self, topic: str) -> AsyncDeadLetterProducer:
+        from streambus_client._aio._transactions import AsyncDeadLetterProducer  # slow to import
 
-        return AsyncDeadLetters(self, topic)
+        return AsyncDeadLetterProducer(self, topic)
 
     def stop(self) -> None:
         """Make ``run`` return after the current records. Safe from any thread or signal handler.
@@ -352,7 +352,7 @@ class AsyncConsumer(AsyncMemberClient, AsyncConsumerAliases):
             InvalidArgumentError: this consumer is not in a group.
             ClientError: the commit was not stored in time; the next commit includes these offsets.
         """
-        await self._commit(timeout_of(timeout))
+        await self._commit(validate_timeout(timeout))
 
     def done(self, record: Record) -> None:
         """Mark one record as processed, even if earlier records are still unprocessed.

@@ -10,9 +10,9 @@ import anyio
 from streambus_client._aio._driver import AsyncClient
 from streambus_client._aio._pool import AsyncConnectionPool
 from streambus_client._aio._signal import Signal
-from streambus_client._arguments import partitions_of
+from streambus_client._arguments import validate_partitions
 from streambus_client._consumer.core import ConsumerCore, all_offsets
-from streambus_client._network.connection import Arrival
+from streambus_client._network.connection import ResponseTimeout
 from streambus_client._network.operations import LeaderCheckSchedule
 from streambus_client._types import TopicPartition
 from streambus_client.errors import (
@@ -25,32 +25,32 @@ from streambus_client.errors import (
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 
-    from streambus_client._aio._connection import AsyncConnection, Reply
-    from streambus_client._aio._tasks import Work
+    from streambus_client._aio._connection import AsyncConnection, ResponseFuture
+    from streambus_client._aio._tasks import Job
     from streambus_client._consumer.fetcher import FetchCall
     from streambus_client._options import ClientOptions, ConsumerOptions, Start
     from streambus_client._types import Record, RecordColumns
     from streambus_protocol import FetchResponse
 
 
-class Flight:
+class InFlightFetch:
     """A fetch request that has been sent and awaits its response."""
 
-    __slots__ = ("arrival", "call", "connection", "looks", "reply")
+    __slots__ = ("call", "connection", "idle_timeout", "leader_checks", "reply")
 
     def __init__(
         self,
         call: FetchCall,
         connection: AsyncConnection,
-        reply: Reply,
+        reply: ResponseFuture,
         overdue_at: float,
-        arrival: Arrival,
+        idle_timeout: ResponseTimeout,
     ) -> None:
         self.call = call
         self.connection = connection
         self.reply = reply
-        self.looks = LeaderCheckSchedule(overdue_at)
-        self.arrival = arrival
+        self.leader_checks = LeaderCheckSchedule(overdue_at)
+        self.idle_timeout = idle_timeout
 
 
 class AsyncFetchingClient(AsyncClient):
@@ -73,25 +73,25 @@ class AsyncFetchingClient(AsyncClient):
         self._unreachable: BrokerUnreachableError | None = None
         self._core = ConsumerCore(self._session, options)
         self._fetch_pool = AsyncConnectionPool(self._session, self._tasks)
-        self._flights: dict[int, Flight] = {}
-        self._connecting: dict[int, Work] = {}  # connection attempts in progress, by node id
+        self._in_flight: dict[int, InFlightFetch] = {}
+        self._connecting: dict[int, Job] = {}  # connection attempts in progress, by node id
         self._arrived = Signal()
         if topics is not None:
             self._core.subscribe(topics)
 
-    async def _shut(self) -> None:
-        await super()._shut()
+    async def _close_resources(self) -> None:
+        await super()._close_resources()
         await self._fetch_pool.close()
         self._arrived.notify()
 
     # --- What to read -----------------------------------------------------------------------------
 
     async def _seek(self, topic: str, partition: int, to: Start) -> None:
-        await self._settled_for(topic, partition)
+        await self._ensure_assignment(topic, partition)
         self._core.seek(topic, partition, to)
 
     async def _positions(self) -> dict[TopicPartition, int]:
-        await self._settle(self._deadline())
+        await self._update_positions(self._deadline())
         self._core.fetcher.raise_failure()
         self._raise_unreachable()
         return self._core.fetcher.positions()
@@ -99,10 +99,10 @@ class AsyncFetchingClient(AsyncClient):
     async def _set_paused(
         self, partitions: Sequence[TopicPartition | tuple[str, int]], *, paused: bool
     ) -> None:
-        taken = partitions_of(partitions)
-        for where in taken:
-            await self._settled_for(*where)
-        self._core.set_paused(taken, paused=paused)
+        validated = validate_partitions(partitions)
+        for where in validated:
+            await self._ensure_assignment(*where)
+        self._core.set_paused(validated, paused=paused)
 
     async def _offsets(self, query: int) -> dict[TopicPartition, int]:
         deadline = self._deadline()
@@ -115,29 +115,29 @@ class AsyncFetchingClient(AsyncClient):
     async def _poll(self, records_max: int, timeout: float) -> list[Record]:
         self._check_open()
         fetcher = self._core.fetcher
-        if fetcher.has_records() or await self._wait(timeout):
+        if fetcher.has_records() or await self._wait_for_records(timeout):
             await self._send_prefetch()
             fetcher.undo.clear()
             try:
                 return fetcher.take_records(records_max)  # no later await: it may be cancelled
             except BaseException as error:
-                self._taking_failed(error)
+                self._rewind_if_interrupted(error)
                 raise
         return []
 
-    def _take_in(self, call: FetchCall, response: FetchResponse, now: float) -> None:
+    def _handle_response(self, call: FetchCall, response: FetchResponse, now: float) -> None:
         fetcher = self._core.fetcher
         try:
             fetcher.answered(call, response, now)
         except BaseException as error:
             fetcher.undo.clear()  # records delivered earlier have reached the caller
-            self._taking_failed(error)
+            self._rewind_if_interrupted(error)
             raise
 
-    def _taking_failed(self, error: BaseException) -> None:
+    def _rewind_if_interrupted(self, error: BaseException) -> None:
         """Rewind to the last delivered position after an exception from a signal handler."""
         if not isinstance(error, ClientError):
-            self._flights.clear()
+            self._in_flight.clear()
             self._core.fetcher.recover()
 
     def _batches(self, timeout: float | None) -> AsyncIterator[RecordColumns]:
@@ -154,11 +154,11 @@ class AsyncFetchingClient(AsyncClient):
             try:
                 record = fetcher.take_one()
             except BaseException as error:
-                self._taking_failed(error)
+                self._rewind_if_interrupted(error)
                 raise
             if record is not None:
                 return record
-            await self._wait(self._session.options.request_timeout_s)
+            await self._wait_for_records(self._session.options.request_timeout_s)
             await self._send_prefetch()
 
     async def _next_columns(self, timeout: float | None) -> RecordColumns | None:
@@ -167,7 +167,7 @@ class AsyncFetchingClient(AsyncClient):
         wait_limit_s = self._session.options.request_timeout_s if timeout is None else timeout
         while True:
             self._check_open()
-            if not fetcher.has_records() and not await self._wait(wait_limit_s):
+            if not fetcher.has_records() and not await self._wait_for_records(wait_limit_s):
                 if timeout is None:
                     continue
                 return None
@@ -176,7 +176,7 @@ class AsyncFetchingClient(AsyncClient):
             try:
                 columns = fetcher.take_columns()
             except BaseException as error:
-                self._taking_failed(error)
+                self._rewind_if_interrupted(error)
                 raise
             if columns is not None:
                 return columns
@@ -186,9 +186,9 @@ class AsyncFetchingClient(AsyncClient):
     async def _send_prefetch(self) -> None:
         """Prefetch the next records while the application processes the current records."""
         if self._options.prefetch_bytes_max:
-            await self._send_due()
+            await self._send_fetches()
 
-    async def _wait(self, timeout_s: float) -> bool:
+    async def _wait_for_records(self, timeout_s: float) -> bool:
         """Fetch until a record is available or the timeout expires."""
         fetcher = self._core.fetcher
         deadline = self._session.clock() + timeout_s
@@ -206,20 +206,20 @@ class AsyncFetchingClient(AsyncClient):
         """Send the fetches that are due, and wait for any response unless the caller has work."""
         fetcher = self._core.fetcher
         fetcher.raise_failure()
-        await self._settle(deadline)
+        await self._update_positions(deadline)
         fetcher.raise_failure()
         # A completed or abandoned fetch frees its broker for the next fetch.
         await self._handle_overdue()
-        self._collect()
-        await self._send_due()
+        self._collect_responses()
+        await self._send_fetches()
         left_s = deadline - self._session.clock()
         if left_s <= 0:
             await anyio.lowlevel.checkpoint()
         elif has_work():
             return
-        elif not any(flight.reply.done for flight in self._flights.values()):
+        elif not any(fetch.reply.done for fetch in self._in_flight.values()):
             await self._arrived.wait(self._wait_limit_s(left_s))
-        self._collect()
+        self._collect_responses()
 
     def _raise_unreachable(self) -> None:
         """Raise if no broker was ever reached; later outages are retried."""
@@ -231,19 +231,22 @@ class AsyncFetchingClient(AsyncClient):
         now = self._session.clock()
         due = self._core.fetcher.next_due(now)
         wait_s = left_s if due is None else max(min(left_s, due - now), 0.001)
-        if not self._flights:
+        if not self._in_flight:
             return min(wait_s, self._session.options.backoff.max_s)
-        first = min(min(each.arrival.deadline, each.looks.at) for each in self._flights.values())
+        first = min(
+            min(each.idle_timeout.deadline, each.leader_checks.at)
+            for each in self._in_flight.values()
+        )
         return max(min(wait_s, first - now), 0.001)
 
-    async def _settle(self, deadline: float) -> None:
+    async def _update_positions(self, deadline: float) -> None:
         now = self._session.clock()
-        if not self._core.needs_settling(now):
+        if not self._core.needs_update(now):
             return
         bounded = min(max(deadline, now + 0.2), now + self._session.options.request_timeout_s)
-        await self._share("what is read", partial(self._settle_until, bounded))
+        await self._run_shared("what is read", partial(self._update_positions_until, bounded))
 
-    async def _settle_until(self, deadline: float) -> None:
+    async def _update_positions_until(self, deadline: float) -> None:
         try:
             await self._run(self._core.settle(deadline))
         except BrokerUnreachableError as error:
@@ -251,17 +254,17 @@ class AsyncFetchingClient(AsyncClient):
         else:
             self._unreachable = None
 
-    async def _settled_for(self, topic: str, partition: int) -> None:
+    async def _ensure_assignment(self, topic: str, partition: int) -> None:
         """Resolve the assignment if necessary, so that a seek can directly follow ``subscribe``."""
         if TopicPartition(topic, partition) not in self._core.fetcher.readers:
-            await self._settle(self._deadline())
+            await self._update_positions(self._deadline())
 
-    async def _send_due(self) -> None:
+    async def _send_fetches(self) -> None:
         """Send every request that should be in flight."""
-        for call in self._core.fetcher.lost(self._flights):
+        for call in self._core.fetcher.lost(self._in_flight):
             connecting = self._connecting.get(call.node_id)
-            if connecting is None or not self._tasks.runs(connecting):
-                self._interrupted((call,))
+            if connecting is None or not self._tasks.is_running(connecting):
+                self._reschedule_unsent((call,))
         calls: list[FetchCall] = []
         try:
             self._core.fetcher.plan(self._session.clock(), calls)
@@ -275,10 +278,10 @@ class AsyncFetchingClient(AsyncClient):
                     await self._fetch(calls[-1], connection)
                 calls.pop()
         except BaseException:
-            self._interrupted(calls)
+            self._reschedule_unsent(calls)
             raise
 
-    def _interrupted(self, calls: Iterable[FetchCall]) -> None:
+    def _reschedule_unsent(self, calls: Iterable[FetchCall]) -> None:
         """Reschedule fetches that were planned but never sent."""
         for call in calls:
             error = ConnectionLostError(f"broker {call.node_id}", "interrupted")
@@ -299,7 +302,7 @@ class AsyncFetchingClient(AsyncClient):
         except ClientError as error:
             fetcher.failed(call, error, session.clock())
         except BaseException:
-            self._interrupted((call,))
+            self._reschedule_unsent((call,))
             raise
         finally:
             self._arrived.notify()
@@ -312,50 +315,52 @@ class AsyncFetchingClient(AsyncClient):
             fetcher.failed(call, error, session.clock())
             return
         now = session.clock()
-        arrival = Arrival(connection.core, now, fetcher.wait_limit_s(call.node_id))
-        self._flights[call.node_id] = Flight(
-            call, connection, reply, now + fetcher.overdue_s, arrival
+        idle_timeout = ResponseTimeout(
+            connection.core, now, fetcher.response_timeout_s(call.node_id)
+        )
+        self._in_flight[call.node_id] = InFlightFetch(
+            call, connection, reply, now + fetcher.overdue_s, idle_timeout
         )
 
     async def _handle_overdue(self) -> None:
         """Abandon overdue fetches whose partitions have moved to another broker."""
         now = self._session.clock()
         overdue = [
-            each for each in self._flights.values()
-            if not each.reply.done and each.looks.at <= now
+            each for each in self._in_flight.values()
+            if not each.reply.done and each.leader_checks.at <= now
         ]  # fmt: skip
         if overdue:
-            await self._share("who leads", partial(self._refresh_leaders, overdue))
+            await self._run_shared("who leads", partial(self._refresh_leaders, overdue))
 
-    async def _refresh_leaders(self, overdue: list[Flight]) -> None:
-        await self._run(self._core.refresh_leaders([flight.call for flight in overdue]))
+    async def _refresh_leaders(self, overdue: list[InFlightFetch]) -> None:
+        await self._run(self._core.refresh_leaders([fetch.call for fetch in overdue]))
         now, fetcher = self._session.clock(), self._core.fetcher
-        for flight in overdue:
-            flight.looks.done(now)
-            if not flight.reply.done and fetcher.has_moved(flight.call, now):
-                await flight.connection.close("the broker is unresponsive")
+        for fetch in overdue:
+            fetch.leader_checks.done(now)
+            if not fetch.reply.done and fetcher.has_moved(fetch.call, now):
+                await fetch.connection.close("the broker is unresponsive")
 
-    def _collect(self) -> None:
+    def _collect_responses(self) -> None:
         """Process all responses that have arrived."""
         now = self._session.clock()
-        for node, flight in list(self._flights.items()):
-            if not flight.reply.done:
-                if not flight.arrival.is_late(now):
+        for node, fetch in list(self._in_flight.items()):
+            if not fetch.reply.done:
+                if not fetch.idle_timeout.has_expired(now):
                     continue
-                late = RequestTimedOutError(f"{flight.connection.name} did not respond to a fetch")
-                flight.reply.end(None, late)
-                flight.connection.closed = True
-                self._tasks.start(flight.connection.close, str(late))
-            del self._flights[node]
+                late = RequestTimedOutError(f"{fetch.connection.name} did not respond to a fetch")
+                fetch.reply.end(None, late)
+                fetch.connection.closed = True
+                self._tasks.start(fetch.connection.close, str(late))
+            del self._in_flight[node]
             try:
-                response = flight.reply.message()
+                response = fetch.reply.message()
             except ClientError as error:
-                self._core.fetcher.failed(flight.call, error, now)
+                self._core.fetcher.failed(fetch.call, error, now)
             except BaseException:  # raised by a signal handler
-                self._interrupted((flight.call,))
+                self._reschedule_unsent((fetch.call,))
                 raise
             else:
-                self._take_in(flight.call, response, now)
+                self._handle_response(fetch.call, response, now)
 
 
 class _Batches:

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, NoReturn, Self, TypeVar
 import anyio
 
 from streambus_client._aio._pool import AsyncConnectionPool
-from streambus_client._aio._tasks import Tasks, current_loop, start_in
+from streambus_client._aio._tasks import BackgroundTasks, current_loop, start_in_loop
 from streambus_client._network.discovery import discover_brokers, knows_few_brokers
 from streambus_client._network.metadata import SMALL_CLUSTER_AGE_S_MAX
 from streambus_client._network.operations import Call, LeaderCheck, Operation, Parallel, Session
@@ -44,15 +44,15 @@ class AsyncRunner:
     Attributes:
         closed: whether the client is closed.
         home: the event loop in which the client was first used; None until then.
-        process: the process id in which the client was first used; None until then.
+        pid: the process id in which the client was first used; None until then.
     """
 
     def __init__(
-        self, name: str, session: Session, pool: AsyncConnectionPool, tasks: Tasks
+        self, name: str, session: Session, pool: AsyncConnectionPool, tasks: BackgroundTasks
     ) -> None:
         self.closed = False
         self.home: object = None
-        self.process: int | None = None
+        self.pid: int | None = None
         self._name = name
         self._session = session
         self._pool = pool
@@ -64,10 +64,10 @@ class AsyncRunner:
             raise ClientClosedError(f"this {self._name} is closed")
         loop = current_loop()
         if self.home is None:
-            self.home, self.process = loop, os.getpid()
+            self.home, self.pid = loop, os.getpid()
             if isinstance(loop, asyncio.AbstractEventLoop):  # the clock is read twice per record
                 self._session.clock = loop.time
-        elif self.process != os.getpid():
+        elif self.pid != os.getpid():
             raise OtherProcessError(
                 f"this {self._name} was opened before the fork: open one in each process"
             )
@@ -104,7 +104,7 @@ class AsyncRunner:
                         effect,
                         None
                         if leader_check is None
-                        else partial(self._carry_out, leader_check, pool),
+                        else partial(self._run_leader_check, leader_check, pool),
                     )
                 except ClientError as error:
                     failure = error
@@ -140,7 +140,7 @@ class AsyncRunner:
                 group.start_soon(run, index)
         return [results[index] for index in range(len(operations))]
 
-    async def _carry_out(self, leader_check: LeaderCheck, pool: AsyncConnectionPool) -> bool:
+    async def _run_leader_check(self, leader_check: LeaderCheck, pool: AsyncConnectionPool) -> bool:
         return await self.run(leader_check(), pool)
 
 
@@ -155,7 +155,7 @@ class AsyncClient:
 
     def __init__(self, options: ClientOptions) -> None:
         self._session = Session(options, anyio.current_time, _log.warning)
-        self._tasks = Tasks()
+        self._tasks = BackgroundTasks()
         self._pool = AsyncConnectionPool(self._session, self._tasks)
         self._runner = AsyncRunner(type(self).__name__, self._session, self._pool, self._tasks)
         self._check_open, self._run = self._runner.check_open, self._runner.run
@@ -167,8 +167,8 @@ class AsyncClient:
     def __del__(self) -> None:
         """Close a client that is being garbage collected, if its event loop still runs."""
         runner: AsyncRunner | None = getattr(self, "_runner", None)
-        if runner is not None and not runner.closed and runner.process == os.getpid():
-            start_in(runner.home, self.close)
+        if runner is not None and not runner.closed and runner.pid == os.getpid():
+            start_in_loop(runner.home, self.close)
             warnings.warn(
                 f"an {type(self).__name__} was dropped and not closed: use it in an `async with` "
                 "block, or await close()",
@@ -201,30 +201,30 @@ class AsyncClient:
         traceback: TracebackType | None,
     ) -> None:
         try:
-            await self._leave(exc_type)
+            await self._on_exit(exc_type)
         finally:
-            await self._end()
+            await self._shutdown()
 
     async def close(self) -> None:
         """Close the connections. Idempotent. Later calls raise ``ClientClosedError``."""
-        await self._end()
+        await self._shutdown()
 
-    async def _leave(self, exc_type: type[BaseException] | None) -> None:
+    async def _on_exit(self, exc_type: type[BaseException] | None) -> None:
         """Hook that runs on leaving the ``async with`` block, before the client shuts down."""
 
-    async def _end(self) -> None:
+    async def _shutdown(self) -> None:
         self._runner.closed = True
         with anyio.CancelScope(shield=True):
-            await self._shut()
+            await self._close_resources()
             await self._tasks.end()
 
-    async def _shut(self) -> None:
+    async def _close_resources(self) -> None:
         await self._pool.close()
 
-    async def _share(self, key: Hashable, function: Callable[[], Awaitable[T]]) -> T:
-        """Run a job in a background task that concurrent callers share; see ``Tasks.share``."""
+    async def _run_shared(self, key: Hashable, function: Callable[[], Awaitable[T]]) -> T:
+        """Run a job in a background task that concurrent callers share; see ``BackgroundTasks.run_shared``."""
         self._check_open()
-        return await self._tasks.share(key, function)
+        return await self._tasks.run_shared(key, function)
 
     def _deadline(self, timeout: float | None = None) -> float:
         if timeout is None:

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 import anyio
 
-from streambus_client._arguments import check_function, timeout_of
+from streambus_client._arguments import check_function, validate_timeout
 from streambus_client._producer.outcome import Submitted, ranges_of
 
 if TYPE_CHECKING:
@@ -51,7 +51,7 @@ class AsyncSendFuture(Submitted):
         """
         outcome = self._outcome
         if not outcome.done:
-            with anyio.fail_after(timeout_of(timeout)):
+            with anyio.fail_after(validate_timeout(timeout)):
                 await wait_for(outcome, self._ended)
         outcome.observed = True
         return outcome.error_of(self._index)
@@ -111,7 +111,7 @@ class AsyncSendManyFuture:
             TimeoutError: some records are still pending.
         """
         first: Exception | None = None
-        with anyio.fail_after(timeout_of(timeout)):
+        with anyio.fail_after(validate_timeout(timeout)):
             for outcome, index, _, count in self._parts:
                 await wait_for(outcome, self._done)
                 outcome.observed = True

@@ -21,7 +21,7 @@ import anyio
 from streambus_client._aio._signal import Signal
 from streambus_client._callbacks import renotify_if_interrupted
 from streambus_client._group.core import HANDLING, GroupCore
-from streambus_client._group.workers import Workers, busy_running, check_start
+from streambus_client._group.workers import Workers, already_running_error, check_start
 from streambus_client.errors import ClientClosedError, ClientError
 
 if TYPE_CHECKING:
@@ -36,14 +36,14 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 COMMIT_S = 1.0
-_ALONE_S_MAX, _TURN_S = 0.1, 0.001
+_YIELD_INTERVAL_S, _YIELD_SLEEP_S = 0.1, 0.001
 """How often, and for how long, the consumer sleeps to let the heartbeat task run.
 
 This matters if the application never yields to the event loop.
 """
-_AFTER_BUG_S = 0.5
+_ERROR_BACKOFF_S = 0.5
 _log = logging.getLogger("streambus_client")
-CHECK_S = 0.1
+ASSIGNMENT_CHECK_S = 0.1
 """How often a consumer that waits for records checks for assignment changes."""
 WORK_CHECK_S = 0.02
 """How often, in seconds, the consumer checks for work during ``run``, such as a due retry."""
@@ -74,18 +74,18 @@ class AsyncHeartbeats:
         self._run, self._session = client._run, client._session
         self._running: set[int] = set()  # the ids of the tasks of `work`
         self._feeder = 0  # the id of the task that called `work`
-        self._turn_at = 0.0
+        self._yield_at = 0.0
         self._changed = Signal()
-        self._started = self._ending = self._stopped = False
+        self._started = self._closing = self._stopped = False
 
     # --- Background -------------------------------------------------------------------------------
 
     def start(self) -> None:
         """Start joining the group, unless already started."""
-        if self.group.membership.topics and not self._ending:
+        if self.group.membership.topics and not self._closing:
             self._started = True
-            for step in (self._beat, self._commit):
-                self._client._tasks.keep(step, self._repeat, step)
+            for step in (self._send_heartbeat, self._commit):
+                self._client._tasks.keep(step, self._run_loop, step)
 
     async def part(self) -> None:
         """Commit the offsets of processed records, and leave the group."""
@@ -94,22 +94,22 @@ class AsyncHeartbeats:
             with anyio.move_on_after(self._session.options.request_timeout_s):
                 while self._running:
                     await self._changed.wait()
-        if self._started and not self._ending:
-            self._ending = True
+        if self._started and not self._closing:
+            self._closing = True
             await self._run(self.group.part())
 
-    async def _repeat(self, step: Callable[[], Awaitable[None]]) -> None:
-        while not self._ending:
+    async def _run_loop(self, step: Callable[[], Awaitable[None]]) -> None:
+        while not self._closing:
             try:
                 await step()
             except ClientClosedError:
                 return
             except Exception:  # noqa: BLE001 - a bug, or a signal handler's error
                 _log.exception("a background heartbeat or commit failed")
-                await anyio.sleep(_AFTER_BUG_S)
+                await anyio.sleep(_ERROR_BACKOFF_S)
 
-    async def _beat(self) -> None:
-        pause_s = await self._run(self.group.beat())
+    async def _send_heartbeat(self) -> None:
+        pause_s = await self._run(self.group.heartbeat())
         self._changed.notify()
         if pause_s:
             await anyio.sleep(pause_s)
@@ -120,7 +120,7 @@ class AsyncHeartbeats:
 
     # --- Records ----------------------------------------------------------------------------------
 
-    async def next(
+    async def poll(
         self,
         take: Callable[[float], T | None],
         timeout: float | None,
@@ -137,23 +137,23 @@ class AsyncHeartbeats:
         client, group = self._client, self.group
         clock, fetcher = client._session.clock, client._core.fetcher
         deadline = math.inf if timeout is None else clock() + timeout
-        group.asks(clock())
+        group.on_poll(clock())
         self.start()
-        await self._give_turn()
+        await self._maybe_yield()
         polled = False  # send and receive once, even with a zero timeout
         while True:
             client._check_open()
-            await self._follow()
-            group.membership.asks(clock())  # a program that waits here is not stalled
-            group.begin_known()
+            await self._apply_assignment()
+            group.membership.on_poll(clock())  # a program that waits here is not stalled
+            group.sync_positions()
             if client._options.prefetch_bytes_max and fetcher.has_records():
-                await client._send_due()
+                await client._send_fetches()
             fetcher.undo.clear()
             taken = take(clock())
             if taken:
-                group.delivers = False
+                group.is_delivering = False
                 return taken
-            left_s = min(max(deadline - clock(), 0.0), CHECK_S)
+            left_s = min(max(deadline - clock(), 0.0), ASSIGNMENT_CHECK_S)
             if polled and not left_s:
                 fetcher.raise_failure()
                 await anyio.lowlevel.checkpoint()
@@ -165,37 +165,39 @@ class AsyncHeartbeats:
             elif not group.has_updates():
                 await self._changed.wait(left_s)
 
-    async def each(self) -> Record:
+    async def next_record(self) -> Record:
         """Wait for the next record, and return it."""
         group, now = self.group, self._session.clock()
-        if now < self._turn_at and not group.has_updates():  # the usual case: nothing is awaited
-            group.asks(now)
+        if now < self._yield_at and not group.has_updates():  # the usual case: nothing is awaited
+            group.on_poll(now)
             record = group.take_one(now)
-            group.delivers = False
+            group.is_delivering = False
             if record is not None:
                 return record
         while True:
-            record = await self.next(group.take_one, None)
+            record = await self.poll(group.take_one, None)
             if record is not None:
                 return record
 
-    async def _give_turn(self) -> None:
+    async def _maybe_yield(self) -> None:
         """Yield to the event loop periodically."""
         now = self._session.clock()
-        if now >= self._turn_at:
-            self._turn_at = now + _ALONE_S_MAX
-            await anyio.sleep(_TURN_S)
+        if now >= self._yield_at:
+            self._yield_at = now + _YIELD_INTERVAL_S
+            await anyio.sleep(_YIELD_SLEEP_S)
 
-    async def _follow(self) -> None:
+    async def _apply_assignment(self) -> None:
         """Apply assignments and revocations, and run the callbacks."""
         group = self.group
         if group.has_updates():
             group.raise_failure()
-            group.follow()
+            group.apply_assignment()
             await _run_callback(group.options.on_revoked, group.revoked)
             await self._run(group.give_back())
             while group.unchecked:  # use a background task, which survives a cancelled caller
-                await self._client._share("the offsets", lambda: self._run(group.check_begun()))
+                await self._client._run_shared(
+                    "the offsets", lambda: self._run(group.validate_positions())
+                )
             await _run_callback(group.options.on_assigned, group.assigned)
 
     # --- Workers ----------------------------------------------------------------------------------
@@ -207,14 +209,14 @@ class AsyncHeartbeats:
     def check_not_running(self) -> None:
         """Reject polling while ``work`` is running."""
         if self._running:
-            raise busy_running()
+            raise already_running_error()
 
     def check_may_seek(self) -> None:
         """Reject a seek while ``work`` is running, except from its callbacks."""
         if self._running and anyio.get_current_task().id != self._feeder:
-            raise busy_running()
+            raise already_running_error()
 
-    def runs_here(self) -> bool:
+    def called_from_run(self) -> bool:
         """Whether the calling task is a worker, or the task that called ``work``."""
         return bool(self._running) and anyio.get_current_task().id in self._running
 
@@ -230,7 +232,7 @@ class AsyncHeartbeats:
         """Handle the records in tasks, until ``stop`` or a failure."""
         group, workers = self.group, Workers(count, order, retry)
         check_start(group.membership.topics, dead_letters, running=bool(self._running))
-        feed, can_feed = partial(group.feed, workers), partial(group.can_feed, workers)
+        feed, can_feed = partial(group.feed, workers), partial(group.can_dispatch, workers)
         group.work(parallel=True)
         try:
             self._feeder = anyio.get_current_task().id
@@ -248,7 +250,7 @@ class AsyncHeartbeats:
                         tasks.start_soon(self._worker, pool)
                     try:
                         while pool.failure is None and not self._stopped:
-                            await self.next(feed, WORK_CHECK_S, can_feed)
+                            await self.poll(feed, WORK_CHECK_S, can_feed)
                             pool.wake()
                     except Exception as error:  # noqa: BLE001 - raised below, not in an exception group
                         pool.failure = pool.failure or error
@@ -264,7 +266,7 @@ class AsyncHeartbeats:
 
     async def _worker(self, pool: _WorkerTasks) -> None:
         self._running.add(anyio.get_current_task().id)
-        await pool.work(self._give_turn)
+        await pool.work(self._maybe_yield)
 
 
 class _WorkerTasks:
@@ -289,50 +291,50 @@ class _WorkerTasks:
         self._handle = handle
         self._dead_letter = dead_letter
         self._feeder = feeder
-        self._more = Signal()
-        self._ending = False
+        self._work_available = Signal()
+        self._stopping = False
 
     def wake(self) -> None:
         """Wake the idle workers if a record is ready."""
         if self._workers.ready:
-            self._more.notify()
+            self._work_available.notify()
 
     def end(self) -> None:
         """Stop the workers from starting further records."""
-        self._ending = True
-        self._more.notify()
+        self._stopping = True
+        self._work_available.notify()
 
-    async def work(self, give_turn: Callable[[], Awaitable[None]]) -> None:
+    async def work(self, maybe_yield: Callable[[], Awaitable[None]]) -> None:
         """Run one worker's loop."""
         group, workers, clock = self._group, self._workers, self.clock
-        while not self._ending:
+        while not self._stopping:
             task = group.begin_task(workers, clock())
             if task is None:
                 if workers.has_backlog and not workers.ready:
                     self._feeder.notify()
-                await self._more.wait()
+                await self._work_available.wait()
                 continue
             handled = False
             try:
-                handled = await self._try(task)
+                handled = await self._run_handler(task)
             finally:
                 group.end_task(workers, task, clock(), handled=handled)
-            await give_turn()
+            await maybe_yield()
 
-    async def _try(self, task: Task) -> bool:
+    async def _run_handler(self, task: Task) -> bool:
         """Run the handler on a record; return whether the record is finished."""
         HANDLING.set((task.claim, task.record.offset))
         try:
             result = self._handle(task.record)
             if result is not None and inspect.isawaitable(result):
-                await _uncancelled(result)
+                await _await_handler(result)
         except Exception as error:  # noqa: BLE001 - raised by `work`, or tried again
             if self._workers.failed(task, self.clock()):
                 return False
-            return await self._give_up(task, error)
+            return await self._dead_letter_or_fail(task, error)
         return True
 
-    async def _give_up(self, task: Task, error: Exception) -> bool:
+    async def _dead_letter_or_fail(self, task: Task, error: Exception) -> bool:
         if self._dead_letter is not None:
             try:
                 await self._dead_letter(task, error)
@@ -344,7 +346,7 @@ class _WorkerTasks:
         return False
 
 
-async def _uncancelled(handling: Awaitable[object]) -> None:
+async def _await_handler(handling: Awaitable[object]) -> None:
     """Await a handler; treat the cancellation of a task that it awaits as a handler failure."""
     try:
         await handling

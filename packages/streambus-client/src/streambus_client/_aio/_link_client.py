@@ -9,7 +9,7 @@ from streambus_client._addresses import parse_addresses
 from streambus_client._aio._driver import AsyncClient
 from streambus_client._network.operations import Call, request_any
 from streambus_client._options import ClientOptions
-from streambus_client._waits import Waits
+from streambus_client._waits import WaitTracker
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -49,7 +49,9 @@ class AsyncLinkClient(AsyncClient):
             )
         )
         self._session.cluster.cluster_id = cluster_id or None
-        self._session.waits = Waits(self._session.clock, lambda _: None)  # the broker logs these
+        self._session.waits = WaitTracker(
+            self._session.clock, lambda _: None
+        )  # the broker logs these
 
     async def ask(
         self,

@@ -14,8 +14,8 @@ import anyio
 from streambus_client._admin.groups import committed_offsets
 from streambus_client._aio._consumer_io import AsyncFetchingClient
 from streambus_client._aio._heartbeats import AsyncHeartbeats
-from streambus_client._consumer.core import names_of
-from streambus_client._group.health import lone_health, member_health
+from streambus_client._consumer.core import validate_topics
+from streambus_client._group.health import member_health, standalone_health
 from streambus_client._types import TopicPartition
 from streambus_client.errors import ClientClosedError, InvalidArgumentError, OtherProcessError
 
@@ -52,7 +52,7 @@ class AsyncMemberClient(AsyncFetchingClient):
         if topics is not None:
             self._subscribe(topics)
 
-    async def _leave(self, exc_type: type[BaseException] | None) -> None:  # noqa: ARG002 - either way
+    async def _on_exit(self, exc_type: type[BaseException] | None) -> None:  # noqa: ARG002 - either way
         """Commit processed offsets and leave the group, even if the block raised an exception."""
         if self._member is not None and not self._closed:
             with anyio.CancelScope(shield=True), suppress(ClientClosedError, OtherProcessError):
@@ -66,7 +66,7 @@ class AsyncMemberClient(AsyncFetchingClient):
         return. If called from a record handler, ``close`` returns immediately, and ``run`` closes
         the consumer.
         """
-        if self._member is not None and self._member.runs_here():
+        if self._member is not None and self._member.called_from_run():
             self._closes_after_run = True
             self._member.stop()
         else:
@@ -78,7 +78,7 @@ class AsyncMemberClient(AsyncFetchingClient):
         if self._member is None:
             self._core.subscribe(topics)
         else:
-            self._member.group.membership.topics = names_of(topics)
+            self._member.group.membership.topics = validate_topics(topics)
 
     def _assign(self, partitions: Iterable[TopicPartition | tuple[str, int]]) -> None:
         if self._member is not None:
@@ -94,7 +94,7 @@ class AsyncMemberClient(AsyncFetchingClient):
             member.group.check_seek(where)
         await super()._seek(topic, partition, to)
         if member is not None:
-            member.group.sought(where)
+            member.group.on_seek(where)
 
     # --- Records ----------------------------------------------------------------------------------
 
@@ -104,31 +104,31 @@ class AsyncMemberClient(AsyncFetchingClient):
         self._check_open()
         self._member.check_not_running()
         take = partial(self._member.group.take, records_max)
-        return await self._member.next(take, timeout) or []
+        return await self._member.poll(take, timeout) or []
 
     async def __anext__(self) -> Record:
         if self._member is None:
             return await super().__anext__()
         self._check_open()
         self._member.check_not_running()
-        return await self._member.each()
+        return await self._member.next_record()
 
     async def _next_columns(self, timeout: float | None) -> RecordColumns | None:
         if self._member is None:
             return await super()._next_columns(timeout)
         self._check_open()
         self._member.check_not_running()
-        return await self._member.next(self._member.group.take_columns, timeout)
+        return await self._member.poll(self._member.group.take_columns, timeout)
 
     # --- The group --------------------------------------------------------------------------------
 
-    def _of_group(self) -> AsyncHeartbeats:
+    def _require_member(self) -> AsyncHeartbeats:
         self._check_open()
         if self._member is None:
             raise InvalidArgumentError("group", "is missing: open the consumer with group=")
         return self._member
 
-    async def _work(
+    async def _run_workers(
         self,
         handle: Callable[[Record], Any],
         count: int,
@@ -138,7 +138,7 @@ class AsyncMemberClient(AsyncFetchingClient):
         open_sink: Callable[[str], AbstractAsyncContextManager[AsyncDeadLetterSink]],
     ) -> None:
         try:
-            await self._of_group().work(handle, count, order, retry, dead_letters, open_sink)
+            await self._require_member().work(handle, count, order, retry, dead_letters, open_sink)
         finally:
             if self._closes_after_run:
                 await self.close()
@@ -148,16 +148,16 @@ class AsyncMemberClient(AsyncFetchingClient):
             self._member.stop()
 
     async def _commit(self, timeout: float | None) -> None:
-        await self._run(self._of_group().group.commit_all(self._deadline(timeout)))
+        await self._run(self._require_member().group.commit_all(self._deadline(timeout)))
 
     def _done(self, record: Record) -> None:
-        self._of_group().group.done(record, self._session.clock())
+        self._require_member().group.done(record, self._session.clock())
 
     async def _committed(self) -> dict[TopicPartition, int]:
-        name = self._of_group().group.options.group
+        name = self._require_member().group.options.group
         return await self._run(committed_offsets(self._session, name, self._deadline()))
 
     def _health(self) -> ConsumerHealth:
         if self._member is None:
-            return lone_health(self._core, self._unreachable)
+            return standalone_health(self._core, self._unreachable)
         return member_health(self._member.group.membership, self._session.clock())

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 import anyio
 
 from streambus_client._aio._connection import AsyncConnection
-from streambus_client._network.connection import LOGIN_S
+from streambus_client._network.connection import LOGIN_TIMEOUT_S
 from streambus_client._network.operations import OVERDUE_S
 from streambus_client.errors import ConnectionLostError, RequestTimedOutError
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from streambus_client._addresses import Address
-    from streambus_client._aio._tasks import Tasks
+    from streambus_client._aio._tasks import BackgroundTasks
     from streambus_client._network.operations import Call, Session
 
 
@@ -29,7 +29,7 @@ class AsyncConnectionPool:
         tasks: the client's tasks, which open and read the connections.
     """
 
-    def __init__(self, session: Session, tasks: Tasks) -> None:
+    def __init__(self, session: Session, tasks: BackgroundTasks) -> None:
         self._session = session
         self._tasks = tasks
         self._connections: dict[Address, AsyncConnection] = {}
@@ -56,14 +56,16 @@ class AsyncConnectionPool:
         if connection is not None:
             return connection
         timeout_s = min(timeout_s, self._session.options.connect_timeout_s)
-        may_log_in_s = 0.0 if self._session.options.login is None else LOGIN_S
-        with anyio.move_on_after(timeout_s + may_log_in_s):
-            return await self._tasks.share((self, address), partial(self._open, address, timeout_s))
+        login_timeout_s = 0.0 if self._session.options.login is None else LOGIN_TIMEOUT_S
+        with anyio.move_on_after(timeout_s + login_timeout_s):
+            return await self._tasks.run_shared(
+                (self, address), partial(self._open, address, timeout_s)
+            )
         raise ConnectionLostError(str(address), "the connection attempt timed out")
 
     async def _open(self, address: Address, timeout_s: float) -> AsyncConnection:
         session = self._session
-        refusal = session.circuits.refuses(address, session.clock())
+        refusal = session.circuits.rejection_reason(address, session.clock())
         if refusal is not None:
             raise ConnectionLostError(str(address), refusal)
         if self._closed:
@@ -71,10 +73,10 @@ class AsyncConnectionPool:
         connection = AsyncConnection(address, session)
         try:
             await connection.open(timeout_s)
-            if not (self._tasks.ending or self._closed):  # a cancellation may come after `open`
+            if not (self._tasks.closing or self._closed):  # a cancellation may come after `open`
                 self._tasks.start(connection.read)
                 if connection.session_s < math.inf:
-                    self._tasks.start(connection.keep_session)
+                    self._tasks.start(connection.reauthenticate_loop)
                 self._connections[address] = connection
                 return connection
         except ConnectionLostError as error:

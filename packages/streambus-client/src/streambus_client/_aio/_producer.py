@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from streambus_client._aio._producer_io import AsyncSendingClient
-from streambus_client._arguments import timeout_of
-from streambus_client._group.transaction_input import consumption_of
+from streambus_client._arguments import validate_timeout
+from streambus_client._group.transaction_input import select_input
 from streambus_client._options import (
     Acks,
     ClientOptions,
@@ -267,7 +267,7 @@ class AsyncProducer(AsyncSendingClient):
         """
         from streambus_client._aio._transactions import new_transaction  # slow to import
 
-        return new_transaction(self, consumer, consumption_of(consumer, records))
+        return new_transaction(self, consumer, select_input(consumer, records))
 
     async def flush(self, timeout: float | None = None) -> None:
         """Send all records submitted so far; wait until each is acknowledged or has failed.
@@ -281,7 +281,7 @@ class AsyncProducer(AsyncSendingClient):
             ClientError: a submitted record failed, and the error was not retrieved from a future of
                 its batch. The first such error is raised once all records have completed.
         """
-        await self._flush(timeout_of(timeout))
+        await self._flush(validate_timeout(timeout))
 
     async def partition_count(self, topic: str) -> int:
         """Return a topic's partition count, from metadata at most ``metadata_age_ms_max`` old.
@@ -307,4 +307,4 @@ class AsyncProducer(AsyncSendingClient):
         Raises:
             ClientError: as for ``flush``; the producer is closed nevertheless.
         """
-        await self._close(timeout_of(timeout))
+        await self._close(validate_timeout(timeout))

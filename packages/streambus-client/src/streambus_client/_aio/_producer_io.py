@@ -10,31 +10,31 @@ from typing import TYPE_CHECKING
 
 import anyio
 
-from streambus_client._aio._background import AsyncBackground
+from streambus_client._aio._background import AsyncBackgroundSender
 from streambus_client._aio._driver import AsyncClient
 from streambus_client._aio._futures import AsyncSendFuture, AsyncSendManyFuture, wait_for
 from streambus_client._aio._pool import AsyncConnectionPool
-from streambus_client._arguments import check_topic, partition_of, timestamp_of
-from streambus_client._callbacks import call_back
-from streambus_client._network.operations import OVERDUE_S, partition_count, refresh
+from streambus_client._arguments import check_topic, validate_partition, validate_timestamp
+from streambus_client._callbacks import run_callbacks
+from streambus_client._network.operations import OVERDUE_S, partition_count, refresh_metadata
 from streambus_client._options import EXIT_S, end_of_millisecond, wall_clock_ms
 from streambus_client._producer.core import (
     BURST_AFTER,
     RECORD_BYTES_MAX,
-    OneRecord,
     ProducerCore,
-    count_for,
+    SingleRecord,
     new_sequencer,
-    send_numbered,
+    resolve_partition_count,
+    send_idempotent,
     send_one,
-    take_columns,
-    take_record,
     too_large,
+    validate_columns,
+    validate_record,
 )
 from streambus_client._producer.encoding import encode_record
-from streambus_client._producer.plain_sends import PlainSends
+from streambus_client._producer.plain_sends import PlainSendGuard
 from streambus_client._tracing import Tracing
-from streambus_client._types import RecordMetadata, TopicPartition, joined_health
+from streambus_client._types import RecordMetadata, TopicPartition, merge_health
 from streambus_client.errors import (
     BrokerUnreachableError,
     ClientClosedError,
@@ -51,10 +51,10 @@ if TYPE_CHECKING:
     from streambus_client._types import ClientHealth, Headers
     from streambus_protocol import ProducerStamp
 
-_SENDS_AT_ONCE_MAX = 64
+_CONCURRENT_SENDS_MAX = 64
 """The most concurrent sends of an idempotent producer: each needs its own producer id."""
 
-_ALONE_S_MAX = 0.005
+_YIELD_INTERVAL_S = 0.005
 """How long ``submit`` may run without yielding; sending and Ctrl-C need the event loop."""
 _NO_LOCK = nullcontext()
 
@@ -72,18 +72,20 @@ class AsyncSendingClient(AsyncClient):
         self._now_ms = options.now_ms
         self._tracing = Tracing() if options.tracing else None
         self._may_burst = options.now_ms is wall_clock_ms and not options.tracing
-        self._plain_sends = PlainSends()
+        self._plain_sends = PlainSendGuard()
         super().__init__(client_options)
         self._core = ProducerCore(self._session, options)
-        self._sends = anyio.Semaphore(_SENDS_AT_ONCE_MAX)
+        self._send_slots = anyio.Semaphore(_CONCURRENT_SENDS_MAX)
         self._sequencers: list[Sequencer] = []  # idle sequencers
-        self._pause_at = 0.0  # when ``submit`` next yields to the event loop
+        self._yield_at = 0.0  # when ``submit`` next yields to the event loop
         self._closing = False  # once set, records are rejected: the last flush would miss them
         self._send_pool = AsyncConnectionPool(self._session, self._tasks)
         self._batch_pool = AsyncConnectionPool(self._session, self._tasks)
-        self._background = AsyncBackground(self._core, self._batch_pool, self._tasks, self._run)
+        self._background = AsyncBackgroundSender(
+            self._core, self._batch_pool, self._tasks, self._run
+        )
 
-        self._transacting: AsyncSendingClient | None = None  # set by `new_transaction`
+        self._transaction_client: AsyncSendingClient | None = None  # set by `new_transaction`
 
     # --- One record -------------------------------------------------------------------------------
 
@@ -98,8 +100,10 @@ class AsyncSendingClient(AsyncClient):
     ) -> RecordMetadata:
         if self._tracing is None:
             return await self._send_record(topic, value, key, partition, headers, timestamp_ms)
-        with self._tracing.sending(topic, headers) as carried:
-            return await self._send_record(topic, value, key, partition, carried, timestamp_ms)
+        with self._tracing.send_span(topic, headers) as traced_headers:
+            return await self._send_record(
+                topic, value, key, partition, traced_headers, timestamp_ms
+            )
 
     async def _send_record(
         self,
@@ -110,21 +114,27 @@ class AsyncSendingClient(AsyncClient):
         headers: Headers | None,
         timestamp_ms: int | None,
     ) -> RecordMetadata:
-        timestamp_ms = self._now_ms() if timestamp_ms is None else timestamp_of(timestamp_ms)
+        timestamp_ms = self._now_ms() if timestamp_ms is None else validate_timestamp(timestamp_ms)
         if partition is not None:
-            partition = partition_of(partition)
-        size_bytes, flat = take_record(topic, value, key, headers)
+            partition = validate_partition(partition)
+        size_bytes, flat_headers = validate_record(topic, value, key, headers)
         self._check_open()
-        count = self._core.known_count(topic, partition) or await self._fresh_count(
+        count = self._core.cached_partition_count(
             topic, partition
-        )
+        ) or await self._fresh_partition_count(topic, partition)
         where = self._core.place(topic, key, partition, count)
         self._core.partitioner.batch_closed(topic, where.partition)
-        if self._core.accumulator.holds(where):
-            await self._wait_for_room(size_bytes)
+        if self._core.accumulator.has_batches(where):
+            await self._wait_for_space(size_bytes)
             try:
                 queued, index = self._core.append(
-                    where, key, value, flat, timestamp_ms, size_bytes, pinned=partition is not None
+                    where,
+                    key,
+                    value,
+                    flat_headers,
+                    timestamp_ms,
+                    size_bytes,
+                    pinned=partition is not None,
                 )
             except BaseException:
                 self._wake_after_interruption()
@@ -134,12 +144,12 @@ class AsyncSendingClient(AsyncClient):
         options = self._options
 
         def encode(number: ProducerStamp) -> bytes:
-            batch = encode_record(value, key, flat, timestamp_ms, options.codec, number)
+            batch = encode_record(value, key, flat_headers, timestamp_ms, options.codec, number)
             if len(batch) > RECORD_BYTES_MAX:
                 raise too_large(topic, len(batch))
             return batch
 
-        record = OneRecord(
+        record = SingleRecord(
             where,
             encode,
             options.acks,
@@ -150,8 +160,8 @@ class AsyncSendingClient(AsyncClient):
         )
         try:
             if options.idempotent:
-                async with self._sends:
-                    offset = await self._send_numbered(record)
+                async with self._send_slots:
+                    offset = await self._send_idempotent(record)
             else:
                 offset = await self._run(send_one(self._session, record), self._send_pool)
         except PartitionNotFoundError:
@@ -162,17 +172,17 @@ class AsyncSendingClient(AsyncClient):
             return await self._send_record(topic, value, key, None, headers, timestamp_ms)
         return RecordMetadata(topic, where.partition, offset, timestamp_ms)
 
-    async def _send_numbered(self, record: OneRecord) -> int:
+    async def _send_idempotent(self, record: SingleRecord) -> int:
         """Send a record idempotently, under a producer id that no other task is using."""
         while not self._sequencers:
             # If this caller is cancelled, the next one gets the sequencer.
-            await self._share(object(), partial(self._get_sequencer, record.deadline))
+            await self._run_shared(object(), partial(self._get_sequencer, record.deadline))
         sequencer = self._sequencers.pop()
         try:
-            operation = send_numbered(self._session, record, sequencer, None)
+            operation = send_idempotent(self._session, record, sequencer, None)
             return await self._run(operation, self._send_pool)
         except BaseException:
-            sequencer.restart(record.where)
+            sequencer.bump_epoch(record.where)
             raise
         finally:
             if not sequencer.exhausted:
@@ -198,29 +208,29 @@ class AsyncSendingClient(AsyncClient):
         ``check`` is called after the last wait, and may raise to reject the record.
         """
         if self._tracing is not None:
-            headers = self._tracing.carrying(headers)
+            headers = self._tracing.inject_context(headers)
         may_burst = timestamp_ms is None and partition is None and self._may_burst
-        timestamp_ms = self._now_ms() if timestamp_ms is None else timestamp_of(timestamp_ms)
+        timestamp_ms = self._now_ms() if timestamp_ms is None else validate_timestamp(timestamp_ms)
         if partition is not None:
-            partition = partition_of(partition)
-        size_bytes, flat = take_record(topic, value, key, headers)
+            partition = validate_partition(partition)
+        size_bytes, flat_headers = validate_record(topic, value, key, headers)
         self._check_open()
         core, background = self._core, self._background
         count = 0
-        if self._closing or self._session.clock() >= self._pause_at:
-            await self._wait_for_room(size_bytes)
+        if self._closing or self._session.clock() >= self._yield_at:
+            await self._wait_for_space(size_bytes)
         try:
             while True:
                 if check is not None:
                     check()
                 added = core.submit(
-                    topic, value, key, partition, flat, timestamp_ms, size_bytes, count
+                    topic, value, key, partition, flat_headers, timestamp_ms, size_bytes, count
                 )
                 if added is not None:
                     break
-                count = core.known_count(topic, partition)
-                count = count or await self._batch_count(topic, partition)
-                await self._wait_for_room(size_bytes)
+                count = core.cached_partition_count(topic, partition)
+                count = count or await self._cached_partition_count(topic, partition)
+                await self._wait_for_space(size_bytes)
             batch, index = added
             if index == 0:
                 background.start()
@@ -247,17 +257,17 @@ class AsyncSendingClient(AsyncClient):
         partition: int | None,
         timestamp_ms: int | None,
     ) -> AsyncSendManyFuture:
-        timestamp_ms = self._now_ms() if timestamp_ms is None else timestamp_of(timestamp_ms)
+        timestamp_ms = self._now_ms() if timestamp_ms is None else validate_timestamp(timestamp_ms)
         if partition is not None:
-            partition = partition_of(partition)
-        values, keys = take_columns(topic, values, keys)
+            partition = validate_partition(partition)
+        values, keys = validate_columns(topic, values, keys)
         self._check_open()
-        count = self._core.known_count(topic, partition) or await self._batch_count(
+        count = self._core.cached_partition_count(
             topic, partition
-        )
+        ) or await self._cached_partition_count(topic, partition)
         parts: list[tuple[Outcome, int, TopicPartition, int]] = []
-        for part in self._core.runs(topic, values, keys, partition, count):
-            await self._wait_for_room(part.size_bytes)
+        for part in self._core.split_into_runs(topic, values, keys, partition, count):
+            await self._wait_for_space(part.size_bytes)
             try:
                 batch, index = self._core.extend(part, timestamp_ms)
                 if index == 0 or batch.closed:
@@ -268,14 +278,14 @@ class AsyncSendingClient(AsyncClient):
             parts.append((batch.outcome, index, part.where, len(part.values)))
         return AsyncSendManyFuture(parts, self._background.done)
 
-    async def _wait_for_room(self, size_bytes: int) -> None:
+    async def _wait_for_space(self, size_bytes: int) -> None:
         """Wait while the buffer is full, and periodically yield to other tasks."""
-        if self._session.clock() >= self._pause_at:
+        if self._session.clock() >= self._yield_at:
             await anyio.lowlevel.checkpoint()
-            self._pause_at = self._session.clock() + _ALONE_S_MAX
+            self._yield_at = self._session.clock() + _YIELD_INTERVAL_S
         while not (self._closing or self._core.accumulator.has_room(size_bytes)):
             self._background.start_or_wake()
-            await self._background.room.wait()
+            await self._background.space_available.wait()
         if self._closing:
             raise ClientClosedError(f"this {type(self).__name__} is closed")
 
@@ -287,45 +297,51 @@ class AsyncSendingClient(AsyncClient):
         with anyio.fail_after(timeout):
             for outcome in outcomes:
                 await wait_for(outcome, self._background.done)
-        self._core.raise_unseen()
+        self._core.raise_unobserved()
 
     # --- Topic metadata ---------------------------------------------------------------------------
 
     async def _partition_count(self, topic: str) -> int:
         check_topic(topic)
         self._check_open()
-        return self._core.known_count(topic, None) or await self._fresh_count(topic)
+        return self._core.cached_partition_count(topic, None) or await self._fresh_partition_count(
+            topic
+        )
 
-    async def _fresh_count(self, topic: str, partition: int | None = None) -> int:
+    async def _fresh_partition_count(self, topic: str, partition: int | None = None) -> int:
         """The partition count, refreshing the metadata if it has expired."""
-        count = await self._share((topic, "metadata"), partial(self._learn_count, topic))
+        count = await self._run_shared(
+            (topic, "metadata"), partial(self._fetch_partition_count, topic)
+        )
         if (partition or 0) < count:
             return count
         deadline = self._deadline(self._options.delivery_timeout_s)
-        return await self._run(count_for(self._session, topic, partition, deadline))
+        return await self._run(resolve_partition_count(self._session, topic, partition, deadline))
 
-    async def _batch_count(self, topic: str, partition: int | None) -> int:
+    async def _cached_partition_count(self, topic: str, partition: int | None) -> int:
         """Return the partition count; use stale metadata in an outage, so buffering continues."""
         cluster = self._session.cluster
         route = cluster.topics.get(topic)
         if route is None or (partition or 0) >= len(route.partitions):
-            return await self._fresh_count(topic, partition)
+            return await self._fresh_partition_count(topic, partition)
         if not route.stale:
             with anyio.move_on_after(OVERDUE_S), contextlib.suppress(BrokerUnreachableError):
-                return await self._fresh_count(topic)
+                return await self._fresh_partition_count(topic)
             cluster.mark_stale(topic)  # the sender refreshes it before sending
         return len(route.partitions)
 
-    async def _learn_count(self, topic: str) -> int:
+    async def _fetch_partition_count(self, topic: str) -> int:
         deadline = self._deadline(self._options.delivery_timeout_s)
         if topic in self._session.cluster.topics:
-            await self._run(refresh(self._session, [topic], deadline))
+            await self._run(refresh_metadata(self._session, [topic], deadline))
         return await self._run(partition_count(self._session, topic, deadline))
 
     def _health(self) -> ClientHealth:
         own = self._session.health(self._core.accumulator.buffered_bytes)
-        transacting = self._transacting
-        return own if transacting is None else joined_health(own, transacting._health())
+        transaction_client = self._transaction_client
+        return (
+            own if transaction_client is None else merge_health(own, transaction_client._health())
+        )
 
     # --- Closing ----------------------------------------------------------------------------------
 
@@ -336,23 +352,23 @@ class AsyncSendingClient(AsyncClient):
                 with contextlib.suppress(TimeoutError):
                     await self._flush(timeout)
         finally:
-            await self._end()
+            await self._shutdown()
 
-    async def _leave(self, exc_type: type[BaseException] | None) -> None:
+    async def _on_exit(self, exc_type: type[BaseException] | None) -> None:
         if exc_type is None:
             await self._close(None)
         elif issubclass(exc_type, Exception | SystemExit):
             with contextlib.suppress(ClientError):  # do not mask the block's own error
                 await self._close(EXIT_S if issubclass(exc_type, SystemExit) else None)
 
-    async def _shut(self) -> None:
+    async def _close_resources(self) -> None:
         self._closing = True
-        if self._transacting is not None:
-            await self._transacting._end()
-        await super()._shut()
+        if self._transaction_client is not None:
+            await self._transaction_client._shutdown()
+        await super()._close_resources()
         await self._send_pool.close()
         await self._batch_pool.close()
         callbacks = self._core.close()
         self._background.done.notify()
-        self._background.room.notify()
-        call_back(callbacks)
+        self._background.space_available.notify()
+        run_callbacks(callbacks)

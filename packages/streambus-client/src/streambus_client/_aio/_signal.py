@@ -29,7 +29,7 @@ class Signal:
         others.
         """
         for waiter in list(self._waiters) if self._waiters else ():
-            _end(waiter, True)
+            _resolve_waiter(waiter, True)
         if self._event is not None:
             self._event.set()
             self._event = None
@@ -39,10 +39,14 @@ class Signal:
         try:
             loop = asyncio.get_running_loop()
         except RuntimeError:
-            return await self._wait_elsewhere(timeout_s)
+            return await self._wait_with_anyio(timeout_s)
         waiter: asyncio.Future[bool] = loop.create_future()
         self._waiters[waiter] = None
-        timer = None if timeout_s is None else loop.call_later(timeout_s, _end, waiter, False)
+        timer = (
+            None
+            if timeout_s is None
+            else loop.call_later(timeout_s, _resolve_waiter, waiter, False)
+        )
         try:
             return await waiter
         finally:
@@ -50,7 +54,7 @@ class Signal:
             if timer is not None:
                 timer.cancel()
 
-    async def _wait_elsewhere(self, timeout_s: float | None) -> bool:
+    async def _wait_with_anyio(self, timeout_s: float | None) -> bool:
         if self._event is None:
             self._event = anyio.Event()
         event = self._event
@@ -62,6 +66,6 @@ class Signal:
         return event.is_set()
 
 
-def _end(waiter: asyncio.Future[bool], woken: bool) -> None:
+def _resolve_waiter(waiter: asyncio.Future[bool], woken: bool) -> None:
     if not waiter.done():
         waiter.set_result(woken)

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 _log = logging.getLogger("streambus_client")
-_ownerless: set[Tasks] = set()  # a loop holds its tasks weakly
+_detached_tasks: set[BackgroundTasks] = set()  # a loop holds its tasks weakly
 
 
 def current_loop() -> object:
@@ -35,16 +35,16 @@ def current_loop() -> object:
         return trio.lowlevel.current_trio_token()
 
 
-def start_in(loop: Any, function: Callable[[], Coroutine[Any, Any, None]]) -> None:
+def start_in_loop(loop: Any, function: Callable[[], Coroutine[Any, Any, None]]) -> None:
     """Start a task on a loop from ``current_loop``. Safe from any thread or finalizer."""
-    tasks = Tasks()
+    tasks = BackgroundTasks()
 
     async def run() -> None:
-        _ownerless.add(tasks)
+        _detached_tasks.add(tasks)
         try:
             await function()
         finally:
-            _ownerless.discard(tasks)
+            _detached_tasks.discard(tasks)
 
     with contextlib.suppress(RuntimeError):  # the loop has ended, and all its tasks with it
         if isinstance(loop, asyncio.AbstractEventLoop):
@@ -53,25 +53,25 @@ def start_in(loop: Any, function: Callable[[], Coroutine[Any, Any, None]]) -> No
             loop.run_sync_soon(tasks.start, run)
 
 
-class Work:
+class Job:
     """The job of one client task; it counts as running until its function has ended.
 
     Attributes:
-        begun: whether the job's function has been called; this flag prevents a second call.
+        started: whether the job's function has been called; this flag prevents a second call.
         kept: whether the job runs until the client ends; such a job is restarted after a failure.
-        ended: set when the job has finished.
+        finished: set when the job has finished.
         scope: the task's cancel scope, once it has begun.
     """
 
-    __slots__ = ("arguments", "begun", "ended", "function", "kept", "scope")
+    __slots__ = ("arguments", "finished", "function", "kept", "scope", "started")
 
     def __init__(
         self, function: Callable[..., Coroutine[Any, Any, None]], arguments: tuple[object, ...]
     ) -> None:
         self.function = function
         self.arguments = arguments
-        self.begun = self.kept = False
-        self.ended = anyio.Event()
+        self.started = self.kept = False
+        self.finished = anyio.Event()
         self.scope: anyio.CancelScope | None = None
 
 
@@ -79,36 +79,36 @@ class _SharedCall(Generic[T]):
     """A job whose result one or more callers await."""
 
     def __init__(self) -> None:
-        self.work: Work | None = None
+        self.work: Job | None = None
         self.done = False
         self.result: T | None = None
         self.error: Exception | None = None
 
 
-class Tasks:
+class BackgroundTasks:
     """Runs the background tasks of one client. For one event loop.
 
     Attributes:
-        ending: whether the client has been closed.
+        closing: whether the client has been closed.
     """
 
     def __init__(self) -> None:
-        self._works: dict[Work, None] = {}
-        self._held: dict[asyncio.Task[None], None] = {}  # a loop holds its tasks weakly
+        self._jobs: dict[Job, None] = {}
+        self._asyncio_tasks: dict[asyncio.Task[None], None] = {}  # a loop holds its tasks weakly
         self._shared_calls: dict[Hashable, _SharedCall[Any]] = {}
-        self._kept: dict[Hashable, Work] = {}
-        self._none_left = anyio.Event()
-        self.ending = False
+        self._jobs_by_key: dict[Hashable, Job] = {}
+        self._all_finished = anyio.Event()
+        self.closing = False
 
-    def start(self, function: Callable[..., Coroutine[Any, Any, None]], *arguments: object) -> Work:
+    def start(self, function: Callable[..., Coroutine[Any, Any, None]], *arguments: object) -> Job:
         """Run ``function(*arguments)`` until it returns or the client closes."""
-        work = Work(function, arguments)
-        self._begin(work)
-        return work
+        job = Job(function, arguments)
+        self._start_job(job)
+        return job
 
-    def runs(self, work: Work) -> bool:
+    def is_running(self, job: Job) -> bool:
         """Whether the job is still running."""
-        return work in self._works
+        return job in self._jobs
 
     def keep(
         self,
@@ -121,70 +121,70 @@ class Tasks:
         A task is started whenever none is running for ``key``. If an exception interrupts the
         start, the next call therefore tries again.
         """
-        if self._kept.get(key) not in self._works:
-            work = self._kept[key] = Work(function, arguments)
-            work.kept = True
-            self._begin(work)
+        if self._jobs_by_key.get(key) not in self._jobs:
+            job = self._jobs_by_key[key] = Job(function, arguments)
+            job.kept = True
+            self._start_job(job)
 
-    def _begin(self, work: Work) -> None:
-        if self.ending:
+    def _start_job(self, job: Job) -> None:
+        if self.closing:
             raise ClientClosedError("the client is closed")
-        self._works[work] = None
+        self._jobs[job] = None
         try:
-            self._spawn(work)
+            self._spawn(job)
         except BaseException:
-            self._works.pop(work, None)  # a task that was already created exits immediately
+            self._jobs.pop(job, None)  # a task that was already created exits immediately
             raise
 
-    def _spawn(self, work: Work) -> None:
+    def _spawn(self, job: Job) -> None:
         try:
             loop = asyncio.get_running_loop()
         except RuntimeError:
             import trio
 
-            trio.lowlevel.spawn_system_task(self._run_elsewhere, work)
+            trio.lowlevel.spawn_system_task(self._run_on_trio, job)
             return
-        task = loop.create_task(self._run(work))
-        self._held[task] = None
-        task.add_done_callback(partial(self._ended, work))
+        task = loop.create_task(self._run(job))
+        self._asyncio_tasks[task] = None
+        task.add_done_callback(partial(self._on_task_done, job))
 
-    def _ended(self, work: Work, task: asyncio.Task[None]) -> None:
+    def _on_task_done(self, job: Job, task: asyncio.Task[None]) -> None:
         """Clean up a task in which a signal handler raised outside the job's function."""
-        self._held.pop(task, None)
-        if work in self._works and not (task.cancelled() or work.begun or self.ending):
+        self._asyncio_tasks.pop(task, None)
+        if job in self._jobs and not (task.cancelled() or job.started or self.closing):
             if task.exception() is not None:
                 _log.error("restarting a failed client task", exc_info=task.exception())
-            self._begin(work)
+            self._start_job(job)
         else:
-            self._finish(work)
+            self._finish(job)
 
-    async def _run(self, work: Work) -> None:
-        if work not in self._works or self.ending:
-            self._finish(work)
+    async def _run(self, job: Job) -> None:
+        if job not in self._jobs or self.closing:
+            self._finish(job)
             return
-        with anyio.CancelScope() as work.scope:
+        with anyio.CancelScope() as job.scope:
             try:
-                work.begun = True
-                await work.function(*work.arguments)
+                job.started = True
+                await job.function(*job.arguments)
             except Exception:  # noqa: BLE001 - a bug is logged, but is not fatal
                 _log.exception("a background task of the client failed")
-                work.begun = not work.kept
+                job.started = not job.kept
             finally:
-                if work.begun:
-                    self._finish(work)
+                if job.started:
+                    self._finish(job)
 
-    async def _run_elsewhere(self, work: Work) -> None:
+    async def _run_on_trio(self, job: Job) -> None:
         """Run a job on trio, whose tasks have no completion callbacks."""
-        while work in self._works:
-            await self._run(work)
+        while job in self._jobs:
+            await self._run(job)
 
-    def _finish(self, work: Work) -> None:
-        self._works.pop(work, None)
-        work.ended.set()
-        if self.ending and not self._works:
-            self._none_left.set()
+    def _finish(self, job: Job) -> None:
+        self._jobs.pop(job, None)
+        job.finished.set()
+        if self.closing and not self._jobs:
+            self._all_finished.set()
 
-    async def share(self, key: Hashable, function: Callable[[], Awaitable[T]]) -> T:
+    async def run_shared(self, key: Hashable, function: Callable[[], Awaitable[T]]) -> T:
         """Run a job in a client task, and wait for it.
 
         Concurrent callers with the same ``key`` share one job. The job continues if a caller is
@@ -196,18 +196,18 @@ class Tasks:
         while True:
             shared_call: _SharedCall[T] | None = self._shared_calls.get(key)
             if (
-                shared_call is None or shared_call.work not in self._works
+                shared_call is None or shared_call.work not in self._jobs
             ):  # interrupted by a signal handler
                 shared_call = self._shared_calls[key] = _SharedCall()
-                shared_call.work = self.start(self._do, key, shared_call, function)
+                shared_call.work = self.start(self._run_shared_call, key, shared_call, function)
             assert shared_call.work is not None
-            await shared_call.work.ended.wait()
+            await shared_call.work.finished.wait()
             if shared_call.error is not None:
                 raise shared_call.error
             if shared_call.done:
                 return shared_call.result  # type: ignore[return-value]  # it has one by now
 
-    async def _do(
+    async def _run_shared_call(
         self, key: Hashable, shared_call: _SharedCall[T], function: Callable[[], Awaitable[T]]
     ) -> None:
         try:
@@ -221,11 +221,11 @@ class Tasks:
 
     async def end(self) -> None:
         """Cancel all tasks, and wait until they have ended."""
-        self.ending = True
-        for work in list(self._works):
-            if work.scope is not None:
-                work.scope.cancel()
-        if self._held:  # a signal handler may have ended a task before it started
-            await asyncio.wait(self._held)
-        elif self._works:
-            await self._none_left.wait()
+        self.closing = True
+        for job in list(self._jobs):
+            if job.scope is not None:
+                job.scope.cancel()
+        if self._asyncio_tasks:  # a signal handler may have ended a task before it started
+            await asyncio.wait(self._asyncio_tasks)
+        elif self._jobs:
+            await self._all_finished.wait()

@@ -13,15 +13,19 @@ import anyio
 
 from streambus_client._aio._member import AsyncMemberClient
 from streambus_client._aio._producer_io import AsyncSendingClient
-from streambus_client._group.dead_letters import ELSEWHERE, DeadLetterInput, dead_letter_options
-from streambus_client._group.transaction_input import Consumption
+from streambus_client._group.dead_letters import (
+    REASSIGNMENT_ERRORS,
+    DeadLetterInput,
+    dead_letter_options,
+)
+from streambus_client._group.transaction_input import TransactionInput
 from streambus_client._group.workers import dead_letter_headers
 from streambus_client._producer.transactions import (
-    NOTHING,
+    NO_OFFSETS,
     TransactionCore,
-    repeats,
-    transactional,
-    uncertain,
+    can_redeliver,
+    transactional_options,
+    uncertain_error,
 )
 from streambus_client.errors import (
     ClientClosedError,
@@ -43,7 +47,7 @@ _log = logging.getLogger("streambus_client")
 _NOT_BEGUN = "has not begun: use it in an `async with` block"
 
 
-class AsyncTransactingClient(AsyncSendingClient):
+class AsyncTransactionClient(AsyncSendingClient):
     """Sends the records of one producer's transactions.
 
     Args:
@@ -51,7 +55,7 @@ class AsyncTransactingClient(AsyncSendingClient):
     """
 
     def __init__(self, producer: AsyncSendingClient) -> None:
-        super().__init__(producer._session.options, transactional(producer._options))
+        super().__init__(producer._session.options, transactional_options(producer._options))
         self.transactions = TransactionCore(
             self._session, self._core, producer._options.delivery_timeout_s
         )
@@ -59,13 +63,13 @@ class AsyncTransactingClient(AsyncSendingClient):
     def __del__(self) -> None:
         """Skip the warning about an unclosed client, because the owning producer emits it."""
 
-    async def _wait_for_room(self, size_bytes: int) -> None:
+    async def _wait_for_space(self, size_bytes: int) -> None:
         if not self._core.accumulator.has_room(size_bytes):
             self._core.accumulator.close_all()  # the buffer is full: send the held batches
-        await super()._wait_for_room(size_bytes)
+        await super()._wait_for_space(size_bytes)
 
     async def commit(
-        self, consumer: AsyncMemberClient | None, consumption: Consumption | None
+        self, consumer: AsyncMemberClient | None, consumption: TransactionInput | None
     ) -> None:
         """Wait until all records are acknowledged, then commit.
 
@@ -74,21 +78,21 @@ class AsyncTransactingClient(AsyncSendingClient):
         """
         deadline = self.transactions.deadline()
         await self._flush(None)
-        consumed = NOTHING
+        consumed = NO_OFFSETS
         if consumer is not None and consumption is not None:
-            await consumer._run(consumption.hold_commits())
+            await consumer._run(consumption.block_commits())
             consumed = consumption.offsets()
         self._check_open()
         try:
             await self._run(self.transactions.commit(consumed, deadline))
         except ClientClosedError as error:
-            raise uncertain(error) from error
+            raise uncertain_error(error) from error
 
     async def abort(self) -> None:
         """Drop the unsent records, and abort the sent ones."""
         callbacks = self._core.abandon(TransactionStateError("the transaction was aborted"))
         self._background.done.notify()
-        self._background.room.notify()
+        self._background.space_available.notify()
         for callback in callbacks:
             callback()
         if self._closed:
@@ -101,14 +105,14 @@ class AsyncTransactingClient(AsyncSendingClient):
                 await self._run(self.transactions.abort())
             raise
 
-    async def _end(self) -> None:
+    async def _shutdown(self) -> None:
         """Abort any open transaction before closing, so that it does not block consumers."""
         try:
             if self.transactions.is_open:
                 with contextlib.suppress(ClientError), anyio.CancelScope(shield=True):
                     await self.abort()
         finally:
-            await super()._end()
+            await super()._shutdown()
 
 
 class AsyncTransaction:
@@ -122,9 +126,9 @@ class AsyncTransaction:
     def __init__(
         self,
         producer: AsyncSendingClient,
-        client: AsyncTransactingClient,
+        client: AsyncTransactionClient,
         consumer: AsyncMemberClient | None,
-        consume: Callable[[GroupCore], Consumption] = Consumption,
+        consume: Callable[[GroupCore], TransactionInput] = TransactionInput,
     ) -> None:
         if consumer is not None and not isinstance(consumer, AsyncMemberClient):
             raise InvalidArgumentError(
@@ -135,7 +139,7 @@ class AsyncTransaction:
         self._client = client
         self._consumer = consumer
         self._consume = consume
-        self._consumption: Consumption | None = None
+        self._consumption: TransactionInput | None = None
         self._state = _NOT_BEGUN
         self._sending = 0  # calls of `send` that have not returned
 
@@ -145,14 +149,14 @@ class AsyncTransaction:
         client._check_open()
         if self._state != _NOT_BEGUN:
             raise TransactionStateError("a transaction can only be used once: begin a new one")
-        group = None if consumer is None else consumer._of_group().group
+        group = None if consumer is None else consumer._require_member().group
         client.transactions.begin("" if group is None else group.options.group)
         if group is not None:
             try:
                 self._consumption = self._consume(group)
                 self._consumption.begin()
             except BaseException:
-                client.transactions.ended()
+                client.transactions.reset()
                 raise
         self._state = ""
         self._producer._plain_sends.enter()
@@ -214,7 +218,7 @@ class AsyncTransaction:
             except BaseException as error:
                 await self._abort(error)
                 consumption = self._consumption
-                if consumption is None or not (consumption.repeats and repeats(error)):
+                if consumption is None or not (consumption.redelivers and can_redeliver(error)):
                     raise
                 _log.warning(
                     "a transaction failed; its input records will be redelivered: %s", error
@@ -224,7 +228,7 @@ class AsyncTransaction:
                 if self._consumption is not None:
                     self._consumption.committed(self._client._session.clock())
         finally:
-            self._client.transactions.ended()
+            self._client.transactions.reset()
 
     async def _abort(self, error: BaseException | None = None) -> None:
         """Try to abort the transaction; a commit that raised may already have taken effect."""
@@ -240,17 +244,17 @@ class AsyncTransaction:
 def new_transaction(
     producer: AsyncSendingClient,
     consumer: AsyncMemberClient | None,
-    consume: Callable[[GroupCore], Consumption],
+    consume: Callable[[GroupCore], TransactionInput],
 ) -> AsyncTransaction:
     """Create a transaction; the first call also creates the client that sends its records."""
-    if producer._transacting is None:
-        producer._transacting = AsyncTransactingClient(producer)
-    client = producer._transacting
-    assert isinstance(client, AsyncTransactingClient)
+    if producer._transaction_client is None:
+        producer._transaction_client = AsyncTransactionClient(producer)
+    client = producer._transaction_client
+    assert isinstance(client, AsyncTransactionClient)
     return AsyncTransaction(producer, client, consumer, consume)
 
 
-class AsyncDeadLetters(AsyncSendingClient):
+class AsyncDeadLetterProducer(AsyncSendingClient):
     """Sends records whose retries are exhausted to the dead letter topic.
 
     Args:
@@ -261,9 +265,9 @@ class AsyncDeadLetters(AsyncSendingClient):
     def __init__(self, consumer: AsyncMemberClient, topic: str) -> None:
         super().__init__(consumer._session.options, dead_letter_options())
         self._consumer: AsyncMemberClient = weakref.proxy(consumer)
-        self._group = consumer._of_group().group
+        self._group = consumer._require_member().group
         self._topic = topic
-        self._one_by_one = anyio.Lock()
+        self._transaction_lock = anyio.Lock()
 
     async def dead_letter(self, task: Task, error: BaseException) -> None:
         """Write the record to the dead letter topic and commit its offset, atomically.
@@ -273,14 +277,14 @@ class AsyncDeadLetters(AsyncSendingClient):
         """
         consumer, headers = self._consumer, dead_letter_headers(task, error)
         consume = partial(DeadLetterInput, task=task)
-        async with self._one_by_one:
+        async with self._transaction_lock:
             while self._group.membership.owns(task.claim):
                 try:
-                    async with new_transaction(self, consumer, consume) as letter:
+                    async with new_transaction(self, consumer, consume) as transaction:
                         value, key = task.record.value, task.record.key
-                        await letter.send(self._topic, value, key=key, headers=headers)
+                        await transaction.send(self._topic, value, key=key, headers=headers)
                 except TransactionAbortedError:
                     continue
-                except ELSEWHERE:
+                except REASSIGNMENT_ERRORS:
                     return
                 return

@@ -38,7 +38,7 @@ from streambus_client._admin.reassignments import (
 )
 from streambus_client._admin.replica_check import compare_replicas
 from streambus_client._admin.schemas import request_schemas
-from streambus_client._admin.settings import alteration_text, config_text
+from streambus_client._admin.settings import format_config, format_config_changes
 from streambus_client._admin.topics import (
     alter_topic,
     broker_health,
@@ -55,7 +55,7 @@ from streambus_client._admin.transactions import (
     list_transactions,
 )
 from streambus_client._admin.users import alter_user, new_join_token
-from streambus_client._arguments import INT_64_MAX, flag_of, whole_number
+from streambus_client._arguments import INT_64_MAX, validate_bool, validate_int
 from streambus_client._blocking._driver import Client
 from streambus_client._health.survey import cluster_health
 from streambus_client._options import ClientOptions, wall_clock_ms
@@ -173,7 +173,7 @@ class Admin(Client):
                 name,
                 partitions,
                 replication_factor,
-                config_text(config),
+                format_config(config),
                 if_not_exists,
                 validate_only,
                 self._deadline(),
@@ -225,7 +225,7 @@ class Admin(Client):
                 self._session,
                 name,
                 partitions,
-                alteration_text(config),
+                format_config_changes(config),
                 validate_only,
                 self._deadline(),
             )
@@ -394,7 +394,7 @@ class Admin(Client):
             BrokerError: the change was rejected; the message says why.
             BrokerUnreachableError: no broker responded in time.
         """
-        action = "plan" if flag_of("dry_run", dry_run) else "begin"
+        action = "plan" if validate_bool("dry_run", dry_run) else "begin"
         return self._run(replace_broker(self._session, action, old_id, new_id, self._deadline()))
 
     def cancel_replacement(self, old_id: int) -> tuple[ReplicaMove, ...]:
@@ -622,7 +622,7 @@ class Admin(Client):
             BrokerError: the cluster has no TLS certificates, and therefore keeps no audit log.
             BrokerUnreachableError: a broker did not respond in time.
         """
-        count = whole_number("last", last, 1, 1_000_000)
+        count = validate_int("last", last, 1, 1_000_000)
         return self._run(read_audit(self._session, count, self._deadline()))
 
     def verify_audit(self) -> tuple[AuditCheck, ...]:
@@ -652,7 +652,7 @@ class Admin(Client):
             TransactionNotFoundError: no transaction has this id.
             ClientError: the responsible coordinator could not be reached.
         """
-        number = whole_number("transaction_id", transaction_id, 0, INT_64_MAX)
+        number = validate_int("transaction_id", transaction_id, 0, INT_64_MAX)
         return self._run(describe_transaction(self._session, number, self._deadline()))
 
     def abort_transaction(self, transaction_id: int) -> None:
@@ -663,7 +663,7 @@ class Admin(Client):
             TransactionAbortedError: the transaction is already committed.
             ClientError: the responsible coordinator could not be reached.
         """
-        number = whole_number("transaction_id", transaction_id, 0, INT_64_MAX)
+        number = validate_int("transaction_id", transaction_id, 0, INT_64_MAX)
         self._run(abort_transaction(self._session, number, self._deadline()))
 
     # --- Schema registry --------------------------------------------------------------------------

@@ -19,11 +19,11 @@ from typing import TYPE_CHECKING
 
 from streambus_client._blocking import _finalizers
 from streambus_client._blocking._signal import Signal, wake
-from streambus_client._callbacks import call_back
-from streambus_client._network.operations import refresh
+from streambus_client._callbacks import run_callbacks
+from streambus_client._network.operations import refresh_metadata
 from streambus_client._producer.encoding import encode_pending
 from streambus_client._producer.pacer import Pacer
-from streambus_client._producer.wakeups import UPKEEP, Loop
+from streambus_client._producer.wakeups import MAINTENANCE, LoopId
 from streambus_client.errors import ClientError, ConnectionLostError
 
 if TYPE_CHECKING:
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from streambus_protocol import ProduceResponse
 
 _JOIN_S = 2.0
-_AFTER_BUG_S = 0.5
+_ERROR_BACKOFF_S = 0.5
 """The delay before retrying a step that raised an unexpected exception."""
 _log = logging.getLogger("streambus_client")
 _pacer: Pacer[threading.Lock] = Pacer()
@@ -43,7 +43,7 @@ if hasattr(os, "register_at_fork"):  # pragma: no branch - missing where nothing
     os.register_at_fork(after_in_child=_pacer.clear)
 
 
-class Background:
+class BackgroundSender:
     """The background threads of one producer, which start when the first record is submitted.
 
     Args:
@@ -51,7 +51,7 @@ class Background:
         runner: the producer's runner; its lock guards ``core`` and this object's state.
 
     Attributes:
-        ended: notified when batches have completed, which also makes room in the buffer.
+        batch_completed: notified when batches have completed, which also makes room in the buffer.
     """
 
     def __init__(self, core: ProducerCore, runner: Runner) -> None:
@@ -59,19 +59,19 @@ class Background:
         self._runner = runner
         self._lock = runner.lock
         self._wakeups = core.sender.wakeups
-        self.ended = Signal(runner.lock)
+        self.batch_completed = Signal(runner.lock)
         self._stopping = False
-        self._retired = False
-        self._threads: dict[Loop, threading.Thread] = {}
+        self._stop_requested = False
+        self._threads: dict[LoopId, threading.Thread] = {}
 
     # --- Called by the producer -------------------------------------------------------------------
 
     def start(self) -> None:
         """Start the maintenance thread if it is not running; it starts the sender threads."""
-        if UPKEEP not in self._wakeups.alarms:
+        if MAINTENANCE not in self._wakeups.alarms:
             with self._lock:
-                _finalizers.finish_at_exit(self)
-                self._spawn(UPKEEP, "streambus-producer", self._refresh_leaders)
+                _finalizers.register_at_exit(self)
+                self._spawn(MAINTENANCE, "streambus-producer", self._maintenance_step)
 
     def start_or_wake(self) -> None:
         """Start the threads, or wake them all, so that due batches are sent."""
@@ -85,7 +85,7 @@ class Background:
             outcomes = [batch.outcome for batch in self._core.accumulator.pending()]
         if outcomes:
             self.start_or_wake()
-        return self.ended.wait_for(lambda: all(each.done for each in outcomes), timeout_s)
+        return self.batch_completed.wait_for(lambda: all(each.done for each in outcomes), timeout_s)
 
     def stop(self) -> None:
         """Stop all threads. The pool is already closed, so no thread is waiting for a broker.
@@ -99,13 +99,13 @@ class Background:
             if thread.ident is not None and thread is not threading.current_thread():
                 thread.join(_JOIN_S)
 
-    def runs_here(self) -> bool:
+    def in_background_thread(self) -> bool:
         """Whether the caller runs in a background thread, as a callback does."""
         return threading.current_thread() in self._threads.values()
 
-    def retire(self) -> None:
+    def request_stop(self) -> None:
         """Stop once all submitted records have completed. Takes no lock."""
-        self._retired = True
+        self._stop_requested = True
         self._wakeups.wake_all()
 
     def finish(self, deadline: float) -> None:
@@ -116,13 +116,13 @@ class Background:
         except (KeyboardInterrupt, ClientError) as error:
             interrupted = f" ({str(error) or type(error).__name__})"
         with self._lock:
-            left = sum(batch.count for batch in self._core.accumulator.pending())
-            refused, reason = self._core.unseen()
-        if left:
+            unacknowledged = sum(batch.count for batch in self._core.accumulator.pending())
+            refused, reason = self._core.pop_unobserved()
+        if unacknowledged:
             _log.error(
                 "the program ends before %d submitted record(s) were acknowledged%s; they may be "
                 "lost: call flush() or close() before exiting",
-                left,
+                unacknowledged,
                 interrupted,
             )
         if refused:
@@ -132,7 +132,7 @@ class Background:
 
     # --- The loops --------------------------------------------------------------------------------
 
-    def _spawn(self, loop: Loop, name: str, step: Callable[[threading.Lock], bool]) -> None:
+    def _spawn(self, loop: LoopId, name: str, step: Callable[[threading.Lock], bool]) -> None:
         """Start the thread of a background loop if it is not running. Call under the lock."""
         thread = self._threads.get(loop)
         if not self._stopping and (thread is None or not thread.is_alive()):
@@ -140,7 +140,7 @@ class Background:
             self._threads[loop] = thread
             thread.start()
 
-    def _run(self, loop: Loop, step: Callable[[threading.Lock], bool]) -> None:
+    def _run(self, loop: LoopId, step: Callable[[threading.Lock], bool]) -> None:
         """Run a background loop by calling ``step`` repeatedly.
 
         A step sleeps by blocking on a lock (the waiter), which another thread releases to wake it.
@@ -149,16 +149,16 @@ class Background:
         with self._lock:
             if self._threads[loop] is not threading.current_thread():
                 return  # another thread replaced this thread after an interrupted start
-            work.enrol(waiter)
+            work.register(waiter)
             self._wakeups.attach(loop, work.notify)
         try:
-            self._repeat(step, waiter)
+            self._run_loop(step, waiter)
         finally:
             with self._lock:
                 self._wakeups.detach(loop)
             self._wakeups.wake_all()
 
-    def _repeat(self, step: Callable[[threading.Lock], bool], waiter: threading.Lock) -> None:
+    def _run_loop(self, step: Callable[[threading.Lock], bool], waiter: threading.Lock) -> None:
         """Repeat a step until it returns False; if a step fails, fail all pending futures."""
         while True:
             try:
@@ -169,22 +169,22 @@ class Background:
                 failed = ClientError(f"the background sender failed: {error!r}")
                 with self._lock:
                     callbacks = self._core.abandon(failed)
-                self._finish(callbacks)
+                self._notify_completed(callbacks)
                 if self._stopping:
                     return
-                time.sleep(_AFTER_BUG_S)
+                time.sleep(_ERROR_BACKOFF_S)
 
     def _wait_idle(self, waiter: threading.Lock, pause_s: float | None) -> bool:
         """Wait for work on a registered waiter; False if no more work will come."""
         if self._stopping:
             return False
-        if self._retired and self._core.accumulator.empty:
+        if self._stop_requested and self._core.accumulator.empty:
             self._stopping = True
             return False
         waiter.acquire(timeout=-1 if pause_s is None else min(pause_s, threading.TIMEOUT_MAX))
         return True
 
-    def _refresh_leaders(self, waiter: threading.Lock) -> bool:
+    def _maintenance_step(self, waiter: threading.Lock) -> bool:
         """Expire overdue batches, find leaders, and start a thread for each leader."""
         sender, clock = self._core.sender, self._core.session.clock
         with self._lock:
@@ -192,15 +192,15 @@ class Background:
             callbacks = sender.expire(now)
             topics = sender.topics_without_leader(now)
             needs_sequencer = sender.needs_sequencer(now)
-            for node in sender.nodes_due(now):
-                self._spawn(node, f"streambus-producer-{node}", partial(self._serve, node))
+            for node in sender.ready_nodes(now):
+                self._spawn(node, f"streambus-producer-{node}", partial(self._send_step, node))
             waiter.acquire(blocking=False)
             pause_s = sender.pause_s(now)
-        self._finish(callbacks or [])
+        self._notify_completed(callbacks or [])
         if self._stopping or not (callbacks is not None or topics or needs_sequencer):
             return self._wait_idle(waiter, pause_s)
         if needs_sequencer:
-            self._take_sequencer()
+            self._init_producer_id()
         if topics:
             self._find_leaders(topics)
         return True
@@ -209,7 +209,7 @@ class Background:
         with self._lock:
             return self._core.sender.lookup_timeouts(self._core.session.clock())
 
-    def _take_sequencer(self) -> None:
+    def _init_producer_id(self) -> None:
         session, sender = self._core.session, self._core.sender
         callbacks: Callbacks = []
         try:
@@ -219,21 +219,21 @@ class Background:
                 callbacks = sender.sequencer_failed(error, session.clock())
         else:
             self._wakeups.wake_all()
-        self._finish(callbacks)
+        self._notify_completed(callbacks)
 
     def _find_leaders(self, topics: list[str]) -> None:
         session, sender = self._core.session, self._core.sender
         failure: ClientError | None = None
         try:
-            self._runner.run(refresh(session, topics, *self._lookup_timeouts()))
+            self._runner.run(refresh_metadata(session, topics, *self._lookup_timeouts()))
         except ClientError as error:
             failure = error
         with self._lock:
-            callbacks = sender.leaders_requested(topics, failure, session.clock())
+            callbacks = sender.on_metadata_result(topics, failure, session.clock())
         self._wakeups.wake_all()
-        self._finish(callbacks)
+        self._notify_completed(callbacks)
 
-    def _serve(self, node: int, waiter: threading.Lock) -> bool:
+    def _send_step(self, node: int, waiter: threading.Lock) -> bool:
         """Send the next produce request to one leader, or wait until a batch is ready."""
         sender, clock = self._core.sender, self._core.session.clock
         with self._lock:
@@ -248,24 +248,24 @@ class Background:
             result = self._deliver(call)
         except Exception as error:  # noqa: BLE001 - a bug fails only these batches
             result = ClientError(f"the background sender failed: {error!r}")
-        is_awaited = self.ended.has_waiters
-        self._finish(self._report(call, result))
+        is_awaited = self.batch_completed.has_waiters
+        self._notify_completed(self._report(call, result))
         if not is_awaited:
-            self._rest(waiter, len(call.batches))
+            self._throttle(waiter, len(call.batches))
         return True
 
-    def _rest(self, waiter: threading.Lock, batch_count: int) -> None:
+    def _throttle(self, waiter: threading.Lock, batch_count: int) -> None:
         """Wait for the request rate limiter, unless a caller is waiting for the batches."""
         now = began = time.monotonic()
         _pacer.enter(waiter)
         try:
             while True:
                 waiter.acquire(blocking=False)
-                until = _pacer.turn_at(waiter)
+                until = _pacer.ready_at(waiter)
                 if until > now:
                     with self._lock:
-                        until = min(until, began + self._core.sender.rest_s_max())
-                if until <= now or self._stopping or self.ended.has_waiters:
+                        until = min(until, began + self._core.sender.throttle_s_max())
+                if until <= now or self._stopping or self.batch_completed.has_waiters:
                     return
                 waiter.acquire(timeout=until - now)
                 now = time.monotonic()
@@ -287,7 +287,7 @@ class Background:
     def _report(self, call: ProduceCall, result: CallResult) -> Callbacks:
         """Pass a produce request's response or error to the sender's state machine."""
         with self._lock:
-            return self._core.sender.report(call, result, self._core.session.clock())
+            return self._core.sender.complete_call(call, result, self._core.session.clock())
 
     def _encode(self, call: ProduceCall) -> bool:
         """Encode the call's batches, failing unencodable ones; return whether any is left."""
@@ -296,40 +296,40 @@ class Background:
                 encode_pending(batch, self._core.options.codec)
             except ClientError as error:
                 with self._lock:
-                    callbacks = self._core.sender.unencodable(call, batch, error)
-                self._finish(callbacks)
+                    callbacks = self._core.sender.fail_unencodable(call, batch, error)
+                self._notify_completed(callbacks)
         return bool(call.batches)
 
     def _exchange(self, call: ProduceCall) -> ProduceResponse | None:
         """Send a request, and encode the next batch while awaiting the response."""
-        core, responded = self._core, self._core.options.acks != 0
-        pool = self._runner.pool.for_requests(answered=responded)
+        core, expects_response = self._core, self._core.options.acks != 0
+        pool = self._runner.pool.for_requests(answered=expects_response)
         address = core.session.cluster.brokers.get(call.node_id)
         if address is None:
             raise ConnectionLostError(f"broker {call.node_id}", "the broker left the cluster")
-        timeout_s = core.sender.wait_limit_s(call, core.session.clock())
+        timeout_s = core.sender.response_timeout_s(call, core.session.clock())
         connection = pool.take(address, min(timeout_s, core.sender.connect_timeout_s(call)))
         request = call.request(core.options.acks, core.ack_timeout_ms)
-        correlation_id = connection.begin(request, answered=responded)
-        if not responded:
+        correlation_id = connection.begin(request, answered=expects_response)
+        if not expects_response:
             pool.give_back(connection)
             return None
         with self._lock:
-            follower = core.sender.encode_ahead(call)
-        if follower is not None:
+            next_batch = core.sender.encode_ahead(call)
+        if next_batch is not None:
             with contextlib.suppress(ClientError):  # reported when that batch is sent
-                encode_pending(follower, core.options.codec)
+                encode_pending(next_batch, core.options.codec)
         leader_check = core.sender.leader_check(call)
-        gives_up = (
-            None if leader_check is None else partial(self._runner.leader_check, leader_check)
+        should_abandon = (
+            None if leader_check is None else partial(self._runner.run_leader_check, leader_check)
         )
-        reply = pool.finish(connection, correlation_id, timeout_s, gives_up)
+        reply = pool.finish(connection, correlation_id, timeout_s, should_abandon)
         if reply.error is not None:
             raise reply.error
         response: ProduceResponse = reply.message
         return response
 
-    def _finish(self, callbacks: Callbacks) -> None:
+    def _notify_completed(self, callbacks: Callbacks) -> None:
         """Wake all waiters, then run the callbacks without the lock."""
-        self.ended.notify()
-        call_back(callbacks)
+        self.batch_completed.notify()
+        run_callbacks(callbacks)

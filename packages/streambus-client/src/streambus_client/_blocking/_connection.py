@@ -18,16 +18,21 @@ import struct
 import time
 from typing import TYPE_CHECKING, Any, NoReturn
 
-from streambus_client._blocking._spin import Spin, may_spin
+from streambus_client._blocking._spin import BusyPoll, may_spin
 from streambus_client._network.connection import (
-    CLOSED_AT_ONCE,
-    LOGIN_S,
-    TLS_CLOSED_AT_ONCE,
+    CLOSED_IN_HANDSHAKE,
+    LOGIN_TIMEOUT_S,
+    TLS_CLOSED_IN_HANDSHAKE,
     ConnectionCore,
     Response,
 )
 from streambus_client._network.operations import OVERDUE_S, LeaderCheckSchedule
-from streambus_client._network.sockets import SelfClosingSocket, prepare, reason_of, refusal_in
+from streambus_client._network.sockets import (
+    SelfClosingSocket,
+    configure_socket,
+    find_certificate_error,
+    reason_of,
+)
 from streambus_client.errors import (
     ConnectionLostError,
     ProtocolViolationError,
@@ -72,12 +77,12 @@ class BlockingConnection:
         self.name = str(address)
         self.core = ConnectionCore(self.name, options.client_id, cluster_id)
         self.closed = False
-        self.renew_at = math.inf  # when the client must reauthenticate on a new connection
+        self.reauthenticate_at = math.inf  # when the client must reauthenticate on a new connection
         self.idle_since = math.inf  # when the connection was returned to the pool
         self._options = options
         self._timeout_s: float | None = None
         self._receive_bytes = RECEIVE_BYTES_MIN
-        self._spin = Spin() if may_spin() else None
+        self._spin = BusyPoll() if may_spin() else None
 
     def open(self, timeout_s: float, endpoints: Endpoints) -> None:
         """Connect and complete the handshake within ``timeout_s``.
@@ -100,23 +105,25 @@ class BlockingConnection:
                 self.socket.setsockopt(
                     socket.SOL_SOCKET, socket.SO_SNDTIMEO, _timeval(self._options.request_timeout_s)
                 )
-            prepare(self.socket)
+            configure_socket(self.socket)
             self.send_bytes(self.core.handshake())
             self._receive_until(1, deadline)
             if self._options.login is not None:
-                self._log_in(self._options.login, max(deadline, time.monotonic() + LOGIN_S))
+                self._log_in(self._options.login, max(deadline, time.monotonic() + LOGIN_TIMEOUT_S))
         except BaseException as error:
-            cut_off = self.closed and endpoint is None
+            closed_locally = self.closed and endpoint is None
             self.close()
             if endpoint is not None:
                 endpoints.silent(endpoint)
-            if cut_off:
+            if closed_locally:
                 raise ConnectionLostError(self.name, "the client was closed") from error
-            refused = refusal_in(error)
+            refused = find_certificate_error(error)
             if refused:
                 raise ConnectionLostError(self.name, refused, is_refused=True) from error
             if isinstance(error, ConnectionLostError) and not self.core.has_logged_in:
-                closed = CLOSED_AT_ONCE if self._options.tls is None else TLS_CLOSED_AT_ONCE
+                closed = (
+                    CLOSED_IN_HANDSHAKE if self._options.tls is None else TLS_CLOSED_IN_HANDSHAKE
+                )
                 raise ConnectionLostError(self.name, closed) from error
             if isinstance(error, OSError):
                 raise ConnectionLostError(self.name, reason_of(error)) from error
@@ -136,7 +143,7 @@ class BlockingConnection:
                     raise ConnectionAbortedError
                 self.socket.connect(endpoint)
                 if self._options.tls is not None:
-                    self._encrypt(self._options.tls.context(), deadline)
+                    self._start_tls(self._options.tls.context(), deadline)
             except OSError:
                 self._close_socket()
                 endpoints.silent(endpoint)
@@ -146,7 +153,7 @@ class BlockingConnection:
                 return endpoint
         raise OSError("the host name resolves to no address")
 
-    def _encrypt(self, context: ssl.SSLContext, deadline: float) -> None:
+    def _start_tls(self, context: ssl.SSLContext, deadline: float) -> None:
         """Upgrade the connection to TLS."""
         from streambus_client._blocking._tls import TlsSocket  # ssl is slow to import
 
@@ -156,16 +163,16 @@ class BlockingConnection:
     def _log_in(self, login: Security, deadline: float) -> None:
         """Authenticate the client."""
         from streambus_client._blocking._tls import TlsSocket
-        from streambus_client._network.login import LoginSteps
+        from streambus_client._network.login import SaslAuthenticator
 
         assert isinstance(self.socket, TlsSocket)
-        steps = LoginSteps(self.core, login, self.socket.broker_certificate())
+        steps = SaslAuthenticator(self.core, login, self.socket.broker_certificate())
         message = steps.begin()
         while message is not None:
             correlation_id, frame = self.core.request(message)
             self.send_bytes(frame)
             message = steps.answered(self._receive_until(correlation_id, deadline))
-        self.renew_at = time.monotonic() + steps.lasts_s
+        self.reauthenticate_at = time.monotonic() + steps.reauth_after_s
 
     def is_usable(self) -> bool:
         """Whether an idle connection is still open; it is closed if the broker has ended it.
@@ -247,7 +254,7 @@ class BlockingConnection:
             if data is None:
                 data = self.socket.recv(_SHORT_RESPONSE_BYTES)
         except OSError as error:
-            if self._is_time_over(error):
+            if self._is_timeout(error):
                 return None
             self._fail(error)
         except BaseException:
@@ -258,12 +265,12 @@ class BlockingConnection:
             raise ConnectionLostError(self.name, "the broker closed it")
         return data
 
-    def finish_with(self, data: bytes, correlation_id: int, timeout_s: float) -> Response:
+    def read_response_rest(self, data: bytes, correlation_id: int, timeout_s: float) -> Response:
         """Wait for the rest of a response whose first bytes, ``data``, were already read."""
         try:
             responses = self.core.receive(data)
             if responses:
-                return self._expected(responses, correlation_id)
+                return self._match_response(responses, correlation_id)
             return self._receive_until(correlation_id, time.monotonic() + timeout_s)
         except BaseException:
             self.close()
@@ -299,7 +306,7 @@ class BlockingConnection:
                     self._set_timeout(timeout_s)
                 data = self.socket.recv(self._receive_bytes)
         except OSError as error:
-            if self._is_time_over(error):
+            if self._is_timeout(error):
                 return None
             self._fail(error)
         if not data:
@@ -322,7 +329,7 @@ class BlockingConnection:
             self.close()
             raise
 
-    def receive_first(self, data: bytes) -> list[Response]:
+    def decode_responses(self, data: bytes) -> list[Response]:
         """Decode bytes that were already read; return the completed responses."""
         try:
             return self.core.receive(data)
@@ -339,13 +346,13 @@ class BlockingConnection:
         with contextlib.suppress(OSError, AttributeError):  # the socket may not exist yet
             self.socket.close()
 
-    def shut(self) -> None:
+    def shutdown(self) -> None:
         """Close from another thread; a waiting thread gets ``ConnectionLostError``."""
         with contextlib.suppress(OSError, AttributeError):
             self.socket.shutdown(socket.SHUT_RDWR)
         self.close()
 
-    def _is_time_over(self, error: OSError) -> bool:
+    def _is_timeout(self, error: OSError) -> bool:
         """Whether a read hit the socket's own timeout, enforced by the kernel or by Python."""
         if self.socket.gettimeout() is None:
             return isinstance(error, BlockingIOError)
@@ -371,22 +378,22 @@ class BlockingConnection:
             # Round to milliseconds, so that most requests can reuse the socket's current timeout.
             responses = self.receive(max(math.ceil((until - time.monotonic()) * 1000), 0) / 1000)
             if responses:
-                return self._expected(responses, correlation_id)
+                return self._match_response(responses, correlation_id)
             now = time.monotonic()
             if now >= deadline:
                 self.close()
                 raise RequestTimedOutError(f"{self.name} did not respond in time")
             if watch is not None and now >= until:
-                looks, gives_up = watch
-                if gives_up():
+                leader_checks, should_abandon = watch
+                if should_abandon():
                     self.close()
                     raise RequestTimedOutError(
                         f"{self.name} is unresponsive and no longer the leader"
                     )
-                looks.done(time.monotonic())
-                until = min(looks.at, deadline)
+                leader_checks.done(time.monotonic())
+                until = min(leader_checks.at, deadline)
 
-    def _expected(self, responses: list[Response], correlation_id: int) -> Response:
+    def _match_response(self, responses: list[Response], correlation_id: int) -> Response:
         if len(responses) != 1 or responses[0].correlation_id != correlation_id:
             raise ProtocolViolationError(f"{self.name} sent more responses than requested")
         return responses[0]

@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING, Any
 
 from streambus_client._arguments import (
     INT_64_MAX,
-    duration,
-    partition_of,
-    timeout_of,
-    whole_number,
+    validate_duration,
+    validate_int,
+    validate_partition,
+    validate_timeout,
 )
 from streambus_client._blocking._member import MemberClient
 from streambus_client._consumer.core import time_query
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Sequence
     from random import Random
 
-    from streambus_client._blocking._transactions import DeadLetters
+    from streambus_client._blocking._transactions import DeadLetterProducer
     from streambus_client._group.options import (
         CommitMode,
         ConsumerHealth,
@@ -196,7 +196,7 @@ class Consumer(MemberClient):
             InvalidArgumentError: ``to`` is not a valid position, or the partition is not assigned.
             TransactionStateError: an open transaction has read from the partition.
         """
-        self._seek(topic, partition_of(partition), to)
+        self._seek(topic, validate_partition(partition), to)
 
     def positions(self) -> dict[TopicPartition, int]:
         """Return, for each partition, the offset of the next record to be delivered.
@@ -270,10 +270,10 @@ class Consumer(MemberClient):
             ProtocolViolationError: a batch is corrupt. The consumer's position does not advance
                 past that batch.
         """
-        records_max = whole_number(
+        records_max = validate_int(
             "max_records", max_records, 1, INT_64_MAX, "to set a wait in seconds, pass timeout="
         )
-        return self._poll(records_max, duration("timeout", timeout, zero=True))
+        return self._poll(records_max, validate_duration("timeout", timeout, zero=True))
 
     def batches(self, timeout: float | None = None) -> Iterator[RecordColumns]:
         """Iterate over batches of records as columns, the fastest way to consume.
@@ -284,7 +284,7 @@ class Consumer(MemberClient):
         Raises:
             ClientError: as for ``poll``, while iterating.
         """
-        return self._batches(timeout_of(timeout))
+        return self._batches(validate_timeout(timeout))
 
     # --- The group --------------------------------------------------------------------------------
 
@@ -324,14 +324,14 @@ class Consumer(MemberClient):
             InvalidArgumentError: an argument is invalid, or this consumer is not in a group.
             ClientError: as for ``poll``.
         """
-        count = whole_number("workers", workers, 1, WORKERS_MAX)
+        count = validate_int("workers", workers, 1, WORKERS_MAX)
         check_run(handler, order, retry, dead_letters)
-        self._work(handler, count, order, retry, dead_letters, self._open_dead_letters)
+        self._run_workers(handler, count, order, retry, dead_letters, self._open_dead_letters)
 
-    def _open_dead_letters(self, topic: str) -> DeadLetters:
-        from streambus_client._blocking._transactions import DeadLetters  # slow to import
+    def _open_dead_letters(self, topic: str) -> DeadLetterProducer:
+        from streambus_client._blocking._transactions import DeadLetterProducer  # slow to import
 
-        return DeadLetters(self, topic)
+        return DeadLetterProducer(self, topic)
 
     def stop(self) -> None:
         """Make ``run`` return after the current records. Safe from any thread or signal handler.
@@ -354,7 +354,7 @@ class Consumer(MemberClient):
             InvalidArgumentError: this consumer is not in a group.
             ClientError: the commit was not stored in time; the next commit includes these offsets.
         """
-        self._commit(timeout_of(timeout))
+        self._commit(validate_timeout(timeout))
 
     def done(self, record: Record) -> None:
         """Mark one record as processed, even if earlier records are still unprocessed.

@@ -12,12 +12,12 @@ import time
 from functools import partial
 from typing import TYPE_CHECKING, TypeVar
 
-from streambus_client._arguments import partitions_of
+from streambus_client._arguments import validate_partitions
 from streambus_client._blocking._driver import Client
-from streambus_client._blocking._pending_fetch import FastFetch, Flight, Wakeup, readable
+from streambus_client._blocking._pending_fetch import FastFetch, InFlightFetch, Wakeup, select_ready
 from streambus_client._consumer.core import ConsumerCore, all_offsets
 from streambus_client._consumer.fast_fetch import FetchTemplate
-from streambus_client._network.connection import Arrival
+from streambus_client._network.connection import ResponseTimeout
 from streambus_client._types import TopicPartition
 from streambus_client.errors import (
     BrokerUnreachableError,
@@ -60,51 +60,51 @@ class FetchingClient(Client):
         if topics is not None:
             self._core.subscribe(topics)
 
-    def _begin(self) -> None:
-        super()._begin()
+    def _init_process_state(self) -> None:
+        super()._init_process_state()
         self._core = ConsumerCore(self._session, self._options)
         self._connections: dict[int, BlockingConnection] = {}
-        self._flights: dict[int, Flight] = {}
-        self._quick: FastFetch | None = None
+        self._in_flight: dict[int, InFlightFetch] = {}
+        self._prepared_fetch: FastFetch | None = None
         self._unreachable: BrokerUnreachableError | None = None
-        self._inside = False
+        self._in_call = False
 
-    def _begin_in_child(self) -> None:
+    def _reset_after_fork(self) -> None:
         """After a fork, both processes continue from this consumer's positions."""
         core = self._core
         core.fetcher.end_run()
-        super()._begin_in_child()
-        self._core.go_on_from(core)
+        super()._reset_after_fork()
+        self._core.resume_from(core)
 
     # --- What to read -----------------------------------------------------------------------------
 
     def _seek(self, topic: str, partition: int, to: Start) -> None:
         def seek() -> None:
-            self._settled_for(topic, partition)
+            self._ensure_assignment(topic, partition)
             self._core.seek(topic, partition, to)
 
-        self._whole(seek)
+        self._run_guarded(seek)
 
     def _positions(self) -> dict[TopicPartition, int]:
         def positions() -> dict[TopicPartition, int]:
-            self._settle(self._deadline())
+            self._update_positions(self._deadline())
             self._core.fetcher.raise_failure()
             self._raise_unreachable()
             return self._core.fetcher.positions()
 
-        return self._whole(positions)
+        return self._run_guarded(positions)
 
     def _set_paused(
         self, partitions: Sequence[TopicPartition | tuple[str, int]], *, paused: bool
     ) -> None:
-        taken = partitions_of(partitions)
+        validated = validate_partitions(partitions)
 
         def set_paused() -> None:
-            for where in taken:
-                self._settled_for(*where)
-            self._core.set_paused(taken, paused=paused)
+            for where in validated:
+                self._ensure_assignment(*where)
+            self._core.set_paused(validated, paused=paused)
 
-        self._whole(set_paused)
+        self._run_guarded(set_paused)
 
     def _offsets(self, query: int) -> dict[TopicPartition, int]:
         deadline = self._deadline()
@@ -114,40 +114,40 @@ class FetchingClient(Client):
     # --- Records ----------------------------------------------------------------------------------
 
     def _poll(self, records_max: int, timeout: float) -> list[Record]:
-        self._enter()
-        fetcher, quick = self._core.fetcher, self._quick
+        self._enter_call()
+        fetcher, prepared = self._core.fetcher, self._prepared_fetch
         try:
-            if quick is not None and timeout > 0 and not self._flights:
+            if prepared is not None and timeout > 0 and not self._in_flight:
                 began = time.monotonic()
-                if self._may_fast_fetch(quick, began):
-                    record = self._fast_fetch(quick, began, timeout, fetcher.took_one)
+                if self._may_fast_fetch(prepared, began):
+                    record = self._fast_fetch(prepared, began, timeout, fetcher.read_single_record)
                     if record is not None:
                         self._send_prefetch()
-                        self._inside = False
+                        self._in_call = False
                         return [record]
                     timeout -= time.monotonic() - began
             records: list[Record] = []
-            if fetcher.has_records() or self._wait(timeout):
+            if fetcher.has_records() or self._wait_for_records(timeout):
                 records = fetcher.take_records(records_max)
                 self._send_prefetch()
         except ClientError:  # our own errors leave a consistent state
-            self._inside = False
+            self._in_call = False
             raise
-        self._inside = False
+        self._in_call = False
         return records
 
     def _batches(self, timeout: float | None) -> Iterator[RecordColumns]:
         wait_limit_s = self._session.options.request_timeout_s if timeout is None else timeout
         while True:
-            if not self._whole(partial(self._have_records, wait_limit_s)):
+            if not self._run_guarded(partial(self._wait_and_prefetch, wait_limit_s)):
                 if timeout is None:
                     continue
                 return
             fetcher = self._core.fetcher
             fetcher.undo.clear()
-            self._inside = True
+            self._in_call = True
             columns = fetcher.take_columns()
-            self._inside = False
+            self._in_call = False
             if columns is not None:
                 yield columns
 
@@ -155,53 +155,53 @@ class FetchingClient(Client):
         """Iterate over records indefinitely. No record is lost by ``break``."""
         wait_limit_s = self._session.options.request_timeout_s
         while True:
-            if not self._whole(partial(self._have_records, wait_limit_s)):
+            if not self._run_guarded(partial(self._wait_and_prefetch, wait_limit_s)):
                 continue
             fetcher = self._core.fetcher
             while True:
-                self._inside = True
+                self._in_call = True
                 run = fetcher.begin_run()
-                self._inside = False
+                self._in_call = False
                 if run is None:
                     break
                 yield from run
 
-    def _have_records(self, wait_limit_s: float) -> bool:
+    def _wait_and_prefetch(self, wait_limit_s: float) -> bool:
         """Wait until records are available, and prefetch the following records."""
-        if self._core.fetcher.has_records() or self._wait(wait_limit_s):
+        if self._core.fetcher.has_records() or self._wait_for_records(wait_limit_s):
             self._send_prefetch()
             return True
         return False
 
     # --- Waiting ----------------------------------------------------------------------------------
 
-    def _whole(self, call: Callable[[], T]) -> T:
+    def _run_guarded(self, call: Callable[[], T]) -> T:
         """Run a public call, after cleaning up from any interrupted call."""
-        self._enter()
+        self._enter_call()
         try:
             result = call()
         except ClientError:  # our own errors leave a consistent state
-            self._inside = False
+            self._in_call = False
             raise
-        self._inside = False
+        self._in_call = False
         return result
 
-    def _enter(self) -> None:
+    def _enter_call(self) -> None:
         """Mark a public call as in progress, after cleaning up from any interrupted call."""
         fetcher = self._core.fetcher
         if self._closed:
             self._check_open()
         if fetcher.run is not None:
             fetcher.end_run()
-        if self._inside:
-            for flight in list(self._flights.values()):
-                flight.connection.close()
-            self._flights.clear()
+        if self._in_call:
+            for fetch in list(self._in_flight.values()):
+                fetch.connection.close()
+            self._in_flight.clear()
             self._connections.clear()
-            self._quick = None
+            self._prepared_fetch = None
             fetcher.recover()
         fetcher.undo.clear()
-        self._inside = True
+        self._in_call = True
 
     def _send_prefetch(self) -> None:
         """Prefetch the next records while the application processes the current records.
@@ -210,19 +210,19 @@ class FetchingClient(Client):
         would then delay the delivery of the current records, and prevent the next poll from using
         the prebuilt fast path request.
         """
-        if self._options.prefetch_bytes_max and not self._core.fetcher.is_at_the_end():
-            self._send_due()
+        if self._options.prefetch_bytes_max and not self._core.fetcher.is_caught_up():
+            self._send_fetches()
 
-    def _wait(self, timeout: float) -> bool:
+    def _wait_for_records(self, timeout: float) -> bool:
         """Fetch until a record is available or the timeout expires."""
         fetcher, clock = self._core.fetcher, time.monotonic
         deadline = clock() + timeout
-        if timeout > 0 and not self._flights:
-            quick = self._quick
-            if quick is None or not self._may_fast_fetch(quick, deadline - timeout):
-                quick = self._prepare_fast_fetch(deadline - timeout)
-            if quick is not None:
-                self._fast_fetch(quick, clock(), timeout, fetcher.took)
+        if timeout > 0 and not self._in_flight:
+            prepared = self._prepared_fetch
+            if prepared is None or not self._may_fast_fetch(prepared, deadline - timeout):
+                prepared = self._prepare_fast_fetch(deadline - timeout)
+            if prepared is not None:
+                self._fast_fetch(prepared, clock(), timeout, fetcher.on_single_response)
                 if fetcher.has_records():
                     return True
         now = clock()
@@ -241,29 +241,29 @@ class FetchingClient(Client):
         """Send the fetches that are due, and wait for the first bytes of any response."""
         fetcher = self._core.fetcher
         fetcher.raise_failure()
-        if self._core.needs_settling(now):
-            self._settle(now + left_s)
+        if self._core.needs_update(now):
+            self._update_positions(now + left_s)
             fetcher.raise_failure()
-        self._send_due()
-        if self._flights or wakeup is not None:
+        self._send_fetches()
+        if self._in_flight or wakeup is not None:
             self._receive(self._wait_limit_s(left_s), wakeup)
-            if self._flights:
+            if self._in_flight:
                 self._handle_overdue()
         else:
             self._idle(left_s)
 
-    def _may_fast_fetch(self, quick: FastFetch, now: float) -> bool:
+    def _may_fast_fetch(self, prepared: FastFetch, now: float) -> bool:
         """Whether the prebuilt fetch request is still valid, so the fast path can be used."""
-        reader = self._core.fetcher.lone_reader()
+        reader = self._core.fetcher.single_reader()
         return (
             reader is not None
-            and quick.serves(reader, self._session.cluster.changes, now)
-            and not self._core.needs_settling(now)
+            and prepared.is_valid_for(reader, self._session.cluster.changes, now)
+            and not self._core.needs_update(now)
         )
 
     def _fast_fetch(
         self,
-        quick: FastFetch,
+        prepared: FastFetch,
         began: float,
         timeout_s: float,
         take: Callable[[PartitionReader, int, bytes], Record | None],
@@ -272,31 +272,31 @@ class FetchingClient(Client):
 
         If the response is late or unusual, the request stays in flight and takes the general path.
         """
-        connection, reader = quick.connection, quick.reader
+        connection, reader = prepared.connection, prepared.reader
         timeout_s = min(timeout_s, self._core.fetcher.overdue_s)
         correlation_id = connection.core.next_id()
-        frame = quick.template.frame(correlation_id, reader.fetch_offset)
+        frame = prepared.template.frame(correlation_id, reader.fetch_offset)
         try:
             data = connection.exchange(frame, timeout_s)
         except ConnectionLostError:
             return None
-        fetched = None if data is None else quick.response.read(data, correlation_id)
+        fetched = None if data is None else prepared.response.read(data, correlation_id)
         if fetched is not None:
             high_watermark, batches = fetched
             return take(reader, high_watermark, batches)
         connection.core.expect(correlation_id, ApiKey.FETCH)
-        call = self._core.fetcher.began(reader, quick.node, began)
-        flight = self._flight(call, connection, began)
+        call = self._core.fetcher.on_single_sent(reader, prepared.node, began)
+        fetch = self._track_fetch(call, connection, began)
         if data is not None:
-            self._arrived(flight, lambda: connection.receive_first(data))
+            self._handle_receive(fetch, lambda: connection.decode_responses(data))
         return None
 
     def _prepare_fast_fetch(self, now: float) -> FastFetch | None:
         """Prebuild the fetch request and get a connection, if only one partition is assigned."""
-        self._quick = None
+        self._prepared_fetch = None
         fetcher, cluster = self._core.fetcher, self._session.cluster
-        reader = fetcher.lone_reader()
-        if reader is None or self._core.needs_settling(now):
+        reader = fetcher.single_reader()
+        if reader is None or self._core.needs_update(now):
             return None
         node = fetcher.node_for(reader, now)
         connection = None if node is None else self._connections.get(node)
@@ -305,13 +305,13 @@ class FetchingClient(Client):
         if connection.core.broker is None:
             return None
         version = connection.core.version(ApiKey.FETCH)
-        template = FetchTemplate(fetcher.lone_request(reader, now), version)
+        template = FetchTemplate(fetcher.single_request(reader, now), version)
         response = plain_fetched(version)
-        until = min(reader.place.settled_until(now), connection.renew_at)
-        self._quick = FastFetch(
+        until = min(reader.place.expires_at(now), connection.reauthenticate_at)
+        self._prepared_fetch = FastFetch(
             reader, node, connection, template, response, cluster.changes, until
         )
-        return self._quick
+        return self._prepared_fetch
 
     def _raise_unreachable(self) -> None:
         """Raise if no broker was ever reached; later outages are retried."""
@@ -324,26 +324,26 @@ class FetchingClient(Client):
         due = self._core.fetcher.next_due(now)
         if due is not None:
             left_s = min(left_s, due - now)
-        for flight in self._flights.values():
-            left_s = min(left_s, flight.looks.at - now)
+        for fetch in self._in_flight.values():
+            left_s = min(left_s, fetch.leader_checks.at - now)
         # Whole milliseconds let most receives reuse the socket's current timeout.
         return math.ceil(left_s * 1000) / 1000 if left_s > 0 else 0.0
 
     def _handle_overdue(self) -> None:
         """Abandon overdue fetches whose partitions have moved to another broker."""
         now, fetcher = time.monotonic(), self._core.fetcher
-        overdue = [flight for flight in self._flights.values() if flight.looks.at <= now]
+        overdue = [fetch for fetch in self._in_flight.values() if fetch.leader_checks.at <= now]
         if not overdue:
             return
-        self._run(self._core.refresh_leaders([flight.call for flight in overdue]))
+        self._run(self._core.refresh_leaders([fetch.call for fetch in overdue]))
         now = time.monotonic()
-        for flight in overdue:
-            flight.looks.done(now)
-            if fetcher.has_moved(flight.call, now):
-                flight.connection.close()
-                moved = ConnectionLostError(flight.connection.name, "the broker is unresponsive")
-                del self._flights[flight.call.node_id]
-                fetcher.failed(flight.call, moved, now)
+        for fetch in overdue:
+            fetch.leader_checks.done(now)
+            if fetcher.has_moved(fetch.call, now):
+                fetch.connection.close()
+                moved = ConnectionLostError(fetch.connection.name, "the broker is unresponsive")
+                del self._in_flight[fetch.call.node_id]
+                fetcher.failed(fetch.call, moved, now)
 
     def _idle(self, left_s: float) -> None:
         now = time.monotonic()
@@ -352,9 +352,9 @@ class FetchingClient(Client):
         if wait_s > 0:
             time.sleep(min(wait_s, self._session.options.backoff.max_s))
 
-    def _settle(self, deadline: float) -> None:
+    def _update_positions(self, deadline: float) -> None:
         now = time.monotonic()
-        if not self._core.needs_settling(now):
+        if not self._core.needs_update(now):
             return
         bounded = min(max(deadline, now + 0.2), now + self._session.options.request_timeout_s)
         try:
@@ -364,12 +364,12 @@ class FetchingClient(Client):
         else:
             self._unreachable = None
 
-    def _settled_for(self, topic: str, partition: int) -> None:
+    def _ensure_assignment(self, topic: str, partition: int) -> None:
         """Resolve the assignment if necessary, so that a seek can directly follow ``subscribe``."""
         if TopicPartition(topic, partition) not in self._core.fetcher.readers:
-            self._settle(self._deadline())
+            self._update_positions(self._deadline())
 
-    def _send_due(self) -> None:
+    def _send_fetches(self) -> None:
         """Send every request that should be in flight."""
         now = time.monotonic()
         for call in self._core.fetcher.plan(now):
@@ -379,52 +379,56 @@ class FetchingClient(Client):
             except ClientError as error:
                 self._core.fetcher.failed(call, error, time.monotonic())
                 continue
-            self._flight(call, connection, time.monotonic())
+            self._track_fetch(call, connection, time.monotonic())
 
-    def _flight(self, call: FetchCall, connection: BlockingConnection, began: float) -> Flight:
+    def _track_fetch(
+        self, call: FetchCall, connection: BlockingConnection, began: float
+    ) -> InFlightFetch:
         """Record an in-flight request and its send time."""
         fetcher = self._core.fetcher
-        arrival = Arrival(connection.core, began, fetcher.wait_limit_s(call.node_id))
-        flight = Flight(call, connection, began + fetcher.overdue_s, arrival)
-        self._flights[call.node_id] = flight
-        return flight
+        idle_timeout = ResponseTimeout(
+            connection.core, began, fetcher.response_timeout_s(call.node_id)
+        )
+        fetch = InFlightFetch(call, connection, began + fetcher.overdue_s, idle_timeout)
+        self._in_flight[call.node_id] = fetch
+        return fetch
 
     def _receive(self, timeout_s: float, wakeup: Wakeup | None) -> None:
         """Receive once from each ready connection, waiting until one is ready."""
-        if len(self._flights) == 1 and wakeup is None:
-            ready = list(self._flights.values())
+        if len(self._in_flight) == 1 and wakeup is None:
+            ready = list(self._in_flight.values())
         else:
-            ready = readable(list(self._flights.values()), timeout_s, wakeup)
+            ready = select_ready(list(self._in_flight.values()), timeout_s, wakeup)
             timeout_s = 0.0
-        for flight in ready:
-            self._arrived(flight, partial(flight.connection.receive, timeout_s))
+        for fetch in ready:
+            self._handle_receive(fetch, partial(fetch.connection.receive, timeout_s))
 
-    def _arrived(self, flight: Flight, receive: Callable[[], list[Response]]) -> None:
+    def _handle_receive(self, fetch: InFlightFetch, receive: Callable[[], list[Response]]) -> None:
         """Process the result of ``receive`` for a fetch: nothing yet, a response or an error."""
-        node, fetcher = flight.call.node_id, self._core.fetcher
+        node, fetcher = fetch.call.node_id, self._core.fetcher
         try:
-            responses, core, received_bytes = receive(), flight.connection.core, 0
+            responses, core, received_bytes = receive(), fetch.connection.core, 0
             while not responses and core.unfinished_bytes > received_bytes:
                 received_bytes = core.unfinished_bytes  # the rest may have arrived, too
-                responses = flight.connection.receive(0.0)
+                responses = fetch.connection.receive(0.0)
             now = time.monotonic()
-            if not responses and flight.arrival.is_late(now):
-                flight.connection.close()
-                raise RequestTimedOutError(f"{flight.connection.name} did not respond to a fetch")
+            if not responses and fetch.idle_timeout.has_expired(now):
+                fetch.connection.close()
+                raise RequestTimedOutError(f"{fetch.connection.name} did not respond to a fetch")
         except ClientError as error:
-            del self._flights[node]
+            del self._in_flight[node]
             if isinstance(error, ConnectionLostError | RequestTimedOutError):
-                self._pool.lost(flight.connection.address, error)
-            fetcher.failed(flight.call, error, time.monotonic())
+                self._pool.lost(fetch.connection.address, error)
+            fetcher.failed(fetch.call, error, time.monotonic())
             return
-        if responses and self._session.circuits.troubled:
-            self._session.circuits.answered(flight.connection.address)
+        if responses and self._session.circuits.failing:
+            self._session.circuits.answered(fetch.connection.address)
         for response in responses:
-            del self._flights[node]
+            del self._in_flight[node]
             if response.error is not None:
-                fetcher.failed(flight.call, response.error, now)
+                fetcher.failed(fetch.call, response.error, now)
             else:
-                fetcher.answered(flight.call, response.message, now)
+                fetcher.answered(fetch.call, response.message, now)
 
     def _connection(self, node: int) -> BlockingConnection:
         connection = self._connections.get(node)
@@ -436,7 +440,7 @@ class FetchingClient(Client):
             connection is None
             or connection.closed
             or connection.address != address
-            or time.monotonic() >= connection.renew_at
+            or time.monotonic() >= connection.reauthenticate_at
         ):
             if connection is not None:
                 connection.close()

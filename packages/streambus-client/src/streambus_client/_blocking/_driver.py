@@ -73,7 +73,9 @@ class Runner:
                 try:
                     reply = self.pool.for_requests(answered=effect.answered).call(
                         effect,
-                        None if leader_check is None else partial(self.leader_check, leader_check),
+                        None
+                        if leader_check is None
+                        else partial(self.run_leader_check, leader_check),
                     )
                 except ClientError as error:
                     failure = error
@@ -96,7 +98,7 @@ class Runner:
         with ThreadPoolExecutor(max(1, len(operations)), "streambus-request") as threads:
             return list(threads.map(run, operations))
 
-    def leader_check(self, leader_check: LeaderCheck) -> bool:
+    def run_leader_check(self, leader_check: LeaderCheck) -> bool:
         """Run a leader check; return whether to abandon the overdue request."""
         return self.run(leader_check())
 
@@ -117,14 +119,14 @@ class Client:
     def __init__(self, options: ClientOptions) -> None:
         self._client_options = options
         self._closed = False
-        self._live()
-        _finalizers.watch(self)
+        self._init_with_finalizer()
+        _finalizers.register_for_fork(self)
 
-    def _live(self) -> None:
-        self._begin()
-        self._finalizer = _finalizers.end_when_dropped(self, self._pool, self._threads())
+    def _init_with_finalizer(self) -> None:
+        self._init_process_state()
+        self._finalizer = _finalizers.register_finalizer(self, self._pool, self._threads())
 
-    def _begin(self) -> None:
+    def _init_process_state(self) -> None:
         """Create the per-process state."""
         self._runner = Runner(self._client_options)
         self._session, self._lock = self._runner.session, self._runner.lock
@@ -134,12 +136,12 @@ class Client:
         """The threads of this client, if it has any."""
         return None
 
-    def _begin_in_child(self) -> None:
+    def _reset_after_fork(self) -> None:
         """After a fork: leave sockets and threads to the parent, and create new ones."""
         if not self._closed:
             self._finalizer.detach()
             self._pool.close_after_fork()
-            self._live()
+            self._init_with_finalizer()
 
     def __reduce__(self) -> NoReturn:
         """Reject pickling, which `multiprocessing` attempts when it starts a process."""

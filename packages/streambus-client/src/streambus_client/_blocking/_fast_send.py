@@ -12,9 +12,9 @@ from streambus_client._network.operations import (
     connect_timeout_s,
     leader,
     leader_check_for,
-    refresh,
+    refresh_metadata,
 )
-from streambus_client._producer.core import count_for
+from streambus_client._producer.core import resolve_partition_count
 from streambus_client._producer.encoding import ProduceTemplate
 from streambus_client.errors import ConnectionLostError, RequestTimedOutError
 from streambus_protocol import ApiKey
@@ -65,8 +65,8 @@ class FastPaths:
 
     Attributes:
         pool: The connections that carry the records.
-        single: The fast paths of topics with one partition, by topic name. These topics need no
-            partitioner.
+        single_partition: The fast paths of topics with one partition, by topic name. These topics
+            need no partitioner.
         expire_at: The monotonic time, in seconds, at which the fast paths' metadata expires.
     """
 
@@ -76,13 +76,13 @@ class FastPaths:
         self._core = core
         self.pool = runner.pool.for_requests(answered=core.options.acks != 0)
         self._fast_paths: dict[TopicPartition, FastPath] = {}
-        self.single: dict[str, FastPath] = {}
+        self.single_partition: dict[str, FastPath] = {}
         self.expire_at = 0.0
 
     def clear(self) -> None:
         """Drop all fast paths; they are rebuilt on demand. Call under the client's lock."""
         self._fast_paths.clear()
-        self.single.clear()
+        self.single_partition.clear()
 
     def find(self, topic: str, key: bytes | None, partition: int | None) -> FastPath:
         """Choose the partition of a record and find or prepare its fast path.
@@ -93,10 +93,12 @@ class FastPaths:
         core, runner = self._core, self._runner
         now = time.monotonic()
         if (self._fast_paths and now >= self.expire_at) or now > core.fresh_until(topic):
-            self._renew(topic)
+            self._refresh_metadata(topic)
         count = self._session.cluster.partition_count(topic) or 0
         if (partition or 0) >= count:
-            count = runner.run(count_for(self._session, topic, partition, self._deadline()))
+            count = runner.run(
+                resolve_partition_count(self._session, topic, partition, self._deadline())
+            )
         with runner.lock:
             where = core.place(topic, key, partition, count)
             core.partitioner.batch_closed(topic, where.partition)
@@ -105,7 +107,7 @@ class FastPaths:
             fast_path = self._prepare(where)
             self._fast_paths[where] = fast_path
             if count == 1 and not callable(core.options.partitioner):
-                self.single[topic] = fast_path
+                self.single_partition[topic] = fast_path
         return fast_path
 
     def connection(self, fast_path: FastPath) -> BlockingConnection | None:
@@ -124,7 +126,7 @@ class FastPaths:
                 raise
             return None
 
-    def wait_longer(
+    def wait_for_overdue(
         self,
         fast_path: FastPath,
         connection: BlockingConnection,
@@ -144,18 +146,18 @@ class FastPaths:
         Raises:
             ClientError: no response came.
         """
-        gives_up, left_s = None, 0.0
+        should_abandon, left_s = None, 0.0
         options = self._core.options
         if options.retries_max != 0:
             repeatable = options.repeatable
             leader_check = leader_check_for(
                 self._session, fast_path.address, (fast_path.where,), 0, repeatable=repeatable
             )
-            gives_up, left_s = (
-                partial(self._runner.leader_check, leader_check),
+            should_abandon, left_s = (
+                partial(self._runner.run_leader_check, leader_check),
                 timeout_s - OVERDUE_S,
             )
-        return self.pool.finish(connection, correlation_id, left_s, gives_up, overdue_s=0.0)
+        return self.pool.finish(connection, correlation_id, left_s, should_abandon, overdue_s=0.0)
 
     def _prepare(self, where: TopicPartition) -> FastPath:
         options, pool = self._core.options, self.pool
@@ -165,10 +167,10 @@ class FastPaths:
         # Leadership may have moved by the time an unresponsive leader times out.
         failures = 0
         while True:
-            hurry_s = math.inf if options.retries_max == 0 else connect_timeout_s(failures)
+            connect_limit_s = math.inf if options.retries_max == 0 else connect_timeout_s(failures)
             try:
                 connection = pool.take(
-                    address, min(hurry_s, max(deadline - time.monotonic(), 0.05))
+                    address, min(connect_limit_s, max(deadline - time.monotonic(), 0.05))
                 )
                 break
             except (ConnectionLostError, RequestTimedOutError):
@@ -189,7 +191,7 @@ class FastPaths:
         if self.expire_at == 0.0:
             self.expire_at = time.monotonic() + self._session.options.metadata_age_s_max
         fresh_until = self._core.fresh_until(where.topic)
-        self.expire_at = min(self.expire_at, connection.renew_at, fresh_until)
+        self.expire_at = min(self.expire_at, connection.reauthenticate_at, fresh_until)
         topic_id = self._session.cluster.topic_id(where.topic)
         return FastPath(where, address, pool.idle(address), template, topic_id)
 
@@ -200,9 +202,9 @@ class FastPaths:
             self._session.cluster.mark_stale(where.topic)
             self._session.cluster.note_response(address, came=False)
 
-    def _renew(self, topic: str) -> None:
+    def _refresh_metadata(self, topic: str) -> None:
         """Refresh the metadata, and drop all fast paths."""
-        self._runner.run(refresh(self._session, [topic], self._deadline()))
+        self._runner.run(refresh_metadata(self._session, [topic], self._deadline()))
         with self._runner.lock:
             self.clear()
             self.expire_at = time.monotonic() + self._session.options.metadata_age_s_max

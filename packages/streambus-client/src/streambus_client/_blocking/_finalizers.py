@@ -23,7 +23,7 @@ from streambus_client._options import EXIT_S
 
 
 class _Client(Protocol):
-    def _begin_in_child(self) -> None:
+    def _reset_after_fork(self) -> None:
         """Reset the client in a forked child; the parent keeps its sockets, threads and records."""
 
 
@@ -37,7 +37,7 @@ class Connections(Protocol):
 class Threads(Protocol):
     """The interface for stopping a client's background threads and flushing pending records."""
 
-    def retire(self) -> None:
+    def request_stop(self) -> None:
         """Stop once all submitted records have completed. Takes no lock."""
 
     def finish(self, deadline: float) -> None:
@@ -49,21 +49,21 @@ _unfinished: weakref.WeakSet[Threads] = weakref.WeakSet()
 _registered_with_multiprocessing = False
 
 
-def watch(client: _Client) -> None:
+def register_for_fork(client: _Client) -> None:
     """Register a client to be reset in the child process after every fork."""
     _clients.add(client)
 
 
-def end_when_dropped(
+def register_finalizer(
     client: _Client, connections: Connections, threads: Threads | None
 ) -> weakref.finalize[..., _Client]:
     """Register a finalizer that shuts down connections and threads when the client is collected."""
-    finalizer = weakref.finalize(client, _dropped, type(client).__name__, connections, threads)
+    finalizer = weakref.finalize(client, _on_collected, type(client).__name__, connections, threads)
     finalizer.atexit = False
     return finalizer
 
 
-def finish_at_exit(threads: Threads) -> None:
+def register_at_exit(threads: Threads) -> None:
     """Let these threads finish their work before the program ends."""
     global _registered_with_multiprocessing
     _unfinished.add(threads)
@@ -75,9 +75,9 @@ def finish_at_exit(threads: Threads) -> None:
         multiprocessing.Finalize(None, _at_exit, exitpriority=1)
 
 
-def _dropped(name: str, connections: Connections, threads: Threads | None) -> None:
+def _on_collected(name: str, connections: Connections, threads: Threads | None) -> None:
     if threads is not None:
-        threads.retire()
+        threads.request_stop()
     if connections.used():
         warnings.warn(
             f"a {name} was dropped and not closed: use it in a `with` block, or call close()",
@@ -92,14 +92,16 @@ def _at_exit() -> None:
         each.finish(deadline)
 
 
-def _after_in_child() -> None:  # pragma: no cover - runs in a forked child, which is not measured
+def _after_fork_in_child() -> (
+    None
+):  # pragma: no cover - runs in a forked child, which is not measured
     global _registered_with_multiprocessing
     _registered_with_multiprocessing = False
     _unfinished.clear()
     for client in list(_clients):
-        client._begin_in_child()
+        client._reset_after_fork()
 
 
 atexit.register(_at_exit)
 if hasattr(os, "register_at_fork"):  # pragma: no branch - missing where nothing can fork
-    os.register_at_fork(after_in_child=_after_in_child)
+    os.register_at_fork(after_in_child=_after_fork_in_child)

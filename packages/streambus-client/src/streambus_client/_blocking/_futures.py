@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING
 
-from streambus_client._arguments import check_function, timeout_of
+from streambus_client._arguments import check_function, validate_timeout
 from streambus_client._producer.outcome import Submitted, ranges_of
 
 if TYPE_CHECKING:
@@ -45,7 +45,7 @@ class SendFuture(Submitted):
         Raises:
             TimeoutError: the record is still pending.
         """
-        wait_for(self._outcome, self._ended, timeout_of(timeout))
+        wait_for(self._outcome, self._ended, validate_timeout(timeout))
         self._outcome.observed = True
         return self._outcome.error_of(self._index)
 
@@ -102,7 +102,7 @@ class SendManyFuture:
             TimeoutError: some records are still pending.
         """
         first: Exception | None = None
-        timeout = timeout_of(timeout)
+        timeout = validate_timeout(timeout)
         deadline = None if timeout is None else time.monotonic() + timeout
         for outcome, index, _, count in self._parts:
             left_s = None if deadline is None else max(deadline - time.monotonic(), 0.0)

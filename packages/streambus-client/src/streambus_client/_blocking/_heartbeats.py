@@ -14,7 +14,7 @@ import time
 from typing import TYPE_CHECKING
 
 from streambus_client._blocking import _finalizers
-from streambus_client._blocking._signal import Signal, owned
+from streambus_client._blocking._signal import Signal, is_lock_owned
 from streambus_client._group.core import GroupCore
 from streambus_client.errors import ClientClosedError
 
@@ -50,40 +50,40 @@ class Heartbeats:
         self.lock, self.run = runner.lock, runner.run
         self._runner = runner
         self._changed = Signal(runner.lock)
-        self._ending = threading.Event()
-        self._parted = False
+        self._closing = threading.Event()
+        self._has_left = False
         self._threads: dict[str, threading.Thread] = {}
 
     def start(self) -> None:
         """Start joining the group, unless already started."""
-        for name, step in (("commit", self._commit), ("heartbeat", self._beat)):
+        for name, step in (("commit", self._commit), ("heartbeat", self._send_heartbeat)):
             thread = self._threads.get(name)
             if thread is None or not thread.is_alive():
-                _finalizers.finish_at_exit(self)
+                _finalizers.register_at_exit(self)
                 thread = threading.Thread(
-                    target=self._repeat, args=(name, step), name=f"streambus-{name}", daemon=True
+                    target=self._run_loop, args=(name, step), name=f"streambus-{name}", daemon=True
                 )
                 self._threads[name] = thread
                 thread.start()
 
     def part(self) -> None:
         """Commit processed offsets, and leave the group. Idempotent."""
-        if self._threads and not self._parted:
-            self._ending.set()
+        if self._threads and not self._has_left:
+            self._closing.set()
             self._runner.run(self.group.part())
-            self._parted = True
+            self._has_left = True
 
     def join(self) -> None:
         """Wait for the threads; their connections are closed already."""
-        if owned(self._runner.lock):
+        if is_lock_owned(self._runner.lock):
             return  # closed by a signal handler during a step; the threads exit afterwards
         for thread in self._threads.values():
             if thread.ident is not None:
                 thread.join(_JOIN_S)
 
-    def retire(self) -> None:
+    def request_stop(self) -> None:
         """Stop without leaving the group: the consumer was garbage collected. Takes no lock."""
-        self._ending.set()
+        self._closing.set()
 
     def finish(self, deadline: float) -> None:
         """At process exit, commit offsets and leave the group if the consumer was not closed."""
@@ -95,18 +95,18 @@ class Heartbeats:
         group = self.group
         self._changed.wait_for(group.has_updates, seconds)
 
-    def _repeat(self, name: str, step: Callable[[], None]) -> None:
+    def _run_loop(self, name: str, step: Callable[[], None]) -> None:
         me = threading.current_thread()
         with contextlib.suppress(ClientClosedError):
-            while self._threads.get(name) is me and not self._ending.is_set():
+            while self._threads.get(name) is me and not self._closing.is_set():
                 step()  # exit if an interrupted start was repeated by another thread
 
-    def _beat(self) -> None:
-        pause_s = self._runner.run(self.group.beat())
+    def _send_heartbeat(self) -> None:
+        pause_s = self._runner.run(self.group.heartbeat())
         self._changed.notify()
         if pause_s:
-            self._ending.wait(pause_s)
+            self._closing.wait(pause_s)
 
     def _commit(self) -> None:
-        if not self._ending.wait(COMMIT_S):
+        if not self._closing.wait(COMMIT_S):
             self._runner.run(self.group.commit_done())

@@ -20,9 +20,9 @@ from streambus_client._blocking._heartbeats import Heartbeats
 from streambus_client._blocking._pending_fetch import Wakeup
 from streambus_client._blocking._worker_pool import WorkerThreads
 from streambus_client._callbacks import renotify_if_interrupted
-from streambus_client._consumer.core import names_of
-from streambus_client._group.health import lone_health, member_health
-from streambus_client._group.workers import Workers, busy_running, check_start
+from streambus_client._consumer.core import validate_topics
+from streambus_client._group.health import member_health, standalone_health
+from streambus_client._group.workers import Workers, already_running_error, check_start
 from streambus_client._types import TopicPartition
 from streambus_client.errors import ClientClosedError, InvalidArgumentError
 
@@ -46,7 +46,7 @@ T = TypeVar("T")
 
 WORK_CHECK_S = 0.02
 """How often, in seconds, the consumer checks for work during ``run``, such as a due retry."""
-CHECK_S = 0.1
+ASSIGNMENT_CHECK_S = 0.1
 """How often a consumer that waits for records checks for assignment changes."""
 
 
@@ -83,21 +83,21 @@ class MemberClient(FetchingClient):
         if topics is not None:
             self._subscribe(topics)
 
-    def _begin(self) -> None:
-        super()._begin()
+    def _init_process_state(self) -> None:
+        super()._init_process_state()
         self._stopped = self._closing = False
         self._start_at = -math.inf
-        self._running: WorkerThreads | None = None
+        self._worker_threads: WorkerThreads | None = None
         options = self._group_options
         self._member = None if options is None else Heartbeats(self._runner, self._core, options)
 
     def _threads(self) -> Threads | None:
         return self._member
 
-    def _begin_in_child(self) -> None:
+    def _reset_after_fork(self) -> None:
         """After a fork: the child joins the group as another member."""
         member = self._member
-        super()._begin_in_child()
+        super()._reset_after_fork()
         if member is not None and self._member is not None:
             self._core.assign([])
             self._member.group.membership.topics = member.group.membership.topics
@@ -111,9 +111,9 @@ class MemberClient(FetchingClient):
         and ``run`` closes the consumer.
         """
         self._closing = True
-        running = self._running
+        running = self._worker_threads
         if running is not None:
-            if running.runs_here():
+            if running.called_from_run():
                 return
             deadline = self._deadline()
             while not self._closed and time.monotonic() < deadline:
@@ -133,7 +133,7 @@ class MemberClient(FetchingClient):
         if member is None:
             self._core.subscribe(topics)
             return
-        names = names_of(topics)
+        names = validate_topics(topics)
         with self._lock:
             member.group.membership.topics = names
 
@@ -151,7 +151,7 @@ class MemberClient(FetchingClient):
         super()._seek(topic, partition, to)
         if member is not None:
             with self._lock:
-                member.group.sought(where)
+                member.group.on_seek(where)
 
     # --- Records ----------------------------------------------------------------------------------
 
@@ -161,15 +161,17 @@ class MemberClient(FetchingClient):
             return super()._poll(records_max, timeout)
         group = member.group
         take = partial(group.take, records_max)
-        return self._whole(partial(self._next, member, take, timeout)) or []
+        return self._run_guarded(partial(self._poll_group, member, take, timeout)) or []
 
     def _batches(self, timeout: float | None) -> Iterator[RecordColumns]:
         if self._member is None:
             yield from super()._batches(timeout)
             return
         while True:
-            member = self._of_group()
-            columns = self._whole(partial(self._next, member, member.group.take_columns, timeout))
+            member = self._require_member()
+            columns = self._run_guarded(
+                partial(self._poll_group, member, member.group.take_columns, timeout)
+            )
             if columns is None:
                 return
             yield columns
@@ -181,28 +183,28 @@ class MemberClient(FetchingClient):
         or an exception, the last record remains unprocessed. It is redelivered to the partition's
         next owner, unless this consumer requests more records or calls ``done``.
         """
-        return super().__iter__() if self._member is None else self._each()
+        return super().__iter__() if self._member is None else self._iter_records()
 
-    def _each(self) -> Iterator[Record]:
+    def _iter_records(self) -> Iterator[Record]:
         while True:
-            member = self._of_group()
+            member = self._require_member()
             group, lock, clock = member.group, self._lock, time.monotonic
             fetcher = self._core.fetcher
-            record = self._whole(partial(self._next, member, group.take_one, None))
+            record = self._run_guarded(partial(self._poll_group, member, group.take_one, None))
             while record is not None:
                 yield record
                 if self._closed or self._member is not member:  # a forked child is another member
                     break
                 fetcher.undo.clear()  # the previous record was delivered
-                self._inside = True
+                self._in_call = True
                 now = clock()
                 with lock:
-                    group.asks(now)
+                    group.on_poll(now)
                     record = None if group.has_updates() else group.take_one(now)
-                self._inside = False
-                group.delivers = False
+                self._in_call = False
+                group.is_delivering = False
 
-    def _next(
+    def _poll_group(
         self,
         member: Heartbeats,
         take: Callable[[float], T | None],
@@ -218,24 +220,24 @@ class MemberClient(FetchingClient):
         now = clock()
         deadline = math.inf if timeout is None else now + timeout
         with self._lock:
-            group.asks(now)
+            group.on_poll(now)
         if now >= self._start_at and group.membership.topics:
             member.start()  # also replaces a thread that has died
-            self._start_at = now + CHECK_S
+            self._start_at = now + ASSIGNMENT_CHECK_S
         polled = False  # send and receive once, even with a zero timeout
         while True:
             self._check_open()
-            self._follow(member)
+            self._apply_assignment(member)
             now = clock()
             with self._lock:
-                group.membership.asks(now)  # a program that waits here is not stalled
+                group.membership.on_poll(now)  # a program that waits here is not stalled
                 taken = take(now)
-                group.begin_known()
+                group.sync_positions()
             if taken:
                 if self._options.prefetch_bytes_max:
-                    self._send_due()
+                    self._send_fetches()
                 return taken
-            left_s = min(max(deadline - now, 0.0), CHECK_S)
+            left_s = min(max(deadline - now, 0.0), ASSIGNMENT_CHECK_S)
             if polled and not left_s:
                 self._core.fetcher.raise_failure()
                 return None
@@ -246,64 +248,64 @@ class MemberClient(FetchingClient):
             else:
                 member.wait(left_s)
 
-    def _follow(self, member: Heartbeats) -> None:
+    def _apply_assignment(self, member: Heartbeats) -> None:
         """Apply assignments and revocations, and run the callbacks."""
         group = member.group
         if not group.has_updates():
             return
         with self._lock:
             group.raise_failure()
-            group.follow()
+            group.apply_assignment()
         self._run_callback(group.options.on_revoked, group.revoked)
         self._run(group.give_back())
-        self._run(group.check_begun())
+        self._run(group.validate_positions())
         self._run_callback(group.options.on_assigned, group.assigned)
 
     def _run_callback(self, call: OnPartitions | None, unreported: list[TopicPartition]) -> None:
         """Run a rebalance callback in a way that allows it to call the consumer's methods."""
         partitions = list(unreported)
         if call is not None and partitions:
-            self._inside = False
+            self._in_call = False
             with renotify_if_interrupted(unreported, partitions):
                 del unreported[:]
                 call(partitions)
-            self._inside = True
+            self._in_call = True
         del unreported[:]
 
-    def _whole(self, call: Callable[[], T]) -> T:
+    def _run_guarded(self, call: Callable[[], T]) -> T:
         member = self._member
         if member is None:
-            return super()._whole(call)
-        running = self._running
+            return super()._run_guarded(call)
+        running = self._worker_threads
         if running is not None and running.caller is not threading.current_thread():
-            raise busy_running()
-        if self._inside or member.group.delivers:
-            self._inside = True
+            raise already_running_error()
+        if self._in_call or member.group.is_delivering:
+            self._in_call = True
             with self._lock:
                 member.group.recover(time.monotonic())
-        result = super()._whole(call)
-        member.group.delivers = False
+        result = super()._run_guarded(call)
+        member.group.is_delivering = False
         return result
 
     # --- The group --------------------------------------------------------------------------------
 
-    def _of_group(self) -> Heartbeats:
+    def _require_member(self) -> Heartbeats:
         self._check_open()
         if self._member is None:
             raise InvalidArgumentError("group", "is missing: open the consumer with group=")
         return self._member
 
     def _commit(self, timeout: float | None) -> None:
-        group = self._of_group().group
-        self._run(group.commit_all(self._deadline(timeout), in_call=self._inside))
+        group = self._require_member().group
+        self._run(group.commit_all(self._deadline(timeout), in_call=self._in_call))
 
     def _done(self, record: Record) -> None:
-        group = self._of_group().group
+        group = self._require_member().group
         with self._lock:
             group.done(record, time.monotonic())
 
     def _committed(self) -> dict[TopicPartition, int]:
-        group = self._of_group().group
+        group = self._require_member().group
         return self._run(committed_offsets(self._session, group.options.group, self._deadline()))
 
     def _stop(self) -> None:
@@ -311,7 +313,7 @@ class MemberClient(FetchingClient):
 
     # --- Workers ----------------------------------------------------------------------------------
 
-    def _work(
+    def _run_workers(
         self,
         handle: Callable[[Record], Any],
         count: int,
@@ -320,9 +322,11 @@ class MemberClient(FetchingClient):
         dead_letters: str | None,
         open_sink: Callable[[str], AbstractContextManager[DeadLetterSink]],
     ) -> None:
-        member = self._of_group()
+        member = self._require_member()
         check_function("handler", handle)
-        check_start(member.group.membership.topics, dead_letters, running=self._running is not None)
+        check_start(
+            member.group.membership.topics, dead_letters, running=self._worker_threads is not None
+        )
         try:
             with contextlib.ExitStack() as stack:
                 with self._lock:
@@ -336,11 +340,11 @@ class MemberClient(FetchingClient):
                     count, workers, member.group, self._lock, handle, dead_letter, wakeup.set
                 )
                 stack.callback(threads.end)
-                self._running = threads
+                self._worker_threads = threads
                 threads.start()
                 self._feed(member, workers, threads, wakeup)
         finally:
-            self._running, self._stopped = None, False
+            self._worker_threads, self._stopped = None, False
             with self._lock:
                 member.group.work(parallel=False)
             if self._closing:
@@ -353,16 +357,16 @@ class MemberClient(FetchingClient):
     ) -> None:
         """Give the workers records, until ``stop``, ``close`` or a failure."""
         feed = partial(
-            self._next, member, partial(member.group.feed, workers), WORK_CHECK_S, wakeup
+            self._poll_group, member, partial(member.group.feed, workers), WORK_CHECK_S, wakeup
         )
         while threads.failure is None and not self._stopped and not self._closing:
-            self._whole(feed)
+            self._run_guarded(feed)
             with self._lock:
                 threads.wake()
 
     def _health(self) -> ConsumerHealth:
         member = self._member
         if member is None:
-            return lone_health(self._core, self._unreachable)
+            return standalone_health(self._core, self._unreachable)
         with self._lock:
             return member_health(member.group.membership, time.monotonic())

@@ -18,33 +18,38 @@ if TYPE_CHECKING:
     from streambus_client._consumer.fast_fetch import FetchTemplate
     from streambus_client._consumer.fetcher import FetchCall
     from streambus_client._consumer.partition_reader import PartitionReader
-    from streambus_client._network.connection import Arrival
+    from streambus_client._network.connection import ResponseTimeout
     from streambus_protocol import PlainFetched
 
 
-class Flight:
+class InFlightFetch:
     """A fetch in flight.
 
     Attributes:
         call: The request.
         connection: The connection that carries the request.
-        looks: The schedule for checking whether the partitions have moved to another broker.
-        arrival: The response's idle timeout.
+        leader_checks: The schedule for checking whether the partitions have moved to another
+            broker.
+        idle_timeout: The response's idle timeout.
     """
 
-    __slots__ = ("arrival", "call", "connection", "looks")
+    __slots__ = ("call", "connection", "idle_timeout", "leader_checks")
 
     def __init__(
-        self, call: FetchCall, connection: BlockingConnection, overdue_at: float, arrival: Arrival
+        self,
+        call: FetchCall,
+        connection: BlockingConnection,
+        overdue_at: float,
+        idle_timeout: ResponseTimeout,
     ) -> None:
         self.call = call
         self.connection = connection
-        self.looks = LeaderCheckSchedule(overdue_at)
-        self.arrival = arrival
+        self.leader_checks = LeaderCheckSchedule(overdue_at)
+        self.idle_timeout = idle_timeout
 
 
 class Wakeup:
-    """Lets other threads end a wait in `readable`."""
+    """Lets other threads end a wait in `select_ready`."""
 
     def __init__(self) -> None:
         self._receiver, self._sender = (
@@ -71,32 +76,32 @@ class Wakeup:
         self._receiver.close()
 
 
-def readable(
-    flights: Sequence[Flight], timeout_s: float, wakeup: Wakeup | None = None
-) -> list[Flight]:
+def select_ready(
+    fetches: Sequence[InFlightFetch], timeout_s: float, wakeup: Wakeup | None = None
+) -> list[InFlightFetch]:
     """Wait for response data; return the in-flight fetches that are readable or overdue."""
-    numbers = [flight.connection.socket.fileno() for flight in flights]  # -1: it was closed
-    ready = _wait_readable(numbers if wakeup is None else [*numbers, wakeup.number], timeout_s)
+    fds = [fetch.connection.socket.fileno() for fetch in fetches]  # -1: it was closed
+    ready = _wait_readable(fds if wakeup is None else [*fds, wakeup.number], timeout_s)
     if wakeup is not None and wakeup.number in ready:
         wakeup.clear()
     now = time.monotonic()
     return [
-        flight
-        for flight, number in zip(flights, numbers, strict=True)
-        if number < 0 or number in ready or flight.arrival.is_late(now)
+        fetch
+        for fetch, fd in zip(fetches, fds, strict=True)
+        if fd < 0 or fd in ready or fetch.idle_timeout.has_expired(now)
     ]
 
 
-def _wait_readable(numbers: list[int], timeout_s: float) -> set[int]:
+def _wait_readable(fds: list[int], timeout_s: float) -> set[int]:
     """Wait until some sockets are readable; return their descriptors."""
     if hasattr(select, "poll"):  # on Unix, select() refuses descriptors from 1024 on
         poller = select.poll()
-        for number in numbers:
-            if number >= 0:
-                poller.register(number, select.POLLIN)
-        return {number for number, _ in poller.poll(timeout_s * 1000)}
+        for fd in fds:
+            if fd >= 0:
+                poller.register(fd, select.POLLIN)
+        return {fd for fd, _ in poller.poll(timeout_s * 1000)}
     try:
-        return set(select.select(numbers, [], [], timeout_s)[0])
+        return set(select.select(fds, [], [], timeout_s)[0])
     except (OSError, ValueError):  # a socket is closed: the caller finds it by its descriptor, -1
         return set()
 
@@ -112,7 +117,15 @@ class FastFetch:
         response: The fast path decoder for the response.
     """
 
-    __slots__ = ("_changes", "_until", "connection", "node", "reader", "response", "template")
+    __slots__ = (
+        "_expires_at",
+        "_metadata_version",
+        "connection",
+        "node",
+        "reader",
+        "response",
+        "template",
+    )
 
     def __init__(
         self,
@@ -124,19 +137,19 @@ class FastFetch:
         changes: int,
         until: float,
     ) -> None:
-        self._changes = changes
-        self._until = until
+        self._metadata_version = changes
+        self._expires_at = until
         self.reader = reader
         self.node = node
         self.connection = connection
         self.template = template
         self.response = response
 
-    def serves(self, reader: PartitionReader, changes: int, now: float) -> bool:
+    def is_valid_for(self, reader: PartitionReader, changes: int, now: float) -> bool:
         """Whether this prebuilt request is still valid for the given partition and metadata."""
         return (
             reader is self.reader
-            and changes == self._changes
-            and now < self._until
+            and changes == self._metadata_version
+            and now < self._expires_at
             and not self.connection.closed
         )

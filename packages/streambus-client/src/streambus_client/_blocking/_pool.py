@@ -56,7 +56,7 @@ class ConnectionPool:
         self._waiting: deque[threading.Lock] = deque()
         self._live_connections: list[weakref.ref[BlockingConnection]] = []
         self._idle: defaultdict[Address, list[BlockingConnection]] = defaultdict(list)
-        self._failing = session.circuits.troubled
+        self._failing = session.circuits.failing
 
     def for_requests(self, *, answered: bool) -> ConnectionPool:
         """Select the pool for a request. One-way requests (``acks=0``) use a separate pool."""
@@ -93,10 +93,10 @@ class ConnectionPool:
         timeout_s = min(timeout_s, self._session.options.connect_timeout_s)
         deadline = time.monotonic() + timeout_s
         while True:
-            connection = self._idle_one(address)
+            connection = self._pop_idle(address)
             if connection is not None:
                 return connection
-            connection = self._admit(address)
+            connection = self._reserve_connection(address)
             if connection is not None:
                 try:
                     connection.open(timeout_s, self._session.endpoints)
@@ -104,7 +104,7 @@ class ConnectionPool:
                     self.lost(address, error)
                     raise
                 except BaseException:
-                    self._session.circuits.trial_cut_off(address)
+                    self._session.circuits.cancel_trial(address)
                     raise
                 return connection
             left_s = deadline - time.monotonic()
@@ -155,7 +155,7 @@ class ConnectionPool:
         waits, what = self._session.waits, f"a response from {connection.name}"
 
         def overdue() -> bool:
-            waits.note(what, "it is overdue")
+            waits.record(what, "it is overdue")
             return gives_up is not None and gives_up()
 
         try:
@@ -164,7 +164,7 @@ class ConnectionPool:
             self.lost(connection.address, error)
             raise
         finally:
-            waits.over(what)
+            waits.finish(what)
         self.give_back(connection)
         return response
 
@@ -182,8 +182,8 @@ class ConnectionPool:
     def close(self) -> None:
         """Close every connection; a thread that waits on one gets ``ConnectionLostError``."""
         self.closed = True
-        for connection in self._all():
-            connection.shut()
+        for connection in self._all_connections():
+            connection.shutdown()
         if self._one_way is not None:
             self._one_way.close()
 
@@ -194,7 +194,7 @@ class ConnectionPool:
         fork would never be released.
         """
         self.closed = True
-        for connection in self._all():
+        for connection in self._all_connections():
             connection.close()
         if self._one_way is not None:
             self._one_way.close_after_fork()
@@ -203,20 +203,20 @@ class ConnectionPool:
         """Whether a connection is open."""
         if self._one_way is not None and self._one_way.used():
             return True
-        return any(not connection.closed for connection in self._all())
+        return any(not connection.closed for connection in self._all_connections())
 
-    def _all(self) -> list[BlockingConnection]:
+    def _all_connections(self) -> list[BlockingConnection]:
         found = [reference() for reference in list(self._live_connections)]
         return [connection for connection in found if connection is not None]
 
-    def _idle_one(self, address: Address) -> BlockingConnection | None:
+    def _pop_idle(self, address: Address) -> BlockingConnection | None:
         idle = self.idle(address)
         while idle:
             try:
                 connection = idle.pop()
             except IndexError:  # another thread was faster
                 break
-            if time.monotonic() >= connection.renew_at:
+            if time.monotonic() >= connection.reauthenticate_at:
                 connection.close()
             if connection.is_usable():
                 return connection
@@ -234,16 +234,16 @@ class ConnectionPool:
             with contextlib.suppress(ValueError):  # already removed by the waking thread
                 self._waiting.remove(waiter)
 
-    def _admit(self, address: Address) -> BlockingConnection | None:
+    def _reserve_connection(self, address: Address) -> BlockingConnection | None:
         """Reserve a new, unopened connection; None if the address is at its limit."""
         session = self._session
         with self._lock:
             if self.closed:
                 raise ConnectionLostError(str(address), "the client was closed")
-            alive = [connection for connection in self._all() if not connection.closed]
+            alive = [connection for connection in self._all_connections() if not connection.closed]
             if sum(connection.address == address for connection in alive) >= CONNECTIONS_MAX:
                 return None
-            refusal = session.circuits.refuses(address, time.monotonic())
+            refusal = session.circuits.rejection_reason(address, time.monotonic())
             if refusal is not None:
                 raise ConnectionLostError(str(address), refusal)
             fresh = BlockingConnection(address, session.options, session.cluster.cluster_id)

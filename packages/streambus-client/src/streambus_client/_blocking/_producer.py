@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from streambus_client._arguments import timeout_of
+from streambus_client._arguments import validate_timeout
 from streambus_client._blocking._producer_io import SendingClient
-from streambus_client._group.transaction_input import consumption_of
+from streambus_client._group.transaction_input import select_input
 from streambus_client._options import (
     Acks,
     ClientOptions,
@@ -273,7 +273,7 @@ class Producer(SendingClient):
         """
         from streambus_client._blocking._transactions import new_transaction  # slow to import
 
-        return new_transaction(self, consumer, consumption_of(consumer, records))
+        return new_transaction(self, consumer, select_input(consumer, records))
 
     def flush(self, timeout: float | None = None) -> None:
         """Send all records submitted so far; wait until each is acknowledged or has failed.
@@ -287,7 +287,7 @@ class Producer(SendingClient):
             ClientError: a submitted record failed, and the error was not retrieved from a future of
                 its batch. The first such error is raised once all records have completed.
         """
-        self._flush(timeout_of(timeout))
+        self._flush(validate_timeout(timeout))
 
     def partition_count(self, topic: str) -> int:
         """Return a topic's partition count, from metadata at most ``metadata_age_ms_max`` old.
@@ -313,4 +313,4 @@ class Producer(SendingClient):
         Raises:
             ClientError: as for ``flush``; the producer is closed nevertheless.
         """
-        self._close(timeout_of(timeout))
+        self._close(validate_timeout(timeout))

@@ -11,43 +11,43 @@ from typing import TYPE_CHECKING
 from streambus_client._arguments import (
     check_topic,
     header_bytes,
-    headers_of,
-    partition_of,
-    timestamp_of,
+    validate_headers,
+    validate_partition,
+    validate_timestamp,
 )
-from streambus_client._blocking._background import Background
+from streambus_client._blocking._background import BackgroundSender
 from streambus_client._blocking._driver import Client
 from streambus_client._blocking._fast_send import FastPath, FastPaths
 from streambus_client._blocking._futures import SendFuture, SendManyFuture
-from streambus_client._blocking._signal import owned
-from streambus_client._callbacks import call_back
-from streambus_client._network.metadata import OUTDATED_CODES
+from streambus_client._blocking._signal import is_lock_owned
+from streambus_client._callbacks import run_callbacks
+from streambus_client._network.metadata import STALE_METADATA_CODES
 from streambus_client._network.operations import (
     OVERDUE_S,
     partition_count,
-    refresh,
+    refresh_metadata,
     response_timeout_s,
 )
 from streambus_client._options import EXIT_S, end_of_millisecond, wall_clock_ms
 from streambus_client._producer.core import (
     BURST_AFTER,
     RECORD_BYTES_MAX,
-    OneRecord,
     ProducerCore,
-    count_for,
+    SingleRecord,
     new_sequencer,
-    produced_code,
-    send_numbered,
+    produce_error_code,
+    resolve_partition_count,
+    send_idempotent,
     send_one,
-    take_columns,
-    take_record,
     too_large,
+    validate_columns,
+    validate_record,
 )
 from streambus_client._producer.encoding import encode_record
 from streambus_client._producer.idempotence import SEQUENCE_CODES
-from streambus_client._producer.plain_sends import PlainSends
+from streambus_client._producer.plain_sends import PlainSendGuard
 from streambus_client._tracing import Tracing, frame_context
-from streambus_client._types import RecordMetadata, TopicPartition, joined_health
+from streambus_client._types import RecordMetadata, TopicPartition, merge_health
 from streambus_client.errors import (
     BrokerError,
     ClientError,
@@ -87,33 +87,33 @@ class SendingClient(Client):
         self._now_ms = options.now_ms
         self._tracing = Tracing() if options.tracing else None
         self._may_burst = options.now_ms is wall_clock_ms and not options.tracing
-        self._plain_sends = PlainSends()
+        self._plain_sends = PlainSendGuard()
         super().__init__(client_options)
 
-    def _begin(self) -> None:
-        super()._begin()
+    def _init_process_state(self) -> None:
+        super()._init_process_state()
         repeatable = self._options.repeatable
         self._response_timeout_s = response_timeout_s(
             self._session.options, 0, repeatable=repeatable
         )
-        looks = self._options.retries_max != 0
-        self._overdue_s = min(OVERDUE_S if looks else math.inf, self._response_timeout_s)
+        checks_leader = self._options.retries_max != 0
+        self._overdue_s = min(OVERDUE_S if checks_leader else math.inf, self._response_timeout_s)
         self._core = ProducerCore(self._session, self._options)
-        self._background = Background(self._core, self._runner)
+        self._background = BackgroundSender(self._core, self._runner)
         self._fast_paths = FastPaths(self._runner, self._core)
         self._sequencers: list[Sequencer] = []  # idle sequencers
         self._submitted = False  # whether `send` may have to queue behind submitted records
 
-        self._transacting: SendingClient | None = None  # set by `new_transaction`
+        self._transaction_client: SendingClient | None = None  # set by `new_transaction`
 
     def _threads(self) -> Threads:
         return self._background
 
-    def _begin_in_child(self) -> None:
+    def _reset_after_fork(self) -> None:
         """After a fork: the parent alone sends the records submitted before it."""
         core = self._core
-        super()._begin_in_child()
-        core.leave_to_parent()
+        super()._reset_after_fork()
+        core.discard_after_fork()
 
     # --- One record -------------------------------------------------------------------------------
 
@@ -128,8 +128,8 @@ class SendingClient(Client):
     ) -> RecordMetadata:
         if self._tracing is None:
             return self._send_record(topic, value, key, partition, headers, timestamp_ms)
-        with self._tracing.sending(topic, headers) as carried:
-            return self._send_record(topic, value, key, partition, carried, timestamp_ms)
+        with self._tracing.send_span(topic, headers) as traced_headers:
+            return self._send_record(topic, value, key, partition, traced_headers, timestamp_ms)
 
     def _send_record(
         self,
@@ -140,23 +140,25 @@ class SendingClient(Client):
         headers: Headers | None,
         timestamp_ms: int | None,
     ) -> RecordMetadata:
-        timestamp_ms = self._now_ms() if timestamp_ms is None else timestamp_of(timestamp_ms)
-        flat = headers_of(headers) if headers else None
+        timestamp_ms = self._now_ms() if timestamp_ms is None else validate_timestamp(timestamp_ms)
+        flat_headers = validate_headers(headers) if headers else None
         fast_paths = self._fast_paths
         fast_path = None
         if partition is not None:
-            partition = partition_of(partition)
+            partition = validate_partition(partition)
         elif type(topic) is str:
-            fast_path = fast_paths.single.get(topic)
+            fast_path = fast_paths.single_partition.get(topic)
         if fast_path is None or time.monotonic() >= fast_paths.expire_at:
-            take_record(topic, value, key, headers)
+            validate_record(topic, value, key, headers)
             self._check_open()
             fast_path = fast_paths.find(topic, key, partition)
         try:
             if self._options.idempotent:
-                offset = self._send_numbered(fast_path, value, key, flat, timestamp_ms)
+                offset = self._send_idempotent(fast_path, value, key, flat_headers, timestamp_ms)
             else:
-                offset = self._send_on(fast_path, value, key, flat, timestamp_ms, None)
+                offset = self._send_fast_path(
+                    fast_path, value, key, flat_headers, timestamp_ms, None
+                )
         except PartitionNotFoundError:
             count = self._session.cluster.partition_count(topic)
             if partition is not None or count is None or fast_path.where.partition < count:
@@ -168,7 +170,7 @@ class SendingClient(Client):
         )
         return sent
 
-    def _send_numbered(
+    def _send_idempotent(
         self,
         fast_path: FastPath,
         value: bytes | None,
@@ -183,19 +185,19 @@ class SendingClient(Client):
             deadline = self._deadline(self._options.delivery_timeout_s)
             sequencer = self._run(new_sequencer(self._session, deadline))
         try:
-            offset = self._send_on(fast_path, value, key, headers, timestamp_ms, sequencer)
+            offset = self._send_fast_path(fast_path, value, key, headers, timestamp_ms, sequencer)
         except BaseException:
-            sequencer.restart(fast_path.where)
-            self._free(sequencer)
+            sequencer.bump_epoch(fast_path.where)
+            self._release_sequencer(sequencer)
             raise
-        self._free(sequencer)
+        self._release_sequencer(sequencer)
         return offset
 
-    def _free(self, sequencer: Sequencer) -> None:
+    def _release_sequencer(self, sequencer: Sequencer) -> None:
         if not sequencer.exhausted:
             self._sequencers.append(sequencer)
 
-    def _send_on(
+    def _send_fast_path(
         self,
         fast_path: FastPath,
         value: bytes | None,
@@ -211,7 +213,7 @@ class SendingClient(Client):
         if connection is not None:
             try:
                 if sequencer is not None:
-                    stamp = sequencer.stamp(fast_path.where, 1)
+                    stamp = sequencer.assign_sequence(fast_path.where, 1)
                 number, template = stamp or NO_PRODUCER, fast_path.template
                 correlation_id = connection.core.next_id()
                 if headers or codec:
@@ -232,11 +234,11 @@ class SendingClient(Client):
                 if sequencer is None or error.code not in SEQUENCE_CODES:
                     raise
                 # This was the first attempt, so the batch is not in the log.
-                sequencer.refused(fast_path.where, error.code)
+                sequencer.on_rejected(fast_path.where, error.code)
                 offset = stamp = None
             if offset is not None:
                 return offset
-        return self._send_slowly(fast_path, value, key, headers, timestamp_ms, sequencer, stamp)
+        return self._send_slow_path(fast_path, value, key, headers, timestamp_ms, sequencer, stamp)
 
     def _exchange(
         self, fast_path: FastPath, connection: BlockingConnection, frame: bytes, correlation_id: int
@@ -261,43 +263,45 @@ class SendingClient(Client):
                     return offset
             connection.core.expect(correlation_id, ApiKey.PRODUCE)
             if data is not None:
-                response = connection.finish_with(data, correlation_id, self._response_timeout_s)
+                response = connection.read_response_rest(
+                    data, correlation_id, self._response_timeout_s
+                )
                 pool.give_back(connection)
         except ClientError as error:
             if isinstance(error, ConnectionLostError | RequestTimedOutError):
                 pool.lost(fast_path.address, error)
-            self._failed(error, fast_path)
+            self._handle_send_error(error, fast_path)
             return None
         if data is None:
             try:
-                response = self._fast_paths.wait_longer(
+                response = self._fast_paths.wait_for_overdue(
                     fast_path, connection, correlation_id, self._response_timeout_s
                 )
             except ClientError as error:
-                self._failed(error, fast_path)
+                self._handle_send_error(error, fast_path)
                 return None
         if response.error is not None:
-            self._failed(response.error, fast_path)
+            self._handle_send_error(response.error, fast_path)
             return None
-        code, detail = produced_code(response.message)
+        code, detail = produce_error_code(response.message)
         if not code:
             time.sleep(response.message.throttle_ms / 1000)  # over the user's quota
             found: int = response.message.partitions[0].base_offset
             return found
-        self._failed(error_for(code, str(fast_path.where), detail or ""), fast_path)
+        self._handle_send_error(error_for(code, str(fast_path.where), detail or ""), fast_path)
         return None
 
-    def _failed(self, error: ClientError, fast_path: FastPath) -> None:
+    def _handle_send_error(self, error: ClientError, fast_path: FastPath) -> None:
         with self._lock:
             self._fast_paths.clear()
-            if error.code in OUTDATED_CODES:
-                self._session.cluster.forget(fast_path.where.topic)
+            if error.code in STALE_METADATA_CODES:
+                self._session.cluster.invalidate(fast_path.where.topic)
                 return  # the general path confirms the error
             self._session.cluster.mark_stale(fast_path.where.topic)
         if not error.retriable or self._options.retries_max == 0:
             raise error
 
-    def _send_slowly(
+    def _send_slow_path(
         self,
         fast_path: FastPath,
         value: bytes | None,
@@ -315,15 +319,15 @@ class SendingClient(Client):
         """
         where = fast_path.where
         if stamp is None:  # the fast path has not checked the record's size
-            size_bytes, _ = take_record(where.topic, value, key, None)
+            size_bytes, _ = validate_record(where.topic, value, key, None)
             size_bytes += header_bytes(headers) if headers else 0
             if size_bytes > RECORD_BYTES_MAX:
                 raise too_large(where.topic, size_bytes)
         with self._lock:
-            behind = self._core.accumulator.holds(where)
+            has_queued = self._core.accumulator.has_batches(where)
             self._submitted = not self._core.accumulator.empty
-        if behind and stamp is None:
-            future = self._take_over(
+        if has_queued and stamp is None:
+            future = self._enqueue(
                 where.topic, value, key, where.partition, headers, timestamp_ms, size_bytes
             )
             return future.result().offset
@@ -333,7 +337,7 @@ class SendingClient(Client):
         def encode(number: ProducerStamp) -> bytes:
             return encode_record(value, key, headers, timestamp_ms, options.codec, number)
 
-        record = OneRecord(
+        record = SingleRecord(
             where,
             encode,
             options.acks,
@@ -345,7 +349,7 @@ class SendingClient(Client):
         if sequencer is None:
             operation = send_one(self._session, record)
         else:
-            operation = send_numbered(self._session, record, sequencer, stamp)
+            operation = send_idempotent(self._session, record, sequencer, stamp)
         return self._run(operation)
 
     # --- Many records -----------------------------------------------------------------------------
@@ -360,17 +364,17 @@ class SendingClient(Client):
         timestamp_ms: int | None,
     ) -> SendFuture:
         if self._tracing is not None:
-            headers = self._tracing.carrying(headers)
+            headers = self._tracing.inject_context(headers)
         may_burst = timestamp_ms is None and partition is None and self._may_burst
-        timestamp_ms = self._now_ms() if timestamp_ms is None else timestamp_of(timestamp_ms)
+        timestamp_ms = self._now_ms() if timestamp_ms is None else validate_timestamp(timestamp_ms)
         if partition is not None:
-            partition = partition_of(partition)
-        size_bytes, flat = take_record(topic, value, key, headers)
-        return self._take_over(
-            topic, value, key, partition, flat, timestamp_ms, size_bytes, may_burst
+            partition = validate_partition(partition)
+        size_bytes, flat_headers = validate_record(topic, value, key, headers)
+        return self._enqueue(
+            topic, value, key, partition, flat_headers, timestamp_ms, size_bytes, may_burst
         )
 
-    def _take_over(
+    def _enqueue(
         self,
         topic: str,
         value: bytes | None,
@@ -400,16 +404,21 @@ class SendingClient(Client):
                         batch, index = added
                         future = SendFuture()
                         future._index = index
-                        future._origin = batch.outcome, batch.where, timestamp_ms, background.ended
+                        future._origin = (
+                            batch.outcome,
+                            batch.where,
+                            timestamp_ms,
+                            background.batch_completed,
+                        )
                         if index >= BURST_AFTER and may_burst:
                             core.open_burst(
                                 batch, future, key, end_of_millisecond, time.monotonic, self._lock
                             )
                         break
                 if count:
-                    self._wait_for_room(size_bytes)
+                    self._wait_for_space(size_bytes)
                 else:
-                    count = self._count_for_batches(topic, partition)
+                    count = self._cached_partition_count(topic, partition)
             if index == 0:
                 background.start()
         except BaseException:
@@ -425,15 +434,15 @@ class SendingClient(Client):
         partition: int | None,
         timestamp_ms: int | None,
     ) -> SendManyFuture:
-        timestamp_ms = self._now_ms() if timestamp_ms is None else timestamp_of(timestamp_ms)
+        timestamp_ms = self._now_ms() if timestamp_ms is None else validate_timestamp(timestamp_ms)
         if partition is not None:
-            partition = partition_of(partition)
-        values, keys = take_columns(topic, values, keys)
+            partition = validate_partition(partition)
+        values, keys = validate_columns(topic, values, keys)
         core, background = self._core, self._background
-        count = self._count_for_batches(topic, partition)
+        count = self._cached_partition_count(topic, partition)
         parts: list[tuple[Outcome, int, TopicPartition, int]] = []
         with self._lock:
-            runs = core.runs(topic, values, keys, partition, count)
+            runs = core.split_into_runs(topic, values, keys, partition, count)
         try:
             for part in runs:
                 while True:
@@ -443,19 +452,19 @@ class SendingClient(Client):
                             self._submitted = True
                             batch, index = core.extend(part, timestamp_ms)
                             break
-                    self._wait_for_room(part.size_bytes)
+                    self._wait_for_space(part.size_bytes)
                 parts.append((batch.outcome, index, part.where, len(part.values)))
                 background.start()
         except BaseException:
             self._wake_after_interruption()
             raise
-        return SendManyFuture(parts, background.ended)
+        return SendManyFuture(parts, background.batch_completed)
 
-    def _wait_for_room(self, size_bytes: int) -> None:
+    def _wait_for_space(self, size_bytes: int) -> None:
         """Wait until the buffer has room for ``size_bytes``, or the producer is closed."""
         self._background.start_or_wake()
         accumulator = self._core.accumulator
-        self._background.ended.wait_for(
+        self._background.batch_completed.wait_for(
             lambda: self._closed or accumulator.has_room(size_bytes), None
         )
 
@@ -468,9 +477,9 @@ class SendingClient(Client):
         if not self._background.flush(timeout):
             raise TimeoutError("not all submitted records are acknowledged yet")
         with self._lock:
-            self._core.raise_unseen()
+            self._core.raise_unobserved()
 
-    def _count_for_batches(self, topic: str, partition: int | None) -> int:
+    def _cached_partition_count(self, topic: str, partition: int | None) -> int:
         """Return the partition count, from cached metadata if it includes the partition.
 
         Stale metadata is refreshed in the background, so an outage does not block the caller.
@@ -484,36 +493,40 @@ class SendingClient(Client):
         if (partition or 0) < count:
             return count
         deadline = self._deadline(self._options.delivery_timeout_s)
-        return self._run(count_for(self._session, topic, partition, deadline))
+        return self._run(resolve_partition_count(self._session, topic, partition, deadline))
 
     def _partition_count(self, topic: str) -> int:
         check_topic(topic)
         deadline = self._deadline(self._options.delivery_timeout_s)
         if time.monotonic() > self._core.fresh_until(topic):
-            self._run(refresh(self._session, [topic], deadline))
+            self._run(refresh_metadata(self._session, [topic], deadline))
         return self._run(partition_count(self._session, topic, deadline))
 
     def _health(self) -> ClientHealth:
         own = self._session.health(self._core.accumulator.buffered_bytes)
-        transacting = self._transacting
-        return own if transacting is None else joined_health(own, transacting._health())
+        transaction_client = self._transaction_client
+        return (
+            own if transaction_client is None else merge_health(own, transaction_client._health())
+        )
 
     # --- Closing ----------------------------------------------------------------------------------
 
     def _close(self, timeout: float | None) -> None:
-        mid_transaction = self._transacting is not None and owned(self._transacting._lock)
-        if mid_transaction or owned(self._lock) or self._background.runs_here():
+        mid_transaction = self._transaction_client is not None and is_lock_owned(
+            self._transaction_client._lock
+        )
+        if mid_transaction or is_lock_owned(self._lock) or self._background.in_background_thread():
             # Close in another thread: the interrupted call or running callback must return first.
-            _thread.start_new_thread(self._close_beside, (timeout,))
+            _thread.start_new_thread(self._close_in_thread, (timeout,))
             return
         self._closed = True  # later records are rejected rather than abandoned
         try:
             with contextlib.suppress(TimeoutError):
                 self._flush(timeout)
         finally:
-            self._abandon()
+            self._force_close()
 
-    def _close_beside(self, timeout: float | None) -> None:
+    def _close_in_thread(self, timeout: float | None) -> None:
         with contextlib.suppress(ClientError):  # futures and the log report failures
             self._close(timeout)
 
@@ -529,14 +542,14 @@ class SendingClient(Client):
             with contextlib.suppress(ClientError):  # do not mask the block's own error
                 self._close(EXIT_S if issubclass(exc_type, SystemExit) else None)
         else:
-            self._abandon()
+            self._force_close()
 
-    def _abandon(self) -> None:
-        if self._transacting is not None:
-            self._transacting._abandon()
+    def _force_close(self) -> None:
+        if self._transaction_client is not None:
+            self._transaction_client._force_close()
         super().close()
         self._background.stop()
         with self._lock:
             callbacks = self._core.close()
-        self._background.ended.notify()
-        call_back(callbacks)
+        self._background.batch_completed.notify()
+        run_callbacks(callbacks)

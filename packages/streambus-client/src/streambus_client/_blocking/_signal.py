@@ -45,12 +45,12 @@ class Signal:
         """Whether any thread is registered as a waiter."""
         return bool(self._waiters)
 
-    def enrol(self, waiter: threading.Lock) -> None:
+    def register(self, waiter: threading.Lock) -> None:
         """Register a lock for the next ``notify`` to release; the caller waits by acquiring it."""
         waiter.acquire(blocking=False)  # already held if its last wait timed out
         self._waiters[waiter] = None
 
-    def dismiss(self, waiter: threading.Lock) -> None:
+    def unregister(self, waiter: threading.Lock) -> None:
         """Remove a waiter that is no longer used."""
         self._waiters.pop(waiter, None)
 
@@ -69,7 +69,7 @@ class Signal:
             ClientError: the caller is a signal handler that interrupted this client, so waiting
                 would deadlock.
         """
-        if owned(self.lock) and not holds():
+        if is_lock_owned(self.lock) and not holds():
             raise ClientError(
                 "this call would deadlock: a signal handler has "
                 "interrupted the client; wait after the handler has returned"
@@ -81,13 +81,13 @@ class Signal:
                 with self.lock:
                     if holds():
                         return True
-                    self.enrol(waiter)
+                    self.register(waiter)
                 left_s = -1.0 if deadline is None else deadline - time.monotonic()
                 if deadline is not None and left_s <= 0:
                     return False
                 waiter.acquire(timeout=min(left_s, threading.TIMEOUT_MAX))
         finally:
-            self.dismiss(waiter)
+            self.unregister(waiter)
 
 
 def wake(waiter: threading.Lock) -> None:
@@ -99,7 +99,7 @@ def wake(waiter: threading.Lock) -> None:
         pass
 
 
-def owned(lock: threading.RLock) -> bool:
+def is_lock_owned(lock: threading.RLock) -> bool:
     """Whether the calling thread already holds this reentrant lock."""
     held: bool = lock._is_owned()  # type: ignore[attr-defined]  # conditions ask it, too
     return held

@@ -23,18 +23,18 @@ BACKOFF_REQUESTS = 30
 _DONT_WAIT = getattr(socket, "MSG_DONTWAIT", 0)
 
 
-class Spin:
+class BusyPoll:
     """The busy poll state of one connection; used only if `may_spin`.
 
     Attributes:
-        rest: The number of upcoming requests for which spinning is skipped; counted down by
+        skip_count: The number of upcoming requests for which spinning is skipped; counted down by
             ``receive``.
     """
 
-    __slots__ = ("rest",)
+    __slots__ = ("skip_count",)
 
     def __init__(self) -> None:
-        self.rest = 0
+        self.skip_count = 0
 
     def receive(self, source: socket.socket, bytes_max: int) -> bytes | None:
         """Spin for bytes and return them; None if spinning is skipped or finds nothing.
@@ -42,8 +42,8 @@ class Spin:
         Raises:
             OSError: as ``recv``.
         """
-        if self.rest:
-            self.rest -= 1
+        if self.skip_count:
+            self.skip_count -= 1
             return None
         clock = time.perf_counter
         end_s = clock() + SPIN_S
@@ -52,7 +52,7 @@ class Spin:
                 return source.recv(bytes_max, _DONT_WAIT)
             except BlockingIOError:
                 if clock() >= end_s:
-                    self.rest = BACKOFF_REQUESTS
+                    self.skip_count = BACKOFF_REQUESTS
                     return None
 
 

@@ -16,7 +16,7 @@ from streambus_client._network.sockets import NO_TLS, SelfClosingSocket, tls_rea
 if TYPE_CHECKING:
     import socket
 
-_PIECE_BYTES = 256 * 1024
+_CHUNK_BYTES = 256 * 1024
 _RECEIVE_BYTES = 128 * 1024
 
 
@@ -82,18 +82,18 @@ class TlsSocket(SelfClosingSocket):
             if not size:
                 return b""
             self._incoming.write(self._buffer[:size])
-            pieces = []
+            chunks = []
             try:
-                while piece := self._tls.read(_PIECE_BYTES):
-                    pieces.append(piece)
+                while chunk := self._tls.read(_CHUNK_BYTES):
+                    chunks.append(chunk)
             except ssl.SSLWantReadError:
                 self._flush()
             except ssl.SSLError as error:
                 raise ConnectionError(tls_reason(error)) from error
             else:
-                return b"".join(pieces)  # the broker sent close_notify
-            if pieces:
-                return pieces[0] if len(pieces) == 1 else b"".join(pieces)
+                return b"".join(chunks)  # the broker sent close_notify
+            if chunks:
+                return chunks[0] if len(chunks) == 1 else b"".join(chunks)
 
     def _flush(self) -> None:
         if self._outgoing.pending:

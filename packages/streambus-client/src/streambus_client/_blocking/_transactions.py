@@ -10,18 +10,22 @@ import time
 from functools import partial
 from typing import TYPE_CHECKING, Self
 
-from streambus_client._blocking._background import Background
+from streambus_client._blocking._background import BackgroundSender
 from streambus_client._blocking._member import MemberClient
 from streambus_client._blocking._producer_io import SendingClient
-from streambus_client._group.dead_letters import ELSEWHERE, DeadLetterInput, dead_letter_options
-from streambus_client._group.transaction_input import Consumption
+from streambus_client._group.dead_letters import (
+    REASSIGNMENT_ERRORS,
+    DeadLetterInput,
+    dead_letter_options,
+)
+from streambus_client._group.transaction_input import TransactionInput
 from streambus_client._group.workers import dead_letter_headers
 from streambus_client._producer.transactions import (
-    NOTHING,
+    NO_OFFSETS,
     TransactionCore,
-    repeats,
-    transactional,
-    uncertain,
+    can_redeliver,
+    transactional_options,
+    uncertain_error,
 )
 from streambus_client.errors import (
     ClientClosedError,
@@ -45,7 +49,7 @@ if TYPE_CHECKING:
 _log = logging.getLogger("streambus_client")
 
 
-class _TransactionBackground(Background):
+class _TransactionBackground(BackgroundSender):
     """The threads that send the records of transactions.
 
     A short transaction wakes no thread: the committing thread sends its batches. The threads wake
@@ -66,10 +70,10 @@ class _TransactionBackground(Background):
         with self._lock:
             self._core.accumulator.close_all()
             now = time.monotonic()
-            nodes = sender.nodes_due(now)
+            nodes = sender.ready_nodes(now)
             call = sender.take(nodes.pop(), now) if len(nodes) == 1 else None
         if call is not None:
-            self._finish(self._report(call, self._deliver(call)))
+            self._notify_completed(self._report(call, self._deliver(call)))
         return super().flush(timeout_s)
 
     def finish(self, deadline: float) -> None:
@@ -79,7 +83,7 @@ class _TransactionBackground(Background):
                 self._runner.run(self._transactions.abort())
 
 
-class TransactingClient(SendingClient):
+class TransactionClient(SendingClient):
     """Sends the records of one producer's transactions.
 
     Args:
@@ -88,27 +92,27 @@ class TransactingClient(SendingClient):
 
     def __init__(self, producer: SendingClient) -> None:
         self._delivery_timeout_s = producer._options.delivery_timeout_s
-        super().__init__(producer._client_options, transactional(producer._options))
+        super().__init__(producer._client_options, transactional_options(producer._options))
         self._plain_sends = producer._plain_sends
 
-    def _begin(self) -> None:
-        super()._begin()
+    def _init_process_state(self) -> None:
+        super()._init_process_state()
         self.transactions = TransactionCore(self._session, self._core, self._delivery_timeout_s)
         self._background = _TransactionBackground(self._core, self._runner, self.transactions)
 
-    def _abandon(self) -> None:
+    def _force_close(self) -> None:
         self._closed = True
         try:
             self._background.finish(math.inf)
         finally:
-            super()._abandon()
+            super()._force_close()
 
-    def _wait_for_room(self, size_bytes: int) -> None:
+    def _wait_for_space(self, size_bytes: int) -> None:
         with self._lock:
             self._core.accumulator.close_all()  # the buffer is full: send the held batches
-        super()._wait_for_room(size_bytes)
+        super()._wait_for_space(size_bytes)
 
-    def commit(self, member: Heartbeats | None, consumption: Consumption | None) -> None:
+    def commit(self, member: Heartbeats | None, consumption: TransactionInput | None) -> None:
         """Wait until all records are acknowledged, then commit.
 
         Raises:
@@ -117,22 +121,22 @@ class TransactingClient(SendingClient):
         with self._lock:
             deadline = self.transactions.deadline()
         self._flush(None)
-        consumed = NOTHING
+        consumed = NO_OFFSETS
         if member is not None and consumption is not None:
-            member.run(consumption.hold_commits())
+            member.run(consumption.block_commits())
             with member.lock:
                 consumed = consumption.offsets()
         self._check_open()
         try:
             self._run(self.transactions.commit(consumed, deadline))
         except ClientClosedError as error:
-            raise uncertain(error) from error
+            raise uncertain_error(error) from error
 
     def abort(self) -> None:
         """Drop the unsent records, and abort the sent ones."""
         with self._lock:
             callbacks = self._core.abandon(TransactionStateError("the transaction was aborted"))
-        self._background.ended.notify()
+        self._background.batch_completed.notify()
         for callback in callbacks:
             callback()
         with contextlib.suppress(ClientClosedError):  # closing aborts the transaction
@@ -149,9 +153,9 @@ class Transaction:
 
     def __init__(
         self,
-        client: TransactingClient,
+        client: TransactionClient,
         consumer: MemberClient | None,
-        consume: Callable[[GroupCore], Consumption] = Consumption,
+        consume: Callable[[GroupCore], TransactionInput] = TransactionInput,
     ) -> None:
         if consumer is not None and not isinstance(consumer, MemberClient):
             raise InvalidArgumentError("consumer", f"is {consumer!r}; use a Consumer of a group")
@@ -160,10 +164,10 @@ class Transaction:
         self._consumer = consumer
         self._consume = consume
         self._member: Heartbeats | None = None
-        self._consumption: Consumption | None = None
+        self._consumption: TransactionInput | None = None
         self._core = client.transactions
         self._thread: int | None = None
-        self._owns = False  # whether the client's open transaction is this one
+        self._is_active = False  # whether the client's open transaction is this one
         self._decided = False  # whether its commit or abort has finished
 
     def __enter__(self) -> Self:
@@ -171,11 +175,11 @@ class Transaction:
         client._check_open()
         if self._thread is not None:
             raise TransactionStateError("a transaction can only be used once: begin a new one")
-        member = None if self._consumer is None else self._consumer._of_group()
+        member = None if self._consumer is None else self._consumer._require_member()
         self._member = member
         try:
             with client._lock:
-                self._owns = not self._core.is_open
+                self._is_active = not self._core.is_open
                 self._core.begin("" if member is None else member.group.options.group)
             if member is not None:
                 with member.lock:
@@ -215,10 +219,10 @@ class Transaction:
         if self._core is not self._client.transactions:
             raise OtherProcessError("the transaction was begun before the fork: the parent ends it")
         if self._thread != threading.get_ident():
-            known = "has not begun: use it in a `with` block"
+            state = "has not begun: use it in a `with` block"
             if self._thread is not None:
-                known = "has ended" if self._thread < 0 else "belongs to another thread"
-            raise TransactionStateError(f"this transaction {known}")
+                state = "has ended" if self._thread < 0 else "belongs to another thread"
+            raise TransactionStateError(f"this transaction {state}")
 
     def __exit__(
         self,
@@ -248,20 +252,20 @@ class Transaction:
             self.committed = self._decided = True
         except BaseException as error:
             self._abort(error)
-            if consumption is None or not (consumption.repeats and repeats(error)):
+            if consumption is None or not (consumption.redelivers and can_redeliver(error)):
                 raise
             _log.warning("a transaction failed; its input records will be redelivered: %s", error)
         else:
-            self._settle(self.committed)
+            self._notify_consumer(self.committed)
 
     def _abort(self, error: BaseException | None = None) -> None:
         """Try to abort the transaction; a commit that raised may already have taken effect."""
         self.committed = None if self._core.may_be_committed(error) else False
         self._client.abort()
         self._decided = True
-        self._settle(self.committed)
+        self._notify_consumer(self.committed)
 
-    def _settle(self, committed: bool | None) -> None:
+    def _notify_consumer(self, committed: bool | None) -> None:
         """Report the transaction's outcome to the consumer.
 
         If the outcome is unknown (None), the consumer resumes at the coordinator's committed
@@ -275,33 +279,33 @@ class Transaction:
 
     def _release(self) -> None:
         """Release producer and consumer, even if a signal handler interrupted a step."""
-        if not self._owns:
+        if not self._is_active:
             return
         self._client._plain_sends.leave()
-        self._settle(None)
+        self._notify_consumer(None)
         if not self._decided:
             self._client.abort()
         with self._client._lock:
-            self._core.ended()
-            self._owns = False
+            self._core.reset()
+            self._is_active = False
 
 
 def new_transaction(
     producer: SendingClient,
     consumer: MemberClient | None,
-    consume: Callable[[GroupCore], Consumption],
+    consume: Callable[[GroupCore], TransactionInput],
 ) -> Transaction:
     """Create a transaction; the first call also creates the client that sends its records."""
     with producer._lock:
         producer._check_open()
-        if producer._transacting is None:
-            producer._transacting = TransactingClient(producer)
-        client = producer._transacting
-    assert isinstance(client, TransactingClient)
+        if producer._transaction_client is None:
+            producer._transaction_client = TransactionClient(producer)
+        client = producer._transaction_client
+    assert isinstance(client, TransactionClient)
     return Transaction(client, consumer, consume)
 
 
-class DeadLetters(SendingClient):
+class DeadLetterProducer(SendingClient):
     """Sends records whose retries are exhausted to the dead letter topic.
 
     Args:
@@ -313,7 +317,7 @@ class DeadLetters(SendingClient):
         super().__init__(consumer._client_options, dead_letter_options())
         self._consumer = consumer
         self._topic = topic
-        self._one_by_one = threading.Lock()
+        self._transaction_lock = threading.Lock()
 
     def dead_letter(self, task: Task, error: BaseException) -> None:
         """Write the record to the dead letter topic and commit its offset, atomically.
@@ -322,19 +326,19 @@ class DeadLetters(SendingClient):
             ClientError: the write failed; the record will be redelivered.
         """
         consumer = self._consumer
-        member, headers = consumer._of_group(), dead_letter_headers(task, error)
+        member, headers = consumer._require_member(), dead_letter_headers(task, error)
         consume = partial(DeadLetterInput, task=task)
-        with self._one_by_one:
+        with self._transaction_lock:
             while True:
                 with member.lock:
                     if not member.group.membership.owns(task.claim):
                         return
                 try:
-                    with new_transaction(self, consumer, consume) as letter:
+                    with new_transaction(self, consumer, consume) as transaction:
                         value, key = task.record.value, task.record.key
-                        letter.send(self._topic, value, key=key, headers=headers)
+                        transaction.send(self._topic, value, key=key, headers=headers)
                 except TransactionAbortedError:
                     continue
-                except ELSEWHERE:
+                except REASSIGNMENT_ERRORS:
                     return
                 return

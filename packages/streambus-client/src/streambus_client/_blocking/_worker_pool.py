@@ -8,7 +8,7 @@ from queue import SimpleQueue
 from types import CoroutineType
 from typing import TYPE_CHECKING, Any
 
-from streambus_client._arguments import not_awaited
+from streambus_client._arguments import not_awaited_error
 from streambus_client._group.core import HANDLING
 
 if TYPE_CHECKING:
@@ -54,13 +54,15 @@ class WorkerThreads:
         self._lock = lock
         self._handle = handle
         self._dead_letter = dead_letter
-        self._ending = False
+        self._stopping = False
         self.caller = threading.current_thread()
         self._wake_feeder = wake_feeder
         self._idle_count = 0
         self._wakeups: SimpleQueue[None] = SimpleQueue()
         self._threads = [
-            threading.Thread(target=self._work, name=f"streambus-worker-{number}", daemon=True)
+            threading.Thread(
+                target=self._run_worker, name=f"streambus-worker-{number}", daemon=True
+            )
             for number in range(count)
         ]
 
@@ -77,18 +79,18 @@ class WorkerThreads:
 
     def end(self) -> None:
         """Start no further records, and wait for those in progress."""
-        self._ending = True
+        self._stopping = True
         for _ in self._threads:
             self._wakeups.put(None)
         for thread in self._threads:
             if thread.ident is not None:
                 thread.join()
 
-    def runs_here(self) -> bool:
+    def called_from_run(self) -> bool:
         """Whether the calling thread is a worker, or the thread that called ``run``."""
         return threading.current_thread() in (self.caller, *self._threads)
 
-    def _work(self) -> None:
+    def _run_worker(self) -> None:
         group, workers, lock = self._group, self._workers, self._lock
         task, handled = None, False
         while True:
@@ -100,7 +102,7 @@ class WorkerThreads:
                 now = time.monotonic()
                 if task is not None:
                     group.end_task(workers, task, now, handled=handled)
-                if self._ending:
+                if self._stopping:
                     return
                 task = group.begin_task(workers, now)
                 if task is None:
@@ -110,13 +112,13 @@ class WorkerThreads:
             finally:
                 lock.release()
             if task is not None:
-                handled = self._try(task)
+                handled = self._run_handler(task)
                 continue
             if workers.has_backlog and not workers.ready:
                 self._wake_feeder()
             self._wakeups.get()
 
-    def _try(self, task: Task) -> bool:
+    def _run_handler(self, task: Task) -> bool:
         """Run the handler on a record; return whether the record is finished."""
         HANDLING.set((task.claim, task.record.offset))
         try:
@@ -125,14 +127,14 @@ class WorkerThreads:
             with self._lock:
                 if isinstance(error, Exception) and self._workers.failed(task, time.monotonic()):
                     return False
-            return self._give_up(task, error)
+            return self._dead_letter_or_fail(task, error)
         if type(result) is CoroutineType:  # such as from a lambda around an async function
             result.close()
-            self.failure = self.failure or not_awaited("handler")
+            self.failure = self.failure or not_awaited_error("handler")
             return False
         return True
 
-    def _give_up(self, task: Task, error: BaseException) -> bool:
+    def _dead_letter_or_fail(self, task: Task, error: BaseException) -> bool:
         if self._dead_letter is not None and isinstance(error, Exception):
             try:
                 self._dead_letter(task, error)

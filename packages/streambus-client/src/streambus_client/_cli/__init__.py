@@ -18,25 +18,25 @@ from typing import TYPE_CHECKING
 from streambus_client._cli._registry import (
     BROKERS_VARIABLE,
     BUILT_IN,
-    KNOWN_ELSEWHERE,
     PLAIN,
-    elsewhere,
+    PLUGIN_HELP,
+    find_plugin_commands,
 )
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
 _INSTALL = "--install-completion"
-_GET_ALL = "which `pip install .` in a clone of StreamBus installs"
+_INSTALL_HINT = "which `pip install .` in a clone of StreamBus installs"
 _OPTIONS = ("--brokers", "--version", "--help", _INSTALL)
 
-_HEAD = """\
+_HELP_HEADER = """\
 Usage: streambus [OPTIONS] COMMAND ...
 
 Commands:
 """
 
-_TAIL = """
+_HELP_FOOTER = """
 Options:
   -b, --brokers HOST:PORT,...  Bootstrap brokers. Also STREAMBUS_BROKERS. [127.0.0.1:9092]
   --version                    Show the version.
@@ -77,25 +77,25 @@ def run(arguments: list[str]) -> int:
     except KeyboardInterrupt:
         return 130
     except OSError as error:
-        return _failed_on(error)
+        return _report_os_error(error)
     except SystemExit as stop:  # typer also raises this on a broken pipe
         if isinstance(stop.__context__, BrokenPipeError):
-            return _failed_on(stop.__context__)
+            return _report_os_error(stop.__context__)
         if not isinstance(stop.code, int):
             raise
         return stop.code
     return code
 
 
-def _failed_on(error: OSError) -> int:
+def _report_os_error(error: OSError) -> int:
     """Print an error of the operating system; return the exit code."""
     reason = error.strerror or str(error)
     if error.filename is not None:
         reason = f"{error.filename}: {reason}"
     else:
-        from streambus_client._cli._streams import forget_output
+        from streambus_client._cli._streams import discard_output
 
-        forget_output()
+        discard_output()
         if isinstance(error, BrokenPipeError):
             return 0
         if error.errno != errno.EBADF:  # the EBADF message already names the stream
@@ -121,22 +121,22 @@ def _run(arguments: list[str]) -> int:
             print_candidates(arguments[0])
             return 0
         elif first == _INSTALL:
-            return _command("completion", ["--install", *arguments])
+            return _run_command("completion", ["--install", *arguments])
         elif first.startswith("-"):
-            return _usage(f"unknown option {first}", first, _OPTIONS)
+            return _usage_error(f"unknown option {first}", first, _OPTIONS)
         else:
-            return _command(first, arguments)
+            return _run_command(first, arguments)
     _print_help()
     return 2
 
 
-def _command(name: str, arguments: list[str]) -> int:
-    target = BUILT_IN[name][0] if name in BUILT_IN else elsewhere().get(name)
+def _run_command(name: str, arguments: list[str]) -> int:
+    target = BUILT_IN[name][0] if name in BUILT_IN else find_plugin_commands().get(name)
     if target is None:
-        if name in KNOWN_ELSEWHERE:
-            home = KNOWN_ELSEWHERE[name].rpartition("(")[2].rstrip(")")
-            return _usage(f"{name} is not installed: it is in {home}, {_GET_ALL}")
-        return _usage(f"unknown command {name}", name, [*BUILT_IN, *elsewhere()])
+        if name in PLUGIN_HELP:
+            package = PLUGIN_HELP[name].rpartition("(")[2].rstrip(")")
+            return _usage_error(f"{name} is not installed: it is in {package}, {_INSTALL_HINT}")
+        return _usage_error(f"unknown command {name}", name, [*BUILT_IN, *find_plugin_commands()])
     module_name, _, attribute = target.partition(":")
     if attribute == PLAIN:
         from importlib import import_module
@@ -150,13 +150,13 @@ def _command(name: str, arguments: list[str]) -> int:
 
 def _print_help() -> int:
     lines = {name: text for name, (_, text) in BUILT_IN.items()}
-    for name, target in elsewhere().items():
-        lines[name] = KNOWN_ELSEWHERE.get(name, f"From {target.partition('.')[0]}.")
+    for name, target in find_plugin_commands().items():
+        lines[name] = PLUGIN_HELP.get(name, f"From {target.partition('.')[0]}.")
     order = ["serve", *BUILT_IN, "demo"]
     names = sorted(lines, key=lambda name: (order.index(name) if name in order else 99, name))
     width = max(len(name) for name in names)
     listed = "".join(f"  {name:{width}}  {lines[name]}\n" for name in names)
-    sys.stdout.write(_HEAD + listed + _TAIL)
+    sys.stdout.write(_HELP_HEADER + listed + _HELP_FOOTER)
     return 0
 
 
@@ -167,7 +167,7 @@ def _print_version() -> int:
     return 0
 
 
-def _usage(problem: str, name: str = "", known: Sequence[str] = ()) -> int:
+def _usage_error(problem: str, name: str = "", known: Sequence[str] = ()) -> int:
     if name:
         from difflib import get_close_matches
 

@@ -9,7 +9,7 @@ import threading
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
-from streambus_client._cli._runner import say
+from streambus_client._cli._runner import print_message
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -19,7 +19,7 @@ _REPORT_INTERVAL_S = 10.0
 
 
 @contextmanager
-def told(what: str) -> Iterator[None]:
+def report_activity(what: str) -> Iterator[None]:
     """Report the block's activity after a second, and then every ten seconds.
 
     Args:
@@ -30,7 +30,7 @@ def told(what: str) -> Iterator[None]:
     def report() -> None:
         pause_s = _FIRST_REPORT_S
         while not ended.wait(pause_s):
-            say(what)
+            print_message(what)
             pause_s = _REPORT_INTERVAL_S
 
     threading.Thread(target=report, name="streambus-waiting", daemon=True).start()

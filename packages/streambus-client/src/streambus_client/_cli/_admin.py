@@ -6,7 +6,7 @@ from streambus_client import Admin
 from streambus_client._cli._profile import profile
 
 
-def admin_of(brokers: str, timeout_s: float) -> Admin:
+def open_admin(brokers: str, timeout_s: float) -> Admin:
     """Create a command's admin client, which the caller must close."""
     return Admin(
         brokers,

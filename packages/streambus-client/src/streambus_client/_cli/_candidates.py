@@ -18,15 +18,15 @@ from typing import TYPE_CHECKING, Any
 from streambus_client._cli._registry import (
     BROKERS_VARIABLE,
     BUILT_IN,
-    KNOWN_ELSEWHERE,
     PLAIN,
-    elsewhere,
+    PLUGIN_HELP,
+    find_plugin_commands,
 )
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-_NAMES_S = 1.0
+_LOOKUP_TIMEOUT_S = 1.0
 _FLAG = re.compile(r"^ +(?:-\w, )?(--[\w-]+)", re.MULTILINE)
 
 Candidate = tuple[str, str]
@@ -45,17 +45,17 @@ def candidates(line: str) -> list[Candidate]:
     Args:
         line: the command line, from the program's name up to the cursor.
     """
-    _, *before, unfinished = _words(line)
+    _, *before, prefix = _split_words(line)
     for option, value in itertools.pairwise(before):
         if option in ("-b", "--brokers"):
             os.environ[BROKERS_VARIABLE] = value
     while before and before[0].startswith("-"):
         del before[: 2 if before[0] in ("-b", "--brokers") else 1]
-    found = _of_command(before, unfinished) if before else _commands()
-    return [(word, text) for word, text in found if word.startswith(unfinished)]
+    found = _complete_command(before, prefix) if before else _commands()
+    return [(word, text) for word, text in found if word.startswith(prefix)]
 
 
-def _words(line: str) -> list[str]:
+def _split_words(line: str) -> list[str]:
     """Split a line as a shell does; the last word may be empty, or within an open quote."""
     for closing in ("", '"', "'"):
         with contextlib.suppress(ValueError):
@@ -67,35 +67,35 @@ def _words(line: str) -> list[str]:
 def _commands() -> Iterable[Candidate]:
     for name, (_, text) in BUILT_IN.items():
         yield name, text
-    for name in elsewhere():
-        yield name, KNOWN_ELSEWHERE.get(name, "")
+    for name in find_plugin_commands():
+        yield name, PLUGIN_HELP.get(name, "")
     yield "--brokers", "Bootstrap brokers."
     yield "--version", "Show the version."
     yield "--help", "List the commands."
 
 
-def _of_command(before: list[str], unfinished: str) -> Iterable[Candidate]:
+def _complete_command(before: list[str], prefix: str) -> Iterable[Candidate]:
     name, *given = before
-    target = BUILT_IN[name][0] if name in BUILT_IN else elsewhere().get(name, "")
+    target = BUILT_IN[name][0] if name in BUILT_IN else find_plugin_commands().get(name, "")
     if not target:
         return []
     if target.endswith(f":{PLAIN}"):
-        return _flags_of(target) if unfinished.startswith("-") else []
+        return _flags_of(target) if prefix.startswith("-") else []
     from streambus_client._cli._help import parameters, subcommands
     from streambus_client._cli._runner import load_command
 
     command: Any = load_command(target)
     while given and given[0] in subcommands(command):
         command = subcommands(command)[given.pop(0)]
-    if subcommands(command) and not unfinished.startswith("-"):
+    if subcommands(command) and not prefix.startswith("-"):
         below = subcommands(command).items()
         return [(name, (each.help or "").partition("\n")[0]) for name, each in below
                 if not each.hidden]  # fmt: skip
     options = parameters(command, "option")
     for option in options:
         if given and given[-1] in option.opts and not option.is_flag:
-            return _values(option)
-    if unfinished.startswith("-"):
+            return _complete_values(option)
+    if prefix.startswith("-"):
         found = [
             (max(names, key=len), each.help or "")
             for each in options
@@ -103,26 +103,26 @@ def _of_command(before: list[str], unfinished: str) -> Iterable[Candidate]:
             if names
         ]
         return [*found, ("--help", "Show this command's options.")]
-    valued = {name for option in options if not option.is_flag for name in option.opts}
-    placed = [
+    value_options = {name for option in options if not option.is_flag for name in option.opts}
+    positionals = [
         word
         for previous, word in itertools.pairwise(["", *given])
-        if not word.startswith("-") and previous not in valued
+        if not word.startswith("-") and previous not in value_options
     ]
     arguments = parameters(command, "argument")
-    if not arguments or (len(placed) >= len(arguments) and arguments[-1].nargs == 1):
+    if not arguments or (len(positionals) >= len(arguments) and arguments[-1].nargs == 1):
         return []
-    return _values(arguments[min(len(placed), len(arguments) - 1)])
+    return _complete_values(arguments[min(len(positionals), len(arguments) - 1)])
 
 
-def _values(parameter: Any) -> Iterable[Candidate]:
+def _complete_values(parameter: Any) -> Iterable[Candidate]:
     metavar = parameter.metavar or ""
     if "|" in metavar:
         return [(each, "") for each in metavar.split("|")]
-    return _names(metavar) if metavar in ("TOPIC", "GROUP") else []
+    return _fetch_names(metavar) if metavar in ("TOPIC", "GROUP") else []
 
 
-def _names(kind: str) -> Iterable[Candidate]:
+def _fetch_names(kind: str) -> Iterable[Candidate]:
     """The topics or groups of the cluster."""
     from streambus_client import Admin, ClientError
     from streambus_client._cli._options import DEFAULT_BROKERS
@@ -130,7 +130,9 @@ def _names(kind: str) -> Iterable[Candidate]:
 
     brokers = os.environ.get(BROKERS_VARIABLE) or DEFAULT_BROKERS
     try:
-        with Admin(brokers, request_timeout_ms=_NAMES_S * 1000, security=profile()) as admin:
+        with Admin(
+            brokers, request_timeout_ms=_LOOKUP_TIMEOUT_S * 1000, security=profile()
+        ) as admin:
             if kind == "GROUP":
                 return [(each.name, each.state) for each in admin.list_groups()]
             return [

@@ -6,13 +6,13 @@ from typing import Annotated
 import typer
 
 from streambus_client import Admin, ClusterHealth, HealthProblem, TopicPartition
-from streambus_client._cli._activity import told
-from streambus_client._cli._admin import admin_of
+from streambus_client._cli._activity import report_activity
+from streambus_client._cli._admin import open_admin
 from streambus_client._cli._options import DEFAULT_BROKERS, Brokers, Output, OutputOption, TimeoutS
-from streambus_client._cli._output import sized, write_one, write_rows
-from streambus_client._cli._runner import ExitCode, say
+from streambus_client._cli._output import format_size, write_object, write_rows
+from streambus_client._cli._runner import ExitCode, print_message
 
-_CONTACT_S = 10.0
+_CONNECT_TIMEOUT_S = 10.0
 """How long `check` waits to reach a broker; its longer ``--timeout`` is for comparing replicas."""
 
 
@@ -27,8 +27,8 @@ def health(
     with code 8 if there is a problem, and describes it with its remedy on standard error. Warnings,
     such as a lack of redundancy, do not change the exit code.
     """
-    with admin_of(brokers, timeout_s) as admin:
-        found = admin.cluster_health()
+    with open_admin(brokers, timeout_s) as admin:
+        report = admin.cluster_health()
     rows: list[dict[str, object]] = [
         {
             "node_id": one.node_id,
@@ -36,29 +36,31 @@ def health(
             "status": e.status,
             "reason": e.reason or None,
         }
-        for one in found.brokers
+        for one in report.brokers
         for e in one.components
     ]
     if output is Output.table:
         write_rows(rows, output)
     else:
         document = {
-            "healthy": found.healthy,
-            "can_write": found.can_write,
-            "can_read": found.can_read,
-            "can_lose_broker": found.can_lose_broker,
-            "problems": [each.message for each in found.problems],
+            "healthy": report.healthy,
+            "can_write": report.can_write,
+            "can_read": report.can_read,
+            "can_lose_broker": report.can_lose_broker,
+            "problems": [each.message for each in report.problems],
             "findings": [
-                *(_finding(each, "problem") for each in found.problems),
-                *(_finding(each, "warning") for each in found.warnings),
+                *(_finding(each, "problem") for each in report.problems),
+                *(_finding(each, "warning") for each in report.warnings),
             ],
             "components": rows,
         }
-        write_one(document, output)
-    _report(found)
-    if not found.healthy:
+        write_object(document, output)
+    _report(report)
+    if not report.healthy:
         raise typer.Exit(int(ExitCode.CHECK_FAILED))
-    say(f"healthy: {len(found.brokers)} broker(s), {found.partition_count} partition(s)")
+    print_message(
+        f"healthy: {len(report.brokers)} broker(s), {report.partition_count} partition(s)"
+    )
 
 
 def check(
@@ -78,21 +80,21 @@ def check(
     Runs the checks of `cluster health`, then compares the committed records of all replicas byte by
     byte. Exits with code 8 if there is a problem, or if replicas differ.
     """
-    with admin_of(brokers, min(timeout_s, _CONTACT_S)) as admin:
-        found = admin.cluster_health(topic or None)
-        if any(each.code == "limited_view" for each in found.warnings):
+    with open_admin(brokers, min(timeout_s, _CONNECT_TIMEOUT_S)) as admin:
+        report = admin.cluster_health(topic or None)
+        if any(each.code == "limited_view" for each in report.warnings):
             admin.describe_cluster()  # raises an authorization error that names the missing grant
-    _report(found)
+    _report(report)
     differences = []
     if not quick:
-        with admin_of(brokers, timeout_s) as admin:
-            differences = _compare(admin, found, topic)
-    rows = [{**asdict(each), "broker": None, "offset": None} for each in found.troubles]
+        with open_admin(brokers, timeout_s) as admin:
+            differences = _compare(admin, report, topic)
+    rows = [{**asdict(each), "broker": None, "offset": None} for each in report.troubles]
     write_rows(rows + differences, output)
-    count = len(found.problems) + len(differences)
-    moving = sum(bool(each.adding or each.removing) for each in found.troubles)
+    count = len(report.problems) + len(differences)
+    moving = sum(bool(each.adding or each.removing) for each in report.troubles)
     moved = f"; {moving} partition(s) are being moved" if moving else ""
-    say((f"{count} problem(s)" if count else "no problems") + moved)
+    print_message((f"{count} problem(s)" if count else "no problems") + moved)
     if count:
         raise typer.Exit(int(ExitCode.CHECK_FAILED))
 
@@ -103,16 +105,18 @@ def _finding(problem: HealthProblem, severity: str) -> dict[str, object]:
 
 
 def _report(found: ClusterHealth) -> None:
-    for prefix, several in (("", found.problems), ("warning: ", found.warnings)):
-        for each in several:
-            say(f"{prefix}{each.message}")
-            say(f"  remedy: {each.remedy}")
+    for prefix, findings in (("", found.problems), ("warning: ", found.warnings)):
+        for each in findings:
+            print_message(f"{prefix}{each.message}")
+            print_message(f"  remedy: {each.remedy}")
     responses = {
         "can write": found.can_write,
         "can read": found.can_read,
         "can lose a broker": found.can_lose_broker,
     }
-    say("; ".join(f"{query}: {'yes' if holds else 'no'}" for query, holds in responses.items()))
+    print_message(
+        "; ".join(f"{query}: {'yes' if holds else 'no'}" for query, holds in responses.items())
+    )
 
 
 def _compare(
@@ -122,10 +126,10 @@ def _compare(
     if any(
         each.code in ("no_quorum", "no_controller", "second_cluster") for each in found.problems
     ):
-        say("replicas were not compared")
+        print_message("replicas were not compared")
         return []
     down = {node for e in found.problems if e.code == "broker_down" for node in e.brokers}
-    unserved = {
+    unavailable = {
         where.topic
         for each in found.problems
         if each.code in ("leader_unavailable", "records_hidden")
@@ -134,26 +138,30 @@ def _compare(
     rows: list[dict[str, object]] = []
     compared, compared_bytes = 0, 0
     for name in topics or [each.name for each in admin.list_topics()]:
-        if name in unserved:
-            say(f"the replicas of topic {name!r} were not compared")
+        if name in unavailable:
+            print_message(f"the replicas of topic {name!r} were not compared")
             continue
-        for place in admin.describe_topic(name).partitions:
-            where = TopicPartition(name, place.partition)
-            replicas = [each for each in place.in_sync if each not in down]
-            with told(f"comparing the replicas of {where}"):
+        for partition in admin.describe_topic(name).partitions:
+            where = TopicPartition(name, partition.partition)
+            replicas = [each for each in partition.in_sync if each not in down]
+            with report_activity(f"comparing the replicas of {where}"):
                 size_bytes, differences = admin.compare_replicas(where, replicas)
             compared += len(replicas) > 1
             compared_bytes += size_bytes
             rows += [
                 {
-                    "topic": name, "partition": place.partition, "problem": one.problem,
-                    "leader": place.leader, "replicas": place.replicas,
-                    "in_sync": place.in_sync, "adding": (), "removing": (),
+                    "topic": name, "partition": partition.partition, "problem": one.problem,
+                    "leader": partition.leader, "replicas": partition.replicas,
+                    "in_sync": partition.in_sync, "adding": (), "removing": (),
                     "broker": one.node_id, "offset": one.offset,
                 }
                 for one in differences
             ]  # fmt: skip
-    say(f"replicas of {compared} partition(s) compared, {sized(compared_bytes)} of each")
+    print_message(
+        f"replicas of {compared} partition(s) compared, {format_size(compared_bytes)} of each"
+    )
     if rows:
-        say("remedy for a replica that differs: move it with `streambus topic alter --assignment`")
+        print_message(
+            "remedy for a replica that differs: move it with `streambus topic alter --assignment`"
+        )
     return rows

@@ -55,9 +55,9 @@ class RowSplitter:
         csv.field_size_limit(max(csv.field_size_limit(), 2 * LINE_BYTES_MAX))
         self._key_separator = key_separator
         self._lines = LineSplitter()
-        self._held = b""  # a CR at the end of a chunk: its LF may follow
+        self._pending_cr = b""  # a CR at the end of a chunk: its LF may follow
         self._row = bytearray()  # the lines so far of a row with an open quote
-        self._first = 1
+        self._row_start_line = 1
         self._delimiters = _DELIMITERS  # the remaining candidates
         self._is_declared = False
         self._error: QuoteError | None = None
@@ -69,8 +69,8 @@ class RowSplitter:
             QuoteError: An earlier chunk had an invalid row.
         """
         self.check()
-        data = self._held + chunk
-        self._held = b"\r" if data.endswith(b"\r") else b""
+        data = self._pending_cr + chunk
+        self._pending_cr = b"\r" if data.endswith(b"\r") else b""
         return self._rows(self._lines.feed(_LONE_CR.sub(_MARKED_CR, data.removesuffix(b"\r"))))
 
     def end(self) -> tuple[Lines, Lines]:
@@ -79,13 +79,13 @@ class RowSplitter:
         Raises:
             QuoteError: A row is invalid, or the input ends within quotes.
         """
-        ended = self.feed(b"\n" if self._held else b"")
+        terminated = self.feed(b"\n" if self._pending_cr else b"")
         self.check()
-        open_ended = self._rows(self._lines.last())
+        unterminated = self._rows(self._lines.last())
         self.check()
         if self._row:
-            raise QuoteError(self._first)
-        return ended, open_ended
+            raise QuoteError(self._row_start_line)
+        return terminated, unterminated
 
     def check(self) -> None:
         """Raise the `QuoteError` of an invalid row, if there was one."""
@@ -97,33 +97,33 @@ class RowSplitter:
         rows: list[bytes] = []
         try:
             if lines.too_long and self._row:
-                raise QuoteError(self._first)
+                raise QuoteError(self._row_start_line)
             for number, line in zip(lines.numbers, lines.texts, strict=True):
                 if number == 1 and (hint := _EXCEL_HINT.fullmatch(line.rstrip(b"\r"))):
                     self._delimiters, self._is_declared = frozenset(hint[1]), True
-                elif row := self._take(number, line):
-                    numbers.append(self._first)
+                elif row := self._add_line(number, line):
+                    numbers.append(self._row_start_line)
                     rows.append(row)
         except QuoteError as error:
             self._error = error
         return Lines(numbers, rows, lines.too_long)
 
-    def _take(self, number: int, line: bytes) -> bytes:
+    def _add_line(self, number: int, line: bytes) -> bytes:
         """Add a line; return the completed row, or empty bytes if the row continues."""
         if not self._row:
-            self._first = number
-            self._narrow(line)
+            self._row_start_line = number
+            self._narrow_delimiters(line)
         if self._ends_in_quotes(number, line):
             self._row += line + b"\n"
             if len(self._row) > LINE_BYTES_MAX:
-                raise QuoteError(self._first)
+                raise QuoteError(self._row_start_line)
             return b""
         if self._row:
             line = (bytes(self._row) + line).replace(_MARKED_CR, b"\r")
             self._row.clear()
         return line.rstrip(b"\r")
 
-    def _narrow(self, line: bytes) -> None:
+    def _narrow_delimiters(self, line: bytes) -> None:
         """Use a row's first line to rule out candidate delimiters.
 
         A title line may contain no delimiter at all.
@@ -143,7 +143,7 @@ class RowSplitter:
             mark = bytes([delimiter])
             fields = line if key_end is None or b'"' in key_end else line.replace(key_end, mark, 1)
             with contextlib.suppress(csv.Error):
-                verdicts.add(_is_open(fields, mark, in_quotes=in_quotes))
+                verdicts.add(_has_open_quote(fields, mark, in_quotes=in_quotes))
         if len(verdicts) == 1:
             return verdicts.pop()
         names = " or ".join(repr(chr(each)) for each in sorted(self._delimiters))
@@ -154,10 +154,10 @@ class RowSplitter:
             else f"a quote is opened, and line {number} has text after the closing quote;"
             ' write a quote within a quoted field as ""'
         )
-        raise QuoteError(self._first, problem)
+        raise QuoteError(self._row_start_line, problem)
 
 
-def _is_open(line: bytes, delimiter: bytes, *, in_quotes: bool) -> bool:
+def _has_open_quote(line: bytes, delimiter: bytes, *, in_quotes: bool) -> bool:
     """Whether a line ends within a quoted field.
 
     Raises:

@@ -1,7 +1,7 @@
 """Uniform help and usage errors for the subcommands of all packages.
 
-The output of typer and click varies between versions. `styled` therefore renders help here, from
-the attributes that all versions provide: names, metavars and help texts.
+The output of typer and click varies between versions. `apply_help_style` therefore renders help
+here, from the attributes that all versions provide: names, metavars and help texts.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 _COLUMNS_MAX = 100
 _LEFT_COLUMNS_MAX = 30
 
-ELSEWHERE = {
+FOREIGN_OPTIONS = {
     "--bootstrap-server": "--brokers",
     "--broker": "--brokers",
     "--command-config": "the STREAMBUS_* environment",
@@ -50,19 +50,19 @@ _REWORDED = (
 
 
 class _HelpContext(typer.Context):
-    """A context that renders help with `help_of`."""
+    """A context that renders help with `render_help`."""
 
     def get_help(self) -> str:
         """Return the output of ``--help``."""
-        return help_of(self)
+        return render_help(self)
 
 
-def styled(command: Any) -> Any:
+def apply_help_style(command: Any) -> Any:
     """Add ``-h`` and this help format to a command and its subcommands; return the command."""
     command.context_class = _HelpContext
     command.context_settings["help_option_names"] = ["-h", "--help"]
-    for below in subcommands(command).values():
-        styled(below)
+    for child in subcommands(command).values():
+        apply_help_style(child)
     return command
 
 
@@ -85,32 +85,36 @@ def parameters(command: Any, kind: str) -> list[Any]:
     ]  # fmt: skip
 
 
-def help_of(context: Any) -> str:
+def render_help(context: Any) -> str:
     """Render the help text for the command of a click context."""
     command = context.command
     columns = min(shutil.get_terminal_size().columns, _COLUMNS_MAX)
     arguments = parameters(command, "argument")
-    below = subcommands(command)
+    children = subcommands(command)
     usage = [f"Usage: {context.command_path}"]
-    usage += ["COMMAND ..."] if below else ["[OPTIONS]", *map(_placed, arguments)]
+    usage += ["COMMAND ..."] if children else ["[OPTIONS]", *map(_argument_usage, arguments)]
     parts = [" ".join(usage)]
     parts += [
         textwrap.fill(" ".join(paragraph.split()), columns)
         for paragraph in inspect.cleandoc(command.help or "").split("\n\n")
         if paragraph
     ]
-    if below:
-        listed = [(name, _first(each.help)) for name, each in below.items() if not each.hidden]
+    if children:
+        listed = [
+            (name, _first_paragraph(each.help))
+            for name, each in children.items()
+            if not each.hidden
+        ]
         parts.append(_section("Commands", listed, columns))
     if arguments:
         listed = [(_metavar(each), each.help or "") for each in arguments]
         parts.append(_section("Arguments", listed, columns))
-    options = [(_names(each), _explained(each)) for each in parameters(command, "option")]
+    options = [(_names(each), _option_help(each)) for each in parameters(command, "option")]
     parts.append(_section("Options", [*options, ("-h, --help", "Show this help.")], columns))
     return "\n\n".join(parts)
 
 
-def usage_problem(error: Any) -> str:
+def format_usage_error(error: Any) -> str:
     """Describe an error in a command's arguments in one line, with a suggested correction."""
     context = getattr(error, "ctx", None)
     name = getattr(error, "option_name", None)
@@ -119,8 +123,8 @@ def usage_problem(error: Any) -> str:
         text = f"unknown option {name}{suggestion(name, [*known, '--help'])}"
     else:
         text = " ".join(error.format_message().split()).rstrip(".")
-        for theirs, ours in _REWORDED:
-            text = re.sub(theirs, ours, text)
+        for pattern, replacement in _REWORDED:
+            text = re.sub(pattern, replacement, text)
         text = text[:1].lower() + text[1:]
     if context is None:
         return text
@@ -130,17 +134,17 @@ def usage_problem(error: Any) -> str:
 
 def suggestion(name: str, known: Iterable[str]) -> str:
     """Suggest a known name for an unknown one; empty if none is similar."""
-    if name in ELSEWHERE:
-        return f", use {ELSEWHERE[name]}"
+    if name in FOREIGN_OPTIONS:
+        return f", use {FOREIGN_OPTIONS[name]}"
     close = difflib.get_close_matches(name, list(known), 1)
     return f", did you mean {close[0]}?" if close else ""
 
 
 def _section(title: str, rows: Iterable[tuple[str, str]], columns: int) -> str:
-    return "\n".join([f"{title}:", *_listed(list(rows), columns)])
+    return "\n".join([f"{title}:", *_format_columns(list(rows), columns)])
 
 
-def _listed(rows: list[tuple[str, str]], columns: int) -> Iterator[str]:
+def _format_columns(rows: list[tuple[str, str]], columns: int) -> Iterator[str]:
     """Lay out names and texts in two columns; a long name has a line of its own."""
     fitting = [len(name) for name, _ in rows if len(name) <= _LEFT_COLUMNS_MAX]
     indent = 2 + max(fitting, default=0) + 2
@@ -161,16 +165,18 @@ def _names(option: Any) -> str:
 
 def _metavar(parameter: Any) -> str:
     name = str(parameter.metavar or parameter.name.upper())
-    optional = re.fullmatch(r"\[(\w+)\](?:\.\.\.)?", name)  # `_placed` adds the brackets and dots
+    optional = re.fullmatch(
+        r"\[(\w+)\](?:\.\.\.)?", name
+    )  # `_argument_usage` adds the brackets and dots
     return optional[1] if optional else name
 
 
-def _placed(argument: Any) -> str:
+def _argument_usage(argument: Any) -> str:
     name = _metavar(argument) + ("..." if argument.nargs == -1 else "")
     return name if argument.required else f"[{name}]"
 
 
-def _explained(option: Any) -> str:
+def _option_help(option: Any) -> str:
     text = option.help or ""
     if option.envvar:
         text += f" Also {option.envvar}."
@@ -182,5 +188,5 @@ def _explained(option: Any) -> str:
     return f"{text} [{f'{default:g}' if isinstance(default, float) else default}]"
 
 
-def _first(text: str | None) -> str:
+def _first_paragraph(text: str | None) -> str:
     return " ".join(inspect.cleandoc(text or "").partition("\n\n")[0].split())

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 _NAMES = frozenset({"topic", "partition", "offset", "timestamp_ms", "key", "value", "headers"})
 
 
-class ReadRecord(NamedTuple):
+class ParsedRecord(NamedTuple):
     """A record that was read from JSON. Missing fields are None."""
 
     key: bytes | None
@@ -31,48 +31,50 @@ class ReadRecord(NamedTuple):
 
 def record_as_json(record: Record) -> str:
     """Write a record as a JSON object in one line."""
-    thing = {
+    document = {
         "topic": record.topic,
         "partition": record.partition,
         "offset": record.offset,
         "timestamp_ms": record.timestamp_ms,
-        "key": _written(record.key),
-        "value": _written(record.value),
-        "headers": [[name, _written(value)] for name, value in record.headers],
+        "key": _encode_field(record.key),
+        "value": _encode_field(record.value),
+        "headers": [[name, _encode_field(value)] for name, value in record.headers],
     }
-    return json.dumps(thing, separators=(",", ":"), ensure_ascii=False)
+    return json.dumps(document, separators=(",", ":"), ensure_ascii=False)
 
 
-def from_json(line: bytes) -> ReadRecord:
+def from_json(line: bytes) -> ParsedRecord:
     """Parse the output of ``record_as_json``, ignoring the original topic and offset.
 
     Raises:
         ValueError: the line is not a valid record; the message gives the reason.
     """
     try:
-        thing = parse_json(line.decode(), "it")
+        document = parse_json(line.decode(), "it")
     except UnicodeDecodeError:
         raise ValueError("is not a JSON object: it is not text in UTF-8") from None
     except InputError as error:
         raise ValueError(f"is not a JSON object: {error}") from None
-    if isinstance(thing, list):
+    if isinstance(document, list):
         raise ValueError("is a JSON array; write one object per line, as `jq -c '.[]'` does")
-    if not isinstance(thing, dict) or "value" not in thing:
+    if not isinstance(document, dict) or "value" not in document:
         raise ValueError("is not a record as `consume -o jsonl` writes it: it has no 'value'")
-    unknown = sorted(thing.keys() - _NAMES)
+    unknown = sorted(document.keys() - _NAMES)
     if unknown:
         raise ValueError(f"has {unknown[0]!r}, which is not one of {', '.join(sorted(_NAMES))}")
     try:
-        pairs = [(_name(name), _read("header", value)) for name, value in _pairs(thing)]
+        pairs = [
+            (_name(name), _decode_field("header", value)) for name, value in _header_pairs(document)
+        ]
     except (TypeError, ValueError) as error:
         forms = "[[name, value], ...] or {name: value, ...}"
         raise ValueError(f"has headers that are not {forms}: {error}") from None
-    return ReadRecord(
-        _read("key", thing.get("key")),
-        _read("value", thing["value"]),
+    return ParsedRecord(
+        _decode_field("key", document.get("key")),
+        _decode_field("value", document["value"]),
         pairs,
-        _number("timestamp_ms", thing),
-        _number("partition", thing),
+        _number("timestamp_ms", document),
+        _number("partition", document),
     )
 
 
@@ -82,7 +84,7 @@ class Json(bytes):
     __slots__ = ()
 
 
-def _written(data: bytes | None) -> object:
+def _encode_field(data: bytes | None) -> object:
     if data is None:
         return None
     if isinstance(data, Json):
@@ -93,25 +95,25 @@ def _written(data: bytes | None) -> object:
         return {"base64": base64.b64encode(data).decode()}
 
 
-def _read(what: str, written: Any) -> bytes | None:
-    if written is None:
+def _decode_field(what: str, encoded: Any) -> bytes | None:
+    if encoded is None:
         return None
-    if isinstance(written, str):
+    if isinstance(encoded, str):
         try:
-            return written.encode()
+            return encoded.encode()
         except UnicodeEncodeError:
             raise ValueError(f"has a {what} with an unpaired surrogate escape") from None
-    if isinstance(written, dict) and written.keys() == {"base64"}:
+    if isinstance(encoded, dict) and encoded.keys() == {"base64"}:
         try:
-            return base64.b64decode(written["base64"], validate=True)
+            return base64.b64decode(encoded["base64"], validate=True)
         except (TypeError, binascii.Error) as error:
             raise ValueError(f"has a {what} that is not base64: {error}") from None
     raise ValueError(f'has a {what} that is neither text, null nor {{"base64": "..."}}')
 
 
-def _pairs(thing: dict[str, Any]) -> list[tuple[Any, Any]]:
+def _header_pairs(document: dict[str, Any]) -> list[tuple[Any, Any]]:
     """List a record's headers: from an object, from pairs, or from objects with key and value."""
-    headers = thing.get("headers") or []
+    headers = document.get("headers") or []
     if isinstance(headers, dict):
         return list(headers.items())
     pairs = []
@@ -133,8 +135,8 @@ def _name(name: Any) -> str:
     return name
 
 
-def _number(name: str, thing: dict[str, Any]) -> int | None:
-    number = thing.get(name)
+def _number(name: str, document: dict[str, Any]) -> int | None:
+    number = document.get(name)
     if number is None or type(number) is int:
         return number
     raise ValueError(f"has a {name} that is not an integer")

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from streambus_client._types import Headers
 
 _Column = list[bytes | None]
-_Placed = Sequence[tuple[int | None, Sequence[int], _Column | None, _Column]]
+_Partitioned = Sequence[tuple[int | None, Sequence[int], _Column | None, _Column]]
 
 _IN_FLIGHT_MAX = 10_000
 _FAILURES_SHOWN_MAX = 10
@@ -29,7 +29,7 @@ class BadLineError(ValueError):
     """A line is malformed or was rejected on submission; no later line is sent."""
 
 
-class _Sent(NamedTuple):
+class _PendingSend(NamedTuple):
     """Lines that are acknowledged together or not at all."""
 
     future: SendFuture | SendManyFuture
@@ -38,7 +38,7 @@ class _Sent(NamedTuple):
     size_bytes: int
 
 
-class Tally:
+class SendTracker:
     """The sends in flight, and the outcomes of the finished ones.
 
     Args:
@@ -48,18 +48,18 @@ class Tally:
         sent: records that are acknowledged.
         failed: records that failed.
         first_error: the error of the first failure.
-        said: which lines failed and why, at most ten entries.
+        messages: which lines failed and why, at most ten entries.
     """
 
     def __init__(self, limit_bytes: int) -> None:
         self.sent = 0
         self.failed = 0
         self.first_error: ClientError | None = None
-        self.said: list[str] = []
+        self.messages: list[str] = []
         self._limit_bytes = limit_bytes
-        self._in_flight: deque[_Sent] = deque()
+        self._in_flight: deque[_PendingSend] = deque()
 
-    def add(self, sent: _Sent) -> None:
+    def add(self, sent: _PendingSend) -> None:
         """Track a send; wait if too many are in flight."""
         self._in_flight.append(sent)
         self.reap(in_flight_max=_IN_FLIGHT_MAX)
@@ -89,20 +89,20 @@ class Tally:
         if isinstance(error, RecordTooLargeError) and len(numbers) == 1:
             size = f"{size_bytes}" if size_bytes else f"more than {LINE_BYTES_MAX}"
             reason = f"has {size} bytes; max_message_bytes of the topic is {self._limit_bytes}"
-        if len(self.said) < _FAILURES_SHOWN_MAX:
+        if len(self.messages) < _FAILURES_SHOWN_MAX:
             lines = f"line {numbers[0]}"
             if len(numbers) > 1:
                 lines = f"lines {numbers[0]} to {numbers[-1]}"
-            self.said.append(f"{source}{lines}: {reason}")
+            self.messages.append(f"{source}{lines}: {reason}")
 
 
-class Sender:
+class LineSender:
     """Converts lines to records and submits them to the producer.
 
     Args:
         producer: an open producer.
         topic: the target topic.
-        tally: counts the outcome of every record.
+        tracker: counts the outcome of every record.
         batch_bytes_max: the producer's batch limit. Records submitted together fit one batch, so
             they are acknowledged together, and the counts of sent and failed records are exact.
         key: the key of all records, or None.
@@ -121,7 +121,7 @@ class Sender:
         self,
         producer: Producer,
         topic: str,
-        tally: Tally,
+        tracker: SendTracker,
         *,
         batch_bytes_max: int,
         key: bytes | None = None,
@@ -134,7 +134,7 @@ class Sender:
     ) -> None:
         self._producer = producer
         self._topic = topic
-        self._tally = tally
+        self._tracker = tracker
         self._batch_bytes_max = batch_bytes_max
         self._key = key
         self._separator = separator
@@ -154,7 +154,7 @@ class Sender:
             open_ended: whether the lines end the input without a delimiter.
         """
         for number in lines.too_long:
-            self._too_long(source, number)
+            self._reject_too_long(source, number)
         if not lines.texts:
             return
         keys: list[bytes | None] | None = None
@@ -168,13 +168,17 @@ class Sender:
             values = [value or None for value in values]
             keys = keys and [key or None for key in keys]
         if not self._headers and not open_ended:
-            for place, numbers, some_keys, some_values in self._placed(lines.numbers, keys, values):
-                self._columns(source, place, numbers, some_keys, some_values)
+            for partition, numbers, some_keys, some_values in self._group_by_partition(
+                lines.numbers, keys, values
+            ):
+                self._send_columns(source, partition, numbers, some_keys, some_values)
             return
         headers = [*self._headers, (NO_NEWLINE, None)] if open_ended else self._headers
         for index, value in enumerate(values):
             key = keys[index] if keys else None
-            self._one(source, lines.numbers[index], key, value, headers, self._partition, None)
+            self._send_record(
+                source, lines.numbers[index], key, value, headers, self._partition, None
+            )
 
     def objects(self, source: str, lines: Lines, *, keep_partitions: bool) -> None:
         """Send records that were written as JSON.
@@ -183,7 +187,7 @@ class Sender:
             BadLineError: a line is not a valid record; the earlier lines are submitted.
         """
         for number in lines.too_long:
-            self._too_long(source, number)
+            self._reject_too_long(source, number)
         for number, line in zip(lines.numbers, lines.texts, strict=True):
             if not line.strip():
                 continue
@@ -193,9 +197,13 @@ class Sender:
                 raise BadLineError(f"{source}line {number} {error}") from error
             partition = read.partition if keep_partitions else self._partition
             headers = [*read.headers, *self._headers]
-            self._one(source, number, read.key, read.value, headers, partition, read.timestamp_ms)
+            self._send_record(
+                source, number, read.key, read.value, headers, partition, read.timestamp_ms
+            )
 
-    def _placed(self, numbers: Sequence[int], keys: _Column | None, values: _Column) -> _Placed:
+    def _group_by_partition(
+        self, numbers: Sequence[int], keys: _Column | None, values: _Column
+    ) -> _Partitioned:
         """Group lines by the partition that the producer would choose for them.
 
         This is necessary because a batch belongs to one partition.
@@ -206,18 +214,18 @@ class Sender:
         choose = self._partitioner.partition
         found: dict[int, tuple[int, list[int], _Column, _Column]] = {}
         for number, key, value in zip(numbers, keys, values, strict=True):
-            place = choose(self._topic, key, count)
-            rows = found.get(place)
+            partition = choose(self._topic, key, count)
+            rows = found.get(partition)
             if rows is None:
-                rows = found[place] = (place, [], [], [])
+                rows = found[partition] = (partition, [], [], [])
             rows[1].append(number)
             rows[2].append(key)
             rows[3].append(value)
-        for place in found:  # the next keyless lines use another partition
-            self._partitioner.batch_closed(self._topic, place)
+        for partition in found:  # the next keyless lines use another partition
+            self._partitioner.batch_closed(self._topic, partition)
         return list(found.values())
 
-    def _columns(
+    def _send_columns(
         self,
         source: str,
         partition: int | None,
@@ -236,11 +244,11 @@ class Sender:
                     partition=partition,
                 )
             except RecordTooLargeError as error:
-                self._tally.fail(source, numbers[start:stop], size_bytes, error)
+                self._tracker.fail(source, numbers[start:stop], size_bytes, error)
             else:
-                self._tally.add(_Sent(future, source, numbers[start:stop], size_bytes))
+                self._tracker.add(_PendingSend(future, source, numbers[start:stop], size_bytes))
 
-    def _one(
+    def _send_record(
         self,
         source: str,
         number: int,
@@ -261,17 +269,17 @@ class Sender:
                 timestamp_ms=timestamp_ms,
             )
         except RecordTooLargeError as error:
-            self._tally.fail(source, (number,), size_bytes, error)
+            self._tracker.fail(source, (number,), size_bytes, error)
         except ClientError as error:
             raise BadLineError(f"{source}line {number}: {error}") from error
         else:
-            self._tally.add(_Sent(future, source, (number,), size_bytes))
+            self._tracker.add(_PendingSend(future, source, (number,), size_bytes))
 
-    def _too_long(self, source: str, number: int) -> None:
+    def _reject_too_long(self, source: str, number: int) -> None:
         from streambus_protocol import ErrorCode
 
         error = RecordTooLargeError(ErrorCode.MESSAGE_TOO_LARGE, f"topic {self._topic!r}")
-        self._tally.fail(source, (number,), 0, error)
+        self._tracker.fail(source, (number,), 0, error)
 
 
 def _length(data: bytes | None) -> int:

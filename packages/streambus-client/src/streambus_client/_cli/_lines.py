@@ -48,26 +48,26 @@ class LineSplitter:
         self._delimiter = delimiter
         self._rest: list[bytes] = []
         self._rest_bytes = 0
-        self._edge = b""  # the last buffered bytes, which may be the start of a delimiter
+        self._overlap = b""  # the last buffered bytes, which may be the start of a delimiter
         self._number = 1  # the number of the buffered, incomplete line
         self._skipping = False  # whether the current line is too long, and is being discarded
 
     def feed(self, chunk: bytes) -> Lines:
         """Consume a chunk, and return the lines that it completes."""
-        if self._delimiter not in self._edge + chunk:
-            self._keep(chunk)
+        if self._delimiter not in self._overlap + chunk:
+            self._buffer(chunk)
             return Lines((), [])
         texts = b"".join((*self._rest, chunk)).split(self._delimiter)
         first, too_long = self._number, tuple[int, ...]()
         self._number += len(texts) - 1
-        self._rest, self._rest_bytes, self._edge = [], 0, b""
+        self._rest, self._rest_bytes, self._overlap = [], 0, b""
         rest = texts.pop()
         if self._skipping:
             self._skipping = False
             del texts[0]
             too_long = (first,)
             first += 1
-        self._keep(rest)
+        self._buffer(rest)
         return Lines(range(first, self._number), texts, too_long)
 
     def last(self) -> Lines:
@@ -76,16 +76,16 @@ class LineSplitter:
             return Lines((), [], (self._number,))
         return Lines((self._number,), [b"".join(self._rest)]) if self._rest else Lines((), [])
 
-    def _keep(self, part: bytes) -> None:
+    def _buffer(self, part: bytes) -> None:
         if not part:
             return
-        seam = self._edge + part
-        self._edge = seam[max(0, len(seam) - len(self._delimiter) + 1) :]
+        seam = self._overlap + part
+        self._overlap = seam[max(0, len(seam) - len(self._delimiter) + 1) :]
         self._rest.append(part)
         self._rest_bytes += len(part)
         self._skipping = self._skipping or self._rest_bytes > LINE_BYTES_MAX
         if self._skipping:  # keep only the bytes that may begin a delimiter
-            self._rest, self._rest_bytes = [self._edge], 0
+            self._rest, self._rest_bytes = [self._overlap], 0
 
 
 def split_keys(
@@ -116,7 +116,7 @@ class LineWriter:
     def __init__(self, delimiter: bytes = b"\n", null: bytes = b"") -> None:
         self._delimiter = delimiter
         self._null = null
-        self._owed_to: tuple[str, int] | None = None
+        self._unterminated: tuple[str, int] | None = None
 
     def values(
         self, where: tuple[str, int], values: Sequence[bytes | None], open_ended: Sequence[bool]
@@ -130,9 +130,9 @@ class LineWriter:
         """
         delimiter, null = self._delimiter, self._null
         before = b""
-        if self._owed_to is not None and self._owed_to != where:
+        if self._unterminated is not None and self._unterminated != where:
             before = delimiter
-        self._owed_to = None
+        self._unterminated = None
         filled = [null if value is None else value for value in values]
         if not any(open_ended):
             return before + delimiter.join([*filled, b""])
@@ -140,7 +140,7 @@ class LineWriter:
         for value, is_open in zip(filled, open_ended, strict=True):
             parts += (value, b"" if is_open else delimiter)
         if open_ended[-1]:
-            self._owed_to = where
+            self._unterminated = where
         return b"".join(parts)
 
 

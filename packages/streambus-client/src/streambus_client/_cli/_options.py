@@ -9,7 +9,7 @@ from typing import Annotated, TypeAlias
 
 import typer
 
-from streambus_client._cli._positions import Place, parse_place
+from streambus_client._cli._positions import StartPosition, parse_position
 from streambus_client._cli._registry import BROKERS_VARIABLE
 from streambus_client._types import Timestamp
 from streambus_client.inputs import options
@@ -102,7 +102,7 @@ def parse_headers(headers: list[str] | None) -> list[tuple[str, bytes | None]]:
     return parsed
 
 
-def time_of(text: str, option: str) -> Timestamp:
+def parse_time_option(text: str, option: str) -> Timestamp:
     """Read the time that an option gives.
 
     Raises:
@@ -111,16 +111,16 @@ def time_of(text: str, option: str) -> Timestamp:
     return Timestamp(options.time_ms(text, option))
 
 
-def place_of(text: str, option: str) -> Place:
+def parse_position_option(text: str, option: str) -> StartPosition:
     """Read the position that an option gives: start, end, an offset, -N, or @ and a time.
 
     Raises:
         typer.BadParameter: the text is not a valid position.
     """
     if text.startswith("@"):
-        return time_of(text[1:], option)
+        return parse_time_option(text[1:], option)
     try:
-        return parse_place(text, dt.datetime.now(dt.UTC))
+        return parse_position(text, dt.datetime.now(dt.UTC))
     except ValueError as error:
         raise typer.BadParameter(str(error), param_hint=option) from error
 

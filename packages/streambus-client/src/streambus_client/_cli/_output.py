@@ -12,7 +12,7 @@ from streambus_client._cli._options import Output
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
-_MEANT_BY_NONE = {
+_SENTINEL_MEANINGS = {
     "default_replication_factor": "the broker count, up to 3",
     "min_insync_replicas": "a majority",
     "replication_throttle_bytes_per_s": "no limit",
@@ -37,30 +37,30 @@ def write_rows(rows: Sequence[Mapping[str, Any]], output: Output) -> None:
         _table(rows)
 
 
-def write_one(thing: Mapping[str, Any], output: Output) -> None:
+def write_object(fields: Mapping[str, Any], output: Output) -> None:
     """Write the fields of a single object."""
     if output is Output.json:
-        sys.stdout.write(json.dumps(thing, indent=2) + "\n")
+        sys.stdout.write(json.dumps(fields, indent=2) + "\n")
     elif output is Output.jsonl:
-        sys.stdout.write(json.dumps(thing, separators=(",", ":")) + "\n")
+        sys.stdout.write(json.dumps(fields, separators=(",", ":")) + "\n")
     else:
-        width = max(len(name) for name in thing)
-        for name, value in thing.items():
-            sys.stdout.write(f"{name:{width}}  {cell(value)}\n")
+        width = max(len(name) for name in fields)
+        for name, value in fields.items():
+            sys.stdout.write(f"{name:{width}}  {format_cell(value)}\n")
 
 
-def cell(value: Any) -> str:
+def format_cell(value: Any) -> str:
     """Write a value for display."""
     if value is None:
         return "-"
     if isinstance(value, bool):
         return "yes" if value else "no"
     if isinstance(value, list | tuple):
-        return ",".join(cell(item) for item in value) or "-"
+        return ",".join(format_cell(item) for item in value) or "-"
     return str(value)
 
 
-def without_empty(rows: Sequence[Mapping[str, Any]]) -> list[dict[str, Any]]:
+def drop_empty_columns(rows: Sequence[Mapping[str, Any]]) -> list[dict[str, Any]]:
     """Omit columns that are None in every row, to fit narrow terminals."""
     return [
         {name: value for name, value in row.items() if any(one[name] is not None for one in rows)}
@@ -68,7 +68,7 @@ def without_empty(rows: Sequence[Mapping[str, Any]]) -> list[dict[str, Any]]:
     ]
 
 
-def typed(value: str) -> str | int | bool:
+def to_json_value(value: str) -> str | int | bool:
     """Convert a setting's text to its JSON type: numbers and booleans lose their quotes."""
     if value in ("true", "false"):
         return value == "true"
@@ -76,13 +76,13 @@ def typed(value: str) -> str | int | bool:
     return int(value) if digits.isascii() and digits.isdigit() else value
 
 
-def explained(key: str, value: str) -> str:
+def format_setting(key: str, value: str) -> str:
     """Format a setting's value for display; if the value is -1, append what that means."""
-    meaning = _MEANT_BY_NONE.get(key)
+    meaning = _SENTINEL_MEANINGS.get(key)
     return value if value != "-1" or meaning is None else f"-1 ({meaning})"
 
 
-def sized(size_bytes: int) -> str:
+def format_size(size_bytes: int) -> str:
     """Write a number of bytes for display."""
     size = float(size_bytes)
     for unit in ("B", "KiB", "MiB", "GiB"):
@@ -111,7 +111,7 @@ def table_lines(rows: Sequence[Mapping[str, Any]], columns: int | None) -> list[
             per row, because broken words are unreadable. None for no limit.
     """
     names = [name.upper() for name in rows[0]]
-    texts = [[cell(value) for value in row.values()] for row in rows]
+    texts = [[format_cell(value) for value in row.values()] for row in rows]
     widths = [max(map(len, column)) for column in zip(names, *texts, strict=True)]
     if columns is not None and sum(widths) + 2 * (len(widths) - 1) > columns:
         width = max(map(len, names))

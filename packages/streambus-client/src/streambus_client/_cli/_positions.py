@@ -18,17 +18,17 @@ LATEST = frozenset({"end", "latest", "newest", "largest"})
 _OFFSET_DIGITS_MAX = 30
 
 
-class Last(NamedTuple):
+class LastRecords(NamedTuple):
     """A start position: a number of records before the end of each partition."""
 
     records: int
 
 
-Place = str | int | Timestamp | Last
+StartPosition = str | int | Timestamp | LastRecords
 """A start position: ``"earliest"``, ``"latest"``, an offset, a time, or the last N records."""
 
 
-def parse_place(text: str, now: dt.datetime) -> Place:
+def parse_position(text: str, now: dt.datetime) -> StartPosition:
     """Parse a start position.
 
     Args:
@@ -47,7 +47,7 @@ def parse_place(text: str, now: dt.datetime) -> Place:
         return parse_time(text[1:], now)
     digits = text.removeprefix("-")
     if digits.isascii() and digits.isdigit() and len(digits) <= _OFFSET_DIGITS_MAX:
-        return int(text) if text == digits else Last(int(digits))
+        return int(text) if text == digits else LastRecords(int(digits))
     raise ValueError(f"{text!r} is not start, end, an offset, -N for the last N, or @ and a time")
 
 

@@ -9,7 +9,7 @@ from itertools import groupby
 from typing import TYPE_CHECKING
 
 from streambus_client import RecordColumns, TopicPartition
-from streambus_client._cli._streams import reader_is_gone
+from streambus_client._cli._streams import is_stdout_broken
 from streambus_client.errors import error_for
 from streambus_protocol import ErrorCode
 
@@ -24,7 +24,7 @@ _POLL_INTERVAL_S = 0.5
 """How often to check that the output still has a reader."""
 
 
-def go_back(consumer: Consumer, ends: Mapping[TopicPartition, int], count: int) -> None:
+def seek_from_end(consumer: Consumer, ends: Mapping[TopicPartition, int], count: int) -> None:
     """Seek each partition to ``count`` records before its end, or to its start if it has fewer.
 
     Offsets may have gaps, as in compacted topics, so the records are counted. Beyond
@@ -33,16 +33,16 @@ def go_back(consumer: Consumer, ends: Mapping[TopicPartition, int], count: int) 
     earliest = consumer.earliest()
     starts = {where: max(earliest.get(where, 0), end - count) for where, end in ends.items()}
     distance = count
-    short = dict(ends) if 0 < count <= COUNTED_MAX else {}
-    while short:
-        seen = {where: deque[int](maxlen=count) for where in short}
-        _seek(consumer, {where: starts[where] for where in short})
-        for columns in batches_until(consumer, short):
+    incomplete = dict(ends) if 0 < count <= COUNTED_MAX else {}
+    while incomplete:
+        seen = {where: deque[int](maxlen=count) for where in incomplete}
+        _seek(consumer, {where: starts[where] for where in incomplete})
+        for columns in batches_until(consumer, incomplete):
             seen[TopicPartition(columns.topic, columns.partition)].extend(columns.offsets)
         distance *= 8
         for where, offsets in seen.items():
             if len(offsets) == count or starts[where] <= earliest.get(where, 0):
-                del short[where]
+                del incomplete[where]
             else:
                 starts[where] = max(earliest.get(where, 0), ends[where] - distance)
             if len(offsets) == count:
@@ -50,8 +50,8 @@ def go_back(consumer: Consumer, ends: Mapping[TopicPartition, int], count: int) 
     _seek(consumer, starts)
 
 
-def _seek(consumer: Consumer, places: Mapping[TopicPartition, int]) -> None:
-    for where, offset in places.items():
+def _seek(consumer: Consumer, offsets: Mapping[TopicPartition, int]) -> None:
+    for where, offset in offsets.items():
         consumer.seek(*where, offset)
 
 
@@ -70,20 +70,20 @@ def tail_first(
         count: the number of records.
         rest: the consumer's later records.
     """
-    kept: list[tuple[int, str, int, int, Record]] = []
+    newest: list[tuple[int, str, int, int, Record]] = []
     for columns in batches_until(consumer, ends):
         for record in columns.records():
             item = (record.timestamp_ms, record.topic, record.partition, record.offset, record)
-            if len(kept) < count:
-                heapq.heappush(kept, item)
+            if len(newest) < count:
+                heapq.heappush(newest, item)
             else:
-                heapq.heappushpop(kept, item)
-    yield from in_columns([record for *_, record in sorted(kept)])
+                heapq.heappushpop(newest, item)
+    yield from to_columns([record for *_, record in sorted(newest)])
     _seek(consumer, ends)
     yield from rest
 
 
-def as_member(
+def poll_group(
     consumer: Consumer, count: int | None, *, exit_at_end: bool
 ) -> Iterator[RecordColumns]:
     """Yield batches of records as a member of a consumer group.
@@ -97,10 +97,10 @@ def as_member(
     """
     while count is None or count > 0:
         records = consumer.poll(min(_POLLED_MAX, count or _POLLED_MAX), _POLL_INTERVAL_S)
-        yield from in_columns(records)
+        yield from to_columns(records)
         if count is not None:
             count -= len(records)
-        if not records and (reader_is_gone() or (exit_at_end and _all_read(consumer))):
+        if not records and (is_stdout_broken() or (exit_at_end and _all_read(consumer))):
             return
 
 
@@ -111,7 +111,7 @@ def _all_read(consumer: Consumer) -> bool:
     return bool(ends) and all(positions.get(where, 0) >= end for where, end in ends.items())
 
 
-def in_columns(records: Iterable[Record]) -> Iterator[RecordColumns]:
+def to_columns(records: Iterable[Record]) -> Iterator[RecordColumns]:
     """Group consecutive records of the same partition into batches."""
     for (topic, partition), found in groupby(records, lambda each: (each.topic, each.partition)):
         _, _, offsets, times, keys, values, headers = zip(*found, strict=True)
@@ -135,7 +135,7 @@ def batches_until(
     Raises:
         TopicNotFoundError: a topic was deleted before its end was reached.
     """
-    left = None if ends is None else _not_reached(consumer, ends)
+    left = None if ends is None else _remaining_ends(consumer, ends)
     topic_id = consumer._session.cluster.topic_id
     ids = {where.topic: topic_id(where.topic) for where in left or ()}
 
@@ -153,16 +153,16 @@ def batches_until(
                 continue
             check_same_topics()
             end = left.get(TopicPartition(columns.topic, columns.partition), 0)
-            yield from _first(columns, bisect_left(columns.offsets, end))
-            left = _not_reached(consumer, left)
+            yield from _truncate(columns, bisect_left(columns.offsets, end))
+            left = _remaining_ends(consumer, left)
             if not left:
                 return
-        if reader_is_gone():
+        if is_stdout_broken():
             return
         on_idle()
         check_same_topics()
         if left is not None:  # control batches move a position without a record
-            left = _not_reached(consumer, left)
+            left = _remaining_ends(consumer, left)
 
 
 def first_records(batches: Iterable[RecordColumns], count: int | None) -> Iterator[RecordColumns]:
@@ -173,20 +173,20 @@ def first_records(batches: Iterable[RecordColumns], count: int | None) -> Iterat
     if count == 0:
         return
     for columns in batches:
-        yield from _first(columns, count)
+        yield from _truncate(columns, count)
         count -= len(columns.offsets)
         if count <= 0:
             return
 
 
-def _not_reached(
+def _remaining_ends(
     consumer: Consumer, ends: Mapping[TopicPartition, int]
 ) -> dict[TopicPartition, int]:
     positions = consumer.positions()
     return {where: end for where, end in ends.items() if positions.get(where, 0) < end}
 
 
-def _first(columns: RecordColumns, count: int) -> Iterator[RecordColumns]:
+def _truncate(columns: RecordColumns, count: int) -> Iterator[RecordColumns]:
     """Yield the batch truncated to ``count`` records, unless that leaves it empty."""
     if count >= len(columns.offsets):
         yield columns

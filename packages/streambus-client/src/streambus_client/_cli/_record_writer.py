@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from streambus_client import RecordColumns
 
 
-class Shape(StrEnum):
+class RecordFormat(StrEnum):
     """The output format for consumed records."""
 
     lines = "lines"

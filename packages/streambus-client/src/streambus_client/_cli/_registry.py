@@ -58,7 +58,7 @@ BUILT_IN = {
 }
 """Sub-commands of this distribution: the location and help text of each."""
 
-KNOWN_ELSEWHERE = {
+PLUGIN_HELP = {
     "serve": "Run a broker. (streambus-broker)",
     "backup": "Back up the cluster continuously, and verify backups. (streambus-broker)",
     "recover": "Rebuild a cluster that has lost its majority. (streambus-broker)",
@@ -72,7 +72,7 @@ KNOWN_ELSEWHERE = {
 """Help texts for subcommands of other distributions, so that help need not import them."""
 
 
-def elsewhere() -> dict[str, str]:
+def find_plugin_commands() -> dict[str, str]:
     """The subcommands that other distributions add: name to ``module:object``."""
     from importlib.metadata import entry_points
 

@@ -67,7 +67,7 @@ class _StderrHandler(logging.Handler):
 
     def emit(self, record: logging.LogRecord) -> None:
         """Print one warning."""
-        say(record.getMessage())
+        print_message(record.getMessage())
 
 
 _STDERR_HANDLER = _StderrHandler(logging.WARNING)
@@ -80,7 +80,7 @@ def run_target(name: str, target: str, arguments: list[str]) -> int:
     """
     import typer
 
-    from streambus_client._cli._help import usage_problem
+    from streambus_client._cli._help import format_usage_error
 
     logging.getLogger("streambus_client").addHandler(
         _STDERR_HANDLER
@@ -92,14 +92,16 @@ def run_target(name: str, target: str, arguments: list[str]) -> int:
     except typer.Abort:
         return ExitCode.INTERRUPTED
     except errors.ClientError as error:
-        say(str(error))
+        print_message(str(error))
         return exit_code_for(error)
     except UnicodeEncodeError as error:
         # File names and keys may be any bytes, so arguments cannot be refused in advance.
         character = error.object[error.start]
         if error.encoding != "utf-8" or not any(character in each for each in arguments):
             raise
-        say("an argument is not text in UTF-8; check the encoding of the terminal or script")
+        print_message(
+            "an argument is not text in UTF-8; check the encoding of the terminal or script"
+        )
         return ExitCode.USAGE
     except Exception as error:
         if not hasattr(error, "format_message"):  # typer's usage errors have this method
@@ -107,7 +109,7 @@ def run_target(name: str, target: str, arguments: list[str]) -> int:
         if type(error).__name__ == "NoArgsIsHelpError":
             sys.stderr.write(f"{error.format_message()}\n")
         else:
-            say(usage_problem(error))
+            print_message(format_usage_error(error))
         return int(getattr(error, "exit_code", ExitCode.USAGE))
     return result if isinstance(result, int) else ExitCode.OK
 
@@ -124,10 +126,10 @@ def _warn_of_unknown_variables() -> None:
                 return
             _, warnings = read_environment(os.environ, settings)
     for warning in warnings:
-        say(warning)
+        print_message(warning)
 
 
-def say(message: str) -> None:
+def print_message(message: str) -> None:
     """Print a message on stderr, so that it stays separate from the data."""
     sys.stderr.write(f"streambus: {message}\n")
 
@@ -136,7 +138,7 @@ def load_command(target: str) -> Any:
     """Load ``module:object``: a typer application, or a function to wrap as a command."""
     import typer
 
-    from streambus_client._cli._help import styled
+    from streambus_client._cli._help import apply_help_style
 
     module_name, _, attribute = target.partition(":")
     loaded = getattr(importlib.import_module(module_name), attribute)
@@ -146,4 +148,4 @@ def load_command(target: str) -> Any:
         app.command()(loaded)
     app.rich_markup_mode = None
     app._add_completion = False
-    return styled(typer.main.get_command(app))
+    return apply_help_style(typer.main.get_command(app))

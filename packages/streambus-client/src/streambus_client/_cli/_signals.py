@@ -38,7 +38,7 @@ def interrupted_by_sigterm() -> Iterator[None]:
             _terminate()
 
 
-class Delay:
+class InterruptGuard:
     """A context manager that defers a signal's ``KeyboardInterrupt`` until the block exits.
 
     A second signal takes effect immediately, as does the expiry of the `GRACE_S` clean-up time
@@ -68,12 +68,12 @@ class Delay:
 
 
 @contextmanager
-def delaying_interrupts() -> Iterator[Delay]:
-    """Install handlers that route Ctrl-C and SIGTERM through a reusable `Delay`.
+def defer_interrupts() -> Iterator[InterruptGuard]:
+    """Install handlers that route Ctrl-C and SIGTERM through a reusable `InterruptGuard`.
 
     Reinstalling the handlers for each protected block would cost 60 µs each time.
     """
-    delay, replaced = Delay(), []
+    delay, replaced = InterruptGuard(), []
     try:
         if threading.current_thread() is threading.main_thread():
             for number in (signal.SIGINT, signal.SIGTERM):

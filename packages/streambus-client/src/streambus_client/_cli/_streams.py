@@ -58,13 +58,13 @@ def replace_closed() -> None:
             setattr(sys, name, _NullStream() if name == "stderr" else _ClosedStream(label))
 
 
-def forget_output() -> None:
+def discard_output() -> None:
     """Redirect stdout to the null device, so that the flush at exit does not fail again."""
     with suppress(OSError):
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 
-def reader_is_gone() -> bool:
+def is_stdout_broken() -> bool:
     """Whether stdout is a pipe or socket whose reader has closed it."""
     if not hasattr(select, "poll"):  # Windows: the next write reports it
         return False

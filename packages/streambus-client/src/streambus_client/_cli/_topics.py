@@ -19,7 +19,7 @@ def is_pattern(name: str) -> bool:
     return any(character in name for character in "*?[")
 
 
-def matching(patterns: Iterable[str], names: Iterable[str]) -> list[str]:
+def match_topics(patterns: Iterable[str], names: Iterable[str]) -> list[str]:
     """Expand patterns to topic names. A literal name is kept even if no such topic exists.
 
     Args:
@@ -52,4 +52,4 @@ def resolve(patterns: list[str], admin: Admin) -> list[str]:
     """
     if not any(map(is_pattern, patterns)):
         return list(dict.fromkeys(patterns))
-    return matching(patterns, [each.name for each in admin.list_topics()])
+    return match_topics(patterns, [each.name for each in admin.list_topics()])

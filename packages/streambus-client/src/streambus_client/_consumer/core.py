@@ -10,7 +10,7 @@ import math
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
-from streambus_client._arguments import check_topic, partitions_of
+from streambus_client._arguments import check_topic, validate_partitions
 from streambus_client._consumer.fetcher import Fetcher
 from streambus_client._consumer.offsets import list_offsets
 from streambus_client._network.operations import (
@@ -18,8 +18,8 @@ from streambus_client._network.operations import (
     Session,
     confirm_missing,
     partition_count,
-    refresh,
     refresh_leaders,
+    refresh_metadata,
 )
 from streambus_client._options import ConsumerOptions, Start, check_start
 from streambus_client._types import Timestamp, TopicPartition
@@ -50,16 +50,16 @@ class ConsumerCore:
         self.options = options
         self.fetcher = Fetcher(session, options)
         session.committed = options.committed
-        session.creates = True
+        session.auto_create_topics = True
         self.topics: tuple[str, ...] = ()
         self.membership: Membership | None = None
         self._known_counts: dict[str, int] = {}
-        self._settled_at = (-1, -1)
-        self._settled_until = 0.0
+        self._checked_state = (-1, -1)
+        self._valid_until = 0.0
 
     def subscribe(self, topics: str | Sequence[str]) -> None:
         """Read all partitions of these topics, and of no others; new partitions are noticed."""
-        self.topics = names_of(topics)
+        self.topics = validate_topics(topics)
         counts = self._known_counts
         self._known_counts = {topic: counts[topic] for topic in self.topics if topic in counts}
         kept = [where for where in self.fetcher.readers if where.topic in self.topics]
@@ -67,7 +67,7 @@ class ConsumerCore:
 
     def assign(self, partitions: Iterable[TopicPartition | tuple[str, int]]) -> None:
         """Read exactly these partitions; ends a subscription."""
-        taken = partitions_of(partitions)
+        taken = validate_partitions(partitions)
         self.topics = ()
         self._known_counts = {}
         self.fetcher.assign(taken, self.options.start)
@@ -93,7 +93,7 @@ class ConsumerCore:
         if isinstance(to, int) and not isinstance(to, Timestamp):
             reader.begin(to)
         else:
-            reader.begin_at(to)
+            reader.request_reset(to)
         self.fetcher.changes += 1
 
     def set_paused(
@@ -104,27 +104,27 @@ class ConsumerCore:
         for reader in readers or self.fetcher.readers.values():
             reader.paused = paused
 
-    def go_on_from(self, other: ConsumerCore) -> None:
+    def resume_from(self, other: ConsumerCore) -> None:
         """Adopt another core's subscription and delivered positions."""
         self.topics = other.topics
         self._known_counts = dict(other._known_counts)
-        self.fetcher.go_on_from(other.fetcher)
+        self.fetcher.resume_from(other.fetcher)
 
-    def needs_settling(self, now: float) -> bool:
+    def needs_update(self, now: float) -> bool:
         """Whether metadata, assignment or start offsets must be resolved before fetching."""
         cluster, fetcher = self.session.cluster, self.fetcher
         state = (cluster.changes, fetcher.changes)
-        if state == self._settled_at and now < self._settled_until:
+        if state == self._checked_state and now < self._valid_until:
             return False
-        if self._outdated(now) or self._replaced() or self._counts_differ():
+        if self._stale_topics(now) or self._recreated_topics() or self._counts_differ():
             return True
         if not fetcher.unresolved(math.inf) and not fetcher.topics_without_leader(math.inf):
-            self._settled_at = state
+            self._checked_state = state
             known = [cluster.topics[topic] for topic in self.topics if topic in cluster.topics]
             age_s_max = cluster.age_s_max(self.session.options.metadata_age_s_max)
-            self._settled_until = min((each.fetched_at for each in known), default=now) + age_s_max
+            self._valid_until = min((each.fetched_at for each in known), default=now) + age_s_max
             if len(known) < len(self.topics):  # look up missing topics again
-                self._settled_until = min(self._settled_until, fetcher.next_due(now) or now)
+                self._valid_until = min(self._valid_until, fetcher.next_due(now) or now)
             return False
         return bool(fetcher.unresolved(now) or fetcher.topics_without_leader(now))
 
@@ -139,11 +139,11 @@ class ConsumerCore:
         """
         session, fetcher = self.session, self.fetcher
         now = session.clock()
-        wanted = {*fetcher.topics_without_leader(now), *self._outdated(now)}
+        wanted = {*fetcher.topics_without_leader(now), *self._stale_topics(now)}
         if wanted:
             topics = sorted(wanted)
             try:  # a distant broker needs more time than a short poll allows
-                yield from refresh(session, topics, deadline, session.attempt_s)
+                yield from refresh_metadata(session, topics, deadline, session.attempt_s)
                 yield from confirm_missing(session, fetcher.readers, deadline, session.attempt_s)
             except ClientError as error:
                 if session.cluster.cluster_id is None:
@@ -151,19 +151,19 @@ class ConsumerCore:
                 fetcher.metadata_failed(topics, error, session.clock())
                 return
             self._classify_errors(topics)
-        for topic, reader in self._replaced().items():
-            self._start_over(topic, reader)
+        for topic, reader in self._recreated_topics().items():
+            self._update_topic_id(topic, reader)
         if self._counts_differ():
-            self._take_over()
-        yield from self._resolve(deadline)
+            self._assign_subscribed()
+        yield from self._resolve_positions(deadline)
 
-    def _outdated(self, now: float) -> list[str]:
+    def _stale_topics(self, now: float) -> list[str]:
         """Subscribed topics whose metadata needs a refresh now."""
         age_s_max = self.session.options.metadata_age_s_max
         wanted = self.session.cluster.needs_refresh(self.topics, now, age_s_max)
         return [topic for topic in wanted if not self.fetcher.is_backing_off(topic, now)]
 
-    def _replaced(self) -> dict[str, PartitionReader]:
+    def _recreated_topics(self) -> dict[str, PartitionReader]:
         """The topics that were re-created since their readers got their positions."""
         cluster = self.session.cluster
         found = {}
@@ -173,7 +173,7 @@ class ConsumerCore:
                 found[reader.where.topic] = reader
         return found
 
-    def _start_over(self, topic: str, known: PartitionReader) -> None:
+    def _update_topic_id(self, topic: str, known: PartitionReader) -> None:
         """Record the topic's id; if the topic was re-created, restart at its first record.
 
         Every record in the new topic was written after this consumer had begun to read.
@@ -188,7 +188,7 @@ class ConsumerCore:
         for reader in self.fetcher.readers.values():
             if reader.where.topic == topic and reader.topic_id != topic_id:
                 if reader.topic_id:
-                    reader.begin_at("earliest")
+                    reader.request_reset("earliest")
                 reader.topic_id = topic_id
         self.fetcher.changes += 1
 
@@ -199,15 +199,15 @@ class ConsumerCore:
         topics = sorted(
             {reader.where.topic for call in calls for reader in call.session.readers.values()}
         )
-        silent = [address for address in addresses if address is not None]
-        yield from refresh_leaders(session, silent, topics)
+        unresponsive = [address for address in addresses if address is not None]
+        yield from refresh_leaders(session, unresponsive, topics)
 
     def _classify_errors(self, topics: Iterable[str]) -> None:
         """After a metadata refresh, separate retriable errors from errors for the caller."""
         for topic in topics:
             failure = self._failure_of(topic)
             if failure is None:
-                self.fetcher.topic_is_well(topic)
+                self.fetcher.clear_topic_failure(topic)
             else:
                 self.fetcher.note_offline(topic)
                 self.fetcher.metadata_failed([topic], failure, self.session.clock())
@@ -236,7 +236,7 @@ class ConsumerCore:
             for topic, count in counts.items()
         )
 
-    def _take_over(self) -> None:
+    def _assign_subscribed(self) -> None:
         """Assign all partitions of the subscribed topics; read new ones from their start.
 
         Records written to a new partition before it is noticed must not be missed.
@@ -247,13 +247,13 @@ class ConsumerCore:
             if count is None or count == before:
                 continue
             others = [where for where in self.fetcher.readers if where.topic != topic]
-            mine = [TopicPartition(topic, number) for number in range(count)]
+            partitions = [TopicPartition(topic, number) for number in range(count)]
             self.fetcher.assign(
-                [*others, *mine], self.options.start if before is None else "earliest"
+                [*others, *partitions], self.options.start if before is None else "earliest"
             )
             self._known_counts[topic] = count
 
-    def _resolve(self, deadline: float) -> Operation[None]:
+    def _resolve_positions(self, deadline: float) -> Operation[None]:
         session, fetcher = self.session, self.fetcher
         queries: dict[TopicPartition, int] = {}
         waiting: dict[TopicPartition, tuple[PartitionReader, int]] = {}
@@ -277,9 +277,11 @@ class ConsumerCore:
                 return
             # One topic failed permanently, which must not block the others.
             for topic in topics:
-                some = {where: query for where, query in queries.items() if where.topic == topic}
+                topic_queries = {
+                    where: query for where, query in queries.items() if where.topic == topic
+                }
                 try:
-                    found |= yield from offsets_for(session, some, deadline)
+                    found |= yield from offsets_for(session, topic_queries, deadline)
                 except ClientError as refusal:
                     fetcher.metadata_failed([topic], refusal, session.clock())
         for where, (reader, generation) in waiting.items():
@@ -287,7 +289,7 @@ class ConsumerCore:
                 reader.begin(found[where])
 
 
-def names_of(topics: str | Sequence[str]) -> tuple[str, ...]:
+def validate_topics(topics: str | Sequence[str]) -> tuple[str, ...]:
     """Validate and deduplicate topic names.
 
     Raises:
@@ -334,11 +336,13 @@ def offsets_for(
 ) -> Operation[dict[TopicPartition, int]]:
     """Like ``list_offsets``, but a timestamp after all records yields the log end offset."""
     found = yield from list_offsets(session, queries, deadline)
-    late = [where for where, offset in found.items() if offset < 0]
-    if late:
-        ends = yield from list_offsets(session, dict.fromkeys(late, LATEST), deadline)
+    past_end = [where for where, offset in found.items() if offset < 0]
+    if past_end:
+        ends = yield from list_offsets(session, dict.fromkeys(past_end, LATEST), deadline)
         # Ask again: a matching record may have been written between the two requests.
-        again = yield from list_offsets(session, {each: queries[each] for each in late}, deadline)
+        again = yield from list_offsets(
+            session, {each: queries[each] for each in past_end}, deadline
+        )
         found |= {where: ends[where] if offset < 0 else offset for where, offset in again.items()}
     return found
 

@@ -47,7 +47,7 @@ class FetchBuffer:
     """Delivers records from one consumer's readers, which `Fetcher` fills.
 
     Attributes:
-        lists: the partition readers that have pending work.
+        worklists: the partition readers that have pending work.
         undo: readers with their positions before the present call. If an exception interrupts the
             call, these positions are restored, so that the records are redelivered.
         run: records that are being delivered one by one, if any.
@@ -55,7 +55,7 @@ class FetchBuffer:
 
     def __init__(self) -> None:
         self._readers: dict[TopicPartition, PartitionReader] = {}
-        self.lists = Worklists()
+        self.worklists = Worklists()
         self._failure: ClientError | None = None
         self.run: _Run | None = None
         self.undo: list[tuple[PartitionReader, int]] = []
@@ -73,7 +73,7 @@ class FetchBuffer:
 
     def has_records(self) -> bool:
         """Whether records are available."""
-        return bool(self.lists.ready)
+        return bool(self.worklists.ready)
 
     def take_columns(self) -> RecordColumns | None:
         """Return the undelivered records of the next batch as columns; None if there are none.
@@ -87,7 +87,7 @@ class FetchBuffer:
         reader, batch = opened
         self.undo.append((reader, reader.position))
         columns = batch.take_remaining(reader.where)
-        reader.passed(batch.next_offset)
+        reader.finish_batch(batch.next_offset)
         return columns
 
     def take_one(self) -> Record | None:
@@ -101,8 +101,8 @@ class FetchBuffer:
             return None
         reader, batch = opened
         self.undo = [(reader, reader.position)]
-        record = batch.one(reader.where)
-        self._settle(reader, batch)
+        record = batch.take_one(reader.where)
+        self._update_position(reader, batch)
         return record
 
     def begin_run(self) -> Iterator[Record] | None:
@@ -118,7 +118,7 @@ class FetchBuffer:
         if opened is None:
             return None
         reader, batch = opened
-        records = batch.ahead(reader.where)
+        records = batch.peek(reader.where)
         iterator = iter(records)
         self.run = _Run(reader, batch, batch.index, records, iterator)
         return iterator
@@ -136,16 +136,16 @@ class FetchBuffer:
         del records[seen:]  # the iterator is at its end then, and ``seen`` stays the same
         if reader.open is batch:
             batch.index = first + seen
-            self._settle(reader, batch)
+            self._update_position(reader, batch)
         self.run = None
 
-    def _settle(self, reader: PartitionReader, batch: OpenBatch) -> None:
+    def _update_position(self, reader: PartitionReader, batch: OpenBatch) -> None:
         """Update the position after part of the open batch was delivered."""
         if batch.index < len(batch.offsets):
             reader.position = batch.offsets[batch.index]
-            self.lists.advanced[reader] = None
+            self.worklists.advanced[reader] = None
         else:
-            reader.passed(batch.next_offset)
+            reader.finish_batch(batch.next_offset)
 
     def take_records(self, records_max: int) -> list[Record]:
         """Take up to ``records_max`` records, from several partitions if necessary.
@@ -154,7 +154,7 @@ class FetchBuffer:
             ProtocolViolationError: as for `take_from`.
         """
         taken: list[Record] = []
-        ready = self.lists.ready
+        ready = self.worklists.ready
         while ready and len(taken) < records_max:
             taken += self.take_from(next(iter(ready)), records_max - len(taken), first=not taken)
         return taken
@@ -191,10 +191,10 @@ class FetchBuffer:
                 records_max -= len(values)
                 reader.position = header.next_offset
             if taken and reader.open is None:
-                reader.passed(reader.position)
+                reader.finish_batch(reader.position)
             elif batch := reader.open or self._open_next(reader):
                 taken += batch.records(reader.where, records_max)
-                self._settle(reader, batch)
+                self._update_position(reader, batch)
         except ClientError as error:
             if first and not taken:
                 raise
@@ -202,7 +202,7 @@ class FetchBuffer:
         return taken
 
     def _next_open(self) -> tuple[PartitionReader, OpenBatch] | None:
-        ready = self.lists.ready
+        ready = self.worklists.ready
         while ready:
             reader = next(iter(ready))
             if batch := reader.open or self._open_next(reader):
@@ -212,7 +212,7 @@ class FetchBuffer:
     def _open_next(self, reader: PartitionReader) -> OpenBatch | None:
         """Decode a partition's next batch; return None if the batch has no record to deliver."""
         if not reader.batches:
-            self.lists.ready.pop(reader, None)
+            self.worklists.ready.pop(reader, None)
         elif columns := self._decode_next(reader):
             self._open(reader, columns)
         return reader.open
@@ -220,7 +220,7 @@ class FetchBuffer:
     def _open(self, reader: PartitionReader, columns: Columns) -> None:
         reader.open = batch = OpenBatch(columns, reader.position)
         if batch.index == len(batch.offsets):
-            reader.passed(batch.next_offset)
+            reader.finish_batch(batch.next_offset)
 
     def _decode_next(self, reader: PartitionReader) -> Columns | None:
         """Remove a ready partition's next batch and decode it; None for a control batch."""
@@ -234,7 +234,7 @@ class FetchBuffer:
             ) from error
         reader.batches.popleft()
         reader.buffered_bytes -= len(batch)
-        self.lists.ready_bytes -= len(batch)
+        self.worklists.ready_bytes -= len(batch)
         if columns is None:
-            reader.passed(read_batch_header(batch).next_offset)
+            reader.finish_batch(read_batch_header(batch).next_offset)
         return columns

@@ -29,7 +29,7 @@ from streambus_client._consumer.fetch_buffer import CONTROL, FetchBuffer
 from streambus_client._consumer.fetch_session import FetchSession
 from streambus_client._consumer.partition_reader import PartitionReader
 from streambus_client._consumer.read_replica import ReadReplica
-from streambus_client._network.metadata import NO_NODE, OUTDATED_CODES
+from streambus_client._network.metadata import NO_NODE, STALE_METADATA_CODES
 from streambus_client._network.operations import OVERDUE_S, connect_timeout_s, response_timeout_s
 from streambus_client._types import Record
 from streambus_client.errors import (
@@ -62,7 +62,7 @@ if TYPE_CHECKING:
 
 REMINDER_S = 60.0
 """How often a missing topic is reported to a caller that reads other topics."""
-WITHHELD_WAIT_MS = 20
+SUSPENDED_WAIT_MS = 20
 """The maximum fetch wait while flow control has suspended a partition.
 
 The wait is short because the partition can only resume with the next fetch request.
@@ -109,18 +109,18 @@ class Fetcher(FetchBuffer):
         self._session = session
         self._options = options
         self.overdue_s = options.fetch_wait_ms / 1000 + OVERDUE_S  # measured from the send
-        self._busy: dict[int, FetchCall] = {}  # the latest fetch, by broker
+        self._in_flight: dict[int, FetchCall] = {}  # the latest fetch, by broker
         self._sessions: dict[int, list[FetchSession[PartitionReader]]] = {}  # the last used first
         self._routed_changes = -1  # `ClusterView.changes` when all routes were last checked
         self._routed_until = math.inf
-        self._withheld: dict[PartitionReader, None] = {}
+        self._suspended: dict[PartitionReader, None] = {}
         self._node_blocked_until: dict[int, float] = {}
         self._node_backoffs: dict[int, Backoff] = {}
         self._failures: dict[str, TopicFailure] = {}
-        self._place_s = session.options.metadata_age_s_max
+        self._replica_ttl_s = session.options.metadata_age_s_max
         self._no_backoff = True  # nothing is backing off
         self.in_group = False  # then the coordinator reports missing topics and partitions
-        self.set_back: list[TopicPartition] = []  # rewound after log truncation; for the group
+        self.truncated: list[TopicPartition] = []  # rewound after log truncation; for the group
         self.changes = 0  # counts assignments and seeks
 
     def assign(self, partitions: Iterable[TopicPartition], start: Start) -> None:
@@ -129,24 +129,29 @@ class Fetcher(FetchBuffer):
         self.changes += 1
         wanted = dict.fromkeys(partitions)
         for gone in [where for where in self._readers if where not in wanted]:
-            self._withheld.pop(self._readers[gone], None)
+            self._suspended.pop(self._readers[gone], None)
             self._readers[gone].close()
             del self._readers[gone]
         for where in wanted:
             if where not in self._readers:
-                backoff, place = self._session.backoff(), ReadReplica(self._session.slow_backoff())
-                self._readers[where] = PartitionReader(where, start, backoff, place, self.lists)
+                backoff, read_replica = (
+                    self._session.backoff(),
+                    ReadReplica(self._session.slow_backoff()),
+                )
+                self._readers[where] = PartitionReader(
+                    where, start, backoff, read_replica, self.worklists
+                )
         if self.in_group:
             for topic in self._failures.keys() - {where.topic for where in wanted}:
-                self.topic_is_well(topic)
+                self.clear_topic_failure(topic)
 
     def rewind(self, reader: PartitionReader, offset: int) -> None:
         """Read a partition again from an offset; ``recover`` does not undo that."""
         self.undo = [each for each in self.undo if each[0] is not reader]
-        reader.go_back(offset)
+        reader.rewind(offset)
         self.changes += 1
 
-    def go_on_from(self, other: Fetcher) -> None:
+    def resume_from(self, other: Fetcher) -> None:
         """Adopt another fetcher's assigned partitions and positions."""
         self.assign(other.readers, self._options.start)
         for where, reader in other.readers.items():
@@ -155,20 +160,20 @@ class Fetcher(FetchBuffer):
             if reader.start is None:
                 mine.begin(reader.position)
             else:
-                mine.begin_at(reader.start)
+                mine.request_reset(reader.start)
 
     def recover(self) -> None:
         """Rewind to the last delivered positions after an interrupted call."""
         for reader, position in reversed(self.undo):
             reader.position = position
-        self._busy.clear()
+        self._in_flight.clear()
         self._end_sessions()
         for reader in self._readers.values():
             if reader.start is None:
-                reader.go_back(reader.position)
+                reader.rewind(reader.position)
             else:
-                reader.begin_at(reader.start)
-        self.lists.ready_bytes = 0
+                reader.request_reset(reader.start)
+        self.worklists.ready_bytes = 0
         self.changes += 1
 
     def withhold(self, reader: PartitionReader, buffers_max: int) -> None:
@@ -177,22 +182,22 @@ class Fetcher(FetchBuffer):
         To bound memory, only the ``buffers_max`` most recently suspended partitions keep their
         prefetched batches.
         """
-        self._withheld[reader] = None
+        self._suspended[reader] = None
         reader.withhold(withheld=True)
-        if len(self._withheld) > buffers_max:
-            older = list(self._withheld)[-buffers_max - 1]
+        if len(self._suspended) > buffers_max:
+            older = list(self._suspended)[-buffers_max - 1]
             if older.batches or older.open:
-                older.go_back(older.position)
+                older.rewind(older.position)
 
     def release(self, has_room: Callable[[TopicPartition], object]) -> bool:
         """Resume partitions that flow control suspended, if ``has_room`` accepts them.
 
         Returns whether any partition is still suspended.
         """
-        for reader in [each for each in self._withheld if has_room(each.where)]:
+        for reader in [each for each in self._suspended if has_room(each.where)]:
             reader.withhold(withheld=False)
-            del self._withheld[reader]
-        return bool(self._withheld)
+            del self._suspended[reader]
+        return bool(self._suspended)
 
     def positions(self) -> dict[TopicPartition, int]:
         """Return the next offset to deliver for each partition whose position is resolved."""
@@ -241,7 +246,7 @@ class Fetcher(FetchBuffer):
                 them.
         """
         calls = [] if calls is None else calls
-        lists = self.lists
+        lists = self.worklists
         if lists.ready and lists.ready_bytes >= max(self._options.prefetch_bytes_max, 1):
             return calls
         try:
@@ -253,13 +258,13 @@ class Fetcher(FetchBuffer):
                 for reader in list(lists.unrouted):
                     self._route(reader, now)
             for node, sessions in self._sessions.items():
-                if node in self._busy or self._node_blocked_until.get(node, 0.0) > now:
+                if node in self._in_flight or self._node_blocked_until.get(node, 0.0) > now:
                     continue
                 if len(sessions) > 1 and sessions[1].readers:
                     sessions.reverse()  # a connection has one session, so the two take turns
                     sessions[0].epoch = 0
                 if sessions[0].readers:
-                    calls.append(self._call(sessions[0]))
+                    calls.append(self._build_call(sessions[0]))
         except BaseException:  # raised by a signal handler
             self._end_sessions()
             raise
@@ -268,17 +273,17 @@ class Fetcher(FetchBuffer):
     def _route(self, reader: PartitionReader, now: float) -> None:
         """Put a partition into the session that should fetch it now, if there is one."""
         if reader.start is not None or not reader.active:
-            if reader.session is not None and reader.session.node_id in self._busy:
+            if reader.session is not None and reader.session.node_id in self._in_flight:
                 return  # a paused partition keeps the result that is in flight
             reader.leave_session()
         elif reader.blocked_until > now:
             self._routed_until = min(self._routed_until, reader.blocked_until)
         elif (node := self.node_for(reader, now)) is not None:
-            self._routed_until = min(self._routed_until, reader.place.settled_until(now))
-            self._join(reader, node, self._rack_for(reader, now))
-        del self.lists.unrouted[reader]
+            self._routed_until = min(self._routed_until, reader.place.expires_at(now))
+            self._join_session(reader, node, self._rack_for(reader, now))
+        del self.worklists.unrouted[reader]
 
-    def _join(
+    def _join_session(
         self, reader: PartitionReader, node: int, rack: str | None
     ) -> FetchSession[PartitionReader]:
         sessions = self._sessions.setdefault(node, [])
@@ -300,7 +305,7 @@ class Fetcher(FetchBuffer):
         self._sessions.clear()
 
     def _rack_for(self, reader: PartitionReader, now: float) -> str | None:
-        return None if reader.place.keeps_to_leader(now) else self._options.client_rack
+        return None if reader.place.must_use_leader(now) else self._options.client_rack
 
     def node_for(self, reader: PartitionReader, now: float) -> int | None:
         """The broker to fetch this partition from; None if its leader is unknown."""
@@ -316,7 +321,7 @@ class Fetcher(FetchBuffer):
         wait_limit_s = connect_timeout_s(0 if backoff is None else backoff.failures)
         return min(self._session.options.connect_timeout_s, wait_limit_s)
 
-    def wait_limit_s(self, node: int) -> float:
+    def response_timeout_s(self, node: int) -> float:
         """The idle timeout for a fetch response; retrying a fetch is cheap."""
         backoff = self._node_backoffs.get(node)
         failures = 0 if backoff is None else backoff.failures
@@ -330,36 +335,43 @@ class Fetcher(FetchBuffer):
             return True
         return any(self.node_for(reader, now) not in (call.node_id, None) for reader in readers)
 
-    def lone_reader(self) -> PartitionReader | None:
+    def single_reader(self) -> PartitionReader | None:
         """The only assigned partition, if it can be fetched immediately; otherwise None."""
-        if len(self._readers) != 1 or not self._no_backoff or self._busy or self.lists.ready:
+        if (
+            len(self._readers) != 1
+            or not self._no_backoff
+            or self._in_flight
+            or self.worklists.ready
+        ):
             return None
         [reader] = self._readers.values()
         return reader if reader.start is None and reader.active else None
 
-    def is_at_the_end(self) -> bool:
+    def is_caught_up(self) -> bool:
         """Whether one partition is assigned, and its last response reached the high watermark."""
         if len(self._readers) != 1:
             return False
         [reader] = self._readers.values()
         return reader.fetch_offset >= reader.high_watermark >= 0
 
-    def began(self, reader: PartitionReader, node: int, now: float) -> FetchCall:
-        """Record that a single-partition fetch from `lone_request` is in flight."""
-        session = self._join(reader, node, self._rack_for(reader, now))
+    def on_single_sent(self, reader: PartitionReader, node: int, now: float) -> FetchCall:
+        """Record that a single-partition fetch from `single_request` is in flight."""
+        session = self._join_session(reader, node, self._rack_for(reader, now))
         session.epoch = 0
-        return self._call(session)
+        return self._build_call(session)
 
-    def took(self, reader: PartitionReader, high_watermark: int, batches: bytes) -> None:
-        """Process the response to a `lone_request`."""
+    def on_single_response(
+        self, reader: PartitionReader, high_watermark: int, batches: bytes
+    ) -> None:
+        """Process the response to a `single_request`."""
         reader.leave_session()
         if reader.leader_epoch < 0:
             reader.leader_epoch = self.leader_epoch(reader.where)
         reader.high_watermark = high_watermark
         if batches:
-            self._keep(reader, batches)
+            self._buffer_batches(reader, batches)
 
-    def took_one(
+    def read_single_record(
         self, reader: PartitionReader, high_watermark: int, batches: bytes
     ) -> Record | None:
         """Process a single-partition fetch response.
@@ -368,7 +380,7 @@ class Fetcher(FetchBuffer):
         """
         record = read_lone_record(batches)
         if record is None or record[0] < reader.fetch_offset:
-            self.took(reader, high_watermark, batches)
+            self.on_single_response(reader, high_watermark, batches)
             return None
         offset, timestamp_ms, key, value = record
         if reader.session is not None:
@@ -393,7 +405,7 @@ class Fetcher(FetchBuffer):
         self._no_backoff = due is None
         return due
 
-    def lone_request(self, reader: PartitionReader, now: float) -> FetchRequest:
+    def single_request(self, reader: PartitionReader, now: float) -> FetchRequest:
         """Build a fetch request for a single partition, without using a fetch session."""
         options = self._options
         return FetchRequest(
@@ -410,12 +422,12 @@ class Fetcher(FetchBuffer):
         bytes_max = self._options.partition_bytes_max
         return FetchPartition(*reader.where, reader.fetch_offset, epoch, bytes_max)
 
-    def _call(self, session: FetchSession[PartitionReader]) -> FetchCall:
+    def _build_call(self, session: FetchSession[PartitionReader]) -> FetchCall:
         wait_ms = self._options.fetch_wait_ms
-        if self._withheld:
-            wait_ms = min(wait_ms, WITHHELD_WAIT_MS)
+        if self._suspended:
+            wait_ms = min(wait_ms, SUSPENDED_WAIT_MS)
         request = session.request(self._options, wait_ms, self._describe)
-        call = self._busy[session.node_id] = FetchCall(session.node_id, request, session)
+        call = self._in_flight[session.node_id] = FetchCall(session.node_id, request, session)
         return call
 
     def lost(self, known: Container[int]) -> list[FetchCall]:
@@ -423,15 +435,15 @@ class Fetcher(FetchBuffer):
 
         ``known`` holds the ids of the brokers whose fetches the I/O layer still tracks.
         """
-        return [call for node, call in self._busy.items() if node not in known]
+        return [call for node, call in self._in_flight.items() if node not in known]
 
     # --- Responses --------------------------------------------------------------------------------
 
     def answered(self, call: FetchCall, response: FetchResponse, now: float) -> None:
         """Process a broker's response."""
-        self._busy.pop(call.node_id, None)
+        self._in_flight.pop(call.node_id, None)
         if self._node_backoffs.pop(call.node_id, None) is not None:
-            self._session.waits.over(f"records of broker {call.node_id}")
+            self._session.waits.finish(f"records of broker {call.node_id}")
         if response.throttle_ms:  # over the user's quota: the broker says how long to wait
             self._node_blocked_until[call.node_id] = now + response.throttle_ms / 1000
             self._no_backoff = False
@@ -453,42 +465,42 @@ class Fetcher(FetchBuffer):
                 continue
             reader.leader_epoch = reader.requested_epoch
             reader.high_watermark = result.high_watermark
-            reader.backoff.succeeded()
-            reader.place.served()
+            reader.backoff.reset()
+            reader.place.on_success()
             if result.batches or result.next_offset >= 0:
-                self._keep(reader, result.batches)
+                self._buffer_batches(reader, result.batches)
                 if result.next_offset > reader.fetch_offset:  # the broker has omitted records
                     reader.skip_to(result.next_offset)
                 session.moved[slot] = reader.fetch_offset
             if result.preferred_read_replica != NO_NODE:
                 reader.leave_session()
                 if result.preferred_read_replica != call.node_id:
-                    self._send_on(reader, result.preferred_read_replica, now)
+                    self._switch_to_replica(reader, result.preferred_read_replica, now)
 
     def _partition_failed(
         self, reader: PartitionReader, node: int, result: FetchedPartition, now: float
     ) -> None:
         reader.leave_session()
         is_fenced = result.error == ErrorCode.FENCED_LEADER_EPOCH
-        if is_fenced and self._validate(reader, result.next_offset, now):
+        if is_fenced and self._validate_position(reader, result.next_offset, now):
             return
         if reader.place.replica == node:
-            self._leave(reader, result.error, now)
+            self._fall_back_to_leader(reader, result.error, now)
         else:
-            self._refused(reader, result, now)
+            self._on_leader_error(reader, result, now)
 
     def failed(self, call: FetchCall, error: ClientError, now: float) -> None:
         """Handle a failed request: its partitions are fetched again after a backoff."""
-        self._busy.pop(call.node_id, None)
+        self._in_flight.pop(call.node_id, None)
         backoff = self._node_backoffs.setdefault(call.node_id, self._session.backoff())
         self._node_blocked_until[call.node_id] = now + backoff.next_wait_s()
-        self._session.waits.note(f"records of broker {call.node_id}", error)
+        self._session.waits.record(f"records of broker {call.node_id}", error)
         self._no_backoff = False
         call.session.epoch = 0
         for reader in list(call.session.readers.values()):
             reader.leave_session()
             if reader.place.replica == call.node_id:
-                self._leave(reader, ErrorCode.NONE, now)  # the leader may be healthy
+                self._fall_back_to_leader(reader, ErrorCode.NONE, now)  # the leader may be healthy
             else:
                 self._session.cluster.mark_stale(reader.where.topic)
         if not error.retriable:
@@ -506,7 +518,7 @@ class Fetcher(FetchBuffer):
             if failure is None:
                 failure = self._failures[topic] = TopicFailure(self._session.backoff())
             failure.until = now + failure.backoff.next_wait_s()
-            self._session.waits.note(f"topic {topic!r}", error)
+            self._session.waits.record(f"topic {topic!r}", error)
             readers = [reader for reader in self._readers.values() if reader.where.topic == topic]
             for reader in readers:
                 if reader.start is not None or self._session.cluster.leader(reader.where) is None:
@@ -514,7 +526,7 @@ class Fetcher(FetchBuffer):
             if self.in_group and isinstance(error, TopicNotFoundError | PartitionNotFoundError):
                 continue
             if not error.retriable and (
-                now >= failure.reported_until or not self._reads_beside(topic)
+                now >= failure.reported_until or not self._has_other_topics(topic)
             ):
                 failure.reported_until = now + REMINDER_S
                 self._failure = error
@@ -525,34 +537,34 @@ class Fetcher(FetchBuffer):
             if where.topic == topic and reader.start is None:
                 reader.leader_epoch = self.leader_epoch(where)
 
-    def topic_is_well(self, topic: str) -> None:
+    def clear_topic_failure(self, topic: str) -> None:
         """Clear a topic's failure state: it has metadata, and every partition has a leader."""
         if self._failures.pop(topic, None) is not None:
-            self._session.waits.over(f"topic {topic!r}")
+            self._session.waits.finish(f"topic {topic!r}")
 
     def is_backing_off(self, topic: str, now: float) -> bool:
         """Whether metadata requests for this topic are backing off."""
         failure = self._failures.get(topic)
         return failure is not None and now < failure.until
 
-    def _reads_beside(self, topic: str) -> bool:
+    def _has_other_topics(self, topic: str) -> bool:
         return any(
             reader.where.topic != topic and reader.where.topic not in self._failures
             for reader in self._readers.values()
         )
 
-    def _send_on(self, reader: PartitionReader, replica: int, now: float) -> None:
+    def _switch_to_replica(self, reader: PartitionReader, replica: int, now: float) -> None:
         """Switch a partition to the leader's preferred read replica."""
         cluster = self._session.cluster
         cluster.changes += 1
         if replica in cluster.brokers:
-            epoch, lasts_s = cluster.leader_epoch(reader.where), self._place_s
-            reader.place.prefer(replica, epoch, now, lasts_s)
+            epoch, ttl_s = cluster.leader_epoch(reader.where), self._replica_ttl_s
+            reader.place.prefer(replica, epoch, now, ttl_s)
         else:  # the broker is newer than the cached metadata
             cluster.mark_stale(reader.where.topic)
             reader.place.failed(now)
 
-    def _leave(self, reader: PartitionReader, code: int, now: float) -> None:
+    def _fall_back_to_leader(self, reader: PartitionReader, code: int, now: float) -> None:
         """Fall back to the leader after the preferred read replica failed."""
         cluster = self._session.cluster
         cluster.changes += 1
@@ -560,7 +572,7 @@ class Fetcher(FetchBuffer):
         if code == ErrorCode.FENCED_LEADER_EPOCH:
             cluster.mark_stale(reader.where.topic)
 
-    def _keep(self, reader: PartitionReader, data: bytes) -> None:
+    def _buffer_batches(self, reader: PartitionReader, data: bytes) -> None:
         view, start, end = memoryview(data), 0, len(data)
         try:
             while start < end:
@@ -578,13 +590,13 @@ class Fetcher(FetchBuffer):
             self._failure = ProtocolViolationError(f"{reader.where}: {error}")
             self._failure.__cause__ = error
 
-    def _validate(self, reader: PartitionReader, lost_from: int, now: float) -> bool:
+    def _validate_position(self, reader: PartitionReader, truncated_at: int, now: float) -> bool:
         """Validate a position against a newer leader epoch; False if the metadata has none."""
         cluster = self._session.cluster
         newest = cluster.leader_epoch(reader.where)
         if not 0 <= reader.leader_epoch < newest:
             return False
-        if not 0 <= lost_from < reader.fetch_offset:
+        if not 0 <= truncated_at < reader.fetch_offset:
             reader.leader_epoch = newest
             cluster.changes += 1  # invalidate prebuilt requests, which contain the old epoch
             return True
@@ -592,7 +604,7 @@ class Fetcher(FetchBuffer):
         reader.blocked_until = now + reader.backoff.next_wait_s()
         if reader.batches or reader.open:
             return True  # the caller takes the fetched records first
-        loss = f"the log has lost its records from offset {lost_from} on"
+        loss = f"the log has lost its records from offset {truncated_at} on"
         cluster.changes += 1
         if self._options.out_of_range == "error":
             detail = f"{loss}: seek there to read the records that replace them"
@@ -602,17 +614,19 @@ class Fetcher(FetchBuffer):
             return True
         self._session.warn(f"{reader.where}: {loss}; reading continues there")
         if self.in_group:
-            self.set_back.append(reader.where)
-        self.rewind(reader, lost_from)
+            self.truncated.append(reader.where)
+        self.rewind(reader, truncated_at)
         return True
 
-    def _refused(self, reader: PartitionReader, result: FetchedPartition, now: float) -> None:
+    def _on_leader_error(
+        self, reader: PartitionReader, result: FetchedPartition, now: float
+    ) -> None:
         self._no_backoff = False
         error = error_for(result.error, str(reader.where), result.detail or "")
         if isinstance(error, OffsetOutOfRangeError):
             self._out_of_range(reader, error, result.high_watermark, now)
             return
-        if error.retriable or result.error in OUTDATED_CODES:
+        if error.retriable or result.error in STALE_METADATA_CODES:
             self._session.cluster.mark_stale(reader.where.topic)
             reader.blocked_until = now + reader.backoff.next_wait_s()
             return
@@ -622,14 +636,16 @@ class Fetcher(FetchBuffer):
     def _out_of_range(
         self, reader: PartitionReader, error: BrokerError, end: int, now: float
     ) -> None:
-        if reader.suspected != reader.fetch_offset:  # the offset may belong to a deleted topic
-            reader.suspected = reader.fetch_offset
+        if (
+            reader.out_of_range_offset != reader.fetch_offset
+        ):  # the offset may belong to a deleted topic
+            reader.out_of_range_offset = reader.fetch_offset
             self._session.cluster.mark_stale(reader.where.topic)
             return
         if self._options.out_of_range != "error":
             if self.in_group and reader.fetch_offset > end:
-                self.set_back.append(reader.where)
-            reader.begin_at(self._options.out_of_range)
+                self.truncated.append(reader.where)
+            reader.request_reset(self._options.out_of_range)
             self.changes += 1
             return
         reader.blocked_until = now + reader.backoff.next_wait_s()

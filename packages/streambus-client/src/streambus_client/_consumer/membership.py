@@ -11,7 +11,7 @@ Rules:
        automatically with a new id.
 
 The I/O layers build a heartbeat with ``request`` and send it. They then call ``answered`` for a
-response, ``excluded`` for an eviction, or ``lost_touch`` for a timeout or disconnect.
+response, ``on_evicted`` for an eviction, or ``on_disconnect`` for a timeout or disconnect.
 """
 
 from __future__ import annotations
@@ -37,12 +37,12 @@ if TYPE_CHECKING:
     from streambus_client._consumer.progress import Committable
     from streambus_protocol import GroupClaim, GroupHeartbeatResponse
 
-BROKEN_S = 1.0
+DISCONNECT_GRACE_S = 1.0
 """How long a disconnected member keeps reading; its coordinator waits for 1.5 seconds."""
 URGENT_INTERVAL_MS = 50
 """The maximum long-poll time of a heartbeat while another member awaits a revoked partition."""
 UNMATCHED_S = 2.0
-SUSPECT_MS = 500
+UNMATCHED_INTERVAL_MS = 500
 """The long-poll time of a heartbeat while the coordinator reports a subscribed topic as unknown."""
 BUSY_REPORTED_S = 1.0
 """Heartbeats report records that have been in progress for this long."""
@@ -50,7 +50,7 @@ FIRST_INTERVAL_MS = 3000
 FIRST_SESSION_MS = 10_000
 
 
-class Stage(Enum):
+class ClaimState(Enum):
     """The state of an assigned partition: newly assigned, being read, or being revoked."""
 
     GAINED = "gained"  # not yet reported to the program
@@ -58,8 +58,8 @@ class Stage(Enum):
     ASKED_BACK = "asked back"
 
 
-READ = Stage.READ
-"""An alias of ``Stage.READ`` for the per-record path, because enum attribute lookups are slow."""
+READ = ClaimState.READ
+"""An alias of ``ClaimState.READ`` for the per-record path, because enum attribute lookups are slow."""
 
 
 class Claim:
@@ -68,32 +68,32 @@ class Claim:
     Attributes:
         where: The partition.
         epoch: The epoch of the partition's assignment to this member.
-        begins: The start offset from the coordinator; negative for none.
+        start_offset: The start offset from the coordinator; negative for none.
         leader_epoch: The leader epoch of the commit; -1 for unknown.
-        stage: Whether the partition is newly assigned, being read, or being revoked.
+        state: Whether the partition is newly assigned, being read, or being revoked.
         awaits_seek: Whether the partition is paused until a seek, because the group's offset is not
             in the log.
         progress: The partition's finished records.
-        working: How many of its records, or runs of records, are in progress.
-        moved_s: When processing last started from idle, or finished a record.
-        taken_from: The first offset of the records most recently delivered to the application.
-        with_workers: When a worker began each record, by its offset; the oldest first.
+        in_progress: How many of its records, or runs of records, are in progress.
+        last_progress_s: When processing last started from idle, or finished a record.
+        delivered_from: The first offset of the records most recently delivered to the application.
+        worker_start_times: When a worker began each record, by its offset; the oldest first.
         handled: With manual commits, the unfinished offsets whose handlers have returned.
     """
 
     __slots__ = (
         "awaits_seek",
-        "begins",
+        "delivered_from",
         "epoch",
         "handled",
+        "in_progress",
+        "last_progress_s",
         "leader_epoch",
-        "moved_s",
         "progress",
-        "stage",
-        "taken_from",
+        "start_offset",
+        "state",
         "where",
-        "with_workers",
-        "working",
+        "worker_start_times",
     )
 
     def __init__(
@@ -101,43 +101,45 @@ class Claim:
     ) -> None:
         self.where = TopicPartition(reported.topic, reported.partition)
         self.epoch = reported.epoch
-        self.begins = reported.offset
+        self.start_offset = reported.offset
         self.leader_epoch = reported.leader_epoch
-        self.stage = Stage.GAINED
+        self.state = ClaimState.GAINED
         self.awaits_seek = False
         finished = tuple((start, stop) for start, stop in reported.finished)
         touch = partial(dict.setdefault, touched, self.where)
         self.progress = Progress(max(reported.offset, UNKNOWN), finished, touch)
-        self.working = 0
-        self.taken_from = UNKNOWN
-        self.moved_s = now
-        self.with_workers: dict[int, float] = {}
+        self.in_progress = 0
+        self.delivered_from = UNKNOWN
+        self.last_progress_s = now
+        self.worker_start_times: dict[int, float] = {}
         self.handled: set[int] = set()
 
     def is_idle(self) -> bool:
         """Whether every delivered record is finished, and none is in progress."""
-        return not (self.working or self.handled or self.progress.done_to < self.progress.handed_to)
+        return not (
+            self.in_progress or self.handled or self.progress.done_to < self.progress.delivered_to
+        )
 
-    def begun(self, now: float) -> None:
+    def begin_processing(self, now: float) -> None:
         """Note that processing of a record, or a run of records, has started."""
-        if not self.working:
-            self.moved_s = now
-        self.working += 1
+        if not self.in_progress:
+            self.last_progress_s = now
+        self.in_progress += 1
 
-    def ended(self, now: float) -> None:
+    def end_processing(self, now: float) -> None:
         """Note that processing of a record, or a run of records, has ended."""
-        self.working -= 1
-        self.moved_s = now
+        self.in_progress -= 1
+        self.last_progress_s = now
 
-    def worker_begins(self, offset: int, now: float) -> None:
+    def on_worker_start(self, offset: int, now: float) -> None:
         """Record that a worker has started processing a record."""
-        self.with_workers[offset] = now
-        self.begun(now)
+        self.worker_start_times[offset] = now
+        self.begin_processing(now)
 
-    def worker_ends(self, offset: int, now: float) -> None:
+    def on_worker_end(self, offset: int, now: float) -> None:
         """Record that a worker's handler has returned or raised for the record at ``offset``."""
-        self.with_workers.pop(offset, None)
-        self.ended(now)
+        self.worker_start_times.pop(offset, None)
+        self.end_processing(now)
 
 
 class Membership:
@@ -193,26 +195,26 @@ class Membership:
         self._client_id = client_id
         self._stalled_at: tuple[BusyRange, ...] = ()  # kept after a stall revokes the partitions
         self._rack = rack
-        self._draw_id = draw_id
+        self._generate_id = draw_id
         self._handler_timeout_s = handler_timeout_s
-        self._requested_s = math.inf  # when the program last polled or finished a record
-        self._reads_until = -math.inf
+        self._last_poll_s = math.inf  # when the program last polled or finished a record
+        self._session_deadline = -math.inf
         self._interval_ms = FIRST_INTERVAL_MS
-        self._hurries = True  # the next heartbeat asks for an immediate response
+        self._is_urgent = True  # the next heartbeat asks for an immediate response
         self._sequence = 0
-        self._touched: dict[TopicPartition, None] = {}  # see `active`
+        self._touched: dict[TopicPartition, None] = {}  # see `active_claims`
         self._listed_changes = -1  # the value of `changes` at the last `_list_claims`
-        self._held: tuple[int, ...] = ()
-        self._returning: tuple[int, ...] = ()
-        self._leaves = False
-        self._returned: set[int] = set()
+        self._owned: tuple[int, ...] = ()
+        self._revoking: tuple[int, ...] = ()
+        self._is_leaving = False
+        self._released: set[int] = set()
         self.lost: list[Claim] = []
         self._maybe_unmatched: tuple[str, ...] = ()
         self._unmatched_since = math.inf
-        self._begin()
+        self._reset_member_id()
 
-    def _begin(self) -> None:
-        self.member_id = self._draw_id()
+    def _reset_member_id(self) -> None:
+        self.member_id = self._generate_id()
         self.joined = False
 
     # --- Heartbeats -------------------------------------------------------------------------------
@@ -222,15 +224,15 @@ class Membership:
 
         It releases partitions on which the program has been stuck for too long.
         """
-        self._give_up_stalled(now)
+        self._abandon_stalled(now)
         self._sequence += 1
         if self._listed_changes != self.changes:
             self._list_claims()
         wait_ms = self._interval_ms
-        if self._hurries or self._returning or self._returned:
+        if self._is_urgent or self._revoking or self._released:
             wait_ms = min(wait_ms, URGENT_INTERVAL_MS)
         elif self._maybe_unmatched != self.unmatched:
-            wait_ms = min(wait_ms, SUSPECT_MS)
+            wait_ms = min(wait_ms, UNMATCHED_INTERVAL_MS)
         return GroupHeartbeatRequest(
             group=self.group,
             kind="consumer",
@@ -242,33 +244,35 @@ class Membership:
             client_id=self._client_id,
             rack=self._rack,
             topics=self.topics,
-            held=self._held,
-            returning=self._returning,
-            returned=tuple(self._returned),
+            held=self._owned,
+            returning=self._revoking,
+            returned=tuple(self._released),
             takes_more=not self.stalled(now),
             busy_ms=int(self.busy_s(now) * 1000),
             wait_max_ms=wait_ms,
-            busy_at=self._busy_at() if self.busy_s(now) >= BUSY_REPORTED_S else (),
+            busy_at=self._busy_ranges() if self.busy_s(now) >= BUSY_REPORTED_S else (),
         )
 
     def _list_claims(self) -> None:
         claims = self.claims.values()
-        self._held = tuple(each.epoch for each in claims if each.stage is not Stage.ASKED_BACK)
-        self._returning = tuple(each.epoch for each in claims if each.stage is Stage.ASKED_BACK)
+        self._owned = tuple(
+            each.epoch for each in claims if each.state is not ClaimState.ASKED_BACK
+        )
+        self._revoking = tuple(each.epoch for each in claims if each.state is ClaimState.ASKED_BACK)
         self._listed_changes = self.changes
 
     def answered(
         self, request: GroupHeartbeatRequest, response: GroupHeartbeatResponse, sent: float
     ) -> None:
         """Apply the response to a heartbeat; ``sent`` is the heartbeat's send time, in seconds."""
-        if request.member_id != self.member_id or self._leaves:
+        if request.member_id != self.member_id or self._is_leaving:
             return
         self.joined, self.problem = True, None
-        self._hurries = False
+        self._is_urgent = False
         self._interval_ms = response.interval_ms
         self.session_s = response.session_ms / 1000
-        self._reads_until = sent + self.session_s
-        self._returned.difference_update(request.returned)
+        self._session_deadline = sent + self.session_s
+        self._released.difference_update(request.returned)
         self._note_unmatched(response.unmatched, sent)
         self.matched.update(topic for topic in request.topics if topic not in response.unmatched)
         if response.taken or response.gained or response.asked_back:
@@ -278,22 +282,22 @@ class Membership:
         known = {claim.epoch: claim for claim in self.claims.values()}
         for epoch in response.taken:
             if epoch in known:
-                self._lose(known.pop(epoch))
+                self._mark_lost(known.pop(epoch))
         for reported in response.gained:
-            if reported.epoch not in known and reported.epoch not in self._returned:
+            if reported.epoch not in known and reported.epoch not in self._released:
                 claim = Claim(reported, sent, self._touched)
                 if claim.where in self.claims:  # revoked and reassigned to this member
-                    self._lose(self.claims[claim.where])
+                    self._mark_lost(self.claims[claim.where])
                 self.claims[claim.where] = claim
                 self.changes += 1
         for epoch in response.asked_back:
-            requested = known.get(epoch)
-            if requested is None:
-                self._returned.add(epoch)
-            elif requested.stage is Stage.GAINED:
-                self.gave_back(requested)
-            elif requested.stage is Stage.READ:
-                requested.stage = Stage.ASKED_BACK
+            revoked = known.get(epoch)
+            if revoked is None:
+                self._released.add(epoch)
+            elif revoked.state is ClaimState.GAINED:
+                self.release(revoked)
+            elif revoked.state is ClaimState.READ:
+                revoked.state = ClaimState.ASKED_BACK
                 self.changes += 1
 
     def _note_unmatched(self, unmatched: tuple[str, ...], sent: float) -> None:
@@ -309,32 +313,32 @@ class Membership:
             self.unmatched = unmatched
             self.changes += 1
 
-    def excluded(self, request: GroupHeartbeatRequest) -> None:
+    def on_evicted(self, request: GroupHeartbeatRequest) -> None:
         """Handle eviction from the group: drop all assigned partitions, and rejoin."""
         if request.member_id != self.member_id:
             return
         for claim in list(self.claims.values()):
-            self._lose(claim)
-        self._returned.clear()
-        self._reads_until = -math.inf
-        self._hurries = True
+            self._mark_lost(claim)
+        self._released.clear()
+        self._session_deadline = -math.inf
+        self._is_urgent = True
         self.problem = "the member's session expired; rejoining"
-        self._begin()
+        self._reset_member_id()
 
-    def leaves(self) -> None:
+    def mark_leaving(self) -> None:
         """Release all assigned partitions and stop delivering, regardless of late responses."""
-        self._leaves = True
-        self._reads_until = -math.inf
+        self._is_leaving = True
+        self._session_deadline = -math.inf
 
-    def lost_touch(self, problem: str, now: float) -> None:
+    def on_disconnect(self, problem: str, now: float) -> None:
         """Handle a heartbeat timeout or a lost connection."""
         self.problem = problem
-        self._hurries = True
-        self._reads_until = min(self._reads_until, now + BROKEN_S)
+        self._is_urgent = True
+        self._session_deadline = min(self._session_deadline, now + DISCONNECT_GRACE_S)
         if not self.joined:  # an unanswered join must not be mistaken for this member later
-            self._begin()
+            self._reset_member_id()
 
-    def _lose(self, claim: Claim) -> None:
+    def _mark_lost(self, claim: Claim) -> None:
         self.lost.append(claim)
         self.changes += 1
         del self.claims[claim.where]
@@ -343,59 +347,59 @@ class Membership:
 
     def may_read(self, now: float) -> bool:
         """Whether the session is still valid, so that no other member can own its partitions."""
-        return now < self._reads_until
+        return now < self._session_deadline
 
-    def reads(self, where: TopicPartition) -> Claim | None:
+    def readable_claim(self, where: TopicPartition) -> Claim | None:
         """Return a partition's ownership state if its records may be delivered, else None."""
         claim = self.claims.get(where)
-        return claim if claim is not None and claim.stage is READ else None
+        return claim if claim is not None and claim.state is READ else None
 
     def owns(self, claim: Claim) -> bool:
         """Whether this member may still commit for a partition, even during its revocation."""
         return self.claims.get(claim.where) is claim
 
-    def active(self) -> list[Claim]:
+    def active_claims(self) -> list[Claim]:
         """The assigned partitions that may have unfinished records or uncommitted progress."""
         return list(filter(None, map(self.claims.get, self._touched)))
 
     def gained(self) -> list[Claim]:
         """The newly assigned partitions that have not been reported to the application yet."""
-        return [claim for claim in self.claims.values() if claim.stage is Stage.GAINED]
+        return [claim for claim in self.claims.values() if claim.state is ClaimState.GAINED]
 
-    def asked_back(self) -> list[Claim]:
+    def ready_to_revoke(self) -> list[Claim]:
         """The partitions being revoked that have no record in progress."""
         return [
             claim
             for claim in self.claims.values()
-            if claim.stage is Stage.ASKED_BACK and not claim.working
+            if claim.state is ClaimState.ASKED_BACK and not claim.in_progress
         ]
 
-    def gave_back(self, claim: Claim) -> None:
+    def release(self, claim: Claim) -> None:
         """Release a partition that has no record in progress and no uncommitted progress."""
         if self.claims.get(claim.where) is claim:
-            self._returned.add(claim.epoch)
+            self._released.add(claim.epoch)
             self.changes += 1
             del self.claims[claim.where]
 
-    def gave_up(self, claim: Claim) -> None:
+    def abandon(self, claim: Claim) -> None:
         """Release a partition without committing; the coordinator picks its owner and offset."""
         if self.claims.get(claim.where) is claim:
-            self._lose(claim)
-            self._returned.add(claim.epoch)
-            self._hurries = True
+            self._mark_lost(claim)
+            self._released.add(claim.epoch)
+            self._is_urgent = True
 
     def topic_recreated(self, topic: str) -> None:
         """Release a deleted topic's partitions; the coordinator assigns the re-created topic."""
         for claim in list(self.claims.values()):
-            if claim.where.topic == topic and claim.stage is not Stage.GAINED:
-                self.gave_up(claim)
+            if claim.where.topic == topic and claim.state is not ClaimState.GAINED:
+                self.abandon(claim)
 
-    def asks(self, now: float) -> None:
+    def on_poll(self, now: float) -> None:
         """Record that the program polled or finished a record, so it is not stalled."""
         if self.stalled(now):
-            self._hurries = True
+            self._is_urgent = True
             self._stalled_at = ()
-        self._requested_s = now
+        self._last_poll_s = now
 
     # --- Slow programs ----------------------------------------------------------------------------
 
@@ -403,46 +407,49 @@ class Membership:
         """How long the program, or its slowest worker, has spent on one record; 0 if idle."""
         if slowest := self._slowest_worker():
             return max(now - slowest[0], 0.0)
-        is_busy = self._stalled_at or any(claim.working for claim in self.active())
-        return max(now - self._requested_s, 0.0) if is_busy else 0.0
+        is_busy = self._stalled_at or any(claim.in_progress for claim in self.active_claims())
+        return max(now - self._last_poll_s, 0.0) if is_busy else 0.0
 
-    def _busy_at(self) -> tuple[BusyRange, ...]:
+    def _busy_ranges(self) -> tuple[BusyRange, ...]:
         """The records in progress; with workers, only the oldest."""
         if slowest := self._slowest_worker():
             return (slowest[1],)
-        working = [claim for claim in self.active() if claim.working]
+        working = [claim for claim in self.active_claims() if claim.in_progress]
         if not working:
             return self._stalled_at
         return tuple(
-            BusyRange(*claim.where, claim.taken_from, claim.progress.handed_to) for claim in working
+            BusyRange(*claim.where, claim.delivered_from, claim.progress.delivered_to)
+            for claim in working
         )
 
     def _slowest_worker(self) -> tuple[float, BusyRange] | None:
         """The oldest record that a worker is processing, with its start time."""
         oldest = (
             (began_s, BusyRange(*claim.where, offset, offset + 1))
-            for claim in self.active()
-            for offset, began_s in islice(claim.with_workers.items(), 1)
+            for claim in self.active_claims()
+            for offset, began_s in islice(claim.worker_start_times.items(), 1)
         )
         return min(oldest, default=None)
 
     def stalled(self, now: float) -> bool:
         """Whether the program has not polled for longer than the handler timeout."""
-        return now - self._requested_s >= self._handler_timeout_s
+        return now - self._last_poll_s >= self._handler_timeout_s
 
-    def _give_up_stalled(self, now: float) -> None:
+    def _abandon_stalled(self, now: float) -> None:
         stalled, timeout_s = self.stalled(now), self._handler_timeout_s
         if stalled:
-            self._stalled_at = self._busy_at()
-        for claim in list(self.claims.values()) if stalled else self.active():
-            stuck = self.parallel and claim.working and now - claim.moved_s >= timeout_s
+            self._stalled_at = self._busy_ranges()
+        for claim in list(self.claims.values()) if stalled else self.active_claims():
+            stuck = self.parallel and claim.in_progress and now - claim.last_progress_s >= timeout_s
             if stuck or stalled:
-                self._lose(claim)
-                self._returned.add(claim.epoch)
+                self._mark_lost(claim)
+                self._released.add(claim.epoch)
 
     # --- Commits ----------------------------------------------------------------------------------
 
-    def commits(self, only: Iterable[Claim] | None = None) -> list[tuple[Claim, Committable]]:
+    def pending_commits(
+        self, only: Iterable[Claim] | None = None
+    ) -> list[tuple[Claim, Committable]]:
         """Return the offsets to commit for the partitions in ``only``, or for all partitions."""
         if only is not None:
             return [(claim, ready) for claim in only if (ready := claim.progress.committable())]

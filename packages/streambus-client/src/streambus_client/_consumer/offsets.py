@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from streambus_client._network.metadata import OUTDATED_CODES
+from streambus_client._network.metadata import STALE_METADATA_CODES
 from streambus_client._network.operations import (
     RESPONSE_TIMEOUT_S,
     Call,
@@ -37,7 +37,7 @@ def list_offsets(
         request is retried for other partitions.
 
     Raises:
-        ClientError: the lookup failed for any partition; see ``at_leader``.
+        ClientError: the lookup failed for any partition; see ``request_leader``.
     """
     found: dict[TopicPartition, int] = {}
     open_queries = dict(queries)
@@ -50,7 +50,7 @@ def list_offsets(
                 by_address.setdefault(address, []).append(where)
             failure: ClientError | None = None
             for address, partitions in by_address.items():
-                error = yield from _offsets_of(
+                error = yield from _request_offsets(
                     session, address, partitions, open_queries, found, wait_limit_s, stalled
                 )
                 failure = error or failure
@@ -62,7 +62,7 @@ def list_offsets(
     return found
 
 
-def _offsets_of(
+def _request_offsets(
     session: Session,
     address: Address,
     partitions: Sequence[TopicPartition],
@@ -98,7 +98,7 @@ def _offsets_of(
             found[where] = result.offset
             continue
         refused = error_for(result.error, str(where), result.detail or "")
-        if not refused.retriable and result.error not in OUTDATED_CODES:
+        if not refused.retriable and result.error not in STALE_METADATA_CODES:
             raise refused
         session.cluster.mark_stale(where.topic)
         failure = refused

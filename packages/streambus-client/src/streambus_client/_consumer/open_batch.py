@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from streambus_client._types import TopicPartition
     from streambus_protocol import Columns
 
-_MADE_MAX = 200
+_CACHED_MAX = 200
 _new_tuple: Any = tuple.__new__  # twice as fast as the Python-level constructor
 _RECORD, _NO_KEYS, _NO_HEADERS = repeat(Record), repeat(None), repeat(())
 
@@ -35,12 +35,12 @@ def make_records(
         timestamps_ms,
         keys or _NO_KEYS,
         values,
-        _paired(flat_headers) if flat_headers else _NO_HEADERS,
+        _pair_headers(flat_headers) if flat_headers else _NO_HEADERS,
     )
     return map(_new_tuple, _RECORD, rows)
 
 
-def _paired(flat_headers: Sequence[Any]) -> list[Any]:
+def _pair_headers(flat_headers: Sequence[Any]) -> list[Any]:
     """Each record's headers as pairs. Consecutive records with equal headers share them."""
     column = []
     previous = None
@@ -63,9 +63,9 @@ class OpenBatch:
     """
 
     __slots__ = (
+        "_cached",
+        "_cached_from",
         "_columns",
-        "_made",
-        "_made_from",
         "_timestamps_ms",
         "index",
         "next_offset",
@@ -75,8 +75,8 @@ class OpenBatch:
     def __init__(self, columns: Columns, position: int) -> None:
         self._columns = columns
         self._timestamps_ms = columns.timestamps_ms
-        self._made: list[Record] = []
-        self._made_from = 0
+        self._cached: list[Record] = []
+        self._cached_from = 0
         self.offsets = offsets = columns.offsets
         self.next_offset = columns.header.next_offset
         self.index = bisect_left(offsets, position) if position > offsets[0] else 0
@@ -89,36 +89,36 @@ class OpenBatch:
             self._timestamps_ms,
             keys or [None] * len(values),
             values,
-            flat_headers and _paired(flat_headers),
+            flat_headers and _pair_headers(flat_headers),
         ]
         if self.index:
             columns = [column and column[self.index :] for column in columns]
         self.index = len(values)
         return RecordColumns(*where, *columns)
 
-    def one(self, where: TopicPartition) -> Record:
+    def take_one(self, where: TopicPartition) -> Record:
         """Take the next record."""
-        place = self._make_next(where)
+        cache_index = self._fill_cache(where)
         self.index += 1
-        return self._made[place]
+        return self._cached[cache_index]
 
-    def ahead(self, where: TopicPartition) -> list[Record]:
+    def peek(self, where: TopicPartition) -> list[Record]:
         """Peek at the next records without advancing ``index``."""
-        place = self._make_next(where)
-        return self._made[place:]
+        cache_index = self._fill_cache(where)
+        return self._cached[cache_index:]
 
-    def _make_next(self, where: TopicPartition) -> int:
-        """Ensure that the next record is built; return its index in ``_made``.
+    def _fill_cache(self, where: TopicPartition) -> int:
+        """Ensure that the next record is built; return its index in ``_cached``.
 
         Records are built a few hundred at a time, which is much cheaper and keeps them short-lived.
         """
         index = self.index
-        place = index - self._made_from
-        if not 0 <= place < len(self._made):
-            self._made = list(self.records(where, _MADE_MAX))
-            self._made_from = self.index = index
+        cache_index = index - self._cached_from
+        if not 0 <= cache_index < len(self._cached):
+            self._cached = list(self.records(where, _CACHED_MAX))
+            self._cached_from = self.index = index
             return 0
-        return place
+        return cache_index
 
     def records(self, where: TopicPartition, records_max: int) -> Iterator[Record]:
         """Take up to ``records_max`` records."""

@@ -56,14 +56,14 @@ class PartitionReader:
         blocked_until: the earliest time to fetch again after a failure, in seconds.
         place: the replica to fetch from.
         topic_id: the id of the topic that the position belongs to; empty while it is not known.
-        suspected: an out-of-range offset, kept until a metadata refresh shows whether the topic was
-            re-created.
+        out_of_range_offset: an out-of-range offset, kept until a metadata refresh shows whether the
+            topic was re-created.
     """
 
     __slots__ = (
         "_lists",
         "_paused",
-        "_withheld",
+        "_suspended",
         "active",
         "backoff",
         "batches",
@@ -74,13 +74,13 @@ class PartitionReader:
         "high_watermark",
         "leader_epoch",
         "open",
+        "out_of_range_offset",
         "place",
         "position",
         "requested_epoch",
         "session",
         "slot",
         "start",
-        "suspected",
         "topic_id",
         "where",
     )
@@ -90,7 +90,7 @@ class PartitionReader:
         where: TopicPartition,
         start: Start,
         backoff: Backoff,
-        place: ReadReplica,
+        read_replica: ReadReplica,
         lists: Worklists,
     ) -> None:
         self._lists = lists
@@ -100,7 +100,7 @@ class PartitionReader:
         self.fetch_offset = -1
         self.generation = 0
         self.leader_epoch = self.requested_epoch = -1
-        self._paused = self._withheld = False
+        self._paused = self._suspended = False
         self.active = True
         self.high_watermark = -1
         self.blocked_until = 0.0
@@ -110,9 +110,9 @@ class PartitionReader:
         self.batches: deque[tuple[int, memoryview]] = deque()
         self.open: OpenBatch | None = None
         self.backoff = backoff
-        self.place = place
+        self.place = read_replica
         self.topic_id = b""
-        self.suspected = -1
+        self.out_of_range_offset = -1
 
     @property
     def paused(self) -> bool:
@@ -126,11 +126,11 @@ class PartitionReader:
 
     def withhold(self, *, withheld: bool) -> None:
         """Suspend or resume the partition for flow control, independently of `paused`."""
-        self._withheld = withheld
+        self._suspended = withheld
         self._update_active()
 
     def _update_active(self) -> None:
-        lists, active = self._lists, not (self._paused or self._withheld)
+        lists, active = self._lists, not (self._paused or self._suspended)
         lists.ready_bytes += (active - self.active) * self.buffered_bytes
         self.active = active
         lists.unrouted[self] = lists.advanced[self] = None
@@ -141,19 +141,19 @@ class PartitionReader:
 
     def begin(self, offset: int) -> None:
         """Continue reading from ``offset``; prefetched batches are dropped."""
-        self._drop()
+        self._reset()
         self.start = None
         self.position = self.fetch_offset = offset
 
-    def go_back(self, offset: int) -> None:
+    def rewind(self, offset: int) -> None:
         """Rewind to an offset that was already read from this log; drop prefetched batches."""
         leader_epoch = self.leader_epoch
         self.begin(offset)
         self.leader_epoch = leader_epoch
 
-    def begin_at(self, start: Start) -> None:
+    def request_reset(self, start: Start) -> None:
         """Continue from a start position that is not yet resolved to an offset."""
-        self._drop()
+        self._reset()
         self.start = start
 
     def keep(self, record_count: int, batch: memoryview) -> None:
@@ -168,9 +168,9 @@ class PartitionReader:
         """Move the fetch offset past offsets that have no records."""
         self.fetch_offset = offset
         if not self.batches and self.open is None:
-            self.passed(offset)
+            self.finish_batch(offset)
 
-    def passed(self, offset: int) -> None:
+    def finish_batch(self, offset: int) -> None:
         """Advance the position to the end of a batch, and let the next partition deliver.
 
         The broker may have omitted records after the last batch.
@@ -191,10 +191,10 @@ class PartitionReader:
 
     def close(self) -> None:
         """Stop reading: the partition is no longer assigned."""
-        self._drop()
+        self._reset()
         del self._lists.unrouted[self], self._lists.advanced[self]
 
-    def _drop(self) -> None:
+    def _reset(self) -> None:
         self.generation += 1
         self.leader_epoch = -1
         self.leave_session()

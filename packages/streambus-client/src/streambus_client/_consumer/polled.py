@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 
-class Loop:
+class PollIteration:
     """A running iteration over the records of one poll."""
 
     __slots__ = ("_records", "_start", "_stop", "cursor")
@@ -33,7 +33,7 @@ class Loop:
         if self._position() > self._stop:
             self._start = self._stop
 
-    def reached(self) -> list[Record]:
+    def yielded_records(self) -> list[Record]:
         """The records that the loop has yielded for the current transaction."""
         self._stop = self._position()
         return self._records[self._start : self._stop]
@@ -42,20 +42,20 @@ class Loop:
         return len(self._records) - length_hint(self.cursor)
 
 
-class Polled(list[Record]):
+class PolledRecords(list[Record]):
     """The records of one poll.
 
     Attributes:
         loop: the outermost running iteration; None if there is none.
     """
 
-    loop: Loop | None = None
+    loop: PollIteration | None = None
 
     def __iter__(self) -> Iterator[Record]:
         return super().__iter__() if self.loop is not None else self._tracked()
 
     def _tracked(self) -> Iterator[Record]:
-        self.loop = loop = Loop(self)
+        self.loop = loop = PollIteration(self)
         try:
             yield from loop.cursor
         finally:

@@ -39,17 +39,17 @@ class Progress:
 
     Attributes:
         done_to: All records below this offset are finished.
-        handed_to: All existing records below this offset have been delivered.
+        delivered_to: All existing records below this offset have been delivered.
         rewound: Whether the program has rewound to before an offset that may be committed.
     """
 
     __slots__ = (
         "_bounds",
         "_committed",
+        "_maybe_committed_to",
         "_on_change",
-        "_reached",
+        "delivered_to",
         "done_to",
-        "handed_to",
         "rewound",
     )
 
@@ -60,11 +60,11 @@ class Progress:
         on_change: Callable[[], object] = lambda: None,
     ) -> None:
         self._on_change = on_change
-        self.done_to = self.handed_to = offset
+        self.done_to = self.delivered_to = offset
         self.rewound = False
         self._bounds = [bound for each in finished for bound in each]  # start, stop, start ...
         self._committed = Committable(offset, finished)
-        self._reached = offset  # the highest offset that may have been committed
+        self._maybe_committed_to = offset  # the highest offset that may have been committed
 
     def has_finished_from(self, offset: int) -> bool:
         """Whether any record at or after an offset is finished already."""
@@ -82,32 +82,32 @@ class Progress:
     def begin(self, offset: int) -> None:
         """Restart at another offset, which may be `UNKNOWN`; earlier progress is forgotten."""
         self._on_change()
-        self._reached = max(self._reached, self.done_to)
-        self.rewound = UNKNOWN < offset < self._reached
-        self.done_to = self.handed_to = offset
+        self._maybe_committed_to = max(self._maybe_committed_to, self.done_to)
+        self.rewound = UNKNOWN < offset < self._maybe_committed_to
+        self.done_to = self.delivered_to = offset
         self._bounds = []
 
     def move(self, offset: int) -> None:
         """Move to another offset; unfinished records before that offset stay unfinished."""
-        if offset <= self.done_to or self.done_to == self.handed_to:
+        if offset <= self.done_to or self.done_to == self.delivered_to:
             self.begin(offset)
             return
         kept = bisect_left(self._bounds, offset)
         self._bounds[kept:] = [offset] * (kept % 2)
-        self.take_back(offset)
-        self.hand(offset, offset)
+        self.undo_delivery(offset)
+        self.deliver_range(offset, offset)
 
-    def hand(self, start: int, stop: int) -> None:
+    def deliver_range(self, start: int, stop: int) -> None:
         """Mark the records from ``start`` to ``stop`` (exclusive) as delivered.
 
         Offsets between the previously delivered record and ``start`` have no records, and count as
         finished.
         """
         self._on_change()
-        if start > self.handed_to:
-            self.done(self.handed_to, start)
-        if stop > self.handed_to:
-            self.handed_to = stop
+        if start > self.delivered_to:
+            self.done(self.delivered_to, start)
+        if stop > self.delivered_to:
+            self.delivered_to = stop
 
     def deliver(self, offsets: Sequence[int]) -> None:
         """Mark the records at these ascending offsets as delivered."""
@@ -115,14 +115,14 @@ class Progress:
         if self.done_to == UNKNOWN:
             self.begin(start)
         if stop - start == len(offsets):
-            self.hand(start, stop)
+            self.deliver_range(start, stop)
         else:  # the log has gaps
             for offset in offsets:
-                self.hand(offset, offset + 1)
+                self.deliver_range(offset, offset + 1)
 
-    def take_back(self, offset: int) -> None:
+    def undo_delivery(self, offset: int) -> None:
         """Undo the delivery of records from this offset on: they never reached the program."""
-        self.handed_to = max(min(self.handed_to, offset), self.done_to)
+        self.delivered_to = max(min(self.delivered_to, offset), self.done_to)
 
     def after(self, spans: Iterable[tuple[int, int]]) -> Committable:
         """Return what could be committed if these records were finished, without side effects."""
@@ -132,9 +132,9 @@ class Progress:
             ahead.done(start, stop)
         return Committable(ahead.done_to, ahead._ranges())
 
-    def go_back(self) -> int:
+    def rewind(self) -> int:
         """Rewind to the first unfinished record, and return its offset."""
-        self.handed_to = self.done_to
+        self.delivered_to = self.done_to
         return self.done_to
 
     def is_finished(self, offset: int) -> bool:
@@ -152,7 +152,7 @@ class Progress:
             stop, last = bounds[last], last + 1
         if start <= self.done_to:
             self.done_to, bounds[:last] = stop, ()
-            self.handed_to = stop if stop > self.handed_to else self.handed_to
+            self.delivered_to = stop if stop > self.delivered_to else self.delivered_to
         else:
             first = bisect_left(bounds, start)
             bounds[first:last] = (stop,) if first % 2 else (start, stop)
@@ -167,5 +167,5 @@ class Progress:
     def committed(self, stored: Committable) -> None:
         """Record a successful commit."""
         self._on_change()
-        self._committed, self._reached = stored, stored.offset
+        self._committed, self._maybe_committed_to = stored, stored.offset
         self.rewound = self.rewound and self.done_to < stored.offset

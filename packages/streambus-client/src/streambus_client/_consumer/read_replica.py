@@ -53,20 +53,20 @@ class ReadReplica:
         self._leader_epoch = leader_epoch
         self._until = now + lasts_s
 
-    def served(self) -> None:
+    def on_success(self) -> None:
         """Record a successful fetch."""
         if self.replica != NO_NODE:
-            self._backoff.succeeded()
+            self._backoff.reset()
 
     def failed(self, now: float) -> None:
         """Fall back to the leader: the preferred replica failed, refused or is unknown (rule 2)."""
         self.replica = NO_NODE
         self._until = now + self._backoff.next_wait_s()
 
-    def keeps_to_leader(self, now: float) -> bool:
+    def must_use_leader(self, now: float) -> bool:
         """Whether fetches must stay on the leader."""
         return self.replica == NO_NODE and now < self._until
 
-    def settled_until(self, now: float) -> float:
+    def expires_at(self, now: float) -> float:
         """Return when the current choice of replica expires, barring failures and elections."""
         return self._until if now < self._until else math.inf

@@ -16,10 +16,16 @@ from contextvars import ContextVar
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from streambus_client._backoff import FAILOVER_S
-from streambus_client._consumer.membership import READ, Membership, Stage
-from streambus_client._consumer.polled import Polled
+from streambus_client._consumer.membership import READ, ClaimState, Membership
+from streambus_client._consumer.polled import PolledRecords
 from streambus_client._consumer.progress import UNKNOWN
-from streambus_client._group.requests import LEAVE_S, beat, commit, cut_below, leave
+from streambus_client._group.requests import (
+    LEAVE_TIMEOUT_S,
+    commit,
+    find_truncated,
+    leave,
+    send_heartbeat,
+)
 from streambus_client._types import Record, RecordColumns, TopicPartition
 from streambus_client.errors import (
     ClientError,
@@ -36,7 +42,7 @@ if TYPE_CHECKING:
 
     from streambus_client._consumer.core import ConsumerCore
     from streambus_client._consumer.membership import Claim
-    from streambus_client._consumer.polled import Loop
+    from streambus_client._consumer.polled import PollIteration
     from streambus_client._group.options import GroupOptions
     from streambus_client._group.workers import Task, Workers
     from streambus_client._network.operations import Operation
@@ -58,7 +64,7 @@ class Span(NamedTuple):
 class OpenTransaction(Protocol):
     """The transaction that a member currently takes part in."""
 
-    def asks(self) -> None:
+    def on_poll(self) -> None:
         """Note that the application requests more records inside the transaction."""
 
 
@@ -75,12 +81,13 @@ class GroupCore:
         membership: the member's state, as the coordinator reported it.
         failure: an error to report to the program, once.
         session: the client's session.
-        consumption: the records read in the open transaction; None outside a transaction.
-        delivers: whether records have been dequeued but the I/O layer has not yet confirmed their
-            delivery to the application.
+        transaction_input: the records read in the open transaction; None outside a transaction.
+        is_delivering: whether records have been dequeued but the I/O layer has not yet confirmed
+            their delivery to the application.
         revoked: revoked partitions not yet reported to the program.
         assigned: assigned partitions not yet reported to the program.
-        unchecked: assigned partitions that `check_begun` has not yet checked for log truncation.
+        unchecked: assigned partitions that `validate_positions` has not yet checked for log
+            truncation.
     """
 
     def __init__(
@@ -92,21 +99,21 @@ class GroupCore:
         self._core = core
         self.session = core.session
         self.options = options
-        self._in_hand: list[Span] = []
-        self._polled: Polled | None = None
+        self._in_progress: list[Span] = []
+        self._polled: PolledRecords | None = None
         self._aborted: set[Claim] = set()  # to be rewound before the next record is delivered
-        self._warned_of_several = False
+        self._warned_of_implicit_input = False
         self._expects_done = True  # until `done` or `commit` is called, or a warning is logged
-        self.delivers = False
-        self._unsaved: list[TopicPartition] = []  # lost while records were unfinished
-        self._announced: list[Claim] = []  # being revoked, and listed in `revoked`
+        self.is_delivering = False
+        self._lost_uncommitted: list[TopicPartition] = []  # lost while records were unfinished
+        self._notified_revoked: list[Claim] = []  # being revoked, and listed in `revoked`
         self._revoking: list[Claim] = []  # as of `_seen_changes`
         self._seen_changes = -1
         self._reported_unmatched: tuple[str, ...] = ()
         self._failures = 0
         self.failure: ClientError | None = None
         self._out_of_range: dict[Claim, ClientError] = {}  # not yet reported to the program
-        self.consumption: OpenTransaction | None = None
+        self.transaction_input: OpenTransaction | None = None
         self.revoked: list[TopicPartition] = []
         self.assigned: list[TopicPartition] = []
         self.unchecked: list[TopicPartition] = []
@@ -123,13 +130,13 @@ class GroupCore:
 
     # --- Background -------------------------------------------------------------------------------
 
-    def beat(self) -> Operation[float]:
+    def heartbeat(self) -> Operation[float]:
         """Send one heartbeat; return the seconds to wait before the next one.
 
         Revoked partitions with no record in progress are released immediately.
         """
         try:
-            responded = yield from beat(self.session, self.membership, self._failures)
+            responded = yield from send_heartbeat(self.session, self.membership, self._failures)
         except ClientError as error:
             self.failure, responded = error, False
         if not responded:
@@ -144,23 +151,23 @@ class GroupCore:
     def commit_done(self) -> Operation[None]:
         """Commit the finished records; after a failure, the next commit repeats them."""
         with contextlib.suppress(ClientError):
-            yield from commit(self.session, self.membership, self.session.clock() + LEAVE_S)
+            yield from commit(self.session, self.membership, self.session.clock() + LEAVE_TIMEOUT_S)
 
     def give_back(self) -> Operation[None]:
         """Commit and release the revoked partitions that have no record in progress."""
-        requested = self.membership.asked_back()
+        revoked = self.membership.ready_to_revoke()
         if self.options.on_revoked is not None:  # release only after the callback has run
-            requested = [claim for claim in self._announced if self.membership.owns(claim)]
-        if not requested:
+            revoked = [claim for claim in self._notified_revoked if self.membership.owns(claim)]
+        if not revoked:
             return
         with contextlib.suppress(ClientError):  # release anyway, so as not to block the group
             yield from commit(
-                self.session, self.membership, self.session.clock() + LEAVE_S, requested
+                self.session, self.membership, self.session.clock() + LEAVE_TIMEOUT_S, revoked
             )
         if not self.membership.parallel:
-            _note(self._unsaved, _unfinished(requested))
-        for claim in requested:
-            self.membership.gave_back(claim)
+            _extend_unique(self._lost_uncommitted, _unfinished(revoked))
+        for claim in revoked:
+            self.membership.release(claim)
 
     def part(self) -> Operation[None]:
         """Commit finished records and leave the group; a static member commits but stays."""
@@ -178,13 +185,13 @@ class GroupCore:
             or self.revoked
             or self.assigned
             or self._out_of_range
-            or self._core.fetcher.set_back
+            or self._core.fetcher.truncated
             or self.membership.changes != self._seen_changes
-            or (self._revoking and not self._transaction_keeps(self._revoking))
+            or (self._revoking and not self._held_by_transaction(self._revoking))
         )
 
-    def _transaction_keeps(self, claims: list[Claim]) -> bool:
-        return self.consumption is not None and all(claim.working for claim in claims)
+    def _held_by_transaction(self, claims: list[Claim]) -> bool:
+        return self.transaction_input is not None and all(claim.in_progress for claim in claims)
 
     def raise_failure(self) -> None:
         """Raise the pending error, once.
@@ -208,75 +215,77 @@ class GroupCore:
             elif unmatched:
                 raise TopicNotFoundError(ErrorCode.UNKNOWN_TOPIC, "", f"{missing}: check the name")
 
-    def follow(self) -> None:
+    def apply_assignment(self) -> None:
         """Assign the fetcher exactly this member's partitions; record gains and losses.
 
         If an exception from a signal handler interrupts this, the next call repeats the work.
         """
         membership, core = self.membership, self._core
-        self._forget_lost_offsets()
+        self._reset_truncated()
         changes, lost = membership.changes, list(membership.lost)
         gained = membership.gained()
-        _note(self._unsaved, _unfinished(lost))
-        self._announced = membership.asked_back()
-        _note(self.revoked, [claim.where for claim in (*lost, *self._announced)])
-        reads = [
+        _extend_unique(self._lost_uncommitted, _unfinished(lost))
+        self._notified_revoked = membership.ready_to_revoke()
+        _extend_unique(self.revoked, [claim.where for claim in (*lost, *self._notified_revoked)])
+        readable = [
             where
             for where, claim in membership.claims.items()
-            if claim.stage is not Stage.ASKED_BACK
+            if claim.state is not ClaimState.ASKED_BACK
         ]
-        if reads != list(core.fetcher.readers) or gained:
-            again = {claim.where for claim in gained}
-            core.assign([where for where in reads if where not in again])
-            core.assign(reads)
+        if readable != list(core.fetcher.readers) or gained:
+            restarted = {claim.where for claim in gained}
+            core.assign([where for where in readable if where not in restarted])
+            core.assign(readable)
         self.assigned[:] = [where for where in self.assigned if where in core.fetcher.readers]
-        _note(self.assigned, [claim.where for claim in gained])
-        _note(self.unchecked, [claim.where for claim in gained])
+        _extend_unique(self.assigned, [claim.where for claim in gained])
+        _extend_unique(self.unchecked, [claim.where for claim in gained])
         for claim in gained:
             reader = core.fetcher.readers[claim.where]
-            if claim.begins >= 0:
-                reader.begin(claim.begins)
-            elif claim.begins == NEW_PARTITION:
-                reader.begin_at("earliest")
-            elif claim.begins == OFFSET_EXPIRED and core.options.out_of_range != "error":
-                reader.begin_at(core.options.out_of_range)
-            elif claim.begins == OFFSET_EXPIRED:
+            if claim.start_offset >= 0:
+                reader.begin(claim.start_offset)
+            elif claim.start_offset == NEW_PARTITION:
+                reader.request_reset("earliest")
+            elif claim.start_offset == OFFSET_EXPIRED and core.options.out_of_range != "error":
+                reader.request_reset(core.options.out_of_range)
+            elif claim.start_offset == OFFSET_EXPIRED:
                 reader.paused = claim.awaits_seek = True
-                self._out_of_range[claim] = _expired(self.options.group, claim.where)
-            claim.stage = Stage.READ
-        self._revoking = [each for each in membership.claims.values() if each.stage is not READ]
-        core.fetcher.lists.advanced = dict.fromkeys(core.fetcher.readers.values())
+                self._out_of_range[claim] = _expired_error(self.options.group, claim.where)
+            claim.state = ClaimState.READ
+        self._revoking = [each for each in membership.claims.values() if each.state is not READ]
+        core.fetcher.worklists.advanced = dict.fromkeys(core.fetcher.readers.values())
         del membership.lost[: len(lost)]
         self._seen_changes = changes
 
-    def _forget_lost_offsets(self) -> None:
+    def _reset_truncated(self) -> None:
         """Reset the progress of partitions that were rewound because of log truncation.
 
         Otherwise new records at the truncated offsets would count as finished. A partition with
         unfinished records is released first, so that finishing the old records cannot mark new
         records as done.
         """
-        set_back = self._core.fetcher.set_back
-        for claim in filter(None, map(self.membership.reads, set_back)):
-            if claim.progress.done_to < claim.progress.handed_to:
-                self.membership.gave_up(claim)
+        truncated = self._core.fetcher.truncated
+        for claim in filter(None, map(self.membership.readable_claim, truncated)):
+            if claim.progress.done_to < claim.progress.delivered_to:
+                self.membership.abandon(claim)
             else:
                 claim.progress.begin(UNKNOWN)
-        set_back.clear()
+        truncated.clear()
 
-    def check_begun(self) -> Operation[None]:
+    def validate_positions(self) -> Operation[None]:
         """Rewind, or report an error, if the log has lost records that the group had read.
 
         Waits only briefly for a leaderless partition, to avoid blocking the other partitions.
         """
         claims = self.membership.claims
         gained = dict.fromkeys(claims[where] for where in self.unchecked if where in claims)
-        cut: dict[Claim, int] = {}
+        truncated: dict[Claim, int] = {}
         with contextlib.suppress(ClientError):
-            yield from cut_below(self.session, gained, self.session.clock() + FAILOVER_S, cut)
-        for claim, end in cut.items():
+            yield from find_truncated(
+                self.session, gained, self.session.clock() + FAILOVER_S, truncated
+            )
+        for claim, end in truncated.items():
             reader = self._core.fetcher.readers.get(claim.where)
-            if reader is None or reader.start is not None or reader.position != claim.begins:
+            if reader is None or reader.start is not None or reader.position != claim.start_offset:
                 continue
             if self._core.options.out_of_range != "error":
                 reader.begin(end)
@@ -286,30 +295,30 @@ class GroupCore:
             self._out_of_range[claim] = OffsetOutOfRangeError(
                 ErrorCode.OFFSET_OUT_OF_RANGE,
                 str(claim.where),
-                f"the group had read to offset {claim.begins}, and the log has lost the records "
+                f"the group had read to offset {claim.start_offset}, and the log has lost the records "
                 f"after {end}: seek to that offset to read the current records",
             )
         self.unchecked = [
             where for where in self.unchecked if where in claims and claims[where] not in gained
         ]
 
-    def begin_known(self) -> None:
+    def sync_positions(self) -> None:
         """Record start positions that were resolved by lookup, so that they are committed too.
 
         Otherwise, if a member died before its first record, "latest" would be resolved again to a
         different offset. Offsets that precede the next record and have nothing to deliver, such as
         transaction markers, count as done.
         """
-        advanced, claims = self._core.fetcher.lists.advanced, self.membership.claims
+        advanced, claims = self._core.fetcher.worklists.advanced, self.membership.claims
         for reader in advanced:
             claim = claims.get(reader.where)
-            if claim is None or claim.stage is not READ or reader.start is not None:
+            if claim is None or claim.state is not READ or reader.start is not None:
                 continue
             if claim.progress.done_to == UNKNOWN:
                 if not (reader.paused and claim.awaits_seek):
                     claim.progress.begin(reader.position)
-            elif reader.position > claim.progress.handed_to:
-                claim.progress.hand(reader.position, reader.position)
+            elif reader.position > claim.progress.delivered_to:
+                claim.progress.deliver_range(reader.position, reader.position)
         advanced.clear()
 
     def check_seek(self, where: TopicPartition) -> None:
@@ -319,19 +328,19 @@ class GroupCore:
             TransactionStateError: the transaction has read from the partition.
         """
         claim = self.membership.claims.get(where)
-        if self.consumption is not None and claim is not None and claim.working:
+        if self.transaction_input is not None and claim is not None and claim.in_progress:
             raise TransactionStateError(
                 f"the open transaction has read from {where}: seek after its end, or raise in its"
                 " block to read the records again"
             )
 
-    def sought(self, where: TopicPartition) -> None:
+    def on_seek(self, where: TopicPartition) -> None:
         """Record a seek in a partition, which may be under revocation."""
         claim = self.membership.claims.get(where)
         reader = self._core.fetcher.readers.get(where)
-        if claim is not None and claim.stage is not Stage.GAINED and reader is not None:
-            self._in_hand = [span for span in self._in_hand if span.claim is not claim]
-            claim.working = 0
+        if claim is not None and claim.state is not ClaimState.GAINED and reader is not None:
+            self._in_progress = [span for span in self._in_progress if span.claim is not claim]
+            claim.in_progress = 0
             claim.handled.clear()
             self._aborted.discard(claim)
             move = claim.progress.move if self.options.manual else claim.progress.begin
@@ -341,32 +350,32 @@ class GroupCore:
 
     # --- Records ----------------------------------------------------------------------------------
 
-    def asks(self, now: float) -> None:
+    def on_poll(self, now: float) -> None:
         """On a poll, finish the records in progress, unless commits are manual."""
-        self.membership.asks(now)
-        if self.consumption is not None:
-            self.consumption.asks()
+        self.membership.on_poll(now)
+        if self.transaction_input is not None:
+            self.transaction_input.on_poll()
         elif self._aborted:
             self.rewind_aborted(now)
-        for claim, start, stop in self._in_hand:
-            claim.ended(now)
+        for claim, start, stop in self._in_progress:
+            claim.end_processing(now)
             if not self.options.manual:
                 claim.progress.done(start, stop)
-        self._in_hand.clear()
+        self._in_progress.clear()
         self._polled = None
 
     @property
-    def loop(self) -> Loop | None:
+    def loop(self) -> PollIteration | None:
         """The application's running iteration over the last poll's records, or None."""
         return None if self._polled is None else self._polled.loop
 
-    def count_in_hand(self) -> int:
+    def count_in_progress(self) -> int:
         """The number of offsets that the records in progress span."""
-        return sum(stop - start for _, start, stop in self._in_hand)
+        return sum(stop - start for _, start, stop in self._in_progress)
 
-    def claim_in_hand(self, record: Record) -> Claim | None:
+    def claim_in_progress(self, record: Record) -> Claim | None:
         """Return the ownership state of a record's partition; None unless it is in progress."""
-        for claim, start, stop in self._in_hand:
+        for claim, start, stop in self._in_progress:
             if start <= record.offset < stop and claim.where == _partition(record):
                 return claim
         return None
@@ -380,17 +389,17 @@ class GroupCore:
         where = TopicPartition(record.topic, record.partition)
         claim = self.membership.claims.get(where)
         if claim is None or not (
-            record.offset < claim.progress.handed_to or record.offset in claim.handled
+            record.offset < claim.progress.delivered_to or record.offset in claim.handled
         ):
             raise PartitionLostError(
                 ErrorCode.CLAIM_LOST, str(where), "now assigned to another member"
             )
         return claim
 
-    def warn_of_several(self) -> None:
+    def warn_of_implicit_input(self) -> None:
         """Warn once that a transaction commits several records that were read before its block."""
-        if not self._warned_of_several:
-            self._warned_of_several = True
+        if not self._warned_of_implicit_input:
+            self._warned_of_implicit_input = True
             self.session.warn(
                 "this transaction commits the offsets of several records that were polled before"
                 " its `with` block. Records that the block does not process can be lost."
@@ -404,38 +413,38 @@ class GroupCore:
         The program may go on with the other records in progress, or may have left its loop. So the
         unfinished records are redelivered only when the program polls again.
         """
-        self._aborted.update(claims, (span.claim for span in self._in_hand))
+        self._aborted.update(claims, (span.claim for span in self._in_progress))
 
     def rewind_aborted(self, now: float) -> None:
         """After `aborted`, redeliver the unfinished records instead of finishing them."""
         if not self._aborted:
             return
         for claim in self._aborted:
-            if UNKNOWN < claim.progress.done_to < claim.progress.handed_to:
-                self.read_again(claim, claim.progress.done_to)
-                claim.progress.go_back()
-        while self._in_hand:
-            self._in_hand.pop().claim.ended(now)
+            if UNKNOWN < claim.progress.done_to < claim.progress.delivered_to:
+                self.redeliver(claim, claim.progress.done_to)
+                claim.progress.rewind()
+        while self._in_progress:
+            self._in_progress.pop().claim.end_processing(now)
         self._aborted.clear()
 
-    def leave_hand(self, spans: list[Span]) -> None:
+    def transfer_in_progress(self, spans: list[Span]) -> None:
         """Move in-progress records to a transaction, atomically with respect to signals."""
-        spans[len(spans) :], self._in_hand = self._in_hand, []
+        spans[len(spans) :], self._in_progress = self._in_progress, []
 
-    def read_again(self, claim: Claim, offset: int) -> None:
+    def redeliver(self, claim: Claim, offset: int) -> None:
         """Redeliver a partition's records from an offset."""
         reader = self._core.fetcher.readers.get(claim.where)
-        if self.membership.reads(claim.where) is claim and reader is not None:
+        if self.membership.readable_claim(claim.where) is claim and reader is not None:
             self._core.fetcher.rewind(reader, offset)
 
     def recover(self, now: float) -> None:
         """Redeliver the records that an interrupted call had taken."""
         for claim, offset in self._undelivered().items():
-            claim.progress.take_back(offset)
-        if self.delivers:
-            for span in self._in_hand:
-                span.claim.ended(now)
-            self._in_hand.clear()
+            claim.progress.undo_delivery(offset)
+        if self.is_delivering:
+            for span in self._in_progress:
+                span.claim.end_processing(now)
+            self._in_progress.clear()
 
     def _undelivered(self) -> dict[Claim, int]:
         """Return each partition's first offset that was dequeued but not yet delivered.
@@ -454,7 +463,7 @@ class GroupCore:
             record = self._core.fetcher.take_one()
             if record is None:
                 return None
-            if self._hand(_new_tuple(TopicPartition, record[:2]), [record], now):
+            if self._deliver(_new_tuple(TopicPartition, record[:2]), [record], now):
                 return record
         return None
 
@@ -463,15 +472,15 @@ class GroupCore:
         if self.membership.parallel:
             self.work(parallel=False)
         fetcher = self._core.fetcher
-        ready = fetcher.lists.ready
+        ready = fetcher.worklists.ready
         if not ready or not self.membership.may_read(now):
             return []
-        self._polled = taken = Polled()
+        self._polled = taken = PolledRecords()
         while ready and records_max:
             reader = next(iter(ready))
             run = fetcher.take_from(reader, records_max, first=not taken)
             records_max -= len(run)
-            taken += self._hand(reader.where, run, now)
+            taken += self._deliver(reader.where, run, now)
         return taken
 
     def take_columns(self, now: float) -> RecordColumns | None:
@@ -482,37 +491,37 @@ class GroupCore:
             columns = self._core.fetcher.take_columns()
             if columns is None:
                 return None
-            claim = self.membership.reads(TopicPartition(columns.topic, columns.partition))
+            claim = self.membership.readable_claim(TopicPartition(columns.topic, columns.partition))
             if claim is None:
                 continue
             if claim.progress.has_ranges:
-                kept = self._hand(claim.where, list(columns.records()), now)
+                kept = self._deliver(claim.where, list(columns.records()), now)
                 if kept:
                     return _columns(kept)
                 continue
-            self._hold(claim, columns.offsets, now)
+            self._mark_in_progress(claim, columns.offsets, now)
             return columns
         return None
 
-    def _hand(self, where: TopicPartition, run: list[Record], now: float) -> list[Record]:
+    def _deliver(self, where: TopicPartition, run: list[Record], now: float) -> list[Record]:
         """Deliver records of one partition, skipping those already done or no longer owned."""
-        claim = self.membership.reads(where)
+        claim = self.membership.readable_claim(where)
         if claim is None:
             return []
         if claim.progress.has_ranges:
             run = [record for record in run if not claim.progress.is_finished(record.offset)]
         if run:
-            self._hold(claim, _offsets(run), now)
+            self._mark_in_progress(claim, _offsets(run), now)
         return run
 
-    def _hold(self, claim: Claim, offsets: Sequence[int], now: float) -> None:
+    def _mark_in_progress(self, claim: Claim, offsets: Sequence[int], now: float) -> None:
         start, stop = offsets[0], offsets[-1] + 1
         claim.progress.deliver(offsets)
-        if not claim.working:
-            claim.taken_from = start
-        claim.begun(now)
-        self.delivers = True
-        self._in_hand.append(_new_tuple(Span, (claim, start, stop)))
+        if not claim.in_progress:
+            claim.delivered_from = start
+        claim.begin_processing(now)
+        self.is_delivering = True
+        self._in_progress.append(_new_tuple(Span, (claim, start, stop)))
 
     # --- Workers ----------------------------------------------------------------------------------
 
@@ -526,9 +535,9 @@ class GroupCore:
             self._core.fetcher.release(lambda _: True)
             for claim in self.membership.claims.values():
                 unhandled = claim.progress.after((at, at + 1) for at in claim.handled).offset
-                if UNKNOWN < unhandled < claim.progress.handed_to:
-                    self.read_again(claim, unhandled)
-                    claim.progress.take_back(unhandled)
+                if UNKNOWN < unhandled < claim.progress.delivered_to:
+                    self.redeliver(claim, unhandled)
+                    claim.progress.undo_delivery(unhandled)
         self.membership.parallel = parallel
 
     def begin_task(self, workers: Workers, now: float) -> Task | None:
@@ -537,8 +546,8 @@ class GroupCore:
         while ready and membership.may_read(now):
             task = ready.popleft()
             claim = task.claim
-            if claim.stage is READ and membership.claims.get(claim.where) is claim:
-                claim.worker_begins(task.record.offset, now)
+            if claim.state is READ and membership.claims.get(claim.where) is claim:
+                claim.on_worker_start(task.record.offset, now)
                 return task
             workers.finished(task)
         return None
@@ -549,7 +558,7 @@ class GroupCore:
         A successfully handled record is marked as done, unless commits are manual.
         """
         claim, offset = task.claim, task.record.offset
-        claim.worker_ends(offset, now)
+        claim.on_worker_end(offset, now)
         if not handled:
             return
         workers.finished(task)
@@ -569,25 +578,25 @@ class GroupCore:
                 ' and neither was: call one of them, or use commit="done"'
             )
 
-    def can_feed(self, workers: Workers) -> bool:
+    def can_dispatch(self, workers: Workers) -> bool:
         """Whether any fetched records can be passed to the workers now."""
-        self._core.fetcher.release(workers.room)
-        return self._core.fetcher.has_records() and workers.wants_more()
+        self._core.fetcher.release(workers.capacity)
+        return self._core.fetcher.has_records() and workers.needs_refill()
 
     def feed(self, workers: Workers, now: float) -> bool:
         """Queue due retries and new records for the workers; return whether any were queued."""
         fetcher = self._core.fetcher
-        ready = fetcher.lists.ready
-        withholds, fed = fetcher.release(workers.room), workers.retry_due(now)
-        while ready and workers.wants_more() and self.membership.may_read(now):
+        ready = fetcher.worklists.ready
+        has_suspended, dispatched = fetcher.release(workers.capacity), workers.retry_due(now)
+        while ready and workers.needs_refill() and self.membership.may_read(now):
             reader = next(iter(ready))
-            room = workers.room(reader.where)
+            room = workers.capacity(reader.where)
             if not room:
                 fetcher.withhold(reader, 2 * workers.count)
-                withholds = True
+                has_suspended = True
                 continue
-            run = fetcher.take_from(reader, room, first=not fed)
-            claim = self.membership.reads(reader.where)
+            run = fetcher.take_from(reader, room, first=not dispatched)
+            claim = self.membership.readable_claim(reader.where)
             if claim is None or not run:
                 continue
             if claim.progress.has_finished_from(run[0].offset):
@@ -595,15 +604,15 @@ class GroupCore:
             if run:
                 claim.progress.deliver(_offsets(run))
                 workers.add(claim, run)
-                fed = True
+                dispatched = True
         fetcher.undo.clear()  # `work` redelivers the records that workers leave unfinished
-        workers.has_backlog = withholds or bool(ready)
-        return fed
+        workers.has_backlog = has_suspended or bool(ready)
+        return dispatched
 
     # --- Finishing --------------------------------------------------------------------------------
 
     def _refuse_within_transaction(self) -> None:
-        if self.consumption is not None:
+        if self.transaction_input is not None:
             raise TransactionStateError(
                 "cannot commit separately: the open transaction commits this consumer's offsets"
             )
@@ -618,17 +627,17 @@ class GroupCore:
             raise InvalidArgumentError("record", f"is {record!r}; pass a consumed record")
         self._refuse_within_transaction()
         claim = self.claim_of(record)
-        self.membership.asks(now)
+        self.membership.on_poll(now)
         self._expects_done = False
-        claim.moved_s = now
+        claim.last_progress_s = now
         claim.handled.discard(record.offset)
         claim.progress.done(record.offset, record.offset + 1)
 
     def _finish_handled(self) -> None:
         """Mark records as done if their handler has returned, or is calling ``commit`` now."""
-        if self.options.manual and (own := HANDLING.get()) and self.membership.owns(own[0]):
-            own[0].handled.add(own[1])
-        for claim in self.membership.active():
+        if self.options.manual and (current := HANDLING.get()) and self.membership.owns(current[0]):
+            current[0].handled.add(current[1])
+        for claim in self.membership.active_claims():
             for offset in sorted(claim.handled):
                 claim.progress.done(offset, offset + 1)
             claim.handled.clear()
@@ -650,26 +659,26 @@ class GroupCore:
         self._expects_done = False
         self.rewind_aborted(self.session.clock())
         self._finish_handled()
-        unsaved, self._unsaved = self._unsaved, []
-        unsaved += [
-            claim.where for claim, _, _ in self._in_hand if claims.get(claim.where) is not claim
+        uncommitted, self._lost_uncommitted = self._lost_uncommitted, []
+        uncommitted += [
+            claim.where for claim, _, _ in self._in_progress if claims.get(claim.where) is not claim
         ]
         if self.membership.parallel:
-            unsaved = []  # records queued for workers were never delivered to the caller
+            uncommitted = []  # records queued for workers were never delivered to the caller
         else:
-            stops = self._undelivered() if in_call or self.delivers else {}
-            for claim in self.membership.active():
+            stops = self._undelivered() if in_call or self.is_delivering else {}
+            for claim in self.membership.active_claims():
                 progress = claim.progress
-                stop = min(stops.get(claim, progress.handed_to), progress.handed_to)
+                stop = min(stops.get(claim, progress.delivered_to), progress.delivered_to)
                 progress.done(progress.done_to, stop)
         yield from commit(self.session, self.membership, deadline)
-        if unsaved:
+        if uncommitted:
             raise PartitionLostError(
-                ErrorCode.CLAIM_LOST, str(unsaved[0]), "now assigned to another member"
+                ErrorCode.CLAIM_LOST, str(uncommitted[0]), "now assigned to another member"
             )
 
 
-def _note(partitions: list[TopicPartition], more: Iterable[TopicPartition]) -> None:
+def _extend_unique(partitions: list[TopicPartition], more: Iterable[TopicPartition]) -> None:
     """Add the partitions that are not listed yet."""
     listed = set(partitions)
     partitions += [where for where in more if where not in listed]
@@ -677,7 +686,7 @@ def _note(partitions: list[TopicPartition], more: Iterable[TopicPartition]) -> N
 
 def _unfinished(claims: Iterable[Claim]) -> list[TopicPartition]:
     """The partitions with records that were delivered and are not done."""
-    return [each.where for each in claims if each.progress.done_to < each.progress.handed_to]
+    return [each.where for each in claims if each.progress.done_to < each.progress.delivered_to]
 
 
 def _offsets(run: list[Record]) -> Sequence[int]:
@@ -696,7 +705,7 @@ def _columns(records: Iterable[Record]) -> RecordColumns:
     return RecordColumns(topics[0], partitions[0], offsets, timestamps_ms, keys, values, headers)
 
 
-def _expired(group: str, where: TopicPartition) -> OffsetOutOfRangeError:
+def _expired_error(group: str, where: TopicPartition) -> OffsetOutOfRangeError:
     return OffsetOutOfRangeError(
         ErrorCode.OFFSET_OUT_OF_RANGE,
         str(where),

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from streambus_client._group.core import Span
-from streambus_client._group.transaction_input import Consumption
+from streambus_client._group.transaction_input import TransactionInput
 from streambus_client._options import ProducerOptions
 from streambus_client.errors import PartitionLostError, TransactionUncertainError
 
@@ -18,11 +18,11 @@ if TYPE_CHECKING:
     from streambus_client._group.workers import Task
 
 
-ELSEWHERE = (PartitionLostError, TransactionUncertainError)
+REASSIGNMENT_ERRORS = (PartitionLostError, TransactionUncertainError)
 """Errors after which the coordinator decides who owns the partition and what is redelivered."""
 
 
-class DeadLetterInput(Consumption):
+class DeadLetterInput(TransactionInput):
     """The failed record whose offset is committed in the transaction that writes its dead letter.
 
     Args:
@@ -30,22 +30,22 @@ class DeadLetterInput(Consumption):
         task: the record.
     """
 
-    repeats = False
+    redelivers = False
 
     def __init__(self, group: GroupCore, task: Task) -> None:
         offset = task.record.offset
-        self._hold(group, [Span(task.claim, offset, offset + 1)])
+        self._init_state(group, [Span(task.claim, offset, offset + 1)])
 
     def begin(self) -> None:
         """Do nothing: the other workers continue during this transaction."""
 
-    def go_back(self, now: float) -> None:
+    def on_aborted(self, now: float) -> None:
         """Handle an aborted transaction; the record stays in progress with its worker."""
         self._end(now)
 
     def _end(self, now: float) -> None:
         del now  # the worker reports completion itself
-        self._release()
+        self._unblock_commits()
 
 
 def dead_letter_options() -> ProducerOptions:

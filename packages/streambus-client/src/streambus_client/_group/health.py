@@ -19,7 +19,7 @@ STALLED_S = 60.0
 def member_health(membership: Membership, now: float) -> ConsumerHealth:
     """The health of a group member."""
     busy_s = membership.busy_s(now)
-    partitions = [where for where in membership.claims if membership.reads(where)]
+    partitions = [where for where in membership.claims if membership.readable_claim(where)]
     state, reason = "reading", ""
     if not membership.topics:
         state, reason = "joining", "no topics are subscribed: call subscribe()"
@@ -36,12 +36,12 @@ def member_health(membership: Membership, now: float) -> ConsumerHealth:
     return ConsumerHealth(state, reason, tuple(partitions), busy_s)
 
 
-def lone_health(core: ConsumerCore, unreachable: ClientError | None) -> ConsumerHealth:
+def standalone_health(core: ConsumerCore, unreachable: ClientError | None) -> ConsumerHealth:
     """The health of a consumer without a group."""
     partitions = tuple(core.fetcher.readers)
     if unreachable is not None:
         return ConsumerHealth("cut off", str(unreachable), partitions, 0.0)
-    waits = core.fetcher.topics_without_leader(math.inf)
-    if waits:
-        return ConsumerHealth("cut off", f"no leader of {', '.join(waits)}", partitions, 0.0)
+    leaderless = core.fetcher.topics_without_leader(math.inf)
+    if leaderless:
+        return ConsumerHealth("cut off", f"no leader of {', '.join(leaderless)}", partitions, 0.0)
     return ConsumerHealth("reading", "", partitions, 0.0)

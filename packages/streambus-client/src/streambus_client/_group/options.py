@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Literal, TypeAlias
 
-from streambus_client._arguments import check_function, duration
+from streambus_client._arguments import check_function, validate_duration
 from streambus_client._types import TopicPartition
 from streambus_client.errors import InvalidArgumentError
 
@@ -64,7 +64,7 @@ class GroupOptions:
         Raises:
             InvalidArgumentError: an argument is invalid.
         """
-        handler_timeout_s = duration("handler_timeout_ms", handler_timeout_ms) / 1000
+        handler_timeout_s = validate_duration("handler_timeout_ms", handler_timeout_ms) / 1000
         if commit not in ("done", "manual"):
             raise InvalidArgumentError("commit", f'is {commit!r}; use "done" or "manual"')
         for name, value in (("on_assigned", on_assigned), ("on_revoked", on_revoked)):
@@ -76,15 +76,15 @@ class GroupOptions:
                     "group", "is missing: member_name, on_assigned and on_revoked require a group"
                 )
             return None
-        _name("group", group)
+        _check_name("group", group)
         if member_name is not None:
-            _name("member_name", member_name)
+            _check_name("member_name", member_name)
         return cls(
             group, member_name, commit == "manual", handler_timeout_s, on_assigned, on_revoked
         )
 
 
-def _name(argument: str, value: object) -> None:
+def _check_name(argument: str, value: object) -> None:
     if type(value) is not str or not value.isprintable():
         raise InvalidArgumentError(argument, f"is {value!r}; use printable text")
     if not 1 <= len(value) <= NAME_CHARACTERS_MAX:
@@ -110,8 +110,8 @@ class Retry:
     def __post_init__(self) -> None:
         if type(self.attempts) is not int or self.attempts < 1:
             raise InvalidArgumentError("attempts", f"is {self.attempts!r}; use 1 or more")
-        wait_ms = duration("wait_ms", self.wait_ms)
-        if not duration("wait_ms_max", self.wait_ms_max) >= wait_ms:
+        wait_ms = validate_duration("wait_ms", self.wait_ms)
+        if not validate_duration("wait_ms_max", self.wait_ms_max) >= wait_ms:
             raise InvalidArgumentError("wait_ms_max", "is below wait_ms")
 
     def wait_s(self, failures: int) -> float:

@@ -12,9 +12,9 @@ from streambus_client._network.operations import (
     Operation,
     Pause,
     Session,
-    at_leader,
     connect_timeout_s,
     leader,
+    request_leader,
 )
 from streambus_client._types import TopicPartition
 from streambus_client.errors import (
@@ -36,14 +36,14 @@ if TYPE_CHECKING:
     from streambus_client._consumer.membership import Claim, Membership
     from streambus_protocol import OffsetForLeaderEpochResponse
 
-LATE_S = 1.5
+HEARTBEAT_GRACE_S = 1.5
 """The grace period for a heartbeat response, doubled after each failure.
 Without the doubling, a thousand members joining at once would all keep timing out and retrying.
 """
 _DOUBLED_MAX = 4
-LEAVE_S = 5.0
+LEAVE_TIMEOUT_S = 5.0
 """The timeout for the final commit and leave request, after which the session is left to expire."""
-_TURN_S = 0.005
+_COMMIT_POLL_S = 0.005
 
 
 def coordinator_of(group: str) -> TopicPartition:
@@ -51,21 +51,21 @@ def coordinator_of(group: str) -> TopicPartition:
     return TopicPartition(COORDINATION_TOPIC, coordination_partition(group))
 
 
-def at_coordinator(
+def request_coordinator(
     session: Session, group: str, request: tuple[Any, ...], deadline: float
 ) -> Operation[Any]:
     """Send an idempotent request to a group's coordinator, following coordinator changes.
 
     Raises:
-        ClientError: as for ``at_leader``.
+        ClientError: as for ``request_leader``.
     """
-    return at_leader(
+    return request_leader(
         session, coordinator_of(group), request, lambda got: (got.error, got.detail), deadline,
         repeatable=True,
     )  # fmt: skip
 
 
-def beat(session: Session, membership: Membership, failures: int) -> Operation[bool]:
+def send_heartbeat(session: Session, membership: Membership, failures: int) -> Operation[bool]:
     """Send one heartbeat and apply its response; False if there was no response.
 
     Raises:
@@ -78,17 +78,17 @@ def beat(session: Session, membership: Membership, failures: int) -> Operation[b
         sent = session.clock()
         request = membership.request(sent)
         holds_s = request.wait_max_ms / 1000
-        late_s = LATE_S * 2 ** min(failures, _DOUBLED_MAX)
+        grace_s = HEARTBEAT_GRACE_S * 2 ** min(failures, _DOUBLED_MAX)
         response = yield Call(
-            address, request, holds_s + late_s, connect_s=connect_timeout_s(failures),
+            address, request, holds_s + grace_s, connect_s=connect_timeout_s(failures),
             holds_s=holds_s,
         )  # fmt: skip
     except PartitionLostError:
-        membership.excluded(request)
+        membership.on_evicted(request)
         return True
     except ClientError as error:
         session.cluster.mark_stale(COORDINATION_TOPIC)
-        membership.lost_touch(str(error), session.clock())
+        membership.on_disconnect(str(error), session.clock())
         if not error.retriable:
             raise
         return False
@@ -96,7 +96,7 @@ def beat(session: Session, membership: Membership, failures: int) -> Operation[b
     return True
 
 
-def cut_below(
+def find_truncated(
     session: Session, claims: Iterable[Claim], deadline: float, found: dict[Claim, int]
 ) -> Operation[None]:
     """Find committed offsets that an unclean election has truncated from the log (KIP-320).
@@ -110,20 +110,20 @@ def cut_below(
         found: receives, for each truncated partition, the offset up to which the log is unchanged.
 
     Raises:
-        ClientError: as for ``at_leader``.
+        ClientError: as for ``request_leader``.
     """
     for claim in claims:
-        if claim.begins <= 0 or claim.leader_epoch < 0:
+        if claim.start_offset <= 0 or claim.leader_epoch < 0:
             continue
         yield from leader(session, claim.where, deadline)
         if session.cluster.leader_epoch(claim.where) == claim.leader_epoch:
             continue
         request = OffsetForLeaderEpochRequest((EpochQuery(*claim.where, claim.leader_epoch),))
-        response = yield from at_leader(
+        response = yield from request_leader(
             session, claim.where, request, _epoch_code, deadline, repeatable=True
         )
         end = response.partitions[0].end_offset
-        if 0 <= end < claim.begins:
+        if 0 <= end < claim.start_offset:
             found[claim] = end
 
 
@@ -135,10 +135,12 @@ def leave(session: Session, membership: Membership) -> Operation[None]:
     """Leave the group, so that other members need not wait for the session to expire."""
     if not membership.joined:
         return
-    membership.leaves()
+    membership.mark_leaving()
     request = membership.request(session.clock(), leaving=True)
     with contextlib.suppress(ClientError):  # the session will expire
-        yield from at_coordinator(session, membership.group, request, session.clock() + LEAVE_S)
+        yield from request_coordinator(
+            session, membership.group, request, session.clock() + LEAVE_TIMEOUT_S
+        )
 
 
 def commit(
@@ -151,12 +153,12 @@ def commit(
 
     Raises:
         PartitionLostError: some partitions were reassigned; the others are committed.
-        ClientError: as for ``at_leader``; the outcome is unknown, and the next commit repeats the
-            offsets.
+        ClientError: as for ``request_leader``; the outcome is unknown, and the next commit repeats
+            the offsets.
     """
     while membership.committing and session.clock() < deadline:  # keep commits in order
-        yield Pause(_TURN_S)
-    ready = membership.commits(only)
+        yield Pause(_COMMIT_POLL_S)
+    ready = membership.pending_commits(only)
     if not ready:
         return
     membership.committing = True
@@ -166,7 +168,7 @@ def commit(
             claim_offset(claim, stored, epoch_of(claim.where)) for claim, stored in ready
         )
         request = CommitOffsetsRequest(membership.group, membership.member_id, offsets)
-        response = yield from at_coordinator(session, membership.group, request, deadline)
+        response = yield from request_coordinator(session, membership.group, request, deadline)
     finally:
         membership.committing = False
     lost: ClientError | None = None

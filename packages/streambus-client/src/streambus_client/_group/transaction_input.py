@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 from streambus_client._consumer.membership import claim_offset
 from streambus_client._group.core import Span
 from streambus_client._network.operations import Operation, Pause
-from streambus_client._producer.transactions import Consumed
+from streambus_client._producer.transactions import ConsumedOffsets
 from streambus_client._types import Record
 from streambus_client.errors import InvalidArgumentError, PartitionLostError, TransactionStateError
 from streambus_protocol import ErrorCode
@@ -22,14 +22,14 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from streambus_client._consumer.membership import Claim
-    from streambus_client._consumer.polled import Loop
+    from streambus_client._consumer.polled import PollIteration
     from streambus_client._consumer.progress import Committable
     from streambus_client._group.core import GroupCore
 
-_TURN_S = 0.005
+_COMMIT_POLL_S = 0.005
 
 
-class Consumption:
+class TransactionInput:
     """Tracks the records that a member has read within one transaction.
 
     An instance lasts for one transaction. The I/O layers hold a lock around each call.
@@ -41,39 +41,39 @@ class Consumption:
         TransactionStateError: the consumer takes part in another transaction, or has workers.
     """
 
-    repeats = True
+    redelivers = True
     """Whether records of an aborted transaction are redelivered, so no error is needed."""
 
     def __init__(self, group: GroupCore) -> None:
-        if group.consumption is not None:
+        if group.transaction_input is not None:
             raise TransactionStateError("this consumer is already part of another transaction")
         if group.membership.parallel:
             raise TransactionStateError("cannot use a transaction while `run` has workers")
-        self._hold(group, [])
+        self._init_state(group, [])
 
     def begin(self) -> None:
         """Start adding the consumer's records to the transaction."""
         group = self._group
         group.rewind_aborted(group.session.clock())
-        if group.count_in_hand() > 1:
-            group.warn_of_several()
-        group.consumption = self
+        if group.count_in_progress() > 1:
+            group.warn_of_implicit_input()
+        group.transaction_input = self
 
-    def asks(self) -> None:
+    def on_poll(self) -> None:
         """Handle a poll that the application makes inside the transaction block."""
         self.take()
 
-    def _hold(self, group: GroupCore, spans: list[Span]) -> None:
+    def _init_state(self, group: GroupCore, spans: list[Span]) -> None:
         self._group = group
         self._spans = spans
         self._stored: dict[Claim, Committable] = {}
-        self._commits = False
+        self._blocks_commits = False
 
     def take(self) -> None:
         """Add the records in progress to the transaction."""
-        self._group.leave_hand(self._spans)
+        self._group.transfer_in_progress(self._spans)
 
-    def offsets(self) -> Consumed:
+    def offsets(self) -> ConsumedOffsets:
         """The offsets to commit, covering all delivered records.
 
         Raises:
@@ -81,7 +81,7 @@ class Consumption:
         """
         group = self._group
         membership = group.membership
-        if group.delivers:  # the block has caught the exception of an interrupted call
+        if group.is_delivering:  # the block has caught the exception of an interrupted call
             group.recover(group.session.clock())
         self.take()
         spans: dict[Claim, list[tuple[int, int]]] = {}
@@ -97,28 +97,28 @@ class Consumption:
             claim_offset(claim, stored, epoch_of(claim.where))
             for claim, stored in self._stored.items()
         )
-        return Consumed(membership.group, membership.member_id, claims)
+        return ConsumedOffsets(membership.group, membership.member_id, claims)
 
-    def hold_commits(self) -> Operation[None]:
+    def block_commits(self) -> Operation[None]:
         """Wait for in-flight offset commits, which could overwrite the transaction's offsets."""
         membership = self._group.membership
         while membership.committing:
-            yield Pause(_TURN_S)
-        membership.committing = self._commits = True
+            yield Pause(_COMMIT_POLL_S)
+        membership.committing = self._blocks_commits = True
 
-    def _release(self) -> None:
+    def _unblock_commits(self) -> None:
         """Unblock other offset commits, if this transaction is what blocked them."""
-        if self._commits:
-            self._group.membership.committing = self._commits = False
+        if self._blocks_commits:
+            self._group.membership.committing = self._blocks_commits = False
 
     def end(self, committed: bool | None, now: float) -> None:
         """Apply the transaction's outcome; ``committed`` is None if the outcome is unknown."""
         if committed is None:
-            self.give_up(now)
+            self.on_unknown_outcome(now)
         elif committed:
             self.committed(now)
         else:
-            self.go_back(now)
+            self.on_aborted(now)
 
     def committed(self, now: float) -> None:
         """Record that the transaction and its offsets were committed."""
@@ -128,15 +128,15 @@ class Consumption:
             claim.progress.committed(stored)
         self._end(now)
 
-    def go_back(self, now: float) -> None:
+    def on_aborted(self, now: float) -> None:
         """Rewind after an abort, so that the records are redelivered."""
         group = self._group
         self.take()
         for claim in {claim: None for claim, _, _ in self._spans}:
-            group.read_again(claim, claim.progress.go_back())
+            group.redeliver(claim, claim.progress.rewind())
         self._end(now)
 
-    def give_up(self, now: float) -> None:
+    def on_unknown_outcome(self, now: float) -> None:
         """Let the coordinator decide where to resume after a transaction with an unknown outcome.
 
         The partitions are released, and reassigned at the committed offset. A commit request that
@@ -144,39 +144,39 @@ class Consumption:
         """
         self.take()
         for claim, _, _ in self._spans:
-            self._group.membership.gave_up(claim)
+            self._group.membership.abandon(claim)
         self._end(now)
 
     def _end(self, now: float) -> None:
         for claim, _, _ in self._spans:
-            claim.ended(now)
-        self._group.consumption = None
-        self._release()
+            claim.end_processing(now)
+        self._group.transaction_input = None
+        self._unblock_commits()
 
 
-class _Selection(Consumption):
+class _PartialInput(TransactionInput):
     """A transaction over some of the delivered records; the others stay in progress."""
 
     def begin(self) -> None:
-        self._group.consumption = self
+        self._group.transaction_input = self
 
-    def _cover(self, claim: Claim, offset: int) -> None:
+    def _add_record(self, claim: Claim, offset: int) -> None:
         self._spans.append(Span(claim, offset, offset + 1))
-        claim.begun(self._group.session.clock())
+        claim.begin_processing(self._group.session.clock())
 
     def take(self) -> None:
         """Do not add unselected records to the transaction; they stay in progress."""
 
-    def go_back(self, now: float) -> None:
+    def on_aborted(self, now: float) -> None:
         self._group.aborted(span.claim for span in self._spans)
         self._end(now)
 
-    def give_up(self, now: float) -> None:
-        super().give_up(now)
+    def on_unknown_outcome(self, now: float) -> None:
+        super().on_unknown_outcome(now)
         self._group.aborted(())
 
 
-class _Named(_Selection):
+class _ExplicitInput(_PartialInput):
     """The input of a transaction that was given explicit ``records``.
 
     Raises:
@@ -187,7 +187,7 @@ class _Named(_Selection):
     def __init__(self, group: GroupCore, records: list[Record]) -> None:
         super().__init__(group)
         self._named = [
-            (group.claim_in_hand(record) or group.claim_of(record), record.offset)
+            (group.claim_in_progress(record) or group.claim_of(record), record.offset)
             for record in records
         ]
         for claim, offset in self._named:
@@ -200,18 +200,18 @@ class _Named(_Selection):
     def begin(self) -> None:
         super().begin()
         for claim, offset in self._named:
-            self._cover(claim, offset)
+            self._add_record(claim, offset)
 
-    def asks(self) -> None:
+    def on_poll(self) -> None:
         raise TransactionStateError(
             "the open transaction has an explicit list of records: read more after its block ends"
         )
 
 
-class _InLoop(_Selection):
+class _LoopInput(_PartialInput):
     """A transaction begun while iterating over polled records; it covers those already yielded."""
 
-    def __init__(self, group: GroupCore, loop: Loop) -> None:
+    def __init__(self, group: GroupCore, loop: PollIteration) -> None:
         super().__init__(group)
         self._loop = loop
         self._covered = 0
@@ -222,7 +222,7 @@ class _InLoop(_Selection):
         self._loop.begin_transaction()
         self.take()
 
-    def asks(self) -> None:
+    def on_poll(self) -> None:
         """Handle another poll inside the block: the transaction then covers both polls."""
         self._has_polled = True
         self.take()
@@ -230,24 +230,24 @@ class _InLoop(_Selection):
     def take(self) -> None:
         group = self._group
         if self._has_polled:
-            group.leave_hand(self._spans)
+            group.transfer_in_progress(self._spans)
             return
-        reached = self._loop.reached()
+        reached = self._loop.yielded_records()
         for record in reached[self._covered :]:
-            if (claim := group.claim_in_hand(record)) is not None:
-                self._cover(claim, record.offset)
+            if (claim := group.claim_in_progress(record)) is not None:
+                self._add_record(claim, record.offset)
         self._covered = len(reached)
         if self._covered > 1:
-            group.warn_of_several()
+            group.warn_of_implicit_input()
 
-    def go_back(self, now: float) -> None:
+    def on_aborted(self, now: float) -> None:
         self.take()
-        super().go_back(now)
+        super().on_aborted(now)
 
 
-def consumption_of(
+def select_input(
     consumer: object, records: Iterable[Record] | None
-) -> Callable[[GroupCore], Consumption]:
+) -> Callable[[GroupCore], TransactionInput]:
     """Choose the records that a transaction commits, from the arguments of ``transaction``.
 
     Raises:
@@ -255,16 +255,16 @@ def consumption_of(
             consumer.
     """
     if records is None:
-        return _unnamed
+        return _implicit_input
     if consumer is None:
         raise InvalidArgumentError("records", "must be passed with the consumer that read them")
     given: object = records  # callers without a type checker can pass anything
     named = list(given) if isinstance(given, Iterable) else None
     if named is None or not all(isinstance(each, Record) for each in named):
         raise InvalidArgumentError("records", "must be a list of records that were read")
-    return partial(_Named, records=named)
+    return partial(_ExplicitInput, records=named)
 
 
-def _unnamed(group: GroupCore) -> Consumption:
+def _implicit_input(group: GroupCore) -> TransactionInput:
     loop = group.loop
-    return Consumption(group) if loop is None else _InLoop(group, loop)
+    return TransactionInput(group) if loop is None else _LoopInput(group, loop)

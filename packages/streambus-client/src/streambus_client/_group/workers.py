@@ -41,20 +41,20 @@ class Task:
         claim: The member's ownership state for the record's partition.
         ordering_key: Records with the same ordering key are handled in order.
         failures: How often its handler has raised.
-        following: The next record with the same ordering key, if any.
+        next_task: The next record with the same ordering key, if any.
     """
 
-    __slots__ = ("claim", "failures", "following", "ordering_key", "record")
+    __slots__ = ("claim", "failures", "next_task", "ordering_key", "record")
 
     def __init__(self, record: Record, claim: Claim, ordering_key: Hashable) -> None:
         self.record = record
         self.claim = claim
         self.ordering_key = ordering_key
         self.failures = 0
-        self.following: Task | None = None
+        self.next_task: Task | None = None
 
 
-class _Later(NamedTuple):
+class _ScheduledRetry(NamedTuple):
     """A task scheduled for a retry; ``number`` breaks ties between equal retry times."""
 
     at: float
@@ -87,14 +87,14 @@ class Workers:
         self._order = order
         self._retry = retry
         self._last: dict[Hashable, Task] = {}  # by ordering key
-        self._later: list[_Later] = []
+        self._retries: list[_ScheduledRetry] = []
         self._number = 0
 
-    def wants_more(self) -> bool:
+    def needs_refill(self) -> bool:
         """Whether the workers' queue should be refilled from the fetched records (rule 3)."""
-        return self._open_count < self._window or len(self._last) - len(self._later) < self.count
+        return self._open_count < self._window or len(self._last) - len(self._retries) < self.count
 
-    def room(self, where: TopicPartition) -> int:
+    def capacity(self, where: TopicPartition) -> int:
         """How many more records of a partition may be queued for the workers (rule 3)."""
         held = self._open_counts.get(where, 0)
         return max((2 * self._window - self._open_count - held) // 2, self.count - held, 0)
@@ -115,13 +115,13 @@ class Workers:
             if before is None:
                 self.ready.append(task)
             else:
-                before.following = task
+                before.next_task = task
 
     def finished(self, task: Task) -> None:
         """Finish a record; the next record with its ordering key becomes ready."""
         self._open_count -= 1
         self._open_counts[task.claim.where] -= 1
-        following, task.following = task.following, None
+        following, task.next_task = task.next_task, None
         if following is None:
             del self._last[task.ordering_key]
         else:
@@ -134,18 +134,18 @@ class Workers:
             return False
         self._number += 1
         at = now + self._retry.wait_s(task.failures)
-        heapq.heappush(self._later, _Later(at, self._number, task))
+        heapq.heappush(self._retries, _ScheduledRetry(at, self._number, task))
         return True
 
     def retry_due(self, now: float) -> bool:
         """Make the records whose retry is due ready; return whether there were any."""
-        waiting = len(self._later)
-        while self._later and self._later[0].at <= now:
-            self.ready.append(heapq.heappop(self._later).task)
-        return len(self._later) < waiting
+        waiting = len(self._retries)
+        while self._retries and self._retries[0].at <= now:
+            self.ready.append(heapq.heappop(self._retries).task)
+        return len(self._retries) < waiting
 
 
-def busy_running() -> InvalidArgumentError:
+def already_running_error() -> InvalidArgumentError:
     """Create the error for a consumer call that is not allowed while ``run`` is in progress."""
     return InvalidArgumentError(
         "run", "is already in progress: stop it first, or use another consumer"
@@ -160,7 +160,7 @@ def check_start(topics: Iterable[str], dead_letters: str | None, *, running: boo
             dead letter topic.
     """
     if running:
-        raise busy_running()
+        raise already_running_error()
     if dead_letters is not None and any(fnmatchcase(dead_letters, each) for each in topics):
         raise InvalidArgumentError(
             "dead_letters",
@@ -172,7 +172,7 @@ def check_start(topics: Iterable[str], dead_letters: str | None, *, running: boo
 def dead_letter_headers(task: Task, error: BaseException) -> list[tuple[str, bytes | None]]:
     """A dead letter's headers: the original headers, its source position, and the error."""
     record = task.record
-    why = {
+    details = {
         "streambus.topic": record.topic,
         "streambus.partition": str(record.partition),
         "streambus.offset": str(record.offset),
@@ -181,5 +181,5 @@ def dead_letter_headers(task: Task, error: BaseException) -> list[tuple[str, byt
     }
     return [
         *record.headers,
-        *((name, text.encode(errors="backslashreplace")) for name, text in why.items()),
+        *((name, text.encode(errors="backslashreplace")) for name, text in details.items()),
     ]

@@ -59,10 +59,10 @@ _EXPLAINED_COMPONENTS = {
 
 While the condition is reported, the less specific findings for these components are omitted.
 """
-_OF_EVERY_TOPIC = ("second_cluster", "no_quorum", "no_controller", "link_failing")
+_CLUSTER_WIDE_CODES = ("second_cluster", "no_quorum", "no_controller", "link_failing")
 
 
-class _Able(NamedTuple):
+class _Availability(NamedTuple):
     """The brokers that can serve reads, and the subset that can also accept writes."""
 
     serving: set[int]
@@ -77,21 +77,21 @@ def assess_cluster(facts: ClusterFacts) -> ClusterHealth:
     Cost: linear in the number of partitions.
     """
     statuses = {node: as_status(each) for node, each in sorted(facts.statuses.items())}
-    able = _able_brokers(facts, statuses)
-    of_partitions, problems = _of_partitions(facts, statuses, able)
+    available = _available_brokers(facts, statuses)
+    partition_findings, problems = _check_partitions(facts, statuses, available)
     found = [
-        *_of_quorum(facts, able),
-        *_of_addresses(facts, statuses),
-        *_of_links(facts),
-        *of_partitions,
+        *_check_quorum(facts, available),
+        *_check_addresses(facts, statuses),
+        *_check_links(facts),
+        *partition_findings,
     ]
     for node, status in statuses.items():
-        found += _of_broker(facts, node, status)
+        found += _check_broker(facts, node, status)
     if facts.topics is not None:
         found = [
             each
             for each in found
-            if each.partitions or each.code in _OF_EVERY_TOPIC or KINDS[each.code].is_warning
+            if each.partitions or each.code in _CLUSTER_WIDE_CODES or KINDS[each.code].is_warning
         ]
     if any(each.code == "no_quorum" for each in found):
         found = [without_quorum(each) for each in found]
@@ -106,7 +106,9 @@ def assess_cluster(facts: ClusterFacts) -> ClusterHealth:
         warnings=tuple(each for each in found if KINDS[each.code].is_warning),
         brokers=tuple(sorted(_components(facts, statuses), key=lambda each: each.node_id)),
         troubles=tuple(sorted(problems, key=lambda each: (each.topic, each.partition))),
-        partition_count=sum(len(_chosen(facts, e.partitions)) for e in facts.layout.placements),
+        partition_count=sum(
+            len(_filter_partitions(facts, e.partitions)) for e in facts.layout.placements
+        ),
         ca_key_holders=tuple(node for node in keys if keys[node]) if keys else None,
     )
 
@@ -115,7 +117,7 @@ def as_status(response: BrokerStatusResponse | HealthResponse) -> BrokerStatusRe
     """Derive a status from component health if the broker sent only a ``HealthResponse``."""
     if not isinstance(response, HealthResponse):
         return response
-    failed = _failed(response)
+    failed = _failed_components(response)
     # A broker with failed storage also fails the component "cluster", but keeps its lease.
     has_lease = "network" not in failed and ("cluster" not in failed or "storage" in failed)
     conditions = tuple(
@@ -126,26 +128,26 @@ def as_status(response: BrokerStatusResponse | HealthResponse) -> BrokerStatusRe
     return BrokerStatusResponse(response, has_lease, None, conditions, None)
 
 
-def _failed(health: HealthResponse) -> set[str]:
+def _failed_components(health: HealthResponse) -> set[str]:
     return {each.name for each in health.components if each.status == "failed"}
 
 
-def _able_brokers(facts: ClusterFacts, statuses: _Statuses) -> _Able:
-    able = _Able(set(), set())
+def _available_brokers(facts: ClusterFacts, statuses: _Statuses) -> _Availability:
+    available = _Availability(set(), set())
     for member in facts.layout.members:
         status = statuses.get(member.broker_id)
         if status is not None and status.has_lease and member.state != "fenced":
-            able.serving.add(member.broker_id)
-            if member.state != "read_only" and "storage" not in _failed(status.health):
-                able.writing.add(member.broker_id)
-    return able
+            available.serving.add(member.broker_id)
+            if member.state != "read_only" and "storage" not in _failed_components(status.health):
+                available.writing.add(member.broker_id)
+    return available
 
 
-def _chosen(facts: ClusterFacts, names: Iterable[PartitionName]) -> list[PartitionName]:
+def _filter_partitions(facts: ClusterFacts, names: Iterable[PartitionName]) -> list[PartitionName]:
     return [each for each in names if facts.topics is None or each.topic in facts.topics]
 
 
-def _of_quorum(facts: ClusterFacts, able: _Able) -> Iterator[HealthProblem]:
+def _check_quorum(facts: ClusterFacts, able: _Availability) -> Iterator[HealthProblem]:
     layout, voters = facts.layout, set(facts.layout.voters)
     majority, missing = len(voters) // 2 + 1, voters - set(facts.statuses)
     is_single = len(layout.members) == len(voters) == 1
@@ -163,7 +165,7 @@ def _of_quorum(facts: ClusterFacts, able: _Able) -> Iterator[HealthProblem]:
         yield describe("limited_view")
 
 
-def _of_addresses(facts: ClusterFacts, statuses: _Statuses) -> Iterator[HealthProblem]:
+def _check_addresses(facts: ClusterFacts, statuses: _Statuses) -> Iterator[HealthProblem]:
     """Report brokers that are down, and addresses at which another cluster responds."""
     conditions = (each for status in statuses.values() for each in status.conditions)
     foreign = {each.detail for each in conditions if each.code == "second_cluster"}
@@ -178,7 +180,7 @@ def _of_addresses(facts: ClusterFacts, statuses: _Statuses) -> Iterator[HealthPr
             yield describe("broker_down", f"{address} is down: {reason}", [node])
 
 
-def _of_links(facts: ClusterFacts) -> Iterator[HealthProblem]:
+def _check_links(facts: ClusterFacts) -> Iterator[HealthProblem]:
     if facts.links is None:
         yield describe("link_failing", "the brokers did not report the state of links in time")
     for link in facts.links or ():
@@ -191,16 +193,16 @@ def _of_links(facts: ClusterFacts) -> Iterator[HealthProblem]:
                 yield describe("link_failing", detail)
 
 
-def _of_broker(
+def _check_broker(
     facts: ClusterFacts, node: int, status: BrokerStatusResponse
 ) -> Iterator[HealthProblem]:
     """The findings that a broker reports about itself and the partitions that it leads."""
     explained = {"partitions"}
-    if facts.topics is not None or any(_of_links(facts)):
+    if facts.topics is not None or any(_check_links(facts)):
         explained.add("links")
     for code, detail, names, peer in status.conditions:
         explained.update(_EXPLAINED_COMPONENTS.get(code, ()))
-        partitions = [TopicPartition(*each) for each in _chosen(facts, names)]
+        partitions = [TopicPartition(*each) for each in _filter_partitions(facts, names)]
         is_covered = code == "second_cluster" or (peer >= 0 and peer not in facts.statuses)
         if code not in KINDS:  # from a later release
             yield describe("broker_degraded", f"{code}: {detail}", [node])
@@ -220,8 +222,8 @@ def _of_broker(
             yield describe("broker_degraded", f"{name.replace('_', ' ')}: {detail}", [node])
 
 
-def _of_partitions(
-    facts: ClusterFacts, statuses: _Statuses, able: _Able
+def _check_partitions(
+    facts: ClusterFacts, statuses: _Statuses, able: _Availability
 ) -> tuple[list[HealthProblem], list[PartitionTrouble]]:
     """Assess all partitions; merge those with the same problem and cause into one finding."""
     # Coordinators may still write when free disk space is below the minimum.
@@ -230,10 +232,10 @@ def _of_partitions(
     grouped: dict[tuple[str, frozenset[int]], list[TopicPartition]] = defaultdict(list)
     problems = []
     for placement in facts.layout.placements:
-        names = _chosen(facts, placement.partitions)
+        names = _filter_partitions(facts, placement.partitions)
         for is_internal, brokers in ((False, able), (True, coordinating)):
             own = [each for each in names if (each.topic == COORDINATION_TOPIC) == is_internal]
-            findings = dict(_of_placement(placement, brokers)) if own else {}
+            findings = dict(_check_placement(placement, brokers)) if own else {}
             if is_internal and any(WRITE in KINDS[code].prevents for code in findings):
                 findings["coordinator_unavailable"] = set()
             if len(facts.layout.members) == 1:  # already covered by "single_broker"
@@ -241,11 +243,13 @@ def _of_partitions(
             for code, nodes in findings.items():
                 grouped[code, frozenset(nodes)] += (TopicPartition(*each) for each in own)
         problems += _failures(placement, names, able.serving)
-    found = [describe(code, "", nodes, several) for (code, nodes), several in grouped.items()]
+    found = [describe(code, "", nodes, partitions) for (code, nodes), partitions in grouped.items()]
     return found, problems
 
 
-def _of_placement(placement: PartitionPlacement, able: _Able) -> Iterator[tuple[str, set[int]]]:
+def _check_placement(
+    placement: PartitionPlacement, able: _Availability
+) -> Iterator[tuple[str, set[int]]]:
     """Yield the problem codes for a set of replicas, each with the brokers that cause it."""
     leader, in_sync = placement.leader, _in_sync(placement, able.writing)
     problem = _replication(placement, in_sync)

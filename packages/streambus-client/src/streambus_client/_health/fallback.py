@@ -34,18 +34,18 @@ if TYPE_CHECKING:
     from streambus_client._network.operations import Operation
     from streambus_protocol import BrokerStatusResponse, MetadataResponse, PartitionTrouble
 
-    _Ask = Callable[[tuple[Any, ...]], Operation[Any]]
+    _Send = Callable[[tuple[Any, ...]], Operation[Any]]
 
 
-def assemble_status(ask: _Ask) -> Operation[tuple[BrokerStatusResponse, bool]]:
-    """Build a broker's status from other requests, which are sent through ``ask``.
+def assemble_status(send: _Send) -> Operation[tuple[BrokerStatusResponse, bool]]:
+    """Build a broker's status from other requests, which are sent through ``send``.
 
     Return the status, and whether missing permissions have left it incomplete.
     """
-    status = as_status((yield from ask(HealthRequest())))
-    metadata = yield from ask(MetadataRequest(None))
+    status = as_status((yield from send(HealthRequest())))
+    metadata = yield from send(MetadataRequest(None))
     try:
-        cluster = yield from ask(DescribeClusterRequest())
+        cluster = yield from send(DescribeClusterRequest())
         members, applied, problems = cluster.members, cluster.applied, cluster.trouble
     except NotAllowedError:
         cluster, applied, problems = None, 0, ()
@@ -53,21 +53,23 @@ def assemble_status(ask: _Ask) -> Operation[tuple[BrokerStatusResponse, bool]]:
             ClusterMember(each.broker_id, each.host, each.port, each.rack, 0, "alive", "none", 0, 0)
             for each in metadata.brokers
         )
-    configs = yield from _configs(ask, tuple(each.name for each in metadata.topics))
+    configs = yield from _configs(send, tuple(each.name for each in metadata.topics))
     placements = tuple(_placements(metadata, configs, problems))
     voters = tuple(each.broker_id for each in members if each.role == "voter")
     layout = ClusterLayout(
         metadata.cluster_id, metadata.controller, applied, voters, members, placements,
         has_links=cluster is not None,
     )  # fmt: skip
-    hidden = yield from _hidden(ask, [e for e in placements if e.leader == status.health.broker_id])
+    hidden = yield from _find_hidden_records(
+        send, [e for e in placements if e.leader == status.health.broker_id]
+    )
     return status._replace(conditions=status.conditions + hidden, layout=layout), cluster is None
 
 
-def _configs(ask: _Ask, topics: tuple[str, ...]) -> Operation[dict[str, dict[str, str]]]:
+def _configs(send: _Send, topics: tuple[str, ...]) -> Operation[dict[str, dict[str, str]]]:
     """Fetch the settings of topics, omitting any that the broker does not return."""
     with suppress(BrokerError):
-        response = yield from ask(DescribeTopicsRequest(topics))
+        response = yield from send(DescribeTopicsRequest(topics))
         return {
             name: {setting.name: setting.value for setting in topic.settings}
             for name, topic in zip(topics, response.topics, strict=False)
@@ -95,12 +97,14 @@ def _placements(
             )
 
 
-def _hidden(ask: _Ask, led: Sequence[PartitionPlacement]) -> Operation[tuple[BrokerCondition, ...]]:
+def _find_hidden_records(
+    send: _Send, led: Sequence[PartitionPlacement]
+) -> Operation[tuple[BrokerCondition, ...]]:
     """Find the partitions whose leader has too few replicas to confirm its end offset."""
     names = [name for e in led if len(e.in_sync) < e.min_in_sync for name in e.partitions]
     if not names:
         return ()
-    response = yield from ask(ListOffsetsRequest(tuple(OffsetQuery(*e, LATEST) for e in names)))
+    response = yield from send(ListOffsetsRequest(tuple(OffsetQuery(*e, LATEST) for e in names)))
     hidden = tuple(
         name
         for name, found in zip(names, response.partitions, strict=False)

@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from streambus_client._addresses import Address
-from streambus_client._arguments import texts_of
+from streambus_client._arguments import validate_strs
 from streambus_client._health.assessment import assess_cluster
 from streambus_client._health.fallback import assemble_status
 from streambus_client._health.report import ClusterFacts
@@ -39,10 +39,10 @@ if TYPE_CHECKING:
     from streambus_client._network.operations import Operation, Session
     from streambus_protocol import BrokerStatusResponse, ClusterLayout, LinkDescription
 
-RESPONSE_S = 3.0
+STATUS_TIMEOUT_S = 3.0
 """The status request timeout, after which a broker is reported as down."""
 _SETTLE_S, _PAUSE_S = 2.0, 0.5
-_SETTLING = ("no_controller", "broker_not_ready")
+_TRANSIENT_CODES = ("no_controller", "broker_not_ready")
 """Problem codes that an election or a broker registration can cause briefly.
 
 They are reported only if they last longer than `_SETTLE_S`.
@@ -62,12 +62,12 @@ def cluster_health(
     session: Session, topics: Sequence[str] | None, deadline: float
 ) -> Operation[ClusterHealth]:
     """Ask every broker, and assess the responses."""
-    chosen = None if topics is None else frozenset(texts_of("topics", topics))
+    chosen = None if topics is None else frozenset(validate_strs("topics", topics))
     settled_at = min(deadline, session.clock() + _SETTLE_S)
     while True:
         health = yield from _assess(session, chosen, deadline)
-        is_settling = any(each.code in _SETTLING for each in health.problems)
-        if not is_settling or session.clock() + _PAUSE_S >= settled_at:
+        is_transient = any(each.code in _TRANSIENT_CODES for each in health.problems)
+        if not is_transient or session.clock() + _PAUSE_S >= settled_at:
             return health
         yield Pause(_PAUSE_S)
 
@@ -75,9 +75,9 @@ def cluster_health(
 def _assess(
     session: Session, chosen: frozenset[str] | None, deadline: float
 ) -> Operation[ClusterHealth]:
-    survey = _Survey(session)
+    survey = _StatusCollector(session)
     yield from survey.reach_any(deadline)
-    while not_queried := survey.unasked():
+    while not_queried := survey.unqueried():
         yield from survey.ask(not_queried)
     newest = survey.newest()
     layout = newest.layout
@@ -89,13 +89,15 @@ def _assess(
         if unknown := chosen - known:
             raise error_for(ErrorCode.UNKNOWN_TOPIC, f"topic {min(unknown)!r}")
     links = (yield from survey.links(newest.address)) if layout.has_links else ()
-    statuses, silent = survey.by_node(layout)
+    statuses, unresponsive = survey.by_node(layout)
     return assess_cluster(
-        ClusterFacts(layout, statuses, silent, survey.foreign, links, newest.is_limited, chosen)
+        ClusterFacts(
+            layout, statuses, unresponsive, survey.foreign, links, newest.is_limited, chosen
+        )
     )
 
 
-class _Survey:
+class _StatusCollector:
     """Collects the status responses of one cluster's brokers.
 
     If the client does not know its cluster id yet, the first id reported is used.
@@ -105,7 +107,7 @@ class _Survey:
         self.foreign: set[str] = set()
         self._session = session
         self._cluster_id = session.cluster.cluster_id
-        self._timeout_s = min(RESPONSE_S, session.options.request_timeout_s)
+        self._timeout_s = min(STATUS_TIMEOUT_S, session.options.request_timeout_s)
         self._reports: dict[Address, _Report] = {}
         self._errors: dict[Address, ClientError] = {}
 
@@ -127,7 +129,7 @@ class _Survey:
 
     def ask(self, addresses: Sequence[Address]) -> Operation[None]:
         """Request the status of several brokers concurrently, and store the results."""
-        results = yield Parallel([self._report(each) for each in addresses])
+        results = yield Parallel([self._fetch_report(each) for each in addresses])
         for address, result in zip(addresses, results, strict=True):
             if isinstance(result, ClientError):
                 self._errors[address] = result
@@ -150,7 +152,7 @@ class _Survey:
             key=lambda e: (e.layout.controller >= 0, e.layout.applied, e.status.has_lease),
         )
 
-    def unasked(self) -> list[Address]:
+    def unqueried(self) -> list[Address]:
         """The members' advertised addresses that have not been tried."""
         members = dict.fromkeys(Address(e.host, e.port) for e in self.newest().layout.members)
         return [each for each in members if each not in self._reports and each not in self._errors]
@@ -163,16 +165,18 @@ class _Survey:
         Only a response from a broker's advertised address is used.
         """
         statuses = {each.status.health.broker_id: each.status for each in self._reports.values()}
-        silent = {}
+        unresponsive = {}
         for member in layout.members:
             address = Address(member.host, member.port)
             if address in self._errors:
-                silent[member.broker_id] = self._reason(address)
+                unresponsive[member.broker_id] = self._reason(address)
             elif (found := self._reports[address].status.health.broker_id) != member.broker_id:
-                silent[member.broker_id] = f"broker {found} responds there"
+                unresponsive[member.broker_id] = f"broker {found} responds there"
         # A removed broker may still run at a bootstrap address.
         own = {*layout.voters, *(each.broker_id for each in layout.members)} or set(statuses)
-        return {n: each for n, each in statuses.items() if n in own and n not in silent}, silent
+        return {
+            n: each for n, each in statuses.items() if n in own and n not in unresponsive
+        }, unresponsive
 
     def links(self, address: Address) -> Operation[Sequence[LinkDescription] | None]:
         """The cluster's links; None if the broker does not describe them in time."""
@@ -185,7 +189,7 @@ class _Survey:
             return None
         return tuple(response.links)
 
-    def _report(self, address: Address) -> Operation[_Report]:
+    def _fetch_report(self, address: Address) -> Operation[_Report]:
         def ask(request: tuple[Any, ...]) -> Operation[Any]:
             return request_one(self._session, address, request, self._timeout_s)
 

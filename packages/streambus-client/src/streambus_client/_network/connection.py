@@ -46,19 +46,19 @@ CLIENT_NAME = "streambus-client-python"
 RESPONSE_BYTES_MAX = 4 * FRAME_BYTES_MAX
 """The largest accepted response. One batch always fits, regardless of fetch limits."""
 
-CLOSED_AT_ONCE = (
+CLOSED_IN_HANDSHAKE = (
     "the broker closed it at once: it may be at a limit (connections_max, "
     "connections_per_address_max, connections_new_per_address_per_s_max), or expect TLS"
 )
 """The reason given for a close during the handshake. A broker over a limit closes silently."""
 
-TLS_CLOSED_AT_ONCE = (
+TLS_CLOSED_IN_HANDSHAKE = (
     "the broker closed it at once: it may have reached connections_max or "
     "connections_per_address_max, or refuse the client's certificate"
 )
 """The reason reported when a broker closes a TLS connection during the protocol handshake."""
 
-LOGIN_S = 10.0
+LOGIN_TIMEOUT_S = 10.0
 """The authentication timeout after the handshake. Brokers delay a rejection by up to 5 s;
 a client that timed out earlier would miss the rejection and retry the same credentials.
 """
@@ -99,7 +99,7 @@ class ConnectionCore:
         self.frame_bytes_max = FRAME_BYTES_MAX  # the request limit, set by the handshake
 
     @property
-    def waiting_count(self) -> int:
+    def in_flight_count(self) -> int:
         """The number of requests in flight."""
         return len(self._waiting)
 
@@ -228,7 +228,7 @@ class ConnectionCore:
         self._versions = negotiate(message.apis)
 
 
-class Arrival:
+class ResponseTimeout:
     """The idle timeout of a pending response, extended whenever more bytes arrive.
 
     This detects a dead connection quickly, without timing out a slow transfer.
@@ -250,7 +250,7 @@ class Arrival:
         self._received_bytes = 0
         self.deadline = began + wait_limit_s
 
-    def is_late(self, now: float) -> bool:
+    def has_expired(self, now: float) -> bool:
         """Whether the response has timed out."""
         if now < self.deadline:
             return False

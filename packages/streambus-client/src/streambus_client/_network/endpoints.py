@@ -18,18 +18,18 @@ class Endpoints:
     """Remembers the resolved addresses that did not respond; they are tried last."""
 
     def __init__(self) -> None:
-        self._silent: dict[Any, None] = {}
+        self._unresponsive: dict[Any, None] = {}
 
     def ordered(self, found: Iterable[T]) -> list[T]:
         """Sort ``getaddrinfo`` results: unresponsive addresses last, by time of failure."""
-        silent = list(self._silent)
+        silent = list(self._unresponsive)
         return sorted(found, key=lambda each: silent.index(each[4]) + 1 if each[4] in silent else 0)
 
     def silent(self, sockaddr: Any) -> None:
         """Record that this address failed to connect, or connected but did not respond."""
-        self._silent.pop(sockaddr, None)
-        self._silent[sockaddr] = None
+        self._unresponsive.pop(sockaddr, None)
+        self._unresponsive[sockaddr] = None
 
     def answered(self, sockaddr: Any) -> None:
         """Record that a broker responded at this address."""
-        self._silent.pop(sockaddr, None)
+        self._unresponsive.pop(sockaddr, None)

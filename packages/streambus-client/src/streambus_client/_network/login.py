@@ -18,7 +18,7 @@ _RENEWED_AFTER = 0.8
 """The fraction of a session's lifetime after which the client reauthenticates."""
 
 
-class LoginSteps:
+class SaslAuthenticator:
     """One login: call `begin`, then `answered` with each response until it returns None.
 
     Each step may take milliseconds, so do not run it on an event loop.
@@ -29,11 +29,12 @@ class LoginSteps:
         certificate: The broker's certificate, in DER.
 
     Attributes:
-        lasts_s: After how many seconds the client should log in again; set once the login succeeds.
+        reauth_after_s: After how many seconds the client should log in again; set once the login
+            succeeds.
     """
 
     def __init__(self, core: ConnectionCore, login: Security, certificate: bytes) -> None:
-        self.lasts_s = math.inf
+        self.reauth_after_s = math.inf
         self._core = core
         self._steps = login.log_in(certificate)
 
@@ -43,7 +44,7 @@ class LoginSteps:
         Raises:
             NotAllowedError: TLS channel binding is not possible on this connection.
         """
-        return self._go_on(None)
+        return self._step(None)
 
     def answered(self, response: Response) -> AuthenticateRequest | None:
         """Process a response; return the next request, or None once authenticated.
@@ -58,14 +59,14 @@ class LoginSteps:
                     self._core.address, str(response.error)
                 ) from response.error
             raise response.error
-        return self._go_on(response.message)
+        return self._step(response.message)
 
-    def _go_on(self, response: AuthenticateResponse | None) -> AuthenticateRequest | None:
+    def _step(self, response: AuthenticateResponse | None) -> AuthenticateRequest | None:
         try:
             return next(self._steps) if response is None else self._steps.send(response)
         except StopIteration as end:
             if end.value:
-                self.lasts_s = end.value / 1000 * _RENEWED_AFTER
+                self.reauth_after_s = end.value / 1000 * _RENEWED_AFTER
             self._core.has_logged_in = True
             return None
         except SaslError as error:

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from streambus_client._types import TopicPartition
 
 NO_NODE = -1
-OUTDATED_CODES = frozenset({ErrorCode.UNKNOWN_TOPIC, ErrorCode.UNKNOWN_PARTITION})
+STALE_METADATA_CODES = frozenset({ErrorCode.UNKNOWN_TOPIC, ErrorCode.UNKNOWN_PARTITION})
 """Error codes that may be caused by stale client or broker metadata, and so trigger a refresh."""
 
 
@@ -150,7 +150,7 @@ class ClusterView:
             self._changed()
             route.stale = True
 
-    def forget(self, topic: str) -> None:
+    def invalidate(self, topic: str) -> None:
         """Invalidate a topic's metadata after a leader reported an unknown topic or partition."""
         self._changed()
         self.topics.pop(topic, None)

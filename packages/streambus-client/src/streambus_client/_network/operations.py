@@ -15,11 +15,11 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias, TypeVar
 
 from streambus_client._arguments import check_topic
 from streambus_client._backoff import FAILOVER_S, Backoff
-from streambus_client._circuit import Circuits
+from streambus_client._circuit import CircuitBreakers
 from streambus_client._network.endpoints import Endpoints
-from streambus_client._network.metadata import OUTDATED_CODES, ClusterView
+from streambus_client._network.metadata import STALE_METADATA_CODES, ClusterView
 from streambus_client._types import ClientHealth
-from streambus_client._waits import Waits
+from streambus_client._waits import WaitTracker
 from streambus_client.errors import (
     BrokerUnreachableError,
     CertificateRefusedError,
@@ -172,7 +172,7 @@ class RetryDeadline:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._session.waits.over(self._what)
+        self._session.waits.finish(self._what)
 
     def pause(self, failure: ClientError) -> Pause:
         """The pause after an attempt that failed.
@@ -186,7 +186,7 @@ class RetryDeadline:
         reason: object = failure
         if isinstance(failure, BrokerUnreachableError):
             reason = "; ".join(f"{address}: {why}" for address, why in failure.reasons.items())
-        self._session.waits.note(self._what, reason, self._began)
+        self._session.waits.record(self._what, reason, self._began)
         self._backoff = self._backoff or self._session.backoff()
         return Pause(min(self._backoff.next_wait_s(), left_s))
 
@@ -205,7 +205,7 @@ class Session:
         circuits: the brokers' circuit breakers.
         endpoints: tracks which resolved addresses of a host name do not respond.
         committed: whether the client reads only up to the last stable offset.
-        creates: whether metadata requests may auto-create topics, if brokers allow it.
+        auto_create_topics: whether metadata requests may auto-create topics, if brokers allow it.
         attempt_s: the timeout for connecting and receiving one response, in seconds; doubles while
             no broker responds.
     """
@@ -220,11 +220,11 @@ class Session:
         self.clock = clock
         self.warn = warn
         self.cluster = ClusterView(options.addresses, options.random)
-        self.waits = Waits(clock, warn)
-        self.circuits = Circuits(self.backoff)
+        self.waits = WaitTracker(clock, warn)
+        self.circuits = CircuitBreakers(self.backoff)
         self.endpoints = Endpoints()
         self.committed = False
-        self.creates = False
+        self.auto_create_topics = False
         self.attempt_s = FAILOVER_S
 
     def health(self, buffered_bytes: int = 0) -> ClientHealth:
@@ -311,12 +311,12 @@ def request_one(
     return (yield Call(address, request, left_s))
 
 
-def refresh(
+def refresh_metadata(
     session: Session, topics: Iterable[str] | None, deadline: float, attempt_s_min: float = 0.0
 ) -> Operation[MetadataResponse]:
     """Refresh metadata through `request_any`; ``None`` requests all topics."""
     requested = None if topics is None else tuple(topics)
-    request = MetadataRequest(requested, session.creates)
+    request = MetadataRequest(requested, session.auto_create_topics)
     response, address = yield from request_any(session, request, deadline, attempt_s_min)
     session.cluster.apply(response, requested, address, session.clock())
     return response  # type: ignore[no-any-return]  # `request_any` returns any type of response
@@ -334,7 +334,7 @@ def confirm_missing(
         each.topic for each in partitions if each.partition >= (count_of(each.topic) or math.inf)
     }
     if topics and session.cluster.prefer_controller():
-        yield from refresh(session, sorted(topics), deadline, attempt_s_min)
+        yield from refresh_metadata(session, sorted(topics), deadline, attempt_s_min)
 
 
 def refresh_leaders(
@@ -344,10 +344,10 @@ def refresh_leaders(
     for address in silent:
         session.cluster.note_response(address, came=False)
     with contextlib.suppress(ClientError):  # keep waiting, and check again later
-        yield from refresh(session, topics, session.clock() + RESPONSE_TIMEOUT_S)
+        yield from refresh_metadata(session, topics, session.clock() + RESPONSE_TIMEOUT_S)
 
 
-def find_successor(
+def has_leader_changed(
     session: Session, address: Address, partitions: Iterable[TopicPartition]
 ) -> Operation[bool]:
     """Whether an unresponsive broker has lost leadership of any of these partitions.
@@ -376,12 +376,12 @@ def leader_check_for(
 ) -> LeaderCheck:
     """Build the check that decides whether to keep waiting for an overdue response."""
     if repeatable:
-        return partial(find_successor, session, address, partitions)
+        return partial(has_leader_changed, session, address, partitions)
     lost_at = session.clock() + FAILOVER_S * 2 ** min(failures, 10)
-    return _FindLost(session, address, partitions, lost_at)
+    return _DeadConnectionCheck(session, address, partitions, lost_at)
 
 
-class _FindLost:
+class _DeadConnectionCheck:
     """Detects a dead connection while a request that is not safe to retry is in flight.
 
     A paused or slow broker responds on no connection, so the client keeps waiting. If the broker
@@ -389,7 +389,7 @@ class _FindLost:
     request's connection is dead.
     """
 
-    __slots__ = ("_address", "_lost_at", "_partitions", "_responses", "_session")
+    __slots__ = ("_address", "_has_responded", "_lost_at", "_partitions", "_session")
 
     def __init__(
         self,
@@ -402,17 +402,17 @@ class _FindLost:
         self._address = address
         self._partitions = tuple(partitions)
         self._lost_at = lost_at
-        self._responses = False
+        self._has_responded = False
 
     def __call__(self) -> Operation[bool]:
-        if self._responses or (
-            yield from find_successor(self._session, self._address, self._partitions)
+        if self._has_responded or (
+            yield from has_leader_changed(self._session, self._address, self._partitions)
         ):
             return True
         if self._session.clock() >= self._lost_at:
             with contextlib.suppress(ClientError):
                 yield Call(self._address, MetadataRequest(()), RESPONSE_TIMEOUT_S)
-                self._responses = True
+                self._has_responded = True
         return False
 
 
@@ -426,7 +426,7 @@ def partition_count(session: Session, topic: str, deadline: float) -> Operation[
     count = session.cluster.partition_count(topic)
     if count is not None:
         return count
-    yield from refresh(session, [topic], deadline)
+    yield from refresh_metadata(session, [topic], deadline)
     count = session.cluster.partition_count(topic)
     if count is None:
         raise error_for(
@@ -448,7 +448,7 @@ def leader(session: Session, where: TopicPartition, deadline: float) -> Operatio
         return session.cluster.brokers[node]
     with RetryDeadline(session, f"a leader of {where}", deadline) as retry:
         while True:
-            yield from refresh(session, [where.topic], deadline)
+            yield from refresh_metadata(session, [where.topic], deadline)
             yield from confirm_missing(session, [where], deadline)
             count = yield from partition_count(session, where.topic, deadline)
             if not 0 <= where.partition < count:
@@ -459,7 +459,7 @@ def leader(session: Session, where: TopicPartition, deadline: float) -> Operatio
             yield retry.pause(NotLeaderError(ErrorCode.LEADER_NOT_AVAILABLE, str(where)))
 
 
-def at_leader(
+def request_leader(
     session: Session,
     where: TopicPartition,
     request: tuple[Any, ...],
@@ -518,8 +518,8 @@ def at_leader(
                 if isinstance(error, NO_RESPONSE):
                     session.cluster.note_response(address, came=False)
                 failure = error
-            if failure.code in OUTDATED_CODES:
-                session.cluster.forget(where.topic)  # the leader lookup confirms the error
+            if failure.code in STALE_METADATA_CODES:
+                session.cluster.invalidate(where.topic)  # the leader lookup confirms the error
             elif not failure.retriable:
                 raise failure
             else:

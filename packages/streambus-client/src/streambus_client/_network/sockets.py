@@ -21,16 +21,16 @@ _ALERTS = {
     " this cluster's ca.key, issues a valid one",
 }
 """A broker's TLS alerts about a client's certificate (RFC 8446, 6.2)."""
-_OTHER_AUTHORITY = "; the client's ca.crt is outdated or belongs to another cluster"
-_OTHER_NAME = (
+_WRONG_CA_HINT = "; the client's ca.crt is outdated or belongs to another cluster"
+_WRONG_HOST_HINT = (
     "; use a host listed in the certificate, or have `streambus security issue NUMBER@NAME` make"
     " one for this name"
 )
 _REMEDIES = {
     9: "; is a clock wrong?",
     10: "; `streambus security renew` on the broker's machine makes a new one",
-    **dict.fromkeys((18, 19, 20, 21), _OTHER_AUTHORITY),
-    **dict.fromkeys((62, 64), _OTHER_NAME),
+    **dict.fromkeys((18, 19, 20, 21), _WRONG_CA_HINT),
+    **dict.fromkeys((62, 64), _WRONG_HOST_HINT),
 }
 """Remedies, by OpenSSL's X509_V_ERR_... numbers."""
 
@@ -52,7 +52,7 @@ class SelfClosingSocket(socket.socket):
     __del__ = socket.SocketType.close
 
 
-def prepare(connected: socket.socket) -> None:
+def configure_socket(connected: socket.socket) -> None:
     """Set the socket options that this system supports."""
     connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     connected.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
@@ -82,25 +82,25 @@ def reason_of(error: OSError) -> str:
 def tls_reason(error: OSError) -> str:
     """Describe an ``ssl.SSLError`` for use in an error message."""
     reason = str(getattr(error, "reason", "") or error)
-    return _refusal(error) or f"TLS failed: {reason.lower().replace('_', ' ')}"
+    return _certificate_error(error) or f"TLS failed: {reason.lower().replace('_', ' ')}"
 
 
-def refusal_in(error: BaseException | None) -> str:
+def find_certificate_error(error: BaseException | None) -> str:
     """Why a certificate was rejected, with a remedy; empty for other errors.
 
     Args:
         error: the connection's error; its causes are checked, too.
     """
     while error is not None:
-        refused = _refusal(error)
+        refused = _certificate_error(error)
         if refused:
             return refused
         error = error.__cause__ or error.__context__
     return ""
 
 
-def _refusal(error: BaseException) -> str:
-    """As `refusal_in`, for a single error; avoids the slow import of ssl."""
+def _certificate_error(error: BaseException) -> str:
+    """As `find_certificate_error`, for a single error; avoids the slow import of ssl."""
     problem = getattr(error, "verify_message", "")
     if problem:
         remedy = _REMEDIES.get(error.verify_code, "")  # type: ignore[attr-defined]  # of a SSLCertVerificationError

@@ -73,7 +73,7 @@ class Accumulator:
         """Whether every batch has completed."""
         return not self._queues
 
-    def holds(self, where: TopicPartition) -> bool:
+    def has_batches(self, where: TopicPartition) -> bool:
         """Whether this partition has incomplete batches."""
         return where in self._queues
 
@@ -107,7 +107,7 @@ class Accumulator:
         batch = self._batch_for(where, size_bytes, timestamp_ms, now)
         before = batch.size_bytes
         index = batch.add(key, value, headers, timestamp_ms, size_bytes)
-        self._take_in(where, batch, before)
+        self._account_append(where, batch, before)
         return batch, index
 
     def extend(
@@ -127,7 +127,7 @@ class Accumulator:
         batch = self._batch_for(where, size_bytes, timestamp_ms, now)
         before = batch.size_bytes
         index = batch.add_columns(keys, values, timestamp_ms, size_bytes)
-        self._take_in(where, batch, before)
+        self._account_append(where, batch, before)
         return batch, index
 
     def burst_room(self, batch: PendingBatch) -> int:
@@ -160,11 +160,11 @@ class Accumulator:
         queue = self._queues.get(where)
         if queue is None or not queue[0].in_flight or len(queue) < 2:
             return None
-        follower = queue[1]
-        if not follower.closed:
+        next_batch = queue[1]
+        if not next_batch.closed:
             return None
-        self._settle(follower)
-        return follower
+        self._merge_burst(next_batch)
+        return next_batch
 
     def take(self, where: TopicPartition) -> PendingBatch:
         """Return the first batch of a sendable partition, and mark it as in flight."""
@@ -173,7 +173,7 @@ class Accumulator:
         if not batch.closed:
             self._close(batch)
         if batch.burst is not None:
-            self._settle(batch)
+            self._merge_burst(batch)
         batch.in_flight = True
         batch.attempts += 1
         return batch
@@ -188,17 +188,17 @@ class Accumulator:
         self._remove(batch)
         return batch.outcome.fail(error)
 
-    def withdraw(self, where: TopicPartition) -> PendingBatch:
+    def pop_first(self, where: TopicPartition) -> PendingBatch:
         """Remove a partition's first batch without completing it; it must not be in flight."""
         batch = self.take(where)
         self._remove(batch)
         return batch
 
-    def of_partition(self, where: TopicPartition) -> Iterable[PendingBatch]:
+    def batches_for(self, where: TopicPartition) -> Iterable[PendingBatch]:
         """The incomplete batches of one partition, in order."""
         return self._queues.get(where, ())
 
-    def put_back(self, batch: PendingBatch, retry_at: float, error: Exception) -> None:
+    def reenqueue(self, batch: PendingBatch, retry_at: float, error: Exception) -> None:
         """Requeue an in-flight batch at the front of its partition, to retry at ``retry_at``."""
         assert batch.in_flight
         assert self.first(batch.where) is batch
@@ -206,12 +206,12 @@ class Accumulator:
         batch.due_at = retry_at
         batch.last_error = error
 
-    def divide(self, batch: PendingBatch) -> None:
+    def split_and_reenqueue(self, batch: PendingBatch) -> None:
         """Replace an in-flight batch that is too large for its topic with its two halves.
 
         Later batches of the topic are limited to the size of one of these halves.
         """
-        first, second = batch.halves()
+        first, second = batch.split()
         self.replace(batch, first, second)
         limit = self._limits[batch.topic] = max(first.size_bytes, second.size_bytes)
         for waiting in self._queues.values():
@@ -225,15 +225,15 @@ class Accumulator:
         queue[:1] = parts
         self._buffered_bytes += sum(part.size_bytes for part in parts) - batch.size_bytes
 
-    def expired(self, now: float) -> list[PendingBatch]:
+    def pop_expired(self, now: float) -> list[PendingBatch]:
         """Remove and return the batches whose deadline has passed and that are not in flight."""
-        gone: list[PendingBatch] = []
+        removed: list[PendingBatch] = []
         for queue in list(self._queues.values()):
             while queue and not queue[0].in_flight and queue[0].deadline <= now:
                 batch = queue[0]
                 self._remove(batch)
-                gone.append(batch)
-        return gone
+                removed.append(batch)
+        return removed
 
     def partitions(self) -> list[TopicPartition]:
         """The partitions with incomplete batches."""
@@ -244,7 +244,7 @@ class Accumulator:
         batches = [batch for queue in self._queues.values() for batch in queue]
         for batch in batches:
             if not batch.adding:
-                self._settle(batch)
+                self._merge_burst(batch)
         return batches
 
     def close_all(self) -> None:
@@ -255,10 +255,10 @@ class Accumulator:
 
     def drain(self) -> list[PendingBatch]:
         """Remove and return every incomplete batch, those in flight too (a hard close)."""
-        gone = self.pending()
+        removed = self.pending()
         self._queues.clear()
         self._buffered_bytes = 0
-        return gone
+        return removed
 
     def _batch_for(
         self, where: TopicPartition, size_bytes: int, timestamp_ms: int, now: float
@@ -268,7 +268,7 @@ class Accumulator:
         if queue is not None and not (last := queue[-1]).closed:
             if not last.adding:
                 if last.burst is not None:
-                    self._settle(last)
+                    self._merge_burst(last)
                 if last.size_bytes + size_bytes <= last.bytes_max:
                     return last
             self._close(last)
@@ -279,7 +279,7 @@ class Accumulator:
         batch.outcome.on_failure = self._on_failed
         return batch
 
-    def _take_in(self, where: TopicPartition, batch: PendingBatch, before: int) -> None:
+    def _account_append(self, where: TopicPartition, batch: PendingBatch, before: int) -> None:
         """Add a batch's growth to the buffer usage, and queue it; ``before`` is its old size.
 
         Records that a signal handler has submitted in the meantime are also counted.
@@ -293,7 +293,7 @@ class Accumulator:
         if batch.size_bytes >= batch.bytes_max:
             self._close(batch)
 
-    def _settle(self, batch: PendingBatch) -> None:
+    def _merge_burst(self, batch: PendingBatch) -> None:
         if batch.burst is not None:
             before = batch.size_bytes
             batch.settle()
@@ -303,13 +303,13 @@ class Accumulator:
         batch.closed = True
         batch.due_at = batch.opened_at
         if batch.burst is not None and not batch.adding:
-            self._settle(batch)
+            self._merge_burst(batch)
         if self._on_closed is not None:
             self._on_closed(batch.topic, batch.partition)
 
     def _remove(self, batch: PendingBatch) -> None:
         if batch.burst is not None:
-            self._settle(batch)
+            self._merge_burst(batch)
         where = batch.where
         queue = self._queues.get(where)
         if not queue or queue[0] is not batch:

@@ -44,7 +44,7 @@ class PendingBatch:
         stamp: the producer id, epoch and sequence number, if idempotent; kept for retries.
         flags: the batch header flags, which mark a transactional batch.
         topic_id: the topic's id when the sequence number was assigned.
-        uncertain: whether an attempt may have been written without a response.
+        maybe_written: whether an attempt may have been written without a response.
     """
 
     __slots__ = (
@@ -62,6 +62,7 @@ class PendingBatch:
         "in_flight",
         "keys",
         "last_error",
+        "maybe_written",
         "opened_at",
         "outcome",
         "partition",
@@ -72,7 +73,6 @@ class PendingBatch:
         "timestamp_ms",
         "topic",
         "topic_id",
-        "uncertain",
         "values",
         "where",
     )
@@ -103,7 +103,7 @@ class PendingBatch:
         self.stamp: ProducerStamp | None = None
         self.flags = 0
         self.topic_id = b""
-        self.uncertain = False
+        self.maybe_written = False
         self.last_error: Exception | None = None
         self.outcome = Outcome()
 
@@ -118,7 +118,7 @@ class PendingBatch:
         """Append one record; returns its index in the batch."""
         self.adding = True
         if self.burst is not None:
-            self._settle(self.burst)
+            self._merge_burst(self.burst)
         index = self.count
         self.values.append(value)
         if self.keys is not None:
@@ -150,7 +150,7 @@ class PendingBatch:
         """Append many records with one timestamp; returns the index of the first."""
         self.adding = True
         if self.burst is not None:
-            self._settle(self.burst)
+            self._merge_burst(self.burst)
         index = self.count
         self._extend(keys, values, timestamp_ms, size_bytes, None)
         self.adding = False
@@ -195,10 +195,10 @@ class PendingBatch:
         """
         if self.burst is not None:
             self.adding = True
-            self._settle(self.burst)
+            self._merge_burst(self.burst)
             self.adding = False
 
-    def _settle(self, burst: Burst[Any]) -> None:
+    def _merge_burst(self, burst: Burst[Any]) -> None:
         """Merge the fast path's records while ``adding`` is set, so no other thread interferes."""
         burst.close()
         futures, values, keys, headers, size_bytes = burst.columns()
@@ -219,12 +219,12 @@ class PendingBatch:
         else:
             self.pinned = (*pinned, range(index, index + count))
 
-    def halves(self) -> tuple[PendingBatch, PendingBatch]:
+    def split(self) -> tuple[PendingBatch, PendingBatch]:
         """Divide a batch of two or more records; each half is closed, and has not been sent."""
         middle = self.count // 2
-        outcomes = self.outcome.divide((middle, self.count - middle))
+        outcomes = self.outcome.split((middle, self.count - middle))
         first, second = (
-            self._part(indexes, outcome)
+            self._sub_batch(indexes, outcome)
             for indexes, outcome in zip(
                 (range(middle), range(middle, self.count)), outcomes, strict=True
             )
@@ -234,11 +234,11 @@ class PendingBatch:
         return first, second
 
     @property
-    def keys_differ(self) -> bool:
+    def is_partly_keyed(self) -> bool:
         """Whether some records have a key, and others none."""
         return self.keys is not None and 0 < self.keys[: self.count].count(None) < self.count
 
-    def without_keyless(self) -> tuple[PendingBatch, Outcome]:
+    def split_keyless(self) -> tuple[PendingBatch, Outcome]:
         """Split off the records that have no key.
 
         Returns a batch of the keyed records, and the `Outcome` for the keyless records.
@@ -253,12 +253,12 @@ class PendingBatch:
             indexes[keyed] += taken
         for outcome in outcomes.values():
             outcome.partition = self.outcome.partition
-        self.outcome.follow(parts)
-        kept = self._part(indexes[True], outcomes[True])
+        self.outcome.chain(parts)
+        kept = self._sub_batch(indexes[True], outcomes[True])
         kept.size_bytes = min(columns_bytes(kept.values, kept.keys), self.size_bytes)
         return kept, outcomes[False]
 
-    def _part(self, indexes: Sequence[int], outcome: Outcome) -> PendingBatch:
+    def _sub_batch(self, indexes: Sequence[int], outcome: Outcome) -> PendingBatch:
         """A closed, unsent batch with some of these records; the caller supplies its size."""
         time_ms = self.timestamp_of(indexes[0])
         part = PendingBatch(self.where, time_ms, self.opened_at, self.deadline)
@@ -267,9 +267,9 @@ class PendingBatch:
         part.headers = self.headers and [self.headers[index] for index in indexes]
         if self.timestamp_deltas:
             part.timestamp_deltas = [self.timestamp_of(index) - time_ms for index in indexes]
-        for place, index in enumerate(indexes if self.pinned else ()):
+        for new_index, index in enumerate(indexes if self.pinned else ()):
             if any(index in run for run in self.pinned):
-                part.pin(place, 1)
+                part.pin(new_index, 1)
         part.count = len(indexes)
         part.attempts, part.last_error = self.attempts, self.last_error
         part.closed = True

@@ -32,12 +32,12 @@ if TYPE_CHECKING:
 Future = TypeVar("Future", bound=Submitted)
 _FIELDS = 4
 """The number of list items stored per record: its future, value, key and headers."""
-RECORDS_USUAL = 500
+BURST_RECORDS = 500
 """The capacity of a fast path buffer (`Burst`), in records of the batch's average size.
 
 The buffer keeps its futures alive, and 700 new objects trigger a garbage collection.
 """
-_UNUSUAL = None, 0
+_SLOW_PATH = None, 0
 
 
 class Burst(Generic[Future]):
@@ -60,7 +60,7 @@ class Burst(Generic[Future]):
         "_bytes_max",
         "_clock",
         "_end",
-        "_kind",
+        "_future_type",
         "_lock",
         "_origin",
         "_records",
@@ -80,7 +80,7 @@ class Burst(Generic[Future]):
         bytes_max: int,
         lock: AbstractContextManager[Any],
     ) -> None:
-        self._kind = type(first)
+        self._future_type = type(first)
         self._origin = first._origin
         _, _, self.timestamp_ms, _ = self._origin
         self.start = start
@@ -106,7 +106,7 @@ class Burst(Generic[Future]):
             if flat is None:
                 return None
             size_bytes += headers_bytes
-        records, kind = self._records, self._kind
+        records, kind = self._records, self._future_type
         if size_bytes > self._room_bytes:
             return None
         self._room_bytes -= size_bytes
@@ -114,7 +114,7 @@ class Burst(Generic[Future]):
         future._origin = self._origin
         future._index = 0
         records += (future, value, key, flat)
-        if self._until > 0.0 or self._came_in_time(future):
+        if self._until > 0.0 or self._added_before_close(future):
             return future
         return None
 
@@ -136,7 +136,7 @@ class Burst(Generic[Future]):
             self._bytes_max - self._room_bytes,
         )
 
-    def _came_in_time(self, future: Future) -> bool:
+    def _added_before_close(self, future: Future) -> bool:
         with self._lock:
             self.close()
             return any(each is future for each in self._records[: self._end])
@@ -147,17 +147,17 @@ def plain_headers(headers: Any) -> tuple[FlatHeaders | None, int]:
     if type(headers) is dict:
         headers = headers.items()
     elif type(headers) is not list and type(headers) is not tuple:
-        return _UNUSUAL
+        return _SLOW_PATH
     if len(headers) > HEADERS_MAX:
-        return _UNUSUAL
+        return _SLOW_PATH
     flat: tuple[str | bytes, ...] = ()  # the garbage collector stops tracking such a tuple
     size_bytes = 0
     for pair in headers:
         if type(pair) is not tuple or len(pair) != 2:
-            return _UNUSUAL
+            return _SLOW_PATH
         name, value = pair
         if type(name) is not str or type(value) is not bytes or not name.isprintable():
-            return _UNUSUAL
+            return _SLOW_PATH
         size_bytes += len(name) + len(value)
         flat += pair
     return flat, size_bytes + HEADER_ITEM_BYTES * len(flat)
@@ -177,7 +177,7 @@ class BurstColumns(NamedTuple):
     size_bytes: int
 
 
-class Bursts(Generic[Future]):
+class TopicBursts(Generic[Future]):
     """The lock-free fast path buffers (`Burst`) of a topic with several partitions.
 
     Args:

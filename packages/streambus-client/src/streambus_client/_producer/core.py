@@ -13,27 +13,36 @@ from streambus_client._arguments import (
     RECORD_OVERHEAD_BYTES,
     check_bytes,
     check_topic,
-    column_of,
     header_bytes,
-    headers_of,
+    validate_column,
+    validate_headers,
 )
 from streambus_client._network.operations import (
     Operation,
     Pause,
     RetryDeadline,
     Session,
-    at_leader,
     confirm_missing,
     partition_count,
-    refresh,
+    refresh_metadata,
     request_any,
+    request_leader,
 )
-from streambus_client._options import IN_FLIGHT_AGE_S_MAX, REQUEST_OVERHEAD_BYTES, ProducerOptions
+from streambus_client._options import (
+    NO_ACKS_METADATA_AGE_S_MAX,
+    REQUEST_OVERHEAD_BYTES,
+    ProducerOptions,
+)
 from streambus_client._producer.accumulator import Accumulator
 from streambus_client._producer.batch import PendingBatch, slices
-from streambus_client._producer.burst import RECORDS_USUAL, Burst, Bursts, plain_headers
-from streambus_client._producer.idempotence import SEQUENCE_CODES, Sequencer, Verdict, classify
-from streambus_client._producer.partitioners import chosen_alone, make_partitioner
+from streambus_client._producer.burst import BURST_RECORDS, Burst, TopicBursts, plain_headers
+from streambus_client._producer.idempotence import (
+    SEQUENCE_CODES,
+    SequenceOutcome,
+    Sequencer,
+    classify,
+)
+from streambus_client._producer.partitioners import make_partitioner, supports_fast_path
 from streambus_client._producer.sender import Sender
 from streambus_client._types import Headers, TopicPartition
 from streambus_client.errors import (
@@ -66,7 +75,7 @@ if TYPE_CHECKING:
 
 BURST_AFTER = 24
 """The lock-free fast path is worthwhile once a batch gets this many records in about 1 ms."""
-_UNSEEN_MAX = 100
+_UNOBSERVED_MAX = 100
 _new_tuple = tuple.__new__
 RECORD_BYTES_MAX = FRAME_BYTES_MAX - REQUEST_OVERHEAD_BYTES
 
@@ -108,7 +117,7 @@ class ProducerCore:
 
     def __init__(self, session: Session, options: ProducerOptions) -> None:
         self.session = session
-        session.creates = True
+        session.auto_create_topics = True
         self.options = options
         self.partitioner = make_partitioner(options.partitioner, session.options.random)
         self.accumulator = Accumulator(
@@ -121,13 +130,13 @@ class ProducerCore:
         )
         choose = self.partitioner.partition
         self.sender = Sender(session, self.accumulator, options, choose)
-        self.bursts: dict[str, Burst[Any] | Bursts[Any]] = {}
+        self.bursts: dict[str, Burst[Any] | TopicBursts[Any]] = {}
         self._routes: dict[str, _Route] = {}
         session.cluster.on_change.append(self._routes.clear)
-        self._unseen: list[PendingBatch] = []
+        self._unobserved: list[PendingBatch] = []
         self._age_s_max = session.options.metadata_age_s_max
         if options.acks == 0:
-            self._age_s_max = min(self._age_s_max, IN_FLIGHT_AGE_S_MAX)
+            self._age_s_max = min(self._age_s_max, NO_ACKS_METADATA_AGE_S_MAX)
         self.ack_timeout_ms = int(session.options.request_timeout_s * 1000)
         self.new_sequencer: Callable[[float, float], Operation[Sequencer]] = partial(
             new_sequencer, session
@@ -147,7 +156,7 @@ class ProducerCore:
         route = cluster.topics.get(topic)
         return math.inf if route is None else route.fetched_at + cluster.age_s_max(self._age_s_max)
 
-    def known_count(self, topic: str, partition: int | None) -> int:
+    def cached_partition_count(self, topic: str, partition: int | None) -> int:
         """A topic's partition count; 0 if its metadata has expired or lacks the named partition."""
         count, fresh_until, _ = self._routes.get(topic) or self._route(topic)
         return count if (partition or 0) < count and self.session.clock() <= fresh_until else 0
@@ -183,7 +192,7 @@ class ProducerCore:
         """
         clock, accumulator = self.session.clock, self.accumulator
         now = clock()
-        cached_count, fresh_until, places = self._routes.get(topic) or self._route(topic)
+        cached_count, fresh_until, partitions = self._routes.get(topic) or self._route(topic)
         if not count:
             count = cached_count
             if now > fresh_until or (partition or 0) >= count:
@@ -192,7 +201,9 @@ class ProducerCore:
             return None
         if partition is None:
             number = self.partitioner.partition(topic, key, count)
-            where = places.get(number) or places.setdefault(number, TopicPartition(topic, number))
+            where = partitions.get(number) or partitions.setdefault(
+                number, TopicPartition(topic, number)
+            )
         else:
             where = self.place(topic, key, partition, count)
         added = accumulator.append(where, key, value, headers, timestamp_ms, size_bytes, now)
@@ -266,9 +277,9 @@ class ProducerCore:
             return
         topic = batch.topic
         count = self.session.cluster.partition_count(topic) or 0
-        if not chosen_alone(self.options.partitioner, key, count):
+        if not supports_fast_path(self.options.partitioner, key, count):
             return
-        usual_bytes = RECORDS_USUAL * batch.size_bytes // batch.count
+        usual_bytes = BURST_RECORDS * batch.size_bytes // batch.count
         bytes_max = min(self.accumulator.burst_room(batch), usual_bytes)
         if bytes_max <= 0:
             return
@@ -284,9 +295,9 @@ class ProducerCore:
             self.bursts[topic] = burst
             return
         bursts = self.bursts.get(topic)
-        if not isinstance(bursts, Bursts) or bursts.count != count:
+        if not isinstance(bursts, TopicBursts) or bursts.count != count:
             choose = partial(self.partitioner.partition, topic)
-            bursts = self.bursts[topic] = Bursts(choose, count)
+            bursts = self.bursts[topic] = TopicBursts(choose, count)
         bursts.keyed[batch.partition] = burst
         if key is None:
             bursts.keyless = burst
@@ -303,7 +314,7 @@ class ProducerCore:
             self.sender.schedule(run.where)
         return batch, index
 
-    def runs(
+    def split_into_runs(
         self,
         topic: str,
         values: Sequence[bytes | None],
@@ -351,20 +362,20 @@ class ProducerCore:
                 raise too_large(topic, run.size_bytes)
         return runs
 
-    def unseen(self) -> tuple[int, Exception | None]:
+    def pop_unobserved(self) -> tuple[int, Exception | None]:
         """Return and clear the failures that the application has not retrieved from any future.
 
         The result gives the number of failed records and the cause.
         """
-        failed = [batch for batch in self._unseen if not batch.outcome.observed]
-        self._unseen.clear()
+        failed = [batch for batch in self._unobserved if not batch.outcome.observed]
+        self._unobserved.clear()
         for batch in failed:
             batch.outcome.observed = True
         return sum(batch.count for batch in failed), failed[0].outcome.error if failed else None
 
-    def raise_unseen(self) -> None:
+    def raise_unobserved(self) -> None:
         """Raise, once, the first failure that was not retrieved from any future."""
-        _, error = self.unseen()
+        _, error = self.pop_unobserved()
         if error is not None:
             raise error
 
@@ -373,7 +384,7 @@ class ProducerCore:
         callbacks: list[Callable[[], None]] = []
         for batch in self.accumulator.drain():
             callbacks += batch.outcome.fail(error)
-        self.sender.abandoned()
+        self.sender.clear_in_flight()
         return callbacks
 
     def close(self) -> list[Callable[[], None]]:
@@ -388,7 +399,7 @@ class ProducerCore:
             ClientClosedError("the producer was closed before the record was acknowledged")
         )
 
-    def leave_to_parent(self) -> None:
+    def discard_after_fork(self) -> None:
         """In a forked child, fail the futures of the parent's records. No callback runs."""
         for batch in self.accumulator.drain():
             if not batch.outcome.done:
@@ -399,24 +410,24 @@ class ProducerCore:
                 )
 
     def _note_failure(self, batch: PendingBatch) -> None:
-        if len(self._unseen) >= _UNSEEN_MAX:
-            self._unseen = [each for each in self._unseen if not each.outcome.observed]
-        if not batch.outcome.observed and len(self._unseen) < _UNSEEN_MAX:
-            self._unseen.append(batch)
+        if len(self._unobserved) >= _UNOBSERVED_MAX:
+            self._unobserved = [each for each in self._unobserved if not each.outcome.observed]
+        if not batch.outcome.observed and len(self._unobserved) < _UNOBSERVED_MAX:
+            self._unobserved.append(batch)
 
 
-def count_for(
+def resolve_partition_count(
     session: Session, topic: str, partition: int | None, deadline: float
 ) -> Operation[int]:
     """Return the partition count; refresh metadata if ``partition`` is not in the cache."""
     known = session.cluster.partition_count(topic)
     if partition is not None and partition >= (known or 0):
-        yield from refresh(session, [topic], deadline)
+        yield from refresh_metadata(session, [topic], deadline)
         yield from confirm_missing(session, [TopicPartition(topic, partition)], deadline)
     return (yield from partition_count(session, topic, deadline))
 
 
-def take_record(
+def validate_record(
     topic: str, value: bytes | None, key: bytes | None, headers: Headers | None
 ) -> tuple[int, FlatHeaders | None]:
     """Validate one record, and copy its headers.
@@ -443,7 +454,7 @@ def take_record(
     if headers:
         flat, headers_bytes = plain_headers(headers)
         if flat is None:
-            flat = headers_of(headers)
+            flat = validate_headers(headers)
             headers_bytes = header_bytes(flat)
         size_bytes += headers_bytes
     if size_bytes > RECORD_BYTES_MAX:
@@ -451,7 +462,7 @@ def take_record(
     return size_bytes, flat
 
 
-def take_columns(
+def validate_columns(
     topic: str, values: Sequence[bytes | None], keys: Sequence[bytes | None] | None
 ) -> tuple[Sequence[bytes | None], Sequence[bytes | None] | None]:
     """Validate a bulk send's values and keys, and return copies of both.
@@ -461,10 +472,10 @@ def take_columns(
             values differ.
     """
     check_topic(topic)
-    taken_values = column_of("values", values)
+    taken_values = validate_column("values", values)
     if keys is None:
         return taken_values, None
-    taken_keys = column_of("keys", keys)
+    taken_keys = validate_column("keys", keys)
     if len(taken_keys) != len(taken_values):
         raise InvalidArgumentError(
             "keys", f"has {len(taken_keys)} entries for {len(taken_values)} values"
@@ -482,7 +493,7 @@ def too_large(topic: str, size_bytes: int) -> RecordTooLargeError:
     )
 
 
-class OneRecord(NamedTuple):
+class SingleRecord(NamedTuple):
     """A single record that is sent directly, bypassing the accumulator.
 
     Attributes:
@@ -505,7 +516,7 @@ class OneRecord(NamedTuple):
     topic_id: bytes
 
 
-def send_one(session: Session, record: OneRecord) -> Operation[int]:
+def send_one(session: Session, record: SingleRecord) -> Operation[int]:
     """Send a record to its leader, retrying until the deadline.
 
     Returns:
@@ -514,8 +525,8 @@ def send_one(session: Session, record: OneRecord) -> Operation[int]:
     return (yield from _send_batch(session, record, NO_PRODUCER, None))
 
 
-def send_numbered(
-    session: Session, record: OneRecord, sequencer: Sequencer, stamp: ProducerStamp | None
+def send_idempotent(
+    session: Session, record: SingleRecord, sequencer: Sequencer, stamp: ProducerStamp | None
 ) -> Operation[int]:
     """Send a record idempotently to its leader, retrying until the deadline.
 
@@ -542,7 +553,7 @@ def send_numbered(
             if stamp is None:
                 if sequencer.exhausted:
                     sequencer = yield from new_sequencer(session, record.deadline)
-                stamp = sequencer.stamp(record.where, 1)
+                stamp = sequencer.assign_sequence(record.where, 1)
             try:
                 return (yield from _send_batch(session, record, stamp, attempt_failed))
             except BrokerError as error:
@@ -551,28 +562,28 @@ def send_numbered(
                 if session.cluster.topic_id(record.where.topic) != record.topic_id:
                     uncertain = False  # any earlier write went to a topic that is now deleted
                 verdict = classify(error.code, uncertain=uncertain)
-                if verdict is Verdict.WRITTEN:
+                if verdict is SequenceOutcome.WRITTEN:
                     return -1
-                if verdict is Verdict.UNKNOWN:
+                if verdict is SequenceOutcome.UNKNOWN:
                     raise
-                sequencer.refused(record.where, error.code)
+                sequencer.on_rejected(record.where, error.code)
                 stamp, uncertain = None, False
                 yield retry.pause(error)
 
 
 def _send_batch(
     session: Session,
-    record: OneRecord,
+    record: SingleRecord,
     stamp: ProducerStamp,
     on_failure: Callable[[], None] | None,
 ) -> Operation[int]:
     where, acks = record.where, record.acks
     batch = ProducePartition(where.topic, where.partition, record.encode(stamp))
-    response: ProduceResponse | None = yield from at_leader(
+    response: ProduceResponse | None = yield from request_leader(
         session,
         where,
         ProduceRequest(acks, record.timeout_ms, (batch,)),
-        produced_code if acks else lambda _: (0, None),
+        produce_error_code if acks else lambda _: (0, None),
         record.deadline,
         retries_max=record.retries_max,
         answered=acks != 0,
@@ -607,7 +618,7 @@ def new_sequencer(
             yield retry.pause(failure)
 
 
-def produced_code(response: ProduceResponse) -> tuple[int, str | None]:
+def produce_error_code(response: ProduceResponse) -> tuple[int, str | None]:
     """Return the error code and error detail of a single-partition produce response."""
     if len(response.partitions) != 1:
         return int(ErrorCode.MALFORMED_REQUEST), "the response is for other partitions"

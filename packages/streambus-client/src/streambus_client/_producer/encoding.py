@@ -34,13 +34,13 @@ if TYPE_CHECKING:
 
 _FRAME = struct.Struct(">IHBBI")
 _BIN_32 = struct.Struct(">BI")
-_CHECKED_HEAD = struct.Struct(">IBBHIII")
+_CHECKSUMMED_HEAD = struct.Struct(">IBBHIII")
 """A batch's header, from the first byte that its checksum covers up to the timestamps."""
 _SHORT_BYTES_MAX = 255
-_NOTHING_ELSE = b"\xc0\xc0\xc0\xc0"  # no keys, times, headers or gaps
+_NIL_COLUMNS = b"\xc0\xc0\xc0\xc0"  # no keys, times, headers or gaps
 _PRODUCE = int(ApiKey.PRODUCE)
 _TRACED = int(FrameFlags.TRACED)
-_BIN_8_MARK, _BIN_32_MARK, _EMPTY_BIN = 0xC4, 0xC6, b"\xc4\x00"
+_BIN_8_TAG, _BIN_32_TAG, _EMPTY_BIN = 0xC4, 0xC6, b"\xc4\x00"
 _FRAME_OVERHEAD = 8
 """The number of frame header bytes that are included in the frame's length field."""
 
@@ -56,7 +56,7 @@ def encode_pending(batch: PendingBatch, codec: int) -> bytes:
         headers: Any = batch.headers  # tuples are encoded as lists are
         if len(values) != batch.count:  # an interrupted append left extra entries
             columns = values, keys, deltas, headers
-            values, keys, deltas, headers = (_cut(column, batch.count) for column in columns)
+            values, keys, deltas, headers = (_truncate(column, batch.count) for column in columns)
         try:
             batch.encoded = encode_batch(
                 values,
@@ -74,7 +74,7 @@ def encode_pending(batch: PendingBatch, codec: int) -> bytes:
     return batch.encoded
 
 
-def _cut(column: list[Any] | None, count: int) -> Any:
+def _truncate(column: list[Any] | None, count: int) -> Any:
     """Trim the extra entries that an interrupted call left in a column."""
     return column if column is None or len(column) == count else column[:count]
 
@@ -107,11 +107,11 @@ def encode_record(
         raise InvalidArgumentError("record", f"cannot be encoded: {error}") from error
 
 
-class _Shape:
+class _FrameLayout:
     """The precomputed frame layout for a single record with no key and a given value length.
 
     Attributes:
-        checked: Packs the checksummed part of the batch.
+        checksummed: Packs the checksummed part of the batch.
         head: The checksummed bytes that precede the timestamps.
         mark: The bytes between the batch header and the value.
         frame: Packs the bytes that precede the checksummed part.
@@ -119,21 +119,21 @@ class _Shape:
         prefix: The request's bytes up to the batch.
     """
 
-    __slots__ = ("checked", "frame", "head", "length", "mark", "prefix")
+    __slots__ = ("checksummed", "frame", "head", "length", "mark", "prefix")
 
     def __init__(self, request_prefix: bytes, value_bytes: int) -> None:
         self.mark = b"\x95\x91\xc4%c" % value_bytes
-        columns_bytes = len(self.mark) + value_bytes + len(_NOTHING_ELSE)
-        self.head = _CHECKED_HEAD.pack(
+        columns_bytes = len(self.mark) + value_bytes + len(_NIL_COLUMNS)
+        self.head = _CHECKSUMMED_HEAD.pack(
             BATCH_HEADER_BYTES + columns_bytes,
             *(1, 0, 0, 1, 0),  # magic, codec, flags, record count, last offset delta
             columns_bytes,
         )
-        self.checked = struct.Struct(
-            f">{len(self.head)}sqqqihH{len(self.mark)}s{value_bytes}s{len(_NOTHING_ELSE)}s"
+        self.checksummed = struct.Struct(
+            f">{len(self.head)}sqqqihH{len(self.mark)}s{value_bytes}s{len(_NIL_COLUMNS)}s"
         )
         batch_bytes = BATCH_HEADER_BYTES + columns_bytes
-        self.prefix = request_prefix + _bin_mark(batch_bytes)
+        self.prefix = request_prefix + _bin_header(batch_bytes)
         self.frame = struct.Struct(f">IHBBI{len(self.prefix)}sqiQ")
         self.length = _FRAME_OVERHEAD + len(self.prefix) + batch_bytes
 
@@ -153,7 +153,7 @@ class ProduceTemplate:
             version).
     """
 
-    __slots__ = ("_prefix", "_prefix_bytes", "_shapes", "_version", "read_offset")
+    __slots__ = ("_layouts", "_prefix", "_prefix_bytes", "_version", "read_offset")
 
     def __init__(
         self, topic: str, partition: int, acks: int, timeout_ms: int, version: int
@@ -163,7 +163,7 @@ class ProduceTemplate:
         assert body.endswith(_EMPTY_BIN), "the batch is the last field of a produce request"
         self._prefix = body[: -len(_EMPTY_BIN)]
         self._prefix_bytes = len(self._prefix)
-        self._shapes: dict[int, _Shape] = {}  # by length of the value, 255 at most
+        self._layouts: dict[int, _FrameLayout] = {}  # by length of the value, 255 at most
         self._version = version
         self.read_offset = plain_produced(version).read
 
@@ -186,47 +186,47 @@ class ProduceTemplate:
         if key is not None or type(value) is not bytes or len(value) > _SHORT_BYTES_MAX:
             batch = encode_record(value, key, None, timestamp_ms, 0, producer)
             return self.frame(correlation_id, batch)
-        shape = self._shapes.get(len(value))
-        if shape is None:
-            shape = self._shapes[len(value)] = _Shape(self._prefix, len(value))
+        layout = self._layouts.get(len(value))
+        if layout is None:
+            layout = self._layouts[len(value)] = _FrameLayout(self._prefix, len(value))
         producer_id, producer_epoch, base_sequence = producer
-        checked = shape.checked.pack(
-            shape.head,
+        checksummed = layout.checksummed.pack(
+            layout.head,
             timestamp_ms,
             timestamp_ms,
             producer_id,
             base_sequence,
             producer_epoch,
             0,
-            shape.mark,
+            layout.mark,
             value,
-            _NOTHING_ELSE,
+            _NIL_COLUMNS,
         )
         return (
-            shape.frame.pack(
-                shape.length,
+            layout.frame.pack(
+                layout.length,
                 _PRODUCE,
                 self._version,
                 0,
                 correlation_id,
-                shape.prefix,
+                layout.prefix,
                 0,
                 -1,
-                xxh3_64_intdigest(checked),
+                xxh3_64_intdigest(checksummed),
             )
-            + checked
+            + checksummed
         )
 
     def frame(self, correlation_id: int, batch: bytes, context: bytes = b"") -> bytes:
         """Concatenate header, trace context (if any), request and batch."""
         size = len(batch)
-        mark = _bin_mark(size)
-        length = _FRAME_OVERHEAD + len(context) + self._prefix_bytes + len(mark) + size
+        bin_header = _bin_header(size)
+        length = _FRAME_OVERHEAD + len(context) + self._prefix_bytes + len(bin_header) + size
         flags = _TRACED if context else 0
         header = _FRAME.pack(length, _PRODUCE, self._version, flags, correlation_id)
-        return b"".join((header, context, self._prefix, mark, batch))
+        return b"".join((header, context, self._prefix, bin_header, batch))
 
 
-def _bin_mark(size: int) -> bytes:
+def _bin_header(size: int) -> bytes:
     """The msgpack ``bin`` header for a payload size; not the shortest form above 255 bytes."""
-    return bytes((_BIN_8_MARK, size)) if size < 256 else _BIN_32.pack(_BIN_32_MARK, size)
+    return bytes((_BIN_8_TAG, size)) if size < 256 else _BIN_32.pack(_BIN_32_TAG, size)

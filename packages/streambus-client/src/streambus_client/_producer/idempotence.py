@@ -59,39 +59,41 @@ class Sequencer:
             under this id. The caller must then obtain a sequencer with a new producer id.
     """
 
-    __slots__ = ("_epoch", "_marks", "exhausted", "flags", "producer_id")
+    __slots__ = ("_epoch", "_sequences", "exhausted", "flags", "producer_id")
 
     def __init__(self, producer_id: int, epoch: int = 0, flags: int = 0) -> None:
         self.producer_id = producer_id
         self.flags = flags
         self.exhausted = False
         self._epoch = epoch
-        self._marks: dict[TopicPartition, tuple[int, int]] = {}  # epoch and next sequence number
+        self._sequences: dict[
+            TopicPartition, tuple[int, int]
+        ] = {}  # epoch and next sequence number
 
-    def stamp(self, where: TopicPartition, count: int) -> ProducerStamp:
+    def assign_sequence(self, where: TopicPartition, count: int) -> ProducerStamp:
         """Assign the sequence number of a partition's next batch.
 
         Args:
             where: the partition.
             count: records in the batch, at least 1.
         """
-        epoch, base = self._marks.get(where) or (self._epoch, 0)
-        self._marks[where] = (epoch, (base + count) & SEQUENCE_MASK)
+        epoch, base = self._sequences.get(where) or (self._epoch, 0)
+        self._sequences[where] = (epoch, (base + count) & SEQUENCE_MASK)
         stamp: ProducerStamp = _new_stamp(ProducerStamp, (self.producer_id, epoch, base))
         return stamp
 
     @property
     def is_used(self) -> bool:
         """Whether any batch has been assigned a sequence number."""
-        return bool(self._marks)
+        return bool(self._sequences)
 
-    def restart(self, where: TopicPartition) -> None:
+    def bump_epoch(self, where: TopicPartition) -> None:
         """Bump a partition's epoch after a batch was abandoned (rule 3)."""
-        mark = self._marks.get(where)
-        if mark is None:
+        state = self._sequences.get(where)
+        if state is None:
             return
-        epoch = mark[0] + 1
-        self._marks[where] = (min(epoch, EPOCH_MAX), 0)
+        epoch = state[0] + 1
+        self._sequences[where] = (min(epoch, EPOCH_MAX), 0)
         if epoch > EPOCH_MAX:
             self.exhausted = True
 
@@ -102,20 +104,20 @@ class Sequencer:
         """
         producer_id, epoch, base = stamp
         if producer_id == self.producer_id:
-            self._marks[where] = (epoch, base)
+            self._sequences[where] = (epoch, base)
 
-    def refused(self, where: TopicPartition, code: int) -> None:
+    def on_rejected(self, where: TopicPartition, code: int) -> None:
         """Bump a partition's producer epoch after a batch was rejected with ``code``.
 
         If the broker has a newer epoch than this producer ever used, another client must have
         forged it. The producer then abandons its producer id instead of trying successive epochs.
         """
-        self.restart(where)
+        self.bump_epoch(where)
         if code == ErrorCode.INVALID_PRODUCER_EPOCH:
             self.exhausted = True
 
 
-class Verdict(Enum):
+class SequenceOutcome(Enum):
     """The meaning of a sequence error for a batch."""
 
     RENUMBER = "the batch is not in the log: resend with a new sequence and epoch"
@@ -123,7 +125,7 @@ class Verdict(Enum):
     UNKNOWN = "the batch may be in the log; the caller must decide"
 
 
-def classify(code: int, *, uncertain: bool) -> Verdict:
+def classify(code: int, *, uncertain: bool) -> SequenceOutcome:
     """Classify one of ``SEQUENCE_CODES``.
 
     Args:
@@ -131,5 +133,7 @@ def classify(code: int, *, uncertain: bool) -> Verdict:
         uncertain: whether the batch was sent before, and that attempt may have been written.
     """
     if not uncertain or code == ErrorCode.OUT_OF_ORDER_SEQUENCE:
-        return Verdict.RENUMBER
-    return Verdict.WRITTEN if code == ErrorCode.DUPLICATE_SEQUENCE else Verdict.UNKNOWN
+        return SequenceOutcome.RENUMBER
+    return (
+        SequenceOutcome.WRITTEN if code == ErrorCode.DUPLICATE_SEQUENCE else SequenceOutcome.UNKNOWN
+    )

@@ -51,9 +51,9 @@ class Outcome:
 
     __slots__ = (
         "_callbacks",
-        "_firsts",
+        "_parents",
+        "_part_starts",
         "_parts",
-        "_wholes",
         "base_offset",
         "batch",
         "done",
@@ -72,9 +72,9 @@ class Outcome:
         self.partition: int | None = None
         self.error: Exception | None = None
         self._callbacks: list[Callable[[], None]] | None = None
-        self._wholes: tuple[Outcome, ...] = ()
+        self._parents: tuple[Outcome, ...] = ()
         self._parts: tuple[Part, ...] = ()
-        self._firsts: tuple[int, ...] = ()  # each part's first index in this batch
+        self._part_starts: tuple[int, ...] = ()  # each part's first index in this batch
 
     def when_done(self, callback: Callable[[], None]) -> None:
         """Call ``callback`` on completion; immediately if already complete."""
@@ -87,31 +87,29 @@ class Outcome:
 
     def resolve(self, base_offset: int) -> list[Callable[[], None]]:
         """Complete successfully. Returns callbacks to call without the lock."""
-        return self._end(base_offset, None)
+        return self._complete(base_offset, None)
 
     def fail(self, error: Exception) -> list[Callable[[], None]]:
         """Complete with an error. Returns callbacks to call without the lock."""
-        return self._end(-1, error)
+        return self._complete(-1, error)
 
-    def divide(self, counts: tuple[int, ...]) -> tuple[Outcome, ...]:
+    def split(self, counts: tuple[int, ...]) -> tuple[Outcome, ...]:
         """Split into parts with these record counts; return their outcomes in order."""
         outcomes = tuple(Outcome() for _ in counts)
         for outcome in outcomes:
             outcome.partition = self.partition
-        self.follow(
-            Part(outcome, 0, count) for outcome, count in zip(outcomes, counts, strict=True)
-        )
+        self.chain(Part(outcome, 0, count) for outcome, count in zip(outcomes, counts, strict=True))
         return outcomes
 
-    def follow(self, parts: Iterable[Part]) -> None:
+    def chain(self, parts: Iterable[Part]) -> None:
         """Make this outcome complete once all ``parts`` have completed.
 
         The parts must still be pending, and together cover every record.
         """
         self._parts = tuple(parts)
-        self._firsts = tuple(accumulate((part.length for part in self._parts[:-1]), initial=0))
+        self._part_starts = tuple(accumulate((part.length for part in self._parts[:-1]), initial=0))
         for outcome in dict.fromkeys(part.outcome for part in self._parts):
-            outcome._wholes += (self,)
+            outcome._parents += (self,)
 
     def spans(self, index: int, count: int = 1) -> Iterator[tuple[Outcome, int, int]]:
         """Locate a range of this batch's records, which may have moved to other batches.
@@ -122,17 +120,17 @@ class Outcome:
         if not self._parts:
             yield self, index, count
             return
-        number = bisect_right(self._firsts, index) - 1
+        number = bisect_right(self._part_starts, index) - 1
         stop = index + count
         while index < stop:
             part = self._parts[number]
-            skipped = index - self._firsts[number]
+            skipped = index - self._part_starts[number]
             taken = min(part.length - skipped, stop - index)
             yield from part.outcome.spans(part.start + skipped, taken)
             index += taken
             number += 1
 
-    def place_of(self, index: int, partition: int) -> tuple[int, int]:
+    def position_of(self, index: int, partition: int) -> tuple[int, int]:
         """The partition and offset of a record, after completion.
 
         Args:
@@ -160,7 +158,7 @@ class Outcome:
     def _offset(self, index: int) -> int:
         return self.base_offset + index if self.base_offset >= 0 else -1
 
-    def _end(self, base_offset: int, error: Exception | None) -> list[Callable[[], None]]:
+    def _complete(self, base_offset: int, error: Exception | None) -> list[Callable[[], None]]:
         assert not self.done, "a batch ends once"
         self.base_offset = base_offset
         self.error = error
@@ -169,10 +167,10 @@ class Outcome:
         self.on_failure = self.batch = None  # break the reference cycle with the batch
         self.done = True
         callbacks, self._callbacks = self._callbacks or [], None
-        for whole in self._wholes:
-            if all(part.outcome.done for part in whole._parts):
-                errors = (part.outcome.error for part in whole._parts)
-                callbacks += whole._end(-1, next(filter(None, errors), None))
+        for parent in self._parents:
+            if all(part.outcome.done for part in parent._parts):
+                errors = (part.outcome.error for part in parent._parts)
+                callbacks += parent._complete(-1, next(filter(None, errors), None))
         return callbacks
 
 
@@ -231,5 +229,5 @@ class Submitted:
     def _metadata(self) -> RecordMetadata:
         """The record's metadata, after successful completion."""
         outcome, where, timestamp_ms, _ = self._origin
-        partition, offset = outcome.place_of(self._index, where.partition)
+        partition, offset = outcome.position_of(self._index, where.partition)
         return RecordMetadata(where.topic, partition, offset, timestamp_ms)

@@ -32,33 +32,33 @@ CREDIT_S = 0.002
 
 It allows for bursts, because responses that waited for the same fsync arrive together.
 """
-DEBT_S_MAX = 0.02
+DELAY_S_MAX = 0.02
 """The maximum accumulated delay, which is also the longest wait of a single sender thread."""
-REST_S_MAX = 0.25
+THROTTLE_S_MAX = 0.25
 """The maximum time that a thread waits in the rate limiter, regardless of its queue position."""
 
 
 class Pacer(Generic[Waiter]):
     """A rate limiter that queues sender threads, and delays them according to their requests."""
 
-    __slots__ = ("_paid_at", "_queue")
+    __slots__ = ("_next_free_at", "_queue")
 
     def __init__(self) -> None:
-        self._paid_at = -math.inf
+        self._next_free_at = -math.inf
         self._queue: deque[Waiter] = deque()
 
     def enter(self, waiter: Waiter) -> None:
         """Queue a thread whose request has ended."""
         self._queue.append(waiter)
 
-    def turn_at(self, waiter: Waiter) -> float:
+    def ready_at(self, waiter: Waiter) -> float:
         """When a queued thread may leave, in seconds; infinite unless it is the first."""
-        return self._paid_at if self._queue[0] is waiter else math.inf
+        return self._next_free_at if self._queue[0] is waiter else math.inf
 
     def leave(self, waiter: Waiter, batch_count: int, now: float) -> Waiter | None:
         """Dequeue a thread and add its request's delay; return the next thread to wake, if any."""
-        paid_at = max(self._paid_at, now - CREDIT_S) + REQUEST_S + BATCH_S * batch_count
-        self._paid_at = min(paid_at, now + DEBT_S_MAX)
+        next_free_at = max(self._next_free_at, now - CREDIT_S) + REQUEST_S + BATCH_S * batch_count
+        self._next_free_at = min(next_free_at, now + DELAY_S_MAX)
         self._queue.remove(waiter)
         try:
             return self._queue[0]

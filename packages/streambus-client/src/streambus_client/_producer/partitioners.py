@@ -200,7 +200,7 @@ PARTITIONERS: dict[str, Callable[[Random], Partitioner]] = {
 }
 
 
-def chosen_alone(
+def supports_fast_path(
     choice: str | Callable[[str, bytes | None, int], int], key: bytes | None, partition_count: int
 ) -> bool:
     """Whether the partitioner is safe to call twice for one record, and without a lock.

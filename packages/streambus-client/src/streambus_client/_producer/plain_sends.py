@@ -10,11 +10,11 @@ import logging
 from contextvars import ContextVar
 
 _log = logging.getLogger("streambus_client")
-_ENTERED: ContextVar[tuple[tuple[PlainSends, object], ...]] = ContextVar("blocks", default=())
+_ENTERED: ContextVar[tuple[tuple[PlainSendGuard, object], ...]] = ContextVar("blocks", default=())
 """The transaction blocks that enclose the running code; tasks started inside inherit them."""
 
 
-class PlainSends:
+class PlainSendGuard:
     """Tracks the transaction block of one producer.
 
     Attributes:

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from streambus_client.errors import ClientError
 
 
-def move(
+def reroute_batch(
     batch: PendingBatch,
     accumulator: Accumulator,
     choose: Callable[[bytes | None], int],
@@ -39,7 +39,7 @@ def move(
         Callbacks to call without the lock.
     """
     try:
-        places = [choose(key) for key in batch.keys or repeat(None, batch.count)]
+        partitions = [choose(key) for key in batch.keys or repeat(None, batch.count)]
     except Exception as error:  # noqa: BLE001 - a user's partitioner
         return batch.outcome.fail(error)
     refused = Outcome()
@@ -50,18 +50,18 @@ def move(
             outcome, start = refused, refused_count
             refused_count += 1
         else:
-            where = TopicPartition(batch.topic, places[index])
-            outcome, start = _move_one(batch, index, accumulator, where)
+            where = TopicPartition(batch.topic, partitions[index])
+            outcome, start = _reroute_record(batch, index, accumulator, where)
         last = parts[-1] if parts else None
         if last is not None and last.outcome is outcome and last.start + last.length == start:
             parts[-1] = last._replace(length=last.length + 1)
         else:
             parts.append(Part(outcome, start, 1))
-    batch.outcome.follow(parts)
+    batch.outcome.chain(parts)
     return refused.fail(gone)
 
 
-def _move_one(
+def _reroute_record(
     batch: PendingBatch,
     index: int,
     accumulator: Accumulator,
@@ -74,8 +74,8 @@ def _move_one(
     timestamp_ms = batch.timestamp_of(index)
     size_bytes = RECORD_OVERHEAD_BYTES + len(key or b"") + len(value or b"")
     size_bytes += header_bytes(headers) if headers else 0
-    taken, start = accumulator.append(
+    target, start = accumulator.append(
         where, key, value, headers, timestamp_ms, size_bytes, batch.opened_at
     )
-    taken.outcome.partition = where.partition
-    return taken.outcome, start
+    target.outcome.partition = where.partition
+    return target.outcome, start

@@ -6,7 +6,8 @@ Rules:
     2. One request per broker is in flight at a time; it carries a batch of every partition that is
        due and led by that broker. Records that arrive meanwhile join the next request, so batches
        grow with the load.
-    3. The result of each dispatched batch is reported exactly once, by ``succeeded`` or ``failed``.
+    3. The result of each dispatched batch is reported exactly once, by ``on_response`` or
+       ``failed``.
     4. A batch completes with its offset, with the first error that is not retriable, or with
        ``DeliveryTimedOutError`` at its deadline. The sender removes a batch in no other way, so
        every future completes.
@@ -22,7 +23,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from streambus_client._backoff import Backoff, wait_before_retry_s
-from streambus_client._network.metadata import OUTDATED_CODES
+from streambus_client._network.metadata import STALE_METADATA_CODES
 from streambus_client._network.operations import (
     NO_RESPONSE,
     connect_timeout_s,
@@ -30,10 +31,10 @@ from streambus_client._network.operations import (
     response_timeout_s,
 )
 from streambus_client._options import REQUEST_OVERHEAD_BYTES, ProducerOptions
-from streambus_client._producer.idempotence import SEQUENCE_CODES, Verdict, classify
-from streambus_client._producer.pacer import REST_S_MAX
-from streambus_client._producer.reroute import move
-from streambus_client._producer.wakeups import UPKEEP, Loop, Wakeups
+from streambus_client._producer.idempotence import SEQUENCE_CODES, SequenceOutcome, classify
+from streambus_client._producer.pacer import THROTTLE_S_MAX
+from streambus_client._producer.reroute import reroute_batch
+from streambus_client._producer.wakeups import MAINTENANCE, LoopId, Wakeups
 from streambus_client.errors import (
     ClientError,
     DeliveryTimedOutError,
@@ -63,7 +64,7 @@ _new_tuple = tuple.__new__
 _LEADER_REFRESH_S = 0.1
 _PAUSE_S_MIN = 0.001
 _OVERDUE_PAUSE_S = 0.02
-_REST_SHARE_MAX = 0.1
+_THROTTLE_SHARE_MAX = 0.1
 """The maximum fraction of the delivery timeout that a sender may wait in the rate limiter."""
 _REQUEST_BYTES = 4 * 1024 * 1024  # the target request size; a broker needs twice this much memory
 _PER_PARTITION_BYTES = 300
@@ -125,7 +126,7 @@ class Sender:
         self._options = options
         self._request_bytes_max = FRAME_BYTES_MAX - REQUEST_OVERHEAD_BYTES
         self._choose = choose
-        self._busy: set[int] = set()
+        self._in_flight: set[int] = set()
         self._backoff_until: dict[int, float] = {}  # brokers that asked for a pause (quotas)
         self._backoffs: dict[TopicPartition, Backoff] = {}
         self.sequencer: Sequencer | None = None
@@ -135,21 +136,21 @@ class Sender:
 
     def needs_sequencer(self, now: float) -> bool:
         """Whether batches are ready to send but must wait for a producer id."""
-        return not self._can_number and bool(self._accumulator.sendable(now))
+        return not self._can_assign_sequence and bool(self._accumulator.sendable(now))
 
     @property
-    def _can_number(self) -> bool:
+    def _can_assign_sequence(self) -> bool:
         if not self._options.idempotent:
             return True
         return self.sequencer is not None and not self.sequencer.exhausted
 
-    def nodes_due(self, now: float) -> set[int]:
+    def ready_nodes(self, now: float) -> set[int]:
         """Brokers with batches to send and no request in flight."""
-        if not self._can_number:
+        if not self._can_assign_sequence:
             return set()
         nodes = {self._cluster.leader(where) for where in self._accumulator.sendable(now)}
         backing_off = {node for node, until in self._backoff_until.items() if until > now}
-        return {node for node in nodes if node is not None} - self._busy - backing_off
+        return {node for node in nodes if node is not None} - self._in_flight - backing_off
 
     def topics_without_leader(self, now: float) -> list[str]:
         """Return the topics that need metadata because a ready batch has no known leader."""
@@ -166,18 +167,18 @@ class Sender:
         batch = self._accumulator.first(where)
         if not batch.in_flight:  # otherwise the sender loop rechecks after the response
             self.wakeups.wake_by(self._loop_of(where), batch.due_at)
-            self.wakeups.wake_by(UPKEEP, batch.deadline)
+            self.wakeups.wake_by(MAINTENANCE, batch.deadline)
 
-    def _loop_of(self, where: TopicPartition) -> Loop:
+    def _loop_of(self, where: TopicPartition) -> LoopId:
         """Return the background loop that is responsible for a partition's next batch.
 
         This is the leader's sender loop, or the maintenance loop while the leader, its loop or the
         producer id is missing.
         """
         node = self._cluster.leader(where)
-        return node if node in self.wakeups.alarms and self._can_number else UPKEEP
+        return node if node in self.wakeups.alarms and self._can_assign_sequence else MAINTENANCE
 
-    def pause_s(self, now: float, loop: Loop = UPKEEP) -> float | None:
+    def pause_s(self, now: float, loop: LoopId = MAINTENANCE) -> float | None:
         """Set an idle loop's wakeup time; return how long it may sleep, or None for no limit.
 
         A batch that is already overdue is blocked on another loop, so it is rechecked after a short
@@ -195,11 +196,11 @@ class Sender:
         alarm = self.wakeups.set_alarm(loop, due_at, now)
         return None if alarm == math.inf else max(alarm - now, _PAUSE_S_MIN)
 
-    def rest_s_max(self) -> float:
+    def throttle_s_max(self) -> float:
         """The maximum rate limiter delay for a sender; 0 if a batch is full or being flushed."""
         if any(batch.closed for batch in self._accumulator.waiting()):
             return 0.0
-        return min(REST_S_MAX, self._options.delivery_timeout_s * _REST_SHARE_MAX)
+        return min(THROTTLE_S_MAX, self._options.delivery_timeout_s * _THROTTLE_SHARE_MAX)
 
     def lookup_timeouts(self, now: float) -> tuple[float, float]:
         """Return the deadline and per-attempt timeout for a metadata or producer id request.
@@ -212,7 +213,7 @@ class Sender:
 
     def take(self, node_id: int, now: float) -> ProduceCall | None:
         """Return a broker's next request; None if nothing is due or a request is in flight."""
-        if node_id in self._busy or not self._can_number:
+        if node_id in self._in_flight or not self._can_assign_sequence:
             return None
         if self._backoff_until.get(node_id, 0.0) > now:
             return None
@@ -238,14 +239,14 @@ class Sender:
             if batch.deadline > call.deadline:
                 call.deadline = batch.deadline
             call.batches.append(accumulator.take(batch.where))
-            self._number(batch)
+            self._assign_sequence(batch)
             room -= batch.size_bytes + _PER_PARTITION_BYTES
             if room < size_bytes_max or self._request_bytes_max - room >= _REQUEST_BYTES:
                 break
-        self._busy.add(node_id)
+        self._in_flight.add(node_id)
         return call
 
-    def wait_limit_s(self, call: ProduceCall, now: float) -> float:
+    def response_timeout_s(self, call: ProduceCall, now: float) -> float:
         """The response timeout for this call, capped by its batches' delivery deadlines.
 
         Idempotent batches are safe to resend, so they do not wait long for a silent leader.
@@ -278,36 +279,38 @@ class Sender:
     def encode_ahead(self, call: ProduceCall) -> PendingBatch | None:
         """Return a queued batch that can be encoded while this request is in flight, if any."""
         for batch in call.batches:
-            follower = self._accumulator.peek_closed(batch.where)
-            if follower is not None and follower.encoded is None and self._can_number:
-                self._number(follower)
-                return follower
+            next_batch = self._accumulator.peek_closed(batch.where)
+            if next_batch is not None and next_batch.encoded is None and self._can_assign_sequence:
+                self._assign_sequence(next_batch)
+                return next_batch
         return None
 
-    def unencodable(self, call: ProduceCall, batch: PendingBatch, error: ClientError) -> Callbacks:
+    def fail_unencodable(
+        self, call: ProduceCall, batch: PendingBatch, error: ClientError
+    ) -> Callbacks:
         """Fail a batch of an unsent call because the batch cannot be encoded."""
         call.batches.remove(batch)
         self.wakeups.wake_all()
-        return self._give_up(batch, error)
+        return self._fail_batch(batch, error)
 
-    def abandoned(self) -> None:
+    def clear_in_flight(self) -> None:
         """Forget the in-flight requests after all batches were abandoned."""
-        self._busy.clear()
+        self._in_flight.clear()
 
-    def report(self, call: ProduceCall, result: CallResult, now: float) -> Callbacks:
+    def complete_call(self, call: ProduceCall, result: CallResult, now: float) -> Callbacks:
         """Handle a call that got a response, failed, or became empty before it was sent."""
         if not call.batches:
-            self._busy.discard(call.node_id)
+            self._in_flight.discard(call.node_id)
             return []
         if isinstance(result, ClientError):
             return self.failed(call, result, now)
-        return self.succeeded(call, result, now)
+        return self.on_response(call, result, now)
 
-    def succeeded(
+    def on_response(
         self, call: ProduceCall, response: ProduceResponse | None, now: float
     ) -> Callbacks:
         """Handle a response. With ``acks=0`` it is None, and sent batches count as written."""
-        self._busy.discard(call.node_id)
+        self._in_flight.discard(call.node_id)
         if call.metadata_changes != self._cluster.changes:
             self.wakeups.wake_all()  # the next batches may have another leader
         if response is None:
@@ -330,40 +333,40 @@ class Sender:
                 continue
             if not result.error:
                 if self._backoffs and self._backoffs.pop(batch.where, None) is not None:
-                    self._session.waits.over(str(batch.where))
+                    self._session.waits.finish(str(batch.where))
                 callbacks += self._accumulator.acknowledge(batch, result.base_offset)
                 continue
             self.wakeups.wake_all()
             error = error_for(
                 result.error, f"{batch.topic}[{batch.partition}]", result.detail or ""
             )
-            if result.error in OUTDATED_CODES:
-                self._cluster.forget(batch.topic)  # a metadata refresh confirms the error
-                callbacks += self._again(batch, error, now)
+            if result.error in STALE_METADATA_CODES:
+                self._cluster.invalidate(batch.topic)  # a metadata refresh confirms the error
+                callbacks += self._retry(batch, error, now)
             elif result.error == ErrorCode.MESSAGE_TOO_LARGE and batch.count > 1:
-                self._restart(batch)
-                self._accumulator.divide(batch)
-            elif result.error == ErrorCode.MISSING_KEY and batch.keys_differ:
-                self._restart(batch)
-                keyed, keyless = batch.without_keyless()
+                self._reset_sequences(batch)
+                self._accumulator.split_and_reenqueue(batch)
+            elif result.error == ErrorCode.MISSING_KEY and batch.is_partly_keyed:
+                self._reset_sequences(batch)
+                keyed, keyless = batch.split_keyless()
                 self._accumulator.replace(batch, keyed)
                 callbacks += keyless.fail(error)
             elif result.error in SEQUENCE_CODES and batch.stamp is not None:
-                callbacks += self._refused_for_its_number(batch, result.error, error, now)
+                callbacks += self._on_sequence_error(batch, result.error, error, now)
             else:
-                callbacks += self._end([batch], error, now)
+                callbacks += self._retry_or_fail([batch], error, now)
         return callbacks
 
     def failed(self, call: ProduceCall, error: ClientError, now: float) -> Callbacks:
         """Handle a request that got no response, or was rejected as a whole."""
-        self._busy.discard(call.node_id)
+        self._in_flight.discard(call.node_id)
         self.wakeups.wake_all()
         address = self._cluster.brokers.get(call.node_id)
         if address is not None and isinstance(error, NO_RESPONSE):
             self._cluster.note_response(address, came=False)
         if error.code == ErrorCode.FRAME_TOO_LARGE and self._shrink(call.batches, error, now):
             return []
-        return self._end(call.batches, error, now)
+        return self._retry_or_fail(call.batches, error, now)
 
     def _shrink(self, batches: list[PendingBatch], error: ClientError, now: float) -> bool:
         """Queue the batches of an oversized request for smaller requests, if that is possible."""
@@ -373,23 +376,25 @@ class Sender:
             self._request_bytes_max = sum(batch.size_bytes for batch in batches) // 2
             for batch in batches:
                 batch.attempts -= 1
-                self._accumulator.put_back(batch, now, error)
+                self._accumulator.reenqueue(batch, now, error)
             return True
         (batch,) = batches
-        if batch.count == 1 or batch.uncertain:  # renumbered halves could be written twice
+        if batch.count == 1 or batch.maybe_written:  # renumbered halves could be written twice
             return False
-        self._restart(batch)
-        self._accumulator.divide(batch)
+        self._reset_sequences(batch)
+        self._accumulator.split_and_reenqueue(batch)
         return True
 
     def sequencer_failed(self, error: ClientError, now: float) -> Callbacks:
         """Handle a failure to get a producer id; a fatal error fails the due batches."""
         callbacks: Callbacks = []
         for where in self._accumulator.sendable(now):
-            callbacks += self._end([self._accumulator.take(where)], error, now, sent=False)
+            callbacks += self._retry_or_fail(
+                [self._accumulator.take(where)], error, now, sent=False
+            )
         return callbacks
 
-    def leaders_requested(
+    def on_metadata_result(
         self, topics: Iterable[str], failure: ClientError | None, now: float
     ) -> Callbacks:
         """After a metadata refresh, delay or fail the batches that still have no leader.
@@ -405,30 +410,34 @@ class Sender:
             if where.topic in wanted and self._cluster.leader(where) is None:
                 count = self._cluster.partition_count(where.topic)
                 if failure is None and count is not None and where.partition >= count:
-                    callbacks += self._move(where, count)
+                    callbacks += self._reroute(where, count)
                     continue
-                error = failure or self._why_leaderless(where)
-                callbacks += self._end([self._accumulator.take(where)], error, now, sent=False)
+                error = failure or self._no_leader_error(where)
+                callbacks += self._retry_or_fail(
+                    [self._accumulator.take(where)], error, now, sent=False
+                )
         return callbacks
 
-    def _move(self, where: TopicPartition, count: int) -> Callbacks:
+    def _reroute(self, where: TopicPartition, count: int) -> Callbacks:
         """Reroute a missing partition's records, unless the caller chose that partition."""
-        gone = no_partition(where, count)
-        self._session.waits.over(str(where))
-        self._session.warn(f"{gone}: rerouting pending records to the remaining partitions")
+        missing_error = no_partition(where, count)
+        self._session.waits.finish(str(where))
+        self._session.warn(
+            f"{missing_error}: rerouting pending records to the remaining partitions"
+        )
 
         def choose(key: bytes | None) -> int:
             return self._choose(where.topic, key, count)
 
         callbacks: Callbacks = []
-        while self._accumulator.holds(where):
-            batch = self._accumulator.withdraw(where)
-            self._restart(batch)
-            callbacks += move(batch, self._accumulator, choose, gone)
+        while self._accumulator.has_batches(where):
+            batch = self._accumulator.pop_first(where)
+            self._reset_sequences(batch)
+            callbacks += reroute_batch(batch, self._accumulator, choose, missing_error)
         self._accumulator.close_all()  # the records have lingered already, and a flush may wait
         return callbacks
 
-    def _why_leaderless(self, where: TopicPartition) -> ClientError:
+    def _no_leader_error(self, where: TopicPartition) -> ClientError:
         code = self._cluster.missing.get(where.topic)
         if code:
             return error_for(code, f"topic {where.topic!r}")
@@ -439,17 +448,17 @@ class Sender:
 
         If any expired, the I/O layer has to wake its waiters, even if none has a callback.
         """
-        overdue = self._accumulator.expired(now)
+        overdue = self._accumulator.pop_expired(now)
         callbacks: Callbacks = []
         for batch in overdue:
-            self._restart(batch)
-            callbacks += batch.outcome.fail(self._timed_out(batch))
+            self._reset_sequences(batch)
+            callbacks += batch.outcome.fail(self._timeout_error(batch))
         if not overdue:
             return None
         self.wakeups.wake_all()
         return callbacks
 
-    def _end(
+    def _retry_or_fail(
         self, batches: Iterable[PendingBatch], error: ClientError, now: float, *, sent: bool = True
     ) -> Callbacks:
         callbacks: Callbacks = []
@@ -457,14 +466,14 @@ class Sender:
             if batch.outcome.done:  # abandoned by a hard close
                 continue
             if not error.retriable:
-                callbacks += self._give_up(batch, error)
+                callbacks += self._fail_batch(batch, error)
                 continue
-            batch.uncertain |= sent
+            batch.maybe_written |= sent
             self._cluster.mark_stale(batch.topic)
-            callbacks += self._again(batch, error, now)
+            callbacks += self._retry(batch, error, now)
         return callbacks
 
-    def _again(self, batch: PendingBatch, error: ClientError, now: float) -> Callbacks:
+    def _retry(self, batch: PendingBatch, error: ClientError, now: float) -> Callbacks:
         """Schedule a batch for retry, unless its deadline or retry limit is reached."""
         where = batch.where
         wait_s = wait_before_retry_s(
@@ -475,45 +484,45 @@ class Sender:
             retries_max=self._options.retries_max,
         )
         if wait_s is not None:
-            self._session.waits.note(str(where), error, batch.opened_at)
-            self._accumulator.put_back(batch, now + wait_s, error)
+            self._session.waits.record(str(where), error, batch.opened_at)
+            self._accumulator.reenqueue(batch, now + wait_s, error)
             return []
         if now >= batch.deadline:
             batch.last_error = error
-            error = self._timed_out(batch)
-        return self._give_up(batch, error)
+            error = self._timeout_error(batch)
+        return self._fail_batch(batch, error)
 
     # --- Sequence numbers -------------------------------------------------------------------------
 
-    def _number(self, batch: PendingBatch) -> None:
+    def _assign_sequence(self, batch: PendingBatch) -> None:
         if batch.stamp is None and self.sequencer is not None:
             batch.topic_id = self._cluster.topic_id(batch.topic)
-            batch.stamp = self.sequencer.stamp(batch.where, batch.count)
+            batch.stamp = self.sequencer.assign_sequence(batch.where, batch.count)
             batch.flags = self.sequencer.flags
 
-    def _refused_for_its_number(
+    def _on_sequence_error(
         self, batch: PendingBatch, code: int, error: ClientError, now: float
     ) -> Callbacks:
         if self._cluster.topic_id(batch.topic) != batch.topic_id:
-            batch.uncertain = False  # any earlier write went to a topic that is now deleted
-        verdict = classify(code, uncertain=batch.uncertain)
-        if verdict is Verdict.WRITTEN:
+            batch.maybe_written = False  # any earlier write went to a topic that is now deleted
+        verdict = classify(code, uncertain=batch.maybe_written)
+        if verdict is SequenceOutcome.WRITTEN:
             return self._accumulator.acknowledge(batch, -1)
         if batch.flags:
             lost = "the partition lacks earlier records of this transaction; was it re-created?"
             where = f"{batch.topic}[{batch.partition}]"
-            return self._give_up(batch, error_for(ErrorCode.TRANSACTION_ENDED, where, lost))
-        if verdict is Verdict.UNKNOWN:
-            return self._give_up(batch, error)
-        self._restart(batch, code)
-        return self._again(batch, error, now)
+            return self._fail_batch(batch, error_for(ErrorCode.TRANSACTION_ENDED, where, lost))
+        if verdict is SequenceOutcome.UNKNOWN:
+            return self._fail_batch(batch, error)
+        self._reset_sequences(batch, code)
+        return self._retry(batch, error, now)
 
-    def _give_up(self, batch: PendingBatch, error: ClientError) -> Callbacks:
-        self._session.waits.over(f"{batch.topic}[{batch.partition}]")
-        self._restart(batch)
+    def _fail_batch(self, batch: PendingBatch, error: ClientError) -> Callbacks:
+        self._session.waits.finish(f"{batch.topic}[{batch.partition}]")
+        self._reset_sequences(batch)
         return self._accumulator.fail(batch, error)
 
-    def _restart(self, batch: PendingBatch, code: int = ErrorCode.NONE) -> None:
+    def _reset_sequences(self, batch: PendingBatch, code: int = ErrorCode.NONE) -> None:
         """Reassign a partition's sequence numbers, for this batch and any that follow it."""
         if batch.stamp is None or self.sequencer is None:
             return
@@ -521,14 +530,14 @@ class Sender:
         if self.sequencer.flags:
             self.sequencer.rewind(where, batch.stamp)
         elif batch.stamp.producer_id == self.sequencer.producer_id:
-            self.sequencer.refused(where, code)
+            self.sequencer.on_rejected(where, code)
         else:  # the error does not apply to the newer producer id
-            self.sequencer.restart(where)
-        for each in (batch, *self._accumulator.of_partition(where)):
+            self.sequencer.bump_epoch(where)
+        for each in (batch, *self._accumulator.batches_for(where)):
             each.stamp = each.encoded = None
-            each.uncertain = False
+            each.maybe_written = False
 
-    def _timed_out(self, batch: PendingBatch) -> DeliveryTimedOutError:
+    def _timeout_error(self, batch: PendingBatch) -> DeliveryTimedOutError:
         error = DeliveryTimedOutError(
             batch.topic, batch.partition, batch.attempts, batch.last_error
         )

@@ -19,7 +19,13 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, NamedTuple
 
-from streambus_client._network.operations import NO_RESPONSE, Operation, Session, at_leader, leader
+from streambus_client._network.operations import (
+    NO_RESPONSE,
+    Operation,
+    Session,
+    leader,
+    request_leader,
+)
 from streambus_client._producer.core import new_sequencer
 from streambus_client._producer.idempotence import Sequencer
 from streambus_client._types import TopicPartition
@@ -52,11 +58,11 @@ if TYPE_CHECKING:
 
 HOLD_S = 300.0
 """The longest time that records are buffered before being sent ahead of the commit."""
-ABORT_S = 5.0
+ABORT_TIMEOUT_S = 5.0
 """The abort timeout; the coordinator eventually aborts an abandoned transaction itself."""
 AGE_S_MAX = 6 * 86_400.0
 """The maximum age of a transaction at commit, because coordinators forget aborts after a week."""
-KNOWN_S = 1800.0
+OUTCOME_KNOWN_S = 1800.0
 """After this time a rejected commit is ambiguous: coordinators forget commits after an hour."""
 IDLE_S = 1.0
 """After this much idle time, the producer skips its next transaction id.
@@ -67,7 +73,7 @@ coordinator lets it time out.
 _TRANSACTIONAL = int(BatchFlags.TRANSACTIONAL)
 
 
-class Consumed(NamedTuple):
+class ConsumedOffsets(NamedTuple):
     """The offsets that a group member has consumed within a transaction.
 
     Attributes:
@@ -81,10 +87,10 @@ class Consumed(NamedTuple):
     claims: tuple[ClaimOffset, ...] = ()
 
 
-NOTHING = Consumed()
+NO_OFFSETS = ConsumedOffsets()
 
 
-def transactional(options: ProducerOptions) -> ProducerOptions:
+def transactional_options(options: ProducerOptions) -> ProducerOptions:
     """The options of the producer that sends the records of transactions."""
     return replace(
         options,
@@ -117,8 +123,8 @@ class TransactionCore:
         self._core = core
         self._now_ms = core.options.now_ms
         self._delivery_timeout_s = delivery_timeout_s
-        self._home = session.options.random.randrange(COORDINATION_PARTITIONS)
-        self._coordinator = self._home
+        self._default_coordinator = session.options.random.randrange(COORDINATION_PARTITIONS)
+        self._coordinator = self._default_coordinator
         self._producer_id: int | None = None
         self._count = 0
         self._began = (0.0, 0)
@@ -141,19 +147,19 @@ class TransactionCore:
                 "this producer has an open transaction: end it first, or open another producer"
             )
         self.is_open, self._commit_sent = True, False
-        self._coordinator = coordination_partition(group) if group else self._home
+        self._coordinator = coordination_partition(group) if group else self._default_coordinator
         self._began = self._now()
         if self._has_id() and self._began[0] - self._ended_s > IDLE_S:
             self._count += 1
         self._sequencer = self._core.sender.sequencer = None
         where = TopicPartition(COORDINATION_TOPIC, self._coordinator)
         if self._has_id() and self._session.cluster.leader(where) is not None:
-            self._take_id()  # needs no request
+            self._allocate_id()  # needs no request
 
     def _has_id(self) -> bool:
         return self._producer_id is not None and self._count < TRANSACTIONS_PER_PRODUCER
 
-    def _take_id(self) -> Sequencer:
+    def _allocate_id(self) -> Sequencer:
         assert self._producer_id is not None
         number = transaction_id(self._producer_id, self._count, self._coordinator)
         self._count += 1
@@ -172,7 +178,7 @@ class TransactionCore:
         """
         if self._sequencer is None:
             yield from self._prepare_id(deadline, attempt_s_min)
-        return self._sequencer or self._take_id()
+        return self._sequencer or self._allocate_id()
 
     def _prepare_id(self, deadline: float, attempt_s_min: float) -> Operation[None]:
         if not self._has_id():
@@ -191,7 +197,7 @@ class TransactionCore:
             batch.deadline = min(batch.deadline, until)
         return until
 
-    def commit(self, consumed: Consumed, deadline: float) -> Operation[None]:
+    def commit(self, consumed: ConsumedOffsets, deadline: float) -> Operation[None]:
         """Commit the transaction; all its records must already be acknowledged.
 
         Raises:
@@ -213,13 +219,13 @@ class TransactionCore:
         try:
             yield from self._end(consumed, deadline, commit=True)
         except NO_RESPONSE as error:
-            raise uncertain(error) from error
+            raise uncertain_error(error) from error
         except (BrokerUnreachableError, CertificateRefusedError) as error:
-            raise uncertain(error) from error
+            raise uncertain_error(error) from error
         except BrokerError as error:
             # An earlier attempt may have been executed.
-            if error.retriable or self._since_s(sent) > KNOWN_S:
-                raise uncertain(error) from error
+            if error.retriable or self._since_s(sent) > OUTCOME_KNOWN_S:
+                raise uncertain_error(error) from error
             raise
 
     def _now(self) -> tuple[float, int]:
@@ -241,39 +247,41 @@ class TransactionCore:
         """Abort; if the coordinator is unreachable, it aborts the transaction later by itself."""
         if self._has_written:
             with suppress(ClientError):
-                yield from self._end(NOTHING, self._session.clock() + ABORT_S, commit=False)
+                yield from self._end(
+                    NO_OFFSETS, self._session.clock() + ABORT_TIMEOUT_S, commit=False
+                )
 
-    def ended(self) -> None:
+    def reset(self) -> None:
         """Reset the state after the transaction, whatever its outcome."""
         self.is_open = False
         if self._has_written:
             self._ended_s = self._session.clock()
-        self._core.unseen()
+        self._core.pop_unobserved()
 
     @property
     def _has_written(self) -> bool:
         return self._sequencer is not None and self._sequencer.is_used
 
-    def _end(self, consumed: Consumed, deadline: float, *, commit: bool) -> Operation[None]:
+    def _end(self, consumed: ConsumedOffsets, deadline: float, *, commit: bool) -> Operation[None]:
         assert self._sequencer is not None
         request = EndTransactionRequest(
             self._sequencer.producer_id, commit, self._has_written, *consumed
         )
         where = TopicPartition(COORDINATION_TOPIC, self._coordinator)
-        yield from at_leader(
+        yield from request_leader(
             self._session, where, request, lambda got: (got.error, got.detail), deadline,
             repeatable=True,
         )  # fmt: skip
 
 
-def uncertain(error: ClientError) -> TransactionUncertainError:
+def uncertain_error(error: ClientError) -> TransactionUncertainError:
     """The error for a commit that was sent but got no response."""
     return TransactionUncertainError(
         f"the transaction's outcome is not known, as the commit got no response in time: {error}"
     )
 
 
-def repeats(error: BaseException) -> bool:
+def can_redeliver(error: BaseException) -> bool:
     """Whether this failure can be resolved by redelivering the transaction's input."""
-    again = (TransactionAbortedError, PartitionLostError, TransactionUncertainError)
-    return isinstance(error, again) or (isinstance(error, ClientError) and error.retriable)
+    recoverable = (TransactionAbortedError, PartitionLostError, TransactionUncertainError)
+    return isinstance(error, recoverable) or (isinstance(error, ClientError) and error.retriable)

@@ -21,9 +21,9 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-Loop: TypeAlias = int | None
-"""Identifies a background loop: a leader's node id, or `UPKEEP` for the maintenance loop."""
-UPKEEP: Final = None
+LoopId: TypeAlias = int | None
+"""Identifies a background loop: a leader's node id, or `MAINTENANCE` for the maintenance loop."""
+MAINTENANCE: Final = None
 
 
 class Wakeups:
@@ -36,20 +36,20 @@ class Wakeups:
     __slots__ = ("_wake", "alarms")
 
     def __init__(self) -> None:
-        self.alarms: dict[Loop, float] = {}
-        self._wake: dict[Loop, Callable[[], None]] = {}
+        self.alarms: dict[LoopId, float] = {}
+        self._wake: dict[LoopId, Callable[[], None]] = {}
 
-    def attach(self, loop: Loop, wake: Callable[[], None]) -> None:
+    def attach(self, loop: LoopId, wake: Callable[[], None]) -> None:
         """Register a loop that is about to look for work; ``wake`` ends its sleep."""
         self._wake[loop] = wake
         self.alarms[loop] = -math.inf
 
-    def detach(self, loop: Loop) -> None:
+    def detach(self, loop: LoopId) -> None:
         """Remove a loop that has ended."""
         self.alarms.pop(loop, None)
         self._wake.pop(loop, None)
 
-    def wake_by(self, loop: Loop, due_at: float) -> None:
+    def wake_by(self, loop: LoopId, due_at: float) -> None:
         """Ensure that a running loop checks for work no later than ``due_at`` (rule 2)."""
         if due_at < self.alarms.get(loop, due_at):
             self._wake[loop]()
@@ -60,7 +60,7 @@ class Wakeups:
         for wake in list(self._wake.values()):
             wake()
 
-    def set_alarm(self, loop: Loop, due_at: float, now: float) -> float:
+    def set_alarm(self, loop: LoopId, due_at: float, now: float) -> float:
         """Set and return the wakeup time of a loop that is about to sleep (rule 3)."""
         alarm = self.alarms.get(loop)
         if alarm is not None:

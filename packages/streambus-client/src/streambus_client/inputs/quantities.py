@@ -64,7 +64,7 @@ def parse_integer(text: str) -> int:
     Raises:
         InputError: The text is not an integer.
     """
-    sign, rest = _signed(text)
+    sign, rest = _split_sign(text)
     return sign * _integer(text, rest, "is not an integer")
 
 
@@ -74,7 +74,7 @@ def parse_size(text: str) -> int:
     Raises:
         InputError: The text is not a size, or its unit is ambiguous, as in ``10M``.
     """
-    sign, rest = _signed(text)
+    sign, rest = _split_sign(text)
     part = re.fullmatch(_PART, rest)
     if part is None:
         return sign * _integer(text, rest, f"is not a size; {_SIZES}")
@@ -99,7 +99,7 @@ def parse_duration_ms(text: str, *, needs_unit: bool = False) -> int:
         InputError: The text is not a duration, or its unit has no fixed length (a month, for
             example).
     """
-    sign, rest = _signed(text)
+    sign, rest = _split_sign(text)
     if re.fullmatch(_NUMBER, rest) and not needs_unit:
         return sign * _integer(text, rest, f"is not a whole number of milliseconds; {_DURATIONS}")
     return sign * _rounded(text, _duration_ns(text, rest), _DURATION_NS["ms"], "millisecond")
@@ -111,13 +111,13 @@ def parse_duration_s(text: str) -> float:
     Raises:
         InputError: The text is not a duration.
     """
-    sign, rest = _signed(text)
+    sign, rest = _split_sign(text)
     if re.fullmatch(_NUMBER, rest):
         return sign * float(rest)
     return sign * _duration_ns(text, rest) / _SECOND_NS
 
 
-def _signed(text: str) -> tuple[int, str]:
+def _split_sign(text: str) -> tuple[int, str]:
     plain = normalize(text)
     if re.search(r"\d,\d", plain):
         raise invalid(text, "has an ambiguous comma; write 1500 or 1.5")

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from streambus_client.inputs.paths import AnyPath
 
 UTF_8 = "utf-8"
-_MARKS = (  # UTF-32 first: its little-endian mark starts with that of UTF-16
+_BOMS = (  # UTF-32 first: its little-endian mark starts with that of UTF-16
     (codecs.BOM_UTF32_LE, "utf-32-le"),
     (codecs.BOM_UTF32_BE, "utf-32-be"),
     (codecs.BOM_UTF16_LE, "utf-16-le"),
@@ -36,7 +36,7 @@ _MARKS = (  # UTF-32 first: its little-endian mark starts with that of UTF-16
 _HEAD_BYTES = 4
 # Without a byte order mark, the positions of zero bytes identify the encoding (RFC 4627, section
 # 3).
-_UNMARKED: dict[tuple[bool, ...], str] = {
+_ENCODINGS_WITHOUT_BOM: dict[tuple[bool, ...], str] = {
     (False, True, False, True): "utf-16-le",
     (True, False, True, False): "utf-16-be",
     (False, True, True, True): "utf-32-le",
@@ -46,11 +46,11 @@ _UNMARKED: dict[tuple[bool, ...], str] = {
 
 def detect_encoding(head: bytes) -> tuple[str, int]:
     """Detect a file's encoding from its first bytes; also return the byte order mark's length."""
-    for mark, encoding in _MARKS:
-        if head.startswith(mark):
-            return encoding, len(mark)
+    for bom, encoding in _BOMS:
+        if head.startswith(bom):
+            return encoding, len(bom)
     zeros = tuple(byte == 0 for byte in head[:_HEAD_BYTES])
-    return _UNMARKED.get(zeros, UTF_8), 0
+    return _ENCODINGS_WITHOUT_BOM.get(zeros, UTF_8), 0
 
 
 def to_utf8(chunks: Iterable[bytes], source: str) -> Iterator[bytes]:
@@ -66,8 +66,8 @@ def to_utf8(chunks: Iterable[bytes], source: str) -> Iterator[bytes]:
         head += chunk
         if len(head) >= _HEAD_BYTES or b"\n" in head:  # do not block after a short first line
             break
-    encoding, mark_bytes = detect_encoding(head)
-    content = chain((head[mark_bytes:],), rest)
+    encoding, bom_bytes = detect_encoding(head)
+    content = chain((head[bom_bytes:],), rest)
     if encoding == UTF_8:
         yield from content
         return

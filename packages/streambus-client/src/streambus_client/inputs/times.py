@@ -72,7 +72,7 @@ def parse_moment(text: str, now: dt.datetime, zone: dt.tzinfo | None = None) -> 
     """
     plain = normalize(text)
     try:
-        moment = _moment(plain, now, zone)
+        moment = _parse_normalized(plain, now, zone)
     except InputError:
         raise
     except (ValueError, OverflowError, OSError) as error:  # from datetime: month 13, year 0
@@ -82,27 +82,27 @@ def parse_moment(text: str, now: dt.datetime, zone: dt.tzinfo | None = None) -> 
     return moment._replace(ms=max(0, moment.ms))
 
 
-def _moment(text: str, now: dt.datetime, zone: dt.tzinfo | None) -> Moment:
+def _parse_normalized(text: str, now: dt.datetime, zone: dt.tzinfo | None) -> Moment:
     if text.lower() == "now":
         return Moment(_ms(now))
     if relative := re.fullmatch(_RELATIVE, text):
         span_ms = parse_duration_ms(relative[2] or relative[3], needs_unit=True)
         return Moment(_ms(now) + (span_ms if relative[1] == "+" else -span_ms))
     if re.fullmatch(r"\d+(?:\.\d*)?", text):
-        return _numeric(text, now, zone)
+        return _parse_numeric(text, now, zone)
     if re.match(r"\d\d?[-/.]\d\d?(?:$|[-/. ])", text):
         raise invalid(text, "is ambiguous; write a date with the year first, as 2026-12-17")
     if month := re.fullmatch(r"(\d{4})[-/](\d\d?)", text):
         first = dt.date(int(month[1]), int(month[2]), 1)
-        return _in_zone(text, dt.datetime.combine(first, dt.time()), zone)
+        return _localize(text, dt.datetime.combine(first, dt.time()), zone)
     found = re.fullmatch(_CALENDAR, _year_first(text))
     if found is None or not _is_complete(found):
         raise invalid(text, f"is not a time; {_FORMS}")
     wall = dt.datetime.combine(_date(found, now.astimezone(zone).date()), dt.time())
     wall += _time_of_day(found)
     if found["zone"]:
-        return Moment(_in_zone(text, wall, _zone(text, found["zone"])).ms)
-    return _in_zone(text, wall, zone)
+        return Moment(_localize(text, wall, _zone(text, found["zone"])).ms)
+    return _localize(text, wall, zone)
 
 
 def _year_first(text: str) -> str:
@@ -172,7 +172,7 @@ def _zone(text: str, name: str) -> dt.tzinfo:
     raise invalid(text, problem)
 
 
-def _in_zone(text: str, wall: dt.datetime, zone: dt.tzinfo | None) -> Moment:
+def _localize(text: str, wall: dt.datetime, zone: dt.tzinfo | None) -> Moment:
     """Convert a wall clock time, unless a daylight saving change skips or repeats it."""
     if wall.year < _EPOCH.year - 1:
         return Moment(0)
@@ -188,7 +188,7 @@ def _in_zone(text: str, wall: dt.datetime, zone: dt.tzinfo | None) -> Moment:
     return Moment(_ms(shown[0]), note)
 
 
-def _numeric(text: str, now: dt.datetime, zone: dt.tzinfo | None) -> Moment:
+def _parse_numeric(text: str, now: dt.datetime, zone: dt.tzinfo | None) -> Moment:
     """Parse digits as a Unix timestamp, or as a date without separators."""
     whole, point, fraction = text.partition(".")
     digits = len(whole)
@@ -206,7 +206,7 @@ def _numeric(text: str, now: dt.datetime, zone: dt.tzinfo | None) -> Moment:
     is_plausible = 9 <= digits <= 11 and ms < _ms(now) + _YEAR_S * 1000
     if wall is not None and (digits == 8 or (digits in (14, 17) and 1970 <= wall.year < 2200)):
         microseconds = int((whole[14:] + fraction).ljust(6, "0")[:6])
-        return _in_zone(text, wall.replace(microsecond=microseconds), zone)
+        return _localize(text, wall.replace(microsecond=microseconds), zone)
     as_number = (_EPOCH + dt.timedelta(milliseconds=ms)).isoformat(timespec="milliseconds")
     if is_recent_year and not is_plausible and (wall is not None or digits in (8, 14)):
         as_date = f"{wall:%Y-%m-%dT%H:%M}" if wall else "a valid date"

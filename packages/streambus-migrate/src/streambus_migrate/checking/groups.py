@@ -44,12 +44,12 @@ async def compare_groups(
     """
     rows = []
     for group in plan.groups:
-        theirs = await committed_offsets(source, group)
-        ours = await target_offsets(admin, group)
+        on_source = await committed_offsets(source, group)
+        on_target = await target_offsets(admin, group)
         behind = [
-            f"{TopicPartition(*where)}: {offset} in the source, {ours.get(where, 'none')} here"
-            for where, offset in sorted(theirs.items())
-            if where[0] in topics and ours.get(where, -1) < offset
+            f"{TopicPartition(*where)}: {offset} in the source, {on_target.get(where, 'none')} here"
+            for where, offset in sorted(on_source.items())
+            if where[0] in topics and on_target.get(where, -1) < offset
         ]
         rows.append({"group": group, "holds": not behind, "behind": behind})
     return rows

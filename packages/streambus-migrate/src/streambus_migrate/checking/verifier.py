@@ -9,16 +9,16 @@ from typing import TYPE_CHECKING
 from streambus_client import TopicPartition
 from streambus_client.errors import ClientError
 from streambus_migrate.comparison import (
+    ComparableBatch,
     Comparison,
     Difference,
-    Piece,
-    piece_of_copy,
-    piece_of_kafka,
+    wrap_source_batch,
+    wrap_target_batch,
 )
 from streambus_migrate.errors import SourceError
 from streambus_migrate.source.fetcher import fetch_committed
-from streambus_migrate.source.inventory import EARLIEST, LATEST, offsets_at
-from streambus_migrate.target import State, read_batches, state_of
+from streambus_migrate.source.inventory import EARLIEST, LATEST, list_offsets
+from streambus_migrate.target import MigrationState, fetch_migration_state, read_batches
 from streambus_protocol.errors import ProtocolError
 
 if TYPE_CHECKING:
@@ -29,15 +29,15 @@ if TYPE_CHECKING:
     from streambus_migrate.plan import Plan, PlannedTopic
     from streambus_migrate.source.cluster import KafkaCluster
 
-_AT_ONCE = 2
+_CONCURRENCY = 2
 """Partitions compared concurrently, so that fetching overlaps with hashing."""
-_AHEAD = 2
+_PREFETCH_DEPTH = 2
 _TAIL_OFFSETS = 16
 _COMMIT_ATTEMPTS, _COMMIT_PAUSE_S = 600, 0.1
 
 
 @dataclass(slots=True)
-class PartitionProof:
+class PartitionResult:
     """The result of comparing a partition with its copy.
 
     Attributes:
@@ -71,14 +71,14 @@ class PartitionProof:
     error: str = ""
 
     @property
-    def holds(self) -> bool:
+    def matches(self) -> bool:
         """Whether the records copied so far match the source."""
         return not self.error and not self.difference_count and self.source_hash == self.copy_hash
 
     @property
-    def is_whole(self) -> bool:
+    def is_complete(self) -> bool:
         """Whether the copy matches the source and has caught up."""
-        return self.holds and self.copy_end == self.source_end
+        return self.matches and self.copy_end == self.source_end
 
     @property
     def result(self) -> str:
@@ -89,96 +89,104 @@ class PartitionProof:
         return self.error or "the same"
 
 
-async def verify_topic(clusters: Clusters, plan: Plan, topic: PlannedTopic) -> list[PartitionProof]:
+async def verify_topic(
+    clusters: Clusters, plan: Plan, topic: PlannedTopic
+) -> list[PartitionResult]:
     """Compare every partition of a topic with its copy.
 
     Raises:
         SourceError, ClientError: One of the clusters does not respond.
     """
     source = clusters.source
-    state = await state_of(clusters.admin, plan, topic)
-    blocker = topic.change((await source.topics([topic.name])).get(topic.name))
-    if state is not State.SWITCHED:
-        blocker = blocker or state.obstacle
-    proofs = [PartitionProof(*where, error=blocker) for where in topic.places]
-    left = (proof for proof in proofs if not proof.error)
+    state = await fetch_migration_state(clusters.admin, plan, topic)
+    blocker = topic.describe_change((await source.topics([topic.name])).get(topic.name))
+    if state is not MigrationState.SWITCHED:
+        blocker = blocker or state.blocker
+    results = [PartitionResult(*where, error=blocker) for where in topic.topic_partitions]
+    left = (result for result in results if not result.error)
 
-    async def work(lane: str) -> None:
-        for proof in left:
+    async def work(channel: str) -> None:
+        for result in left:
             try:
-                await _measure(clusters, proof, state)
-                await _compare(clusters, proof, lane, compacts=topic.compacts)
+                await _find_common_range(clusters, result, state)
+                await _compare(clusters, result, channel, compacts=topic.is_compacted)
             except (SourceError, ClientError, ProtocolError) as error:
-                proof.error = str(error)
+                result.error = str(error)
 
-    await asyncio.gather(*(work(f"verify {number}") for number in range(_AT_ONCE)))
-    return proofs
+    await asyncio.gather(*(work(f"verify {number}") for number in range(_CONCURRENCY)))
+    return results
 
 
 async def verify_tail(
-    clusters: Clusters, topic: PlannedTopic, partition: int, lane: str
-) -> PartitionProof:
+    clusters: Clusters, topic: PlannedTopic, partition: int, channel: str
+) -> PartitionResult:
     """Compare only the last offsets of one copy with its source.
 
     Raises:
         SourceError, ClientError: One of the clusters does not respond.
         ProtocolError: A batch is corrupt.
     """
-    proof = PartitionProof(topic.name, partition)
-    await _measure(clusters, proof, State.COPYING)
-    proof.start = max(proof.start, proof.stop - _TAIL_OFFSETS)
-    await _compare(clusters, proof, lane, compacts=topic.compacts)
-    return proof
+    result = PartitionResult(topic.name, partition)
+    await _find_common_range(clusters, result, MigrationState.COPYING)
+    result.start = max(result.start, result.stop - _TAIL_OFFSETS)
+    await _compare(clusters, result, channel, compacts=topic.is_compacted)
+    return result
 
 
-async def _measure(clusters: Clusters, proof: PartitionProof, state: State) -> None:
+async def _find_common_range(
+    clusters: Clusters, result: PartitionResult, state: MigrationState
+) -> None:
     """Find the common offset range. The copy is queried first, so it never appears ahead."""
-    where = TopicPartition(proof.topic, proof.partition)
+    where = TopicPartition(result.topic, result.partition)
     copy = await clusters.importer.position(where)
-    start = (await offsets_at(clusters.source, [where], EARLIEST))[where]
-    end = (await offsets_at(clusters.source, [where], LATEST))[where]
-    proof.source_end, proof.copy_end = end, copy.next_offset
-    proof.start = max(start, copy.log_start_offset)
-    proof.stop = max(proof.start, min(end, copy.next_offset))
-    if state is not State.COPYING:
+    start = (await list_offsets(clusters.source, [where], EARLIEST))[where]
+    end = (await list_offsets(clusters.source, [where], LATEST))[where]
+    result.source_end, result.copy_end = end, copy.next_offset
+    result.start = max(start, copy.log_start_offset)
+    result.stop = max(result.start, min(end, copy.next_offset))
+    if state is not MigrationState.COPYING:
         return
     if copy.next_offset > end:
-        proof.error = f"the source has lost records: it ends at {end}, the copy at {proof.copy_end}"
+        result.error = (
+            f"the source has lost records: it ends at {end}, the copy at {result.copy_end}"
+        )
     elif copy.log_start_offset > start:
-        proof.error = f"the copy lacks offsets {start} to {copy.log_start_offset - 1}"
+        result.error = f"the copy lacks offsets {start} to {copy.log_start_offset - 1}"
 
 
-async def _compare(clusters: Clusters, proof: PartitionProof, lane: str, *, compacts: bool) -> None:
-    where = TopicPartition(proof.topic, proof.partition)
+async def _compare(
+    clusters: Clusters, result: PartitionResult, channel: str, *, compacts: bool
+) -> None:
+    where = TopicPartition(result.topic, result.partition)
     copy_compacts = compacts and await _was_cut_over(clusters, where)
     comparison = Comparison(
-        proof.start, proof.stop, source_compacts=compacts, copy_compacts=copy_compacts
+        result.start, result.stop, source_compacts=compacts, copy_compacts=copy_compacts
     )
-    ours = _Ahead(_read_source(clusters.source, where, proof, lane))
-    theirs = _Ahead(_read_copy(clusters.importer, where, proof))
+    source_reader = _Prefetcher(_read_source(clusters.source, where, result, channel))
+    copy_reader = _Prefetcher(_read_copy(clusters.importer, where, result))
     try:
         while True:
-            mine, yours = comparison.waiting
-            source = None if mine else await ours.next()
-            copy = None if yours else await theirs.next()
+            source_pending, copy_pending = comparison.waiting
+            source = None if source_pending else await source_reader.next()
+            copy = None if copy_pending else await copy_reader.next()
             if not (source or copy):  # one side has ended: compare the rest of the other side
                 comparison.drain()
-                source, copy = await ours.next(), await theirs.next()
+                source, copy = await source_reader.next(), await copy_reader.next()
                 if not (source or copy):
                     break
             comparison.add(source or [], copy or [])
     finally:
-        await ours.close()
-        await theirs.close()
+        await source_reader.close()
+        await copy_reader.close()
     if comparison.compacted_count:
-        source_end = (await offsets_at(clusters.source, [where], LATEST))[where]
+        source_end = (await list_offsets(clusters.source, [where], LATEST))[where]
         copy_end = (await clusters.importer.position(where)).next_offset
-        if proof.stop == source_end == copy_end:
+        if result.stop == source_end == copy_end:
             comparison.check_compacted()
-    proof.records, proof.compacted = comparison.record_count, comparison.compacted_count
-    proof.source_hash, proof.copy_hash = comparison.hashes
-    proof.differences = comparison.differences
-    proof.difference_count = comparison.difference_count
+    result.records, result.compacted = comparison.record_count, comparison.compacted_count
+    result.source_hash, result.copy_hash = comparison.hashes
+    result.differences = comparison.differences
+    result.difference_count = comparison.difference_count
 
 
 async def _was_cut_over(clusters: Clusters, where: TopicPartition) -> bool:
@@ -188,52 +196,54 @@ async def _was_cut_over(clusters: Clusters, where: TopicPartition) -> bool:
 
 
 async def _read_source(
-    source: KafkaCluster, where: TopicPartition, proof: PartitionProof, lane: str
-) -> AsyncIterator[list[Piece]]:
-    position = proof.start
-    while position < proof.stop:
-        found = await fetch_committed(source, where, position, proof.stop, lane)
+    source: KafkaCluster, where: TopicPartition, result: PartitionResult, channel: str
+) -> AsyncIterator[list[ComparableBatch]]:
+    position = result.start
+    while position < result.stop:
+        found = await fetch_committed(source, where, position, result.stop, channel)
         position = found.next_offset
         if found.batches:
-            yield [piece_of_kafka(batch) for batch in found.batches]
+            yield [wrap_source_batch(batch) for batch in found.batches]
 
 
 async def _read_copy(
-    importer: AsyncImporter, where: TopicPartition, proof: PartitionProof
-) -> AsyncIterator[list[Piece]]:
+    importer: AsyncImporter, where: TopicPartition, result: PartitionResult
+) -> AsyncIterator[list[ComparableBatch]]:
     """Read a copy; wait for its newest batches, which may not be on all replicas yet."""
-    position = proof.start
+    position = result.start
     for _ in range(_COMMIT_ATTEMPTS):
-        async for batches, reached in read_batches(importer, where, position, proof.stop):
+        async for batches, reached in read_batches(importer, where, position, result.stop):
             position = reached
             if batches:
-                yield [piece_of_copy(header, batch) for header, batch in batches]
-        if position >= proof.stop:
+                yield [wrap_target_batch(header, batch) for header, batch in batches]
+        if position >= result.stop:
             return
         await asyncio.sleep(_COMMIT_PAUSE_S)
 
 
-class _Ahead:
+class _Prefetcher:
     """Prefetches batches while earlier batches are being compared."""
 
-    def __init__(self, pieces: AsyncIterator[list[Piece]]) -> None:
-        self._read: asyncio.Queue[list[Piece] | Exception | None] = asyncio.Queue(_AHEAD)
+    def __init__(self, pieces: AsyncIterator[list[ComparableBatch]]) -> None:
+        self._queue: asyncio.Queue[list[ComparableBatch] | Exception | None] = asyncio.Queue(
+            _PREFETCH_DEPTH
+        )
         self._task = asyncio.create_task(self._run(pieces))
 
-    async def _run(self, pieces: AsyncIterator[list[Piece]]) -> None:
+    async def _run(self, pieces: AsyncIterator[list[ComparableBatch]]) -> None:
         try:
             async for each in pieces:
-                await self._read.put(each)
+                await self._queue.put(each)
         except Exception as error:  # noqa: BLE001 - `next` re-raises it
-            await self._read.put(error)
+            await self._queue.put(error)
         else:
-            await self._read.put(None)
+            await self._queue.put(None)
 
-    async def next(self) -> list[Piece] | None:
+    async def next(self) -> list[ComparableBatch] | None:
         """Return the next batches, or None once the stream is exhausted."""
-        if self._task.done() and self._read.empty():
+        if self._task.done() and self._queue.empty():
             return None
-        found = await self._read.get()
+        found = await self._queue.get()
         if isinstance(found, Exception):
             raise found
         return found

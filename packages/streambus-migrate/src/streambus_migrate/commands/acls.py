@@ -7,7 +7,7 @@ from typing import Annotated
 import typer
 
 from streambus_migrate.commands.copy import Format, PlanFile, run, show
-from streambus_migrate.commands.terminal import EXIT_PARTLY, OutputFormat, say
+from streambus_migrate.commands.terminal import EXIT_PARTIAL, OutputFormat, print_message
 
 
 def acls(
@@ -24,28 +24,28 @@ def acls(
     """
 
     async def work() -> int:
-        from streambus_migrate.acls import grants_of
+        from streambus_migrate.acls import convert_acls
         from streambus_migrate.clusters import open_clusters
         from streambus_migrate.plan import read_plan
-        from streambus_migrate.source.acls import read_rules
+        from streambus_migrate.source.acls import read_acls
 
         async with open_clusters(read_plan(plan_file)) as clusters:
-            rules = await read_rules(clusters.source)
-            rights = grants_of(rules)
+            rules = await read_acls(clusters.source)
+            permissions = convert_acls(rules)
             if not rules:
-                say("the source has no ACLs")
+                print_message("the source has no ACLs")
             if not dry_run:
-                for user, grants in rights.grants.items():
+                for user, grants in permissions.grants.items():
                     await clusters.admin.alter_grants(user, add=grants)
         rows = [
             {"user": user, "grant": grant, "outcome": "would be granted" if dry_run else "granted"}
-            for user, grants in rights.grants.items()
+            for user, grants in permissions.grants.items()
             for grant in grants
         ]
         show(rows, output_format)
-        for rule, reason in rights.undecided:
-            say(f"review manually: an ACL {rule}; {reason}")
-        return EXIT_PARTLY if rights.undecided else 0
+        for rule, reason in permissions.undecided:
+            print_message(f"review manually: an ACL {rule}; {reason}")
+        return EXIT_PARTIAL if permissions.undecided else 0
 
     run(work())
 
@@ -61,11 +61,11 @@ def users(plan_file: PlanFile, output_format: Format = OutputFormat.TABLE) -> No
         from streambus_migrate.acls import user_of
         from streambus_migrate.clusters import open_clusters
         from streambus_migrate.plan import read_plan
-        from streambus_migrate.source.acls import read_rules, read_users
+        from streambus_migrate.source.acls import read_acls, read_users
 
         async with open_clusters(read_plan(plan_file)) as clusters:
             found = await read_users(clusters.source)
-            for rule in await read_rules(clusters.source):
+            for rule in await read_acls(clusters.source):
                 if name := user_of(rule.principal):
                     found.setdefault(name, "named by ACLs")
             known = {each.name for each in await clusters.admin.list_users()}
@@ -77,6 +77,6 @@ def users(plan_file: PlanFile, output_format: Format = OutputFormat.TABLE) -> No
             for name, how in sorted(found.items())
         ]  # fmt: skip
         show(rows, output_format)
-        return EXIT_PARTLY if found.keys() - known else 0
+        return EXIT_PARTIAL if found.keys() - known else 0
 
     run(work())

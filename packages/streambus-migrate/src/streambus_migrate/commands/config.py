@@ -18,11 +18,11 @@ import typer
 from streambus_client.inputs import options
 from streambus_migrate.commands.terminal import (
     EXIT_OK,
-    EXIT_PARTLY,
+    EXIT_PARTIAL,
     EXIT_USAGE,
     OutputFormat,
-    say,
-    write_new,
+    print_message,
+    write_atomically,
 )
 from streambus_migrate.errors import MigrateError, NotPropertiesError, OutputError
 
@@ -81,9 +81,9 @@ def config(
     try:
         complete = _run(files, kind, output_format, output, overwrite=yes, service=service)
     except MigrateError as error:
-        say(f"streambus-migrate: {error}")
+        print_message(f"streambus-migrate: {error}")
         raise typer.Exit(error.exit_code) from error
-    raise typer.Exit(EXIT_OK if complete else EXIT_PARTLY)
+    raise typer.Exit(EXIT_OK if complete else EXIT_PARTIAL)
 
 
 def _run(
@@ -97,7 +97,7 @@ def _run(
 ) -> bool:
     """Convert the files, write the output and print the report; return whether all converted."""
     from streambus_migrate.config.conversion import convert
-    from streambus_migrate.config.kinds import TABLES, recognise
+    from streambus_migrate.config.kinds import TABLES, detect_table
     from streambus_migrate.config.properties import parse, read_bytes
     from streambus_migrate.config.report import as_toml, summary
     from streambus_migrate.config.variables import parse_variables
@@ -114,7 +114,7 @@ def _run(
             raise NotPropertiesError(files[0], f"has no broker service named {service!r}")
     results = []
     for path, section in sections:
-        table = TABLES[kind] if kind is not None else recognise(path, section)
+        table = TABLES[kind] if kind is not None else detect_table(path, section)
         results.append((path, convert(section, table)))
     if output is not None:
         if output in set(OutputFormat):
@@ -125,10 +125,10 @@ def _run(
             if results and results[0][1].name.startswith("service "):
                 problem += ", or choose one with --service"
             raise OutputError(output, problem, EXIT_USAGE)
-        write_new(output, as_toml(*results[0]), overwrite=overwrite)
+        write_atomically(output, as_toml(*results[0]), overwrite=overwrite)
     _show(results, output_format)
     for path, conversion in results:
-        say(f"{path}: {summary(conversion)}")
+        print_message(f"{path}: {summary(conversion)}")
     return all(conversion.complete for _, conversion in results)
 
 

@@ -18,10 +18,10 @@ import typer
 from streambus_client.inputs import options
 from streambus_migrate.commands.terminal import (
     EXIT_CHECK_FAILED,
-    EXIT_PARTLY,
+    EXIT_PARTIAL,
     OutputFormat,
-    say,
-    write_new,
+    print_message,
+    write_atomically,
 )
 from streambus_migrate.errors import MigrateError, SourceLoginError, SourceLostError, StoppedError
 
@@ -54,13 +54,13 @@ def run(work: Coroutine[Any, Any, int]) -> None:
     try:
         code = asyncio.run(work)
     except errors.ClientError as error:
-        say(f"streambus migrate: the target: {error}")
+        print_message(f"streambus migrate: the target: {error}")
         if isinstance(error, errors.NotAllowedError | errors.CertificateRefusedError):
             raise typer.Exit(SourceLoginError.exit_code) from error
-        is_away = error.retriable or isinstance(error, errors.BrokerUnreachableError)
-        raise typer.Exit((SourceLostError if is_away else MigrateError).exit_code) from error
+        is_unreachable = error.retriable or isinstance(error, errors.BrokerUnreachableError)
+        raise typer.Exit((SourceLostError if is_unreachable else MigrateError).exit_code) from error
     except MigrateError as error:
-        say(f"streambus migrate: {error}")
+        print_message(f"streambus migrate: {error}")
         raise typer.Exit(error.exit_code) from error
     raise typer.Exit(code)
 
@@ -152,43 +152,43 @@ def plan(
     async def work() -> int:
         from streambus_migrate.plan import encode_plan
         from streambus_migrate.planning import make_plan
-        from streambus_migrate.source.access import read_access
+        from streambus_migrate.source.access import read_security_config
         from streambus_migrate.source.cluster import KafkaCluster
 
-        async with KafkaCluster(source, read_access(config)) as cluster:
-            made = await make_plan(cluster, source, config, brokers, topics or [], watch_s)
-            others = [*await _others(cluster), _schemas(registry)]
-        write_new(output, encode_plan(made), overwrite=yes)
+        async with KafkaCluster(source, read_security_config(config)) as cluster:
+            migration = await make_plan(cluster, source, config, brokers, topics or [], watch_s)
+            others = [*await _summarize_security(cluster), _summarize_schemas(registry)]
+        write_atomically(output, encode_plan(migration), overwrite=yes)
         rows = [
             {
                 "topic": each.name, "moves": "yes" if each.moves else "no",
                 "partitions": each.partitions, "bytes": each.size_bytes,
                 "records/s": each.records_per_s, "remarks": each.reason,
             }
-            for each in made.topics
+            for each in migration.topics
         ]  # fmt: skip
         show(rows, output_format)
-        size_mb = sum(each.size_bytes for each in made.moving) / 1e6
+        size_mb = sum(each.size_bytes for each in migration.included_topics) / 1e6
         minutes = size_mb / 100 / 60
-        say(
-            f"{output}: {len(made.moving)} topics with {size_mb:,.0f} MB and {len(made.groups)}"
+        print_message(
+            f"{output}: {len(migration.included_topics)} topics with {size_mb:,.0f} MB and {len(migration.groups)}"
             f" groups to migrate: about {minutes:,.1f} minutes at 100 MB/s"
         )
         for line in others:
-            say(line)
+            print_message(line)
         return 0
 
     run(work())
 
 
-async def _others(cluster: KafkaCluster) -> list[str]:
+async def _summarize_security(cluster: KafkaCluster) -> list[str]:
     """Summarize the source's ACLs, users and quotas, with the commands that migrate them."""
     from streambus_migrate.errors import SourceRefusalError, SourceTooOldError
-    from streambus_migrate.source.acls import read_quotas, read_rules, read_users
+    from streambus_migrate.source.acls import read_acls, read_quotas, read_users
 
     lines = []
     try:
-        if rules := await read_rules(cluster):
+        if rules := await read_acls(cluster):
             lines.append(f"{len(rules)} ACLs: `streambus migrate acls` converts them to grants")
         if users := await read_users(cluster):
             lines.append(f"{len(users)} users with passwords: `streambus migrate users` lists them")
@@ -198,7 +198,7 @@ async def _others(cluster: KafkaCluster) -> list[str]:
     return lines
 
 
-def _schemas(url: str) -> str:
+def _summarize_schemas(url: str) -> str:
     """Say how many schemas a registry has, and which command moves them."""
     from streambus_migrate.schemas.copier import read_versions
     from streambus_migrate.schemas.registry import Registry
@@ -224,14 +224,14 @@ def topics(
         from streambus_client import AsyncAdmin
         from streambus_client.errors import InvalidSettingError, InvalidTopicError
         from streambus_migrate.plan import read_plan
-        from streambus_migrate.target import create_copy, target_security
+        from streambus_migrate.target import create_target_topic, target_security
 
-        chosen = read_plan(plan_file)
+        migration = read_plan(plan_file)
         rows = []
-        async with AsyncAdmin(chosen.target, security=target_security()) as admin:
-            for topic in chosen.chosen(only or []):
+        async with AsyncAdmin(migration.target, security=target_security()) as admin:
+            for topic in migration.select_topics(only or []):
                 try:
-                    done = await create_copy(admin, chosen, topic)
+                    done = await create_target_topic(admin, migration, topic)
                 except StoppedError as error:
                     done = f"stopped: {error.reason}"
                 except (InvalidSettingError, InvalidTopicError) as error:
@@ -246,7 +246,7 @@ def topics(
                     }
                 )
         show(rows, output_format)
-        return EXIT_PARTLY if any(row["outcome"].startswith("stopped") for row in rows) else 0
+        return EXIT_PARTIAL if any(row["outcome"].startswith("stopped") for row in rows) else 0
 
     run(work())
 
@@ -270,17 +270,21 @@ def copy(
     async def work() -> int:
         from streambus_migrate.clusters import open_clusters
         from streambus_migrate.copying.copier import Copier
-        from streambus_migrate.copying.report import Reporter, bytes_of
+        from streambus_migrate.copying.report import Reporter, parse_bytes
         from streambus_migrate.plan import read_plan
 
-        chosen = read_plan(plan_file)
-        async with open_clusters(chosen) as clusters:
+        migration = read_plan(plan_file)
+        async with open_clusters(migration) as clusters:
             copier = Copier(
-                clusters, chosen, chosen.chosen(only or []), bytes_per_s=bytes_of(rate), warn=say
+                clusters,
+                migration,
+                migration.select_topics(only or []),
+                bytes_per_s=parse_bytes(rate),
+                warn=print_message,
             )
-            async with Reporter(copier, say):
+            async with Reporter(copier, print_message):
                 await copier.run(until_caught_up=until_caught_up)
-        return EXIT_PARTLY if copier.stopped else 0
+        return EXIT_PARTIAL if copier.stopped else 0
 
     run(work())
 
@@ -313,18 +317,18 @@ def verify(
         from streambus_migrate.clusters import open_clusters
         from streambus_migrate.plan import read_plan
 
-        chosen = read_plan(plan_file)
-        chosen_topics = chosen.chosen(only or [])
-        async with open_clusters(chosen) as clusters:
-            proofs = []
+        migration = read_plan(plan_file)
+        chosen_topics = migration.select_topics(only or [])
+        async with open_clusters(migration) as clusters:
+            results = []
             for topic in chosen_topics:
-                proofs += await verify_topic(clusters, chosen, topic)
+                results += await verify_topic(clusters, migration, topic)
             names = {topic.name for topic in chosen_topics}
-            groups = await compare_groups(clusters.source, clusters.admin, chosen, names)
+            groups = await compare_groups(clusters.source, clusters.admin, migration, names)
         now = datetime.now(UTC).isoformat(timespec="seconds")
-        found = make_report(chosen, proofs, groups, now)
+        found = make_report(migration, results, groups, now)
         if report:
-            write_new(report, json.dumps(found, indent=2) + "\n", overwrite=yes)
+            write_atomically(report, json.dumps(found, indent=2) + "\n", overwrite=yes)
         rows = [
             {
                 "partition": f"{each.topic}[{each.partition}]", "records": each.records,
@@ -332,12 +336,12 @@ def verify(
                 "not copied yet": max(0, each.source_end - each.copy_end),
                 "result": each.result,
             }
-            for each in proofs
+            for each in results
         ]  # fmt: skip
         show(rows, output_format)
         for group in groups:
             if not group["holds"]:
-                say(f"group {group['group']}: {'; '.join(group['behind'][:3])}")
+                print_message(f"group {group['group']}: {'; '.join(group['behind'][:3])}")
         return 0 if found["holds"] else EXIT_CHECK_FAILED
 
     run(work())

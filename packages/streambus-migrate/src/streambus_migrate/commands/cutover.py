@@ -13,10 +13,15 @@ import typer
 
 from streambus_client.inputs import options
 from streambus_migrate.commands.copy import Format, PlanFile, Topics, run, show, show_tables
-from streambus_migrate.commands.terminal import EXIT_PARTLY, EXIT_USAGE, OutputFormat, say
+from streambus_migrate.commands.terminal import (
+    EXIT_PARTIAL,
+    EXIT_USAGE,
+    OutputFormat,
+    print_message,
+)
 from streambus_migrate.errors import MigrateError, StoppedError
 
-_LIVE_S = 2.0
+_REFRESH_INTERVAL_S = 2.0
 _CLEAR = "\x1b[H\x1b[2J"
 
 
@@ -39,11 +44,11 @@ def groups(
         from streambus_migrate.switching.groups import ACTIVE, MOVED, move_group
 
         plan = read_plan(plan_file)
-        names = {topic.name for topic in plan.moving}
+        names = {topic.name for topic in plan.included_topics}
         async with open_clusters(plan) as clusters:
             rows = [await move_group(clusters, group, names) for group in only or plan.groups]
         show(rows, output_format)
-        return EXIT_PARTLY if any(row["outcome"] not in {MOVED, ACTIVE} for row in rows) else 0
+        return EXIT_PARTIAL if any(row["outcome"] not in {MOVED, ACTIVE} for row in rows) else 0
 
     run(work())
 
@@ -75,7 +80,7 @@ def status(
                 sys.stdout.flush()
                 if not live:
                     return 0
-                await asyncio.sleep(_LIVE_S)
+                await asyncio.sleep(_REFRESH_INTERVAL_S)
 
     run(work())
 
@@ -112,10 +117,10 @@ def cutover(
         from streambus_migrate.switching.cutover import Cutover
 
         plan, stopped = read_plan(plan_file), 0
-        topics = () if only_groups and not only else plan.chosen(only or [])
+        topics = () if only_groups and not only else plan.select_topics(only or [])
         async with open_clusters(plan) as clusters:
-            change = Cutover(clusters, plan, say)
-            await change.watch(topics, quiet_s)
+            change = Cutover(clusters, plan, print_message)
+            await change.record_baseline(topics, quiet_s)
             for step in chain(
                 map(change.switch_group, only_groups or ()), map(change.switch_topic, topics)
             ):
@@ -123,8 +128,8 @@ def cutover(
                     await step
                 except StoppedError as error:
                     stopped += 1
-                    say(f"{error}; it is not cut over")
-        return EXIT_PARTLY if stopped else 0
+                    print_message(f"{error}; it is not cut over")
+        return EXIT_PARTIAL if stopped else 0
 
     run(work())
 
@@ -178,32 +183,32 @@ def dual_write(
     """
 
     async def work() -> int:
-        from streambus_migrate.dual_write.running import writing_to_both
+        from streambus_migrate.dual_write.running import run_gateway
         from streambus_migrate.plan import read_plan
-        from streambus_migrate.source.access import read_access
-        from streambus_migrate.source.cluster import KafkaCluster, read_address
+        from streambus_migrate.source.access import read_security_config
+        from streambus_migrate.source.cluster import KafkaCluster, parse_address
 
-        host, port = read_address(listen)
+        host, port = parse_address(listen)
         if not (insecure or _is_loopback(host)):
             raise _OpenToAllError(host)
-        advertised = read_address(advertise) if advertise else None
-        target = KafkaCluster(target_kafka, read_access(target_config))
+        advertised = parse_address(advertise) if advertise else None
+        target = KafkaCluster(target_kafka, read_security_config(target_config))
         stop = asyncio.Event()
         for number in (signal.SIGINT, signal.SIGTERM):
             asyncio.get_running_loop().add_signal_handler(number, stop.set)
-        async with writing_to_both(
-            read_plan(plan_file), target, (host, port), advertised, tell=say
+        async with run_gateway(
+            read_plan(plan_file), target, (host, port), advertised, tell=print_message
         ) as writing:
             for topic, cluster in writing.decides.items():
-                say(f"{topic}: {cluster} is the primary; the other cluster follows")
-            say(f"producers may connect to {writing.address}")
+                print_message(f"{topic}: {cluster} is the primary; the other cluster follows")
+            print_message(f"producers may connect to {writing.address}")
             stopping = asyncio.create_task(stop.wait())
             await asyncio.wait({stopping, writing.ended}, return_when=asyncio.FIRST_COMPLETED)
             stopping.cancel()
             if writing.ended.done():
                 writing.ended.result()
-        say("all accepted requests have completed")
-        return EXIT_PARTLY if writing.follower.stopped else 0
+        print_message("all accepted requests have completed")
+        return EXIT_PARTIAL if writing.follower.stopped else 0
 
     run(work())
 
@@ -234,16 +239,16 @@ def rollback(
         async with open_clusters(plan) as clusters:
             back = Rollback(clusters, plan, dry_run=dry_run, accept_loss=accept_loss)
             await back.read_groups()
-            for topic in plan.chosen(only or []):
+            for topic in plan.select_topics(only or []):
                 try:
-                    rows += await back.take_back(topic)
+                    rows += await back.roll_back_topic(topic)
                 except StoppedError as error:
                     stopped += 1
-                    say(str(error))
+                    print_message(str(error))
             moved = await back.move_groups()
         if not (rows or stopped):
-            say("no topic is cut over: Kafka has every record")
+            print_message("no topic is cut over: Kafka has every record")
         show_tables({"partitions": rows, "groups": moved}, output_format)
-        return EXIT_PARTLY if stopped or any(row["outcome"] != MOVED_BACK for row in moved) else 0
+        return EXIT_PARTIAL if stopped or any(row["outcome"] != MOVED_BACK for row in moved) else 0
 
     run(work())

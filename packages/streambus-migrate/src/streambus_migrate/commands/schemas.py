@@ -7,7 +7,7 @@ from typing import Annotated
 
 import typer
 
-from streambus_migrate.commands.terminal import say
+from streambus_migrate.commands.terminal import print_message
 from streambus_migrate.errors import MigrateError
 
 
@@ -28,6 +28,6 @@ def schemas(
         with closing(Registry(source)) as one, closing(Registry(target)) as other:
             copied, count = copy_schemas(one, other)
     except MigrateError as error:
-        say(f"streambus migrate: {error}")
+        print_message(f"streambus migrate: {error}")
         raise typer.Exit(error.exit_code) from error
-    say(f"{copied} versions of schemas copied; all {count} are the same on both sides")
+    print_message(f"{copied} versions of schemas copied; all {count} are the same on both sides")

@@ -9,7 +9,7 @@ import tempfile
 
 from streambus_migrate.errors import OutputError
 
-EXIT_OK, EXIT_USAGE, EXIT_NOT_ALLOWED, EXIT_EXISTS, EXIT_PARTLY = 0, 2, 4, 6, 7
+EXIT_OK, EXIT_USAGE, EXIT_NOT_ALLOWED, EXIT_EXISTS, EXIT_PARTIAL = 0, 2, 4, 6, 7
 EXIT_CHECK_FAILED = 8
 
 
@@ -21,14 +21,14 @@ class OutputFormat(enum.StrEnum):
     JSONL = "jsonl"
 
 
-def say(message: str) -> None:
+def print_message(message: str) -> None:
     """Print a message on stderr, so that it stays separate from the data."""
     from streambus_migrate.config.conversion import printable
 
     print(printable(message), file=sys.stderr)
 
 
-def write_new(path: str, content: str, *, overwrite: bool) -> None:
+def write_atomically(path: str, content: str, *, overwrite: bool) -> None:
     """Write a file atomically, through a temporary file in the same directory.
 
     Raises:

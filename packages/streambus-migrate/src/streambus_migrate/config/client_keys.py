@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from streambus_migrate.config.rules import Rows, Target, becomes, not_needed, not_supported
+from streambus_migrate.config.rules import Rows, Target, maps_to, not_needed, not_supported
 from streambus_migrate.config.security_keys import client_security
 from streambus_migrate.config.values import (
     InvalidValueError,
@@ -21,7 +21,7 @@ from streambus_migrate.config.values import (
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-CLOSED = "TLS and SASL are not carried over: set addresses and `security` by hand"
+SECURITY_NOT_CONVERTED = "TLS and SASL are not carried over: set addresses and `security` by hand"
 FRAME_BYTES_MAX = 16 * 1024 * 1024
 CLIENT_METRICS = "clients keep no metrics of their own; the broker's /metrics has the rates"
 
@@ -40,13 +40,13 @@ def servers(value: str) -> str:
     """Convert ``bootstrap.servers``: drop listener names, keep the order."""
     addresses = [endpoint(part) for part in items(value)]
     if any(name.upper().startswith(("SSL", "SASL")) for name, _, _ in addresses):
-        raise NoCounterpartError(CLOSED)
+        raise NoCounterpartError(SECURITY_NOT_CONVERTED)
     if not addresses or not all(host and port for _, host, port in addresses):
         raise InvalidValueError("is not HOST:PORT,…")
     return ",".join(f"{host}:{port}" for _, host, port in addresses)
 
 
-def kept_closed(values: Mapping[str, str]) -> dict[str, str]:
+def unsafe_settings(values: Mapping[str, str]) -> dict[str, str]:
     """List settings to omit, so that a TLS or SASL client does not fall back to plaintext.
 
     Args:
@@ -56,19 +56,19 @@ def kept_closed(values: Mapping[str, str]) -> dict[str, str]:
         The reason for omitting each setting; empty if the client uses neither TLS nor SASL.
     """
     protected = values.get("security.protocol", "").upper() not in ("", "PLAINTEXT")
-    return {"brokers": CLOSED} if protected else {}
+    return {"brokers": SECURITY_NOT_CONVERTED} if protected else {}
 
 
-def shared_client() -> Rows:
+def common_client_rules() -> Rows:
     """Rules that apply to producers and consumers alike."""
     brokers = "replace with the StreamBus brokers' addresses at cutover"
-    yield from becomes("bootstrap.servers", "brokers", servers, brokers)
-    yield from becomes("client.id", "client_id", text)
-    yield from becomes("request.timeout.ms", "request_timeout_ms", integer)
-    yield from becomes("retry.backoff.ms", "retry_backoff_ms", integer)
-    yield from becomes("retry.backoff.max.ms", "retry_backoff_ms_max", integer)
-    yield from becomes("metadata.max.age.ms", "metadata_age_ms_max", integer)
-    yield from becomes("socket.connection.setup.timeout.ms", "connect_timeout_ms", integer)
+    yield from maps_to("bootstrap.servers", "brokers", servers, brokers)
+    yield from maps_to("client.id", "client_id", text)
+    yield from maps_to("request.timeout.ms", "request_timeout_ms", integer)
+    yield from maps_to("retry.backoff.ms", "retry_backoff_ms", integer)
+    yield from maps_to("retry.backoff.max.ms", "retry_backoff_ms_max", integer)
+    yield from maps_to("metadata.max.age.ms", "metadata_age_ms_max", integer)
+    yield from maps_to("socket.connection.setup.timeout.ms", "connect_timeout_ms", integer)
     yield from not_needed(
         "reconnects use the same backoff as other retries: retry_backoff_ms",
         "reconnect.backoff.ms reconnect.backoff.max.ms",

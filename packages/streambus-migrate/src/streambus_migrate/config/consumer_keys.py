@@ -8,13 +8,13 @@ from __future__ import annotations
 from streambus_migrate.config.client_keys import (
     CLIENT_TARGETS,
     FRAME_BYTES_MAX,
-    kept_closed,
-    shared_client,
+    common_client_rules,
+    unsafe_settings,
 )
 from streambus_migrate.config.rules import (
     Table,
     Target,
-    becomes,
+    maps_to,
     not_needed,
     not_supported,
     table,
@@ -32,7 +32,7 @@ BYTE_DESERIALIZERS = [
     f"org.apache.kafka.common.serialization.{name}".lower()
     for name in ("ByteArrayDeserializer", "BytesDeserializer", "ByteBufferDeserializer")
 ]
-ASSIGNED = "the brokers assign partitions incrementally and manage group membership"
+BROKER_SIDE_ASSIGNMENT = "the brokers assign partitions incrementally and manage group membership"
 
 CONSUMER_TARGETS = {
     **CLIENT_TARGETS,
@@ -108,22 +108,22 @@ CONSUMER = Table(
     kind="consumer",
     targets=CONSUMER_TARGETS,
     families={},
-    withheld=kept_closed,
+    withheld=unsafe_settings,
     defaults={"auto.offset.reset": "latest"},
     pairs=(("retry_backoff_ms", "retry_backoff_ms_max"),),
     rules=table(
-        shared_client(),
-        becomes("auto.offset.reset", "start", start, "if a partition has no committed offset"),
-        becomes("auto.offset.reset", "out_of_range", out_of_range, "if the offset is out of range"),
-        becomes("fetch.max.wait.ms", "fetch_wait_ms", integer),
-        becomes("fetch.min.bytes", "fetch_bytes_min", fetch_minimum),
-        becomes(
+        common_client_rules(),
+        maps_to("auto.offset.reset", "start", start, "if a partition has no committed offset"),
+        maps_to("auto.offset.reset", "out_of_range", out_of_range, "if the offset is out of range"),
+        maps_to("fetch.max.wait.ms", "fetch_wait_ms", integer),
+        maps_to("fetch.min.bytes", "fetch_bytes_min", fetch_minimum),
+        maps_to(
             "fetch.max.bytes",
             "fetch_bytes_max",
             fetch_bytes,
             "at most 16 MiB, the maximum frame size",
         ),
-        becomes(
+        maps_to(
             "max.partition.fetch.bytes",
             "partition_bytes_max",
             fetch_bytes,
@@ -132,20 +132,20 @@ CONSUMER = Table(
         not_needed("set it per call: poll(max_records=…)", "max.poll.records"),
         not_needed("each blocking call takes its own timeout", "default.api.timeout.ms"),
         not_needed("patterns never match internal topics", "exclude.internal.topics"),
-        becomes("isolation.level", "isolation", isolation),
+        maps_to("isolation.level", "isolation", isolation),
         not_needed("a consumer never creates a topic", "allow.auto.create.topics"),
         not_needed("checksums are always checked", "check.crcs"),
-        becomes("group.id", "group", name),
-        becomes("group.instance.id", "member_name", name),
-        becomes("enable.auto.commit", "commit", commit, "only finished records are committed"),
-        becomes("max.poll.interval.ms", "handler_timeout_ms", integer, "applies to each record"),
+        maps_to("group.id", "group", name),
+        maps_to("group.instance.id", "member_name", name),
+        maps_to("enable.auto.commit", "commit", commit, "only finished records are committed"),
+        maps_to("max.poll.interval.ms", "handler_timeout_ms", integer, "applies to each record"),
         not_needed(
-            ASSIGNED,
+            BROKER_SIDE_ASSIGNMENT,
             """session.timeout.ms heartbeat.interval.ms group.protocol group.remote.assignor
             auto.commit.interval.ms partition.assignment.strategy internal.leave.group.on.close
             internal.throw.on.fetch.stable.offset.unsupported""",
         ),
-        becomes("client.rack", "client_rack", text, "read from the closest replica"),
+        maps_to("client.rack", "client_rack", text, "read from the closest replica"),
         not_supported(
             BYTES_ONLY, "key.deserializer value.deserializer", harmless=[*BYTE_DESERIALIZERS, ""]
         ),

@@ -103,7 +103,7 @@ def convert(section: Section, table: Table) -> Conversion:
     findings.extend(
         Finding(
             line,
-            _shortened(name),
+            _truncate(name),
             Disposition.NOT_NEEDED,
             "it configures the image or the JVM",
             None,
@@ -118,13 +118,13 @@ def convert(section: Section, table: Table) -> Conversion:
         for finding in findings
         if finding.value is not None and finding.fate in {Disposition.SAME, Disposition.CONVERTED}
     }
-    findings.extend(_order_pairs(settings, table))
+    findings.extend(_clamp_pairs(settings, table))
     return Conversion(table.kind, section.name, findings, settings)
 
 
 def _finding(entry: Entry, rule: Rule, table: Table) -> Finding:
     value = entry.value.strip()
-    shown = None if entry.hidden or is_secret(entry.key, value) else _shortened(value)
+    shown = None if entry.hidden or is_secret(entry.key, value) else _truncate(value)
     base = Finding(entry.line, entry.key, rule.fate, rule.reason, shown)
     if "${" in value and not rule.target:
         return base
@@ -139,10 +139,10 @@ def _finding(entry: Entry, rule: Rule, table: Table) -> Finding:
             reason = f"this value needs no setting; other values are unsupported: {rule.reason}"
             return replace(base, fate=Disposition.NOT_NEEDED, reason=reason)
         return base
-    return _converted(base, value, rule, table)
+    return _convert_value(base, value, rule, table)
 
 
-def _converted(base: Finding, value: str, rule: Rule, table: Table) -> Finding:
+def _convert_value(base: Finding, value: str, rule: Rule, table: Table) -> Finding:
     try:
         result = rule.convert(value)
     except InvalidValueError as problem:
@@ -154,7 +154,7 @@ def _converted(base: Finding, value: str, rule: Rule, table: Table) -> Finding:
         reason = f"{rule.target} {problem_text}"
         return replace(base, fate=Disposition.NOT_SUPPORTED, reason=reason)
     same_name = base.key.replace(".", "_") == rule.target
-    same = same_name and _written(result) == value.lower()
+    same = same_name and _format_value(result) == value.lower()
     return replace(
         base,
         fate=Disposition.SAME if same else Disposition.CONVERTED,
@@ -163,7 +163,7 @@ def _converted(base: Finding, value: str, rule: Rule, table: Table) -> Finding:
     )
 
 
-def _written(value: Value) -> str:
+def _format_value(value: Value) -> str:
     return str(value).lower()
 
 
@@ -184,7 +184,7 @@ def _shown_key(key: str) -> str:
     return f"({len(key)} characters that are not a key)"
 
 
-def _shortened(value: str) -> str:
+def _truncate(value: str) -> str:
     shown = printable(value)
     if len(shown) <= VALUE_CHARACTERS_MAX:
         return shown
@@ -237,7 +237,7 @@ def _defaults(findings: list[Finding], given: dict[str, Entry], table: Table) ->
     return implied
 
 
-def _order_pairs(settings: dict[str, Value], table: Table) -> list[Finding]:
+def _clamp_pairs(settings: dict[str, Value], table: Table) -> list[Finding]:
     """For each pair in ``table.pairs``, lower the first setting if it exceeds the second."""
     lowered = []
     for low_name, high_name in table.pairs:

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 TABLES: dict[str, Table] = {table.kind: table for table in (SERVER, TOPIC, PRODUCER, CONSUMER)}
 
 
-def recognise(path: str, section: Section) -> Table:
+def detect_table(path: str, section: Section) -> Table:
     """Choose the rule table (server, topic, producer or consumer) that matches the most keys.
 
     Raises:

@@ -27,7 +27,7 @@ from streambus_migrate.errors import NotPropertiesError, UnreadableFileError
 
 BYTE_ORDER_MARK = BOM_UTF8.decode("latin-1")
 FILE_BYTES_MAX = 256 * 1024  # Kafka's own longest sample has 8 KiB
-JOINING_BYTES_MAX = 32 * 1024 * 1024
+CONTINUATION_BYTES_MAX = 32 * 1024 * 1024
 """The limit on bytes scanned to join continuation lines; each line rescans the preceding text.
 The limit allows about 1,000 continued lines of certificates, but not a large file that consists of
 continuation lines.
@@ -130,7 +130,7 @@ def parse(path: str, content: bytes) -> list[Section]:
 def _parse_properties(path: str, content: bytes) -> list[Entry]:
     entries: list[Entry] = []
     line = 1
-    _check_joining(path, content)
+    _check_continuations(path, content)
     try:
         for element in javaproperties.parse(content):
             if isinstance(element, javaproperties.KeyValue):
@@ -142,14 +142,14 @@ def _parse_properties(path: str, content: bytes) -> list[Entry]:
     return entries
 
 
-def _check_joining(path: str, content: bytes) -> None:
+def _check_continuations(path: str, content: bytes) -> None:
     joined = cost = 0
     for number, line in enumerate(content.splitlines(), 1):
         joined += len(line)
         cost += joined
         if (len(line) - len(line.rstrip(b"\\"))) % 2 == 0:
             joined = 0
-        if joined and cost > JOINING_BYTES_MAX:
+        if joined and cost > CONTINUATION_BYTES_MAX:
             problem = "too many lines are joined by backslashes; no Kafka setting is that long"
             raise NotPropertiesError(path, problem, number)
 

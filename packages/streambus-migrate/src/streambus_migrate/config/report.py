@@ -104,7 +104,9 @@ def print_table(console: Console, path: str, conversion: Conversion) -> None:
 def summary(conversion: Conversion) -> str:
     """Count the outcomes, in one line."""
     counts = Counter(finding.fate for finding in conversion.findings)
-    parts = [f"{counts[fate]} {fate}" for fate in Disposition if counts[fate]]
+    parts = [
+        f"{counts[disposition]} {disposition}" for disposition in Disposition if counts[disposition]
+    ]
     return ", ".join(parts) or "nothing to convert"
 
 
@@ -120,19 +122,19 @@ def as_toml(path: str, conversion: Conversion) -> str:
     for name, value in conversion.settings.items():
         finding = converted[name]
         origin = f"line {finding.line}" if finding.line else "not in the file"
-        lines.append(f"# {printable(finding.key)} ({origin})" + _because(finding.reason))
+        lines.append(f"# {printable(finding.key)} ({origin})" + _reason_suffix(finding.reason))
         lines.append(f"{name} = {_toml(value)}")
     lost = [finding for finding in conversion.findings if finding.fate.lost]
     if lost:
         lines += ["", "# Without a counterpart:"]
         lines += [
-            f"# line {item.line}: {printable(item.key)} ({item.fate})" + _because(item.reason)
+            f"# line {item.line}: {printable(item.key)} ({item.fate})" + _reason_suffix(item.reason)
             for item in lost
         ]
     return "\n".join(lines) + "\n"
 
 
-def _because(reason: str) -> str:
+def _reason_suffix(reason: str) -> str:
     return f": {printable(reason)}" if reason else ""
 
 

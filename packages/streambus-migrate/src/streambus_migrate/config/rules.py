@@ -123,7 +123,7 @@ class Table:
 Rows = Iterator[tuple[str, Rule]]
 
 
-def becomes(
+def maps_to(
     key: str,
     target: str,
     convert: Callable[[str], Value],

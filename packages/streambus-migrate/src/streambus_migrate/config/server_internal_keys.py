@@ -8,15 +8,15 @@ Kafka 3.9, and names that earlier versions had.
 
 from __future__ import annotations
 
-from streambus_migrate.config.rules import Rows, becomes, not_needed, not_supported
+from streambus_migrate.config.rules import Rows, maps_to, not_needed, not_supported
 from streambus_migrate.config.topic_keys import (
     CLEANING,
     ENGINE_FILES,
     INT64_MAX,
     MIN_IN_SYNC,
+    NO_FLUSH_INTERVAL,
     NO_TIERING,
-    SYNCED,
-    TIMES,
+    NO_TIMESTAMP_LIMITS,
 )
 from streambus_migrate.config.values import integer, minutes, seconds
 
@@ -46,7 +46,7 @@ def _log_files() -> Rows:
         log.preallocate log.initial.task.delay.ms log.dir.failure.timeout.ms""",
     )
     yield from not_needed(
-        SYNCED,
+        NO_FLUSH_INTERVAL,
         """log.flush.interval.messages log.flush.interval.ms log.flush.scheduler.interval.ms
         log.flush.offset.checkpoint.interval.ms log.flush.start.offset.checkpoint.interval.ms""",
     )
@@ -60,7 +60,7 @@ def _log_files() -> Rows:
         "compacted topics are always compacted", "log.cleaner.enable", harmless=["true"]
     )
     yield from not_supported(
-        TIMES,
+        NO_TIMESTAMP_LIMITS,
         """log.message.timestamp.difference.max.ms log.message.timestamp.before.max.ms
         log.message.timestamp.after.max.ms""",
         harmless=[str(INT64_MAX)],
@@ -91,14 +91,14 @@ def _log_files() -> Rows:
 
 
 def _replication() -> Rows:
-    yield from becomes("default.replication.factor", "default_replication_factor", integer)
-    yield from becomes("min.insync.replicas", "default_min_insync_replicas", integer, MIN_IN_SYNC)
-    yield from becomes("replica.lag.time.max.ms", "replica_lag_ms_max", integer)
-    yield from becomes("broker.session.timeout.ms", "broker_timeout_ms", integer)
-    yield from becomes(
+    yield from maps_to("default.replication.factor", "default_replication_factor", integer)
+    yield from maps_to("min.insync.replicas", "default_min_insync_replicas", integer, MIN_IN_SYNC)
+    yield from maps_to("replica.lag.time.max.ms", "replica_lag_ms_max", integer)
+    yield from maps_to("broker.session.timeout.ms", "broker_timeout_ms", integer)
+    yield from maps_to(
         "leader.imbalance.check.interval.seconds", "leader_balance_ms", seconds, "seconds into ms"
     )
-    yield from becomes(
+    yield from maps_to(
         "leader.replication.throttled.rate",
         "replication_throttle_bytes_per_s",
         integer,
@@ -199,7 +199,7 @@ def _controllers() -> Rows:
 
 
 def _groups_and_transactions() -> Rows:
-    yield from becomes(
+    yield from maps_to(
         "offsets.retention.minutes", "group_retention_ms", minutes, "minutes into ms"
     )
     yield from not_needed(
@@ -234,13 +234,13 @@ def _groups_and_transactions() -> Rows:
         share.coordinator.load.buffer.size share.coordinator.state.topic.compression.codec
         share.coordinator.append.linger.ms""",
     )
-    yield from becomes(
+    yield from maps_to(
         "transaction.max.timeout.ms",
         "transaction_timeout_ms",
         integer,
         "StreamBus's producers have no timeout of their own, so this setting applies to them",
     )
-    yield from becomes("producer.id.expiration.ms", "producer_idle_ms_max", integer)
+    yield from maps_to("producer.id.expiration.ms", "producer_idle_ms_max", integer)
     yield from not_needed(
         TRANSACTIONS,
         """transaction.state.log.num.partitions transaction.state.log.segment.bytes

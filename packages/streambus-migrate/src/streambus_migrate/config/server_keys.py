@@ -11,7 +11,7 @@ from streambus_migrate.config.rules import (
     Rule,
     Table,
     Target,
-    becomes,
+    maps_to,
     not_needed,
     not_supported,
     table,
@@ -23,7 +23,7 @@ from streambus_migrate.config.server_conversions import (
     unlimited_bytes,
 )
 from streambus_migrate.config.server_internal_keys import internal_rows
-from streambus_migrate.config.server_listeners import advertise, kept_closed, listen
+from streambus_migrate.config.server_listeners import advertise, listen, unsafe_settings
 from streambus_migrate.config.server_security_keys import security_rows
 from streambus_migrate.config.topic_keys import (
     INT64_MAX,
@@ -67,7 +67,7 @@ SERVER_TARGETS = {
 }
 
 PER_LISTENER = "settings apply to listen and kafka_listen alike, not to one listener"
-ELSEWHERE = {
+UNSUPPORTED_PREFIXES = {
     "confluent.": "belongs to Confluent Platform, not to Kafka",
     "config.providers": "config providers are not supported; write the values into the file",
     "metrics.context.": "metrics carry the labels that Prometheus gives them",
@@ -78,25 +78,25 @@ ELSEWHERE = {
 
 
 def _network() -> Rows:
-    open_address = (
+    listener_note = (
         "the listener for StreamBus's clients; for Kafka's clients set kafka_listen, on another "
         "port; no controller listener is needed; a non-loopback address needs `streambus security"
         " init`, or insecure = true; set advertise if the host is 0.0.0.0"
     )
-    yield from becomes("listeners", "listen", listen, open_address)
-    yield from becomes(
+    yield from maps_to("listeners", "listen", listen, listener_note)
+    yield from maps_to(
         "advertised.listeners", "advertise", advertise, "for Kafka's clients set kafka_advertise"
     )
     yield from not_supported(
         "replaced by listeners in Kafka too; set listen = HOST:PORT",
         "port host.name advertised.port advertised.host.name",
     )
-    yield from becomes("socket.request.max.bytes", "request_bytes_max", integer)
-    yield from becomes("max.connections", "connections_max", integer)
-    yield from becomes("max.connections.per.ip", "connections_per_address_max", integer)
-    yield from becomes("connections.max.idle.ms", "idle_timeout_ms", integer)
-    yield from becomes("queued.max.request.bytes", "queued_bytes_max", unlimited_bytes)
-    yield from becomes("fetch.max.bytes", "fetch_bytes_max", integer)
+    yield from maps_to("socket.request.max.bytes", "request_bytes_max", integer)
+    yield from maps_to("max.connections", "connections_max", integer)
+    yield from maps_to("max.connections.per.ip", "connections_per_address_max", integer)
+    yield from maps_to("connections.max.idle.ms", "idle_timeout_ms", integer)
+    yield from maps_to("queued.max.request.bytes", "queued_bytes_max", unlimited_bytes)
+    yield from maps_to("fetch.max.bytes", "fetch_bytes_max", integer)
     yield from not_supported(
         "new connections are limited per address (connections_new_per_address_per_s_max), not in "
         "total",
@@ -121,29 +121,29 @@ _THREADS = """
 
 
 def _topics() -> Rows:
-    yield from becomes("auto.create.topics.enable", "auto_create_topics", boolean)
-    yield from becomes("num.partitions", "default_partitions", integer)
+    yield from maps_to("auto.create.topics.enable", "auto_create_topics", boolean)
+    yield from maps_to("num.partitions", "default_partitions", integer)
     retention = "default_retention_ms"
-    yield from becomes("log.retention.ms", retention, integer, rank=0)
-    yield from becomes("log.retention.minutes", retention, minutes, "minutes into ms", rank=1)
-    yield from becomes("log.retention.hours", retention, hours, "hours into ms", rank=2)
-    yield from becomes("log.retention.bytes", "default_retention_bytes", integer)
-    yield from becomes("log.retention.check.interval.ms", "retention_check_ms", integer)
-    yield from becomes(
+    yield from maps_to("log.retention.ms", retention, integer, rank=0)
+    yield from maps_to("log.retention.minutes", retention, minutes, "minutes into ms", rank=1)
+    yield from maps_to("log.retention.hours", retention, hours, "hours into ms", rank=2)
+    yield from maps_to("log.retention.bytes", "default_retention_bytes", integer)
+    yield from maps_to("log.retention.check.interval.ms", "retention_check_ms", integer)
+    yield from maps_to(
         "log.message.timestamp.type", "default_message_timestamp_type", timestamp_type
     )
-    yield from becomes("log.cleanup.policy", "default_cleanup_policy", cleanup_policy)
-    yield from becomes("log.cleaner.delete.retention.ms", "default_delete_retention_ms", integer)
-    yield from becomes(
+    yield from maps_to("log.cleanup.policy", "default_cleanup_policy", cleanup_policy)
+    yield from maps_to("log.cleaner.delete.retention.ms", "default_delete_retention_ms", integer)
+    yield from maps_to(
         "log.cleaner.min.compaction.lag.ms", "default_min_compaction_lag_ms", integer
     )
-    yield from becomes(
+    yield from maps_to(
         "log.cleaner.max.compaction.lag.ms", "default_max_compaction_lag_ms", compaction_lag
     )
-    yield from becomes(
+    yield from maps_to(
         "message.max.bytes", "default_max_message_bytes", integer, "per batch, as sent on the wire"
     )
-    yield from becomes("compression.type", "default_compression", stored_codec)
+    yield from maps_to("compression.type", "default_compression", stored_codec)
     yield from not_supported(
         "topics can always be deleted; restrict deletion with `streambus grant`",
         "delete.topic.enable",
@@ -157,24 +157,25 @@ def _topics() -> Rows:
 
 
 def _identity() -> Rows:
-    beside = (
+    directory_note = (
         "a new directory beside Kafka's, which is not modified; check that it is on the intended "
         "disk"
     )
-    yield from becomes("log.dirs", "data_dir", data_dir, beside)
-    yield from becomes("log.dir", "data_dir", data_dir, beside, rank=1)
-    counted = "StreamBus node ids start at 1: 0 becomes 1; if another broker is 1, renumber"
-    yield from becomes("node.id", "node_id", node_id, counted)
-    yield from becomes("broker.id", "node_id", node_id, counted, rank=1)
+    yield from maps_to("log.dirs", "data_dir", data_dir, directory_note)
+    yield from maps_to("log.dir", "data_dir", data_dir, directory_note, rank=1)
+    node_id_note = "StreamBus node ids start at 1: 0 becomes 1; if another broker is 1, renumber"
+    yield from maps_to("node.id", "node_id", node_id, node_id_note)
+    yield from maps_to("broker.id", "node_id", node_id, node_id_note, rank=1)
     yield from not_needed(
         "node ids are set explicitly", "broker.id.generation.enable reserved.broker.max.id"
     )
-    yield from becomes("broker.rack", "rack", text)
+    yield from maps_to("broker.rack", "rack", text)
 
 
-def _families() -> dict[str, Rule]:
+def _prefix_rules() -> dict[str, Rule]:
     rules = {
-        prefix: Rule(Disposition.NOT_SUPPORTED, reason) for prefix, reason in ELSEWHERE.items()
+        prefix: Rule(Disposition.NOT_SUPPORTED, reason)
+        for prefix, reason in UNSUPPORTED_PREFIXES.items()
     }
     for ending, reason in {"ssl.": OWN_TLS, "sasl.": NO_SASL}.items():
         rules[f"listener.name.*.{ending}"] = Rule(Disposition.NOT_SUPPORTED, reason)
@@ -185,8 +186,8 @@ def _families() -> dict[str, Rule]:
 SERVER = Table(
     kind="server",
     targets=SERVER_TARGETS,
-    families=_families(),
+    families=_prefix_rules(),
     defaults={"auto.create.topics.enable": "true"},
-    withheld=kept_closed,
+    withheld=unsafe_settings,
     rules=table(_network(), _topics(), _identity(), internal_rows(), security_rows()),
 )

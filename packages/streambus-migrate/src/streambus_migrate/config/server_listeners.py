@@ -27,15 +27,15 @@ PLAIN = "PLAINTEXT"
 PROTOCOLS = {name: name for name in (PLAIN, "SSL", "SASL_PLAINTEXT", "SASL_SSL")}
 SETTINGS = ("listen", "advertise")
 
-CLOSED = (
+SECURITY_NOT_CONVERTED = (
     "TLS and SASL are not carried over, and no plaintext listener replaces them: see `streambus "
     "security init`"
 )
-UNCLEAR = (
+UNKNOWN_PROTOCOL = (
     "listener.security.protocol.map has no protocol for this listener; if it is plaintext, set "
     "the address by hand"
 )
-RULED = (
+ACLS_NOT_CONVERTED = (
     "ACLs are not carried over, and no unprotected listener is configured: see `streambus "
     "security init` and `streambus migrate acls`"
 )
@@ -57,7 +57,7 @@ def advertise(value: str) -> str:
     )
 
 
-def plain_map(value: str) -> bool:
+def is_plaintext_map(value: str) -> bool:
     """Whether every listener maps to plaintext, or to the protocol that its name implies.
 
     Args:
@@ -66,7 +66,7 @@ def plain_map(value: str) -> bool:
     return all(protocol in (PLAIN, name) for name, protocol in _protocols(value).items())
 
 
-def kept_closed(values: Mapping[str, str]) -> dict[str, str]:
+def unsafe_settings(values: Mapping[str, str]) -> dict[str, str]:
     """List the settings to omit, because they would expose a listener that Kafka protected.
 
     Args:
@@ -85,12 +85,12 @@ def _protection(values: Mapping[str, str]) -> str:
     for key in ("listeners", "advertised.listeners"):
         for item in items(values.get(key, "")):
             name = item.partition("://")[0].upper() if "://" in item else PLAIN
-            used.append(protocols.get(name, PLAIN if _controls(name) else ""))
+            used.append(protocols.get(name, PLAIN if _is_controller(name) else ""))
     if any(protocol not in (PLAIN, "") for protocol in used):
-        return CLOSED
+        return SECURITY_NOT_CONVERTED
     if "" in used:
-        return UNCLEAR
-    return RULED if values.get("authorizer.class.name") else ""
+        return UNKNOWN_PROTOCOL
+    return ACLS_NOT_CONVERTED if values.get("authorizer.class.name") else ""
 
 
 def _protocols(value: str) -> dict[str, str]:
@@ -99,21 +99,21 @@ def _protocols(value: str) -> dict[str, str]:
     return {name.strip(): protocol.strip() or "?" for name, _, protocol in pairs}
 
 
-def _controls(name: str) -> bool:
+def _is_controller(name: str) -> bool:
     return "CONTROLLER" in name.upper()
 
 
-def _client_address(value: str, one_only: str) -> str:
+def _client_address(value: str, too_many_message: str) -> str:
     """Find the one listener that serves clients."""
     addresses = [endpoint(item) for item in items(value)]
     if not addresses:
         raise InvalidValueError("names no listener")
-    clients = [part for part in addresses if not _controls(part[0])]
+    clients = [part for part in addresses if not _is_controller(part[0])]
     if not clients:
         raise NoCounterpartError(
             "there is no separate controller process; brokers act as controllers"
         )
     if len(clients) > 1:
-        raise NoCounterpartError(one_only)
+        raise NoCounterpartError(too_many_message)
     _, host, port = clients[0]
     return f"{host or ALL_ADDRESSES}:{port}"

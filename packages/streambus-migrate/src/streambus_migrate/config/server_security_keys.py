@@ -6,9 +6,13 @@ of Kafka 3.9.
 
 from __future__ import annotations
 
-from streambus_migrate.config.rules import Rows, becomes, not_needed, not_supported
+from streambus_migrate.config.rules import Rows, maps_to, not_needed, not_supported
 from streambus_migrate.config.security_keys import NO_SASL, OWN_TLS, shared_security
-from streambus_migrate.config.server_listeners import CLOSED, PLAIN, plain_map
+from streambus_migrate.config.server_listeners import (
+    PLAIN,
+    SECURITY_NOT_CONVERTED,
+    is_plaintext_map,
+)
 from streambus_migrate.config.values import integer
 
 NO_AUTHORIZER = "ACLs are not settings: `streambus migrate acls` copies them from the cluster"
@@ -82,7 +86,11 @@ def security_rows() -> Rows:
     yield from not_needed(
         "a broker has one data directory", "replica.alter.log.dirs.io.max.bytes.per.second"
     )
-    yield from becomes("connections.max.reauth.ms", "session_ms_max", session_ms)
-    yield from not_supported(CLOSED, "listener.security.protocol.map", harmless=plain_map)
-    yield from not_supported(CLOSED, "security.inter.broker.protocol", harmless=[PLAIN.lower(), ""])
+    yield from maps_to("connections.max.reauth.ms", "session_ms_max", session_ms)
+    yield from not_supported(
+        SECURITY_NOT_CONVERTED, "listener.security.protocol.map", harmless=is_plaintext_map
+    )
+    yield from not_supported(
+        SECURITY_NOT_CONVERTED, "security.inter.broker.protocol", harmless=[PLAIN.lower(), ""]
+    )
     yield from not_needed("clients and brokers use the same listener", "inter.broker.listener.name")

@@ -9,7 +9,7 @@ from __future__ import annotations
 from streambus_migrate.config.rules import (
     Table,
     Target,
-    becomes,
+    maps_to,
     not_needed,
     not_supported,
     table,
@@ -24,8 +24,10 @@ WEEK_MS = 7 * 24 * 3600 * 1000
 ENGINE_FILES = "the storage engine chooses its own files and indexes"
 CLEANING = "compaction starts automatically at a dirty ratio of 1/7, and needs no buffers"
 NO_TIERING = "this version has no tiered storage"
-SYNCED = "acks=all is acknowledged only after fsync, so no flush interval is needed"
-TIMES = "timestamps are never rejected; retention of a future-dated record counts from its arrival"
+NO_FLUSH_INTERVAL = "acks=all is acknowledged only after fsync, so no flush interval is needed"
+NO_TIMESTAMP_LIMITS = (
+    "timestamps are never rejected; retention of a future-dated record counts from its arrival"
+)
 
 MIN_IN_SYNC = "the default is a majority of the replicas; Kafka's is 1"
 
@@ -84,24 +86,24 @@ TOPIC = Table(
     targets=TOPIC_TARGETS,
     families={},
     rules=table(
-        becomes("retention.ms", "retention_ms", integer),
-        becomes("retention.bytes", "retention_bytes", integer, "for each partition, as in Kafka"),
-        becomes(
+        maps_to("retention.ms", "retention_ms", integer),
+        maps_to("retention.bytes", "retention_bytes", integer, "for each partition, as in Kafka"),
+        maps_to(
             "max.message.bytes", "max_message_bytes", integer, "per batch, as sent on the wire"
         ),
-        becomes("compression.type", "compression", stored_codec),
-        becomes("min.insync.replicas", "min_insync_replicas", integer, MIN_IN_SYNC),
-        becomes("message.timestamp.type", "message_timestamp_type", timestamp_type),
-        becomes("cleanup.policy", "cleanup_policy", cleanup_policy),
-        becomes("delete.retention.ms", "delete_retention_ms", integer),
-        becomes("min.compaction.lag.ms", "min_compaction_lag_ms", integer),
-        becomes("max.compaction.lag.ms", "max_compaction_lag_ms", compaction_lag),
+        maps_to("compression.type", "compression", stored_codec),
+        maps_to("min.insync.replicas", "min_insync_replicas", integer, MIN_IN_SYNC),
+        maps_to("message.timestamp.type", "message_timestamp_type", timestamp_type),
+        maps_to("cleanup.policy", "cleanup_policy", cleanup_policy),
+        maps_to("delete.retention.ms", "delete_retention_ms", integer),
+        maps_to("min.compaction.lag.ms", "min_compaction_lag_ms", integer),
+        maps_to("max.compaction.lag.ms", "max_compaction_lag_ms", compaction_lag),
         not_needed(
             ENGINE_FILES,
             """segment.bytes segment.ms segment.jitter.ms segment.index.bytes index.interval.bytes
             file.delete.delay.ms preallocate""",
         ),
-        not_needed(SYNCED, "flush.messages flush.ms"),
+        not_needed(NO_FLUSH_INTERVAL, "flush.messages flush.ms"),
         not_needed(
             "there is one record format, which every client reads",
             "message.format.version message.downconversion.enable",
@@ -117,7 +119,7 @@ TOPIC = Table(
             harmless=["false"],
         ),
         not_supported(
-            TIMES,
+            NO_TIMESTAMP_LIMITS,
             """message.timestamp.difference.max.ms message.timestamp.before.max.ms
             message.timestamp.after.max.ms""",
             harmless=[str(INT64_MAX)],

@@ -75,7 +75,11 @@ def _parse_env_file(text: str) -> Section:
             value = match["double"]
             if match["bare"] is not None:
                 value = re.split(r"\s#", match["bare"])[0]
-            value = _marked(match["name"], value) if match["single"] is None else match["single"]
+            value = (
+                _normalize_references(match["name"], value)
+                if match["single"] is None
+                else match["single"]
+            )
             variables.append(Entry(line, match["name"], value))
         elif match["other"].strip()[:1] not in ("", "#"):
             ignored.append((line, "is not NAME=VALUE, or has an unmatched quote"))
@@ -83,7 +87,7 @@ def _parse_env_file(text: str) -> Section:
     return _section("", variables, ignored)
 
 
-def _marked(name: str, value: str | None) -> str:
+def _normalize_references(name: str, value: str | None) -> str:
     """Normalize environment references to ``${NAME}``, which is later reported as unresolved."""
     if value is None:
         return f"${{{name}}}"
@@ -148,12 +152,16 @@ class _ComposeFile:
     def _variables(self, node: yaml.Node | None) -> Iterator[Entry]:
         for name, value in self._mapping(node).items():
             is_set = isinstance(value, yaml.ScalarNode) and value.tag != _NULL_TAG
-            yield Entry(_line(value), name, _marked(name, value.value if is_set else None))
+            yield Entry(
+                _line(value), name, _normalize_references(name, value.value if is_set else None)
+            )
         if isinstance(node, yaml.SequenceNode):
             for item in self._children(node):
                 if isinstance(item, yaml.ScalarNode):
                     name, equals, text = item.value.partition("=")
-                    yield Entry(_line(item), name, _marked(name, text if equals else None))
+                    yield Entry(
+                        _line(item), name, _normalize_references(name, text if equals else None)
+                    )
 
     def _mapping(self, node: yaml.Node | None) -> dict[str, yaml.Node]:
         """Return a YAML mapping's values by key, with ``<<`` merged; empty for other nodes."""

@@ -15,9 +15,9 @@ from streambus_migrate.checking.verifier import verify_tail
 from streambus_migrate.copying.partition import Chunk, PartitionCopy
 from streambus_migrate.copying.throttle import Throttle
 from streambus_migrate.errors import SourceLostError, SourceRefusalError, StoppedError
-from streambus_migrate.source.fetcher import MOVED
-from streambus_migrate.source.inventory import EARLIEST, LATEST, offsets_at
-from streambus_migrate.target import State, state_of
+from streambus_migrate.source.fetcher import STALE_METADATA_ERRORS
+from streambus_migrate.source.inventory import EARLIEST, LATEST, list_offsets
+from streambus_migrate.target import MigrationState, fetch_migration_state
 from streambus_protocol import ProtocolError
 from streambus_protocol.kafka import KafkaErrorCode
 from streambus_protocol.kafka.messages.fetch import FetchPartition, FetchRequest, FetchTopic
@@ -35,12 +35,12 @@ _FETCH_BYTES, _PARTITION_BYTES = 16 * 1024 * 1024, 8 * 1024 * 1024
 _WAITING_BYTES_MAX = 64 * 1024 * 1024
 _WAIT_MS, _IDLE_S, _POLL_INTERVAL_S, _RETRY_S = 500, 0.05, 10.0, 1.0
 _BUSY_WAIT_MS = 20
-_COMMITTED = 1
+_READ_COMMITTED = 1
 _CONFLICTS_MAX = 5
 _REQUEST_BATCH_MAX = 50
 _STALL_TIMEOUT_S = 120.0
 """With ``until_caught_up``, the copy fails after this long without progress."""
-_MOVED = MOVED | {
+_STALE_METADATA_CODES = STALE_METADATA_ERRORS | {
     KafkaErrorCode.UNKNOWN_TOPIC_ID,
     KafkaErrorCode.INCONSISTENT_TOPIC_ID,
     KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION,
@@ -77,14 +77,14 @@ class Copier:
         self.partitions: dict[tuple[str, int], PartitionCopy] = {}
         self.stopped: dict[str, str] = {}
         self.copied_bytes = self.copied_records = 0
-        self._silent_brokers: set[int] = set()
+        self._unreachable_brokers: set[int] = set()
         self._source = clusters.source
         self._importer = clusters.importer
         self._clusters = clusters
         self._compared: dict[tuple[str, int], KafkaConnection] = {}
         self._plan = plan
         self._topics = {topic.name: topic for topic in topics}
-        self._pace = Throttle(bytes_per_s)
+        self._throttle = Throttle(bytes_per_s)
         self._fetch_bytes = min(_FETCH_BYTES, bytes_per_s or _FETCH_BYTES)
         self._fetch_count = 0
         self._warn = warn
@@ -95,20 +95,20 @@ class Copier:
         self._written = asyncio.Event()
 
     @property
-    def going(self) -> list[PartitionCopy]:
+    def active(self) -> list[PartitionCopy]:
         """The partitions whose topics are not stopped."""
-        return [one for one in self.partitions.values() if one.where.topic not in self.stopped]
+        return [copy for copy in self.partitions.values() if copy.where.topic not in self.stopped]
 
     @property
-    def reaches_source(self) -> bool:
+    def is_source_reachable(self) -> bool:
         """Whether every partition has a reachable leader; otherwise the lag may be stale."""
-        leaders = {self._source.leaders[one.where][0] for one in self.going}
-        return leaders.isdisjoint({-1, *self._silent_brokers})
+        leaders = {self._source.leaders[copy.where][0] for copy in self.active}
+        return leaders.isdisjoint({-1, *self._unreachable_brokers})
 
     @property
     def has_caught_up(self) -> bool:
         """Whether every running copy has reached the source's initial end offset."""
-        return all(one.has_caught_up for one in self.going)
+        return all(copy.has_caught_up for copy in self.active)
 
     async def run(self, *, until_caught_up: bool) -> None:
         """Copy until cancelled, retrying through cluster outages.
@@ -123,11 +123,11 @@ class Copier:
             StoppedError: The source now has a different cluster id.
         """
         await self._refresh_metadata()
-        await self._begin()
-        self._progressed()
+        await self._load_positions()
+        self._record_progress()
         loops = {node_id: self._start(node_id) for node_id in self._source.brokers}
         try:
-            while self.going and not (until_caught_up and self.has_caught_up):
+            while self.active and not (until_caught_up and self.has_caught_up):
                 await self._wait_idle()
                 for task in (*loops.values(), *self._writers.values()):
                     if task.done():  # only failed tasks remain here once done; re-raise
@@ -143,7 +143,7 @@ class Copier:
             await asyncio.gather(*tasks, return_exceptions=True)
 
     def _start(self, node_id: int) -> asyncio.Task[None]:
-        return asyncio.create_task(self._read(node_id))
+        return asyncio.create_task(self._fetch_loop(node_id))
 
     async def _wait_idle(self) -> None:
         """Wait briefly for progress."""
@@ -152,20 +152,20 @@ class Copier:
             async with asyncio.timeout(_IDLE_S):
                 await self._written.wait()
 
-    def _progressed(self) -> None:
+    def _record_progress(self) -> None:
         self._progress_s = asyncio.get_running_loop().time()
         self._failure = ""
         self._written.set()
 
     def _check_progress(self) -> None:
-        since_s = max(self._progress_s, self._pace.free_s)
+        since_s = max(self._progress_s, self._throttle.free_s)
         if asyncio.get_running_loop().time() - since_s > _STALL_TIMEOUT_S:
             reason = self._failure or "no leader returns records"
-            for one in self.going:
-                if not one.has_caught_up:
-                    self.stop(one.where.topic, f"no progress for {_STALL_TIMEOUT_S:g} s: {reason}")
+            for copy in self.active:
+                if not copy.has_caught_up:
+                    self.stop(copy.where.topic, f"no progress for {_STALL_TIMEOUT_S:g} s: {reason}")
 
-    async def _pause(self, error: Exception) -> None:
+    async def _back_off(self, error: Exception) -> None:
         """Report a transient error unless it repeats the previous one, then back off."""
         if str(error) != self._failure:
             self._failure = str(error)
@@ -186,33 +186,33 @@ class Copier:
         if now_s - self._checked_s < _RETRY_S:
             await asyncio.sleep(_RETRY_S)
         self._checked_s = now_s
-        going = [name for name in self._topics if name not in self.stopped]
-        found = await self._source.topics(going)
+        active = [name for name in self._topics if name not in self.stopped]
+        found = await self._source.topics(active)
         if self._source.cluster_id != self._plan.source_cluster:
             cluster = self._source.cluster_id
             problem = (
                 f"the plan is for Kafka cluster {self._plan.source_cluster}, not for {cluster}"
             )
             raise StoppedError("everything", problem)
-        for name in going:
-            if change := self._topics[name].change(found.get(name)):
+        for name in active:
+            if change := self._topics[name].describe_change(found.get(name)):
                 self.stop(name, change)
 
-    async def _begin(self) -> None:
+    async def _load_positions(self) -> None:
         """Check that each target topic is a copy of its source, and find its resume offsets."""
         topics = [topic for topic in self._topics.values() if topic.name not in self.stopped]
-        places = [where for topic in topics for where in topic.places]
-        starts = await offsets_at(self._source, places, EARLIEST)
-        ends = await offsets_at(self._source, places, LATEST)
+        partitions = [where for topic in topics for where in topic.topic_partitions]
+        starts = await list_offsets(self._source, partitions, EARLIEST)
+        ends = await list_offsets(self._source, partitions, LATEST)
         limit = asyncio.Semaphore(_REQUEST_BATCH_MAX)
 
         async def begin(topic: PlannedTopic) -> None:
             async with limit:
                 try:
                     if await self._is_copy(topic.name):
-                        for at in topic.places:
-                            begun = await self._importer.position(at)
-                            self.partitions[at] = PartitionCopy(at, begun, starts[at], ends[at])
+                        for at in topic.topic_partitions:
+                            initial = await self._importer.position(at)
+                            self.partitions[at] = PartitionCopy(at, initial, starts[at], ends[at])
                 except BrokerError as error:
                     if error.retriable:
                         raise
@@ -222,47 +222,47 @@ class Copier:
 
     async def _is_copy(self, name: str) -> bool:
         """Whether a target topic accepts imports; stop copying it if it unexpectedly does not."""
-        state = await state_of(self._clusters.admin, self._plan, self._topics[name])
-        if state is State.SWITCHED and (name, 0) not in self.partitions:
-            self._warn(f"{name} is left out: {state.obstacle}")
-        elif state is not State.COPYING:
-            self.stop(name, state.obstacle)
-        return state is State.COPYING
+        state = await fetch_migration_state(self._clusters.admin, self._plan, self._topics[name])
+        if state is MigrationState.SWITCHED and (name, 0) not in self.partitions:
+            self._warn(f"{name} is left out: {state.blocker}")
+        elif state is not MigrationState.COPYING:
+            self.stop(name, state.blocker)
+        return state is MigrationState.COPYING
 
     # --- reading -------------------------------------------------------------------------------
 
-    async def _read(self, node_id: int) -> None:
+    async def _fetch_loop(self, node_id: int) -> None:
         """Read the partitions of one leader, forever."""
         loop = asyncio.get_running_loop()
         while True:
             try:
                 if loop.time() - self._checked_s > _POLL_INTERVAL_S:
                     await self._refresh_metadata()
-                if chosen := self._next(node_id):
-                    await self._pace.spend(await self._fetch(node_id, chosen))
+                if chosen := self._select_partitions(node_id):
+                    await self._throttle.acquire(await self._fetch(node_id, chosen))
                 else:
                     await self._wait_idle()
             except SourceLostError as error:
-                self._silent_brokers.add(node_id)
-                await self._pause(error)
+                self._unreachable_brokers.add(node_id)
+                await self._back_off(error)
                 self._checked_s = -_POLL_INTERVAL_S
 
-    def _next(self, node_id: int) -> list[PartitionCopy]:
+    def _select_partitions(self, node_id: int) -> list[PartitionCopy]:
         """Choose the partitions to read from: those with few bytes waiting to be written.
 
         Kafka fills a response in the order of the request, and only its first batch may exceed the
         limits (KIP-74). So the partition that has waited longest comes first.
         """
-        going = self.going
-        if sum(one.waiting_bytes for one in going) > _WAITING_BYTES_MAX:
+        active = self.active
+        if sum(copy.buffered_bytes for copy in active) > _WAITING_BYTES_MAX:
             return []
         chosen = (
-            one
-            for one in going
-            if one.waiting_bytes <= _PARTITION_BYTES
-            and self._source.leaders.get(one.where, (-1, -1))[0] == node_id
+            copy
+            for copy in active
+            if copy.buffered_bytes <= _PARTITION_BYTES
+            and self._source.leaders.get(copy.where, (-1, -1))[0] == node_id
         )
-        return sorted(chosen, key=lambda one: (one.position >= one.source_end, one.served))
+        return sorted(chosen, key=lambda copy: (copy.position >= copy.source_end, copy.last_fetch))
 
     async def _compare_tails(
         self, connection: KafkaConnection, chosen: list[PartitionCopy]
@@ -273,22 +273,22 @@ class Copier:
         New records then reuse offsets that were already copied, which can be detected only by
         comparing the last copied records with the source.
         """
-        due = [one for one in chosen if self._compared.get(one.where) is not connection]
-        for one in [one for one in due if not one.chunks][:_REQUEST_BATCH_MAX]:
-            name, number = one.where
-            if one.written:
+        due = [copy for copy in chosen if self._compared.get(copy.where) is not connection]
+        for copy in [copy for copy in due if not copy.chunks][:_REQUEST_BATCH_MAX]:
+            name, number = copy.where
+            if copy.written:
                 try:
-                    proof = await verify_tail(self._clusters, self._topics[name], number, "tail")
+                    result = await verify_tail(self._clusters, self._topics[name], number, "tail")
                 except (SourceRefusalError, ClientError, ProtocolError) as error:
-                    await self._pause(error)
+                    await self._back_off(error)
                     continue
-                if proof.difference_count:
+                if result.difference_count:
                     self.stop(
-                        name, f"partition {number} was truncated in the source: {proof.result}"
+                        name, f"partition {number} was truncated in the source: {result.result}"
                     )
                     continue
-            self._compared[one.where] = connection
-        return [one for one in chosen if self._compared.get(one.where) is connection]
+            self._compared[copy.where] = connection
+        return [copy for copy in chosen if self._compared.get(copy.where) is connection]
 
     async def _fetch(self, node_id: int, chosen: list[PartitionCopy]) -> int:
         """Fetch once, and queue the records for writing; return their size in bytes."""
@@ -298,13 +298,13 @@ class Copier:
             await self._wait_idle()
             return 0
         topics: dict[str, list[FetchPartition]] = {}
-        read_from = {one.where: one.position for one in chosen}
-        for one in chosen:
-            topic, number = one.where
-            epoch = self._source.leaders[one.where][1]
+        read_from = {copy.where: copy.position for copy in chosen}
+        for copy in chosen:
+            topic, number = copy.where
+            epoch = self._source.leaders[copy.where][1]
             topics.setdefault(topic, []).append(
                 FetchPartition(
-                    number, epoch, one.position, one.epoch, partition_max_bytes=_PARTITION_BYTES
+                    number, epoch, copy.position, copy.epoch, partition_max_bytes=_PARTITION_BYTES
                 )
             )
         ids = {bytes.fromhex(self._topics[name].id): name for name in topics}
@@ -316,74 +316,76 @@ class Copier:
                 max_wait_ms=self._wait_ms(),
                 min_bytes=1,
                 max_bytes=self._fetch_bytes,
-                isolation_level=_COMMITTED,
+                isolation_level=_READ_COMMITTED,
                 topics=requested,
             )
         )
         self._fetch_count += 1
-        self._silent_brokers.discard(node_id)
-        brought, looks = 0, bool(response.error_code)
+        self._unreachable_brokers.discard(node_id)
+        fetched_bytes, needs_refresh = 0, bool(response.error_code)
         for topic in response.responses:
             name = topic.topic or ids.get(topic.topic_id, "")
             for data in topic.partitions:
-                one = self.partitions[name, data.partition_index]
-                if data.error_code in _MOVED:
-                    looks = True
+                copy = self.partitions[name, data.partition_index]
+                if data.error_code in _STALE_METADATA_CODES:
+                    needs_refresh = True
                 elif data.error_code:
-                    await self._failed(one, data)
-                elif one.position == read_from[one.where]:  # else it was rewound meanwhile
-                    brought += self._take(one, data)
-        if looks:
+                    await self._on_fetch_error(copy, data)
+                elif copy.position == read_from[copy.where]:  # else it was rewound meanwhile
+                    fetched_bytes += self._enqueue(copy, data)
+        if needs_refresh:
             await self._refresh_metadata()
-        return brought
+        return fetched_bytes
 
     def _wait_ms(self) -> int:
         """Return the fetch's maximum wait, which is short if another partition is waiting."""
-        going = self.going
-        if not any(one.is_checked for one in going):
+        active = self.active
+        if not any(copy.is_checked for copy in active):
             return 0
-        return _BUSY_WAIT_MS if any(one.position < one.source_end for one in going) else _WAIT_MS
+        return (
+            _BUSY_WAIT_MS if any(copy.position < copy.source_end for copy in active) else _WAIT_MS
+        )
 
-    def _take(self, one: PartitionCopy, data: PartitionData) -> int:
+    def _enqueue(self, copy: PartitionCopy, data: PartitionData) -> int:
         """Queue one partition's fetched records; return their size in bytes."""
-        where = one.where
+        where = copy.where
         if data.diverging_epoch.end_offset >= 0:
             self.stop(
                 where.topic,
                 f"partition {where.partition} was truncated in the source: the records after epoch"
-                f" {data.diverging_epoch.epoch} differ from those copied up to {one.position}",
+                f" {data.diverging_epoch.epoch} differ from those copied up to {copy.position}",
             )
             return 0
         try:
-            brought = one.received(data)
+            fetched_bytes = copy.received(data)
         except (ProtocolError, ValueError) as error:
             self.stop(where.topic, f"partition {where.partition}: {error}")
             return 0
-        if brought:
-            one.served = self._fetch_count
-        if one.chunks and where not in self._writers:
-            self._writers[where] = asyncio.create_task(self._write(one))
-        return brought
+        if fetched_bytes:
+            copy.last_fetch = self._fetch_count
+        if copy.chunks and where not in self._writers:
+            self._writers[where] = asyncio.create_task(self._write(copy))
+        return fetched_bytes
 
-    async def _failed(self, one: PartitionCopy, data: PartitionData) -> None:
+    async def _on_fetch_error(self, copy: PartitionCopy, data: PartitionData) -> None:
         """Handle an error in the source's fetch response."""
-        topic, number = where = one.where
+        topic, number = where = copy.where
         if data.error_code != KafkaErrorCode.OFFSET_OUT_OF_RANGE:
             known = data.error_code in set(KafkaErrorCode)
             name = KafkaErrorCode(data.error_code).name if known else data.error_code
             self.stop(topic, f"the source refuses partition {number}: {name}")
             return
-        first = (await offsets_at(self._source, [where], EARLIEST))[where]
-        last = (await offsets_at(self._source, [where], LATEST))[where]
-        if one.position < first:
+        first = (await list_offsets(self._source, [where], EARLIEST))[where]
+        last = (await list_offsets(self._source, [where], LATEST))[where]
+        if copy.position < first:
             reason = (
-                f"the source has deleted {first - one.position} offsets of partition {number} that"
+                f"the source has deleted {first - copy.position} offsets of partition {number} that"
                 " were not copied yet: delete the copy and start again, with a longer retention"
             )
-        elif one.position > last:
+        elif copy.position > last:
             reason = (
                 f"the source has lost records: partition {number} ends at {last}, and was copied up"
-                f" to {one.position}"
+                f" to {copy.position}"
             )
         else:
             return  # the partition has grown or moved since
@@ -391,53 +393,53 @@ class Copier:
 
     # --- writing -------------------------------------------------------------------------------
 
-    async def _write(self, one: PartitionCopy) -> None:
+    async def _write(self, copy: PartitionCopy) -> None:
         """Write one partition's queued chunks in order, then end."""
         conflicts = 0
-        while one.chunks and one.where.topic not in self.stopped:
-            chunk = one.chunks[0]
+        while copy.chunks and copy.where.topic not in self.stopped:
+            chunk = copy.chunks[0]
             epoch = chunk.epoch
             if epoch < 0:  # no record supplied a leader epoch, but the import requires one
-                epoch = max(0, self._source.leaders[one.where][1])
+                epoch = max(0, self._source.leaders[copy.where][1])
             try:
                 reached = await self._importer.append(
-                    one.where,
+                    copy.where,
                     chunk.batches,
                     start=chunk.start,
                     end=chunk.end,
-                    log_start=one.source_start,
+                    log_start=copy.source_start,
                     source_epoch=epoch,
-                    topic_id=one.topic_id,
+                    topic_id=copy.topic_id,
                 )
             except ImportConflictError as error:
                 conflicts += 1
                 if conflicts > _CONFLICTS_MAX:
-                    self.stop(one.where.topic, str(error))
+                    self.stop(copy.where.topic, str(error))
                 else:  # a killed copier's last write may arrive now
                     await asyncio.sleep(_IDLE_S * 2**conflicts)
-                    await self._go_on(one)
+                    await self._resume(copy)
             except ClientError as error:
                 if error.retriable:
-                    await self._pause(error)
+                    await self._back_off(error)
                 else:
-                    self.stop(one.where.topic, str(error))
+                    self.stop(copy.where.topic, str(error))
             else:
-                self._wrote(one, chunk, reached)
-        del self._writers[one.where]
+                self._on_written(copy, chunk, reached)
+        del self._writers[copy.where]
 
-    async def _go_on(self, one: PartitionCopy) -> None:
-        if not await self._is_copy(one.where.topic):
+    async def _resume(self, copy: PartitionCopy) -> None:
+        if not await self._is_copy(copy.where.topic):
             return
-        reached = await self._importer.position(one.where)
-        if reached.topic_id == one.topic_id:
-            one.resume(reached)
+        reached = await self._importer.position(copy.where)
+        if reached.topic_id == copy.topic_id:
+            copy.resume(reached)
         else:
-            self.stop(one.where.topic, "its copy was deleted and created again: start again")
+            self.stop(copy.where.topic, "its copy was deleted and created again: start again")
 
-    def _wrote(self, one: PartitionCopy, chunk: Chunk, reached: ImportPosition) -> None:
-        one.chunks.popleft()
-        one.waiting_bytes -= len(chunk.batches)
-        one.copy_start, one.written = reached.log_start_offset, reached.next_offset
+    def _on_written(self, copy: PartitionCopy, chunk: Chunk, reached: ImportPosition) -> None:
+        copy.chunks.popleft()
+        copy.buffered_bytes -= len(chunk.batches)
+        copy.copy_start, copy.written = reached.log_start_offset, reached.next_offset
         self.copied_bytes += len(chunk.batches)
         self.copied_records += chunk.record_count
-        self._progressed()
+        self._record_progress()

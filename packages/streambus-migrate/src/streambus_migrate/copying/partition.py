@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections import deque
 from typing import TYPE_CHECKING, NamedTuple
 
-from streambus_migrate.source.committed import committed
+from streambus_migrate.source.committed import filter_committed
 from streambus_protocol import kafka
 
 if TYPE_CHECKING:
@@ -55,28 +55,28 @@ class PartitionCopy:
         epoch: The leader epoch of the last record read; -1 before the first.
         source_start: The first offset that the source has now.
         source_end: The source's last stable offset, as last seen.
-        goal: The source's offset range when copying started.
-        served: The number of the last fetch that brought records; 0 for none.
+        initial_range: The source's offset range when copying started.
+        last_fetch: The number of the last fetch that brought records; 0 for none.
         is_checked: Whether the source has confirmed that its log continues where the copy ends.
         copy_start: The first offset that the copy has.
         written: The end offset of the copy.
         chunks: The chunks that are read and not yet written.
-        waiting_bytes: The total size of ``chunks``.
+        buffered_bytes: The total size of ``chunks``.
     """
 
     __slots__ = (
         "_read_to",
+        "buffered_bytes",
         "chunks",
         "copy_start",
         "epoch",
-        "goal",
+        "initial_range",
         "is_checked",
+        "last_fetch",
         "position",
-        "served",
         "source_end",
         "source_start",
         "topic_id",
-        "waiting_bytes",
         "where",
         "written",
     )
@@ -88,8 +88,8 @@ class PartitionCopy:
         self.topic_id = begun.topic_id
         self.source_start = source_start
         self.source_end = source_end
-        self.goal = range(source_start, source_end)
-        self.served = 0
+        self.initial_range = range(source_start, source_end)
+        self.last_fetch = 0
         self.is_checked = False
         self.chunks: deque[Chunk] = deque()
         self.resume(begun)
@@ -99,7 +99,7 @@ class PartitionCopy:
     def resume(self, reached: ImportPosition) -> None:
         """Resume at the copy's end offset, and discard batches that were fetched beyond it."""
         self.chunks.clear()
-        self.waiting_bytes = 0
+        self.buffered_bytes = 0
         self.position = self.written = self._read_to = reached.next_offset
         self.copy_start = reached.log_start_offset
         self.epoch = reached.source_epoch
@@ -112,7 +112,7 @@ class PartitionCopy:
     @property
     def has_caught_up(self) -> bool:
         """Whether the copy has reached the source's initial start and end offsets."""
-        goal = self.goal
+        goal = self.initial_range
         return self.is_checked and goal.start <= self.copy_start and goal.stop <= self.written
 
     def received(self, data: PartitionData) -> int:
@@ -128,7 +128,7 @@ class PartitionCopy:
         aborted = [
             (each.producer_id, each.first_offset) for each in data.aborted_transactions or ()
         ]
-        found = committed(data.records or b"", aborted, self.position, self.source_end)
+        found = filter_committed(data.records or b"", aborted, self.position, self.source_end)
         added = 0
         for chunk in self._chunks(found.batches, found.next_offset, found.leader_epoch):
             self.chunks.append(chunk)
@@ -136,7 +136,7 @@ class PartitionCopy:
         self.position = found.next_offset
         if found.leader_epoch >= 0:
             self.epoch = found.leader_epoch
-        self.waiting_bytes += added
+        self.buffered_bytes += added
         return added
 
     def _chunks(self, batches: list[bytes | memoryview], end: int, epoch: int) -> Iterator[Chunk]:
@@ -145,7 +145,7 @@ class PartitionCopy:
         If the source has deleted old records but has no new ones, a request without batches
         advances the copy's log start offset.
         """
-        pieces: list[bytes] = []
+        parts: list[bytes] = []
         size_bytes = count = 0
         for batch in batches:
             header = kafka.read_record_batch_header(batch)
@@ -154,15 +154,15 @@ class PartitionCopy:
                     f"the batch at offset {header.base_offset} has {header.size} bytes, and "
                     f"StreamBus accepts at most {BATCH_BYTES_MAX}"
                 )
-            if pieces and size_bytes + header.size > REQUEST_BYTES_MAX:
-                yield self._chunk(header.base_offset, header.leader_epoch, pieces, count)
-                pieces, size_bytes, count = [], 0, 0
-            pieces.append(kafka.detach_record_batch(batch))
+            if parts and size_bytes + header.size > REQUEST_BYTES_MAX:
+                yield self._chunk(header.base_offset, header.leader_epoch, parts, count)
+                parts, size_bytes, count = [], 0, 0
+            parts.append(kafka.detach_record_batch(batch))
             size_bytes += header.size
             count += header.record_count
-        shortens = self.copy_start < self.source_start and not self.chunks
-        if pieces or end > self._read_to or shortens:
-            yield self._chunk(end, epoch, pieces, count)
+        advances_start = self.copy_start < self.source_start and not self.chunks
+        if parts or end > self._read_to or advances_start:
+            yield self._chunk(end, epoch, parts, count)
 
     def _chunk(self, end: int, epoch: int, pieces: list[bytes], record_count: int) -> Chunk:
         start, self._read_to = self._read_to, end

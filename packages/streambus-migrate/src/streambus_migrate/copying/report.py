@@ -15,10 +15,10 @@ if TYPE_CHECKING:
 
     from streambus_migrate.copying.copier import Copier
 
-_EVERY_S = 5.0
+_REPORT_INTERVAL_S = 5.0
 
 
-def bytes_of(text: str) -> int:
+def parse_bytes(text: str) -> int:
     """Parse a human-readable size; 0 for an empty string.
 
     Raises:
@@ -26,9 +26,9 @@ def bytes_of(text: str) -> int:
     """
     if not text:
         return 0
-    is_bare = text.strip().lower().endswith(("k", "m", "g"))  # --rate takes 20M as 20MB
+    has_short_unit = text.strip().lower().endswith(("k", "m", "g"))  # --rate takes 20M as 20MB
     try:
-        size_bytes = parse_size(f"{text.strip()}B" if is_bare else text)
+        size_bytes = parse_size(f"{text.strip()}B" if has_short_unit else text)
     except InputError as error:
         raise PlanError(str(error)) from error
     if size_bytes < 0:
@@ -36,12 +36,12 @@ def bytes_of(text: str) -> int:
     return size_bytes
 
 
-def progress_line(
+def format_progress(
     copied_bytes: int,
     records: int,
     lag: int | None,
     bytes_per_s: float,
-    left_s: float,
+    remaining_s: float,
     stopped_count: int,
 ) -> str:
     """Format one line of copy progress; a ``lag`` of None means that the source is unreachable."""
@@ -54,7 +54,7 @@ def progress_line(
         return f"{done}; the source does not respond"
     if not lag:
         return done if stopped_count else f"{done}; caught up"
-    left = f", about {left_s:,.0f} s left" if left_s else ""
+    left = f", about {remaining_s:,.0f} s left" if remaining_s else ""
     return f"{done}; {lag:,} offsets behind{left}"
 
 
@@ -70,10 +70,10 @@ class Reporter:
         self._copier = copier
         self._notify = tell
         self._task: asyncio.Task[None] | None = None
-        self._seen = (0.0, 0, 0)
+        self._last_sample = (0.0, 0, 0)
 
     async def __aenter__(self) -> Self:
-        self._seen = (asyncio.get_running_loop().time(), 0, 0)
+        self._last_sample = (asyncio.get_running_loop().time(), 0, 0)
         self._task = asyncio.create_task(self._run())
         return self
 
@@ -86,7 +86,7 @@ class Reporter:
 
     async def _run(self) -> None:
         while True:
-            await asyncio.sleep(_EVERY_S)
+            await asyncio.sleep(_REPORT_INTERVAL_S)
             self._report()
 
     def _report(self) -> None:
@@ -94,14 +94,16 @@ class Reporter:
         now_s, copied, records = (
             asyncio.get_running_loop().time(), copier.copied_bytes, copier.copied_records,
         )  # fmt: skip
-        before_s, before_bytes, before_records = self._seen
-        passed_s = max(0.001, now_s - before_s)
-        lag = sum(one.lag for one in copier.going)
-        rate = (records - before_records) / passed_s
-        left_s = lag / rate if rate else 0.0
-        self._seen = now_s, copied, records
-        known = lag if copier.reaches_source else None
-        bytes_per_s = (copied - before_bytes) / passed_s
+        before_s, before_bytes, before_records = self._last_sample
+        elapsed_s = max(0.001, now_s - before_s)
+        lag = sum(one.lag for one in copier.active)
+        rate = (records - before_records) / elapsed_s
+        remaining_s = lag / rate if rate else 0.0
+        self._last_sample = now_s, copied, records
+        known_lag = lag if copier.is_source_reachable else None
+        bytes_per_s = (copied - before_bytes) / elapsed_s
         self._notify(
-            progress_line(copied, records, known, bytes_per_s, left_s, len(copier.stopped))
+            format_progress(
+                copied, records, known_lag, bytes_per_s, remaining_s, len(copier.stopped)
+            )
         )

@@ -19,7 +19,7 @@ class Throttle:
         self._bytes_per_s = bytes_per_s
         self.free_s = 0.0
 
-    async def spend(self, size_bytes: int) -> None:
+    async def acquire(self, size_bytes: int) -> None:
         """Sleep long enough to keep these bytes within the rate limit."""
         if not self._bytes_per_s:
             return

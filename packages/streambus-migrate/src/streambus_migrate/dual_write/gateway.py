@@ -43,8 +43,8 @@ if TYPE_CHECKING:
 
 NODE_ID = 1
 _API_VERSIONS, _PRODUCE = 18, 0
-_GROUP = 0
-_OFFERED = {
+_KEY_TYPE_GROUP = 0
+_MAX_VERSIONS = {
     "ApiVersions": 4,
     "Metadata": 9,  # later versions of these two name topics by ids, which differ between clusters
     "Produce": 12,
@@ -57,7 +57,7 @@ _OFFERED = {
 """The highest advertised version of each API."""
 _READ_BYTES = 256 * 1024
 _IN_FLIGHT_MAX = 100
-_CLOSING_S = 15.0
+_CLOSE_TIMEOUT_S = 15.0
 _PRODUCERS_ONLY = "this address is for producers: consumers read from one of the clusters"
 _NO_TRANSACTIONS = (
     "a transaction cannot span two clusters: connect this producer directly to one cluster"
@@ -81,7 +81,7 @@ class Gateway:
         self._advertised = ("", 0)
         self._topics: dict[str, MetadataResponseTopic] = {}  # Kafka's latest metadata
         self._clients: set[asyncio.Task[None]] = set()
-        self._count = 0
+        self._connection_count = 0
 
     async def listen(self, host: str, port: int, advertised: tuple[str, int] | None) -> str:
         """Serve producers from now on.
@@ -100,13 +100,15 @@ class Gateway:
         """
         self._topics = await self._source.topics()
         self._server = await asyncio.start_server(self._accept, host, port)
-        taken = self._server.sockets[0].getsockname()[1]
-        self._advertised = advertised or (host, taken)
-        return f"{host}:{taken}"
+        bound_port = self._server.sockets[0].getsockname()[1]
+        self._advertised = advertised or (host, bound_port)
+        return f"{host}:{bound_port}"
 
     def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        self._count += 1
-        task = asyncio.get_running_loop().create_task(self._serve(reader, writer, self._count))
+        self._connection_count += 1
+        task = asyncio.get_running_loop().create_task(
+            self._serve(reader, writer, self._connection_count)
+        )
         self._clients.add(task)
         task.add_done_callback(self._clients.discard)
 
@@ -123,24 +125,24 @@ class Gateway:
     ) -> None:
         responses: asyncio.Queue[tuple[kafka.RequestHeader, Any] | None]
         responses = asyncio.Queue(_IN_FLIGHT_MAX)
-        sending = asyncio.create_task(self._write_responses(writer, responses))
+        writer_task = asyncio.create_task(self._write_responses(writer, responses))
         decoder = kafka.FrameDecoder()
         try:
             while data := await reader.read(_READ_BYTES):
                 for frame in decoder.receive(data):
                     header = kafka.read_request_header(frame)
-                    await responses.put((header, await self._begin(frame, header, client)))
+                    await responses.put((header, await self._handle_request(frame, header, client)))
         except (KafkaProtocolError, _UnsupportedApiError) as error:
             peer = writer.get_extra_info("peername")
             self._notify(f"a client at {peer[0] if peer else '?'} was rejected: {error}")
         except (ConnectionError, asyncio.CancelledError):
             pass  # requests already received are still forwarded and get responses
         try:
-            async with asyncio.timeout(_CLOSING_S):
+            async with asyncio.timeout(_CLOSE_TIMEOUT_S):
                 await responses.put(None)
-                await sending
+                await writer_task
         except TimeoutError:
-            sending.cancel()
+            writer_task.cancel()
         finally:
             writer.close()
 
@@ -150,45 +152,45 @@ class Gateway:
         responses: asyncio.Queue[tuple[kafka.RequestHeader, Any] | None],
     ) -> None:
         """Write responses in request order; discard them once the connection has failed."""
-        while (one := await responses.get()) is not None:
-            header, response = one
+        while (item := await responses.get()) is not None:
+            header, response = item
             try:
                 if isinstance(response, asyncio.Task):
                     response = await response
                 if response is not None and not writer.is_closing():
-                    version, number = header.api_version, header.correlation_id
-                    writer.write(kafka.encode_response(response, version, number))
+                    version, correlation_id = header.api_version, header.correlation_id
+                    writer.write(kafka.encode_response(response, version, correlation_id))
                     await writer.drain()
             except ConnectionError:
                 writer.close()
 
-    async def _begin(self, frame: bytes, header: kafka.RequestHeader, client: int) -> Any:
+    async def _handle_request(self, frame: bytes, header: kafka.RequestHeader, client: int) -> Any:
         """Return the response, a task that produces the response, or None for no response.
 
         Raises:
             KafkaProtocolError: The frame is not a valid request.
             _UnsupportedApiError: The gateway does not serve this API.
         """
-        if header.api_key == _API_VERSIONS and header.api_version > _OFFERED["ApiVersions"]:
-            return _versions(KafkaErrorCode.UNSUPPORTED_VERSION)
+        if header.api_key == _API_VERSIONS and header.api_version > _MAX_VERSIONS["ApiVersions"]:
+            return _api_versions_response(KafkaErrorCode.UNSUPPORTED_VERSION)
         match kafka.decode_request(frame, header):
             case ApiVersionsRequest():
-                return _versions(KafkaErrorCode.NONE)
+                return _api_versions_response(KafkaErrorCode.NONE)
             case ProduceRequest(transactional_id=None) as request:
                 task = await self._router.produce(request, client)
                 return task if request.acks else asyncio.create_task(_without_response(task))
             case MetadataRequest() as request:
-                return await self._metadata(request, header.api_version)
+                return await self._handle_metadata(request, header.api_version)
             case InitProducerIdRequest(transactional_id=None) as request:
-                return await self._producer_id(request)
+                return await self._init_producer_id(request)
             case FindCoordinatorRequest() as request:
-                return _no_coordinator(request)
+                return _reject_find_coordinator(request)
         raise _UnsupportedApiError(f"it sends {kafka.APIS[header.api_key].name}; {_PRODUCERS_ONLY}")
 
-    async def _metadata(self, request: MetadataRequest, version: int) -> MetadataResponse:
+    async def _handle_metadata(self, request: MetadataRequest, version: int) -> MetadataResponse:
         """Return Kafka's topic metadata, with the gateway as the leader of every partition."""
         host, port = self._advertised
-        here = (MetadataResponseBroker(NODE_ID, host, port),)
+        brokers = (MetadataResponseBroker(NODE_ID, host, port),)
         names = None
         if request.topics or (request.topics is not None and version):
             names = [topic.name or "" for topic in request.topics]
@@ -205,11 +207,11 @@ class Gateway:
         topics = [
             topic._replace(
                 partitions=tuple(
-                    one._replace(
+                    partition._replace(
                         leader_id=NODE_ID, leader_epoch=-1, replica_nodes=(NODE_ID,),
                         isr_nodes=(NODE_ID,), offline_replicas=(), error_code=0,
                     )
-                    for one in topic.partitions
+                    for partition in topic.partitions
                 )
             )
             for topic in found.values()
@@ -217,9 +219,9 @@ class Gateway:
         topics += [
             MetadataResponseTopic(unknown, name) for name in names or () if name not in found
         ]
-        return MetadataResponse(0, here, self._source.cluster_id, NODE_ID, tuple(topics))
+        return MetadataResponse(0, brokers, self._source.cluster_id, NODE_ID, tuple(topics))
 
-    async def _producer_id(self, request: InitProducerIdRequest) -> InitProducerIdResponse:
+    async def _init_producer_id(self, request: InitProducerIdRequest) -> InitProducerIdResponse:
         """Request a producer id from Kafka, so that only one cluster allocates producer ids."""
         try:
             response: InitProducerIdResponse = await self._source.ask(request)
@@ -233,24 +235,26 @@ class _UnsupportedApiError(MigrateError):
     """A client sent a request that only a real cluster can serve."""
 
 
-def _versions(code: KafkaErrorCode) -> ApiVersionsResponse:
+def _api_versions_response(code: KafkaErrorCode) -> ApiVersionsResponse:
     """List the served APIs. After an error, clients retry with a version from this list."""
     offered = tuple(
         # Advertise Produce from version 0, as Kafka does (KAFKA-18659).
-        ApiVersion(api.key, api.version_min * (api.key != _PRODUCE), _OFFERED[api.name])
+        ApiVersion(api.key, api.version_min * (api.key != _PRODUCE), _MAX_VERSIONS[api.name])
         for api in kafka.APIS.values()
-        if api.name in _OFFERED
+        if api.name in _MAX_VERSIONS
     )
     return ApiVersionsResponse(code, offered)
 
 
-def _no_coordinator(request: FindCoordinatorRequest) -> FindCoordinatorResponse:
+def _reject_find_coordinator(request: FindCoordinatorRequest) -> FindCoordinatorResponse:
     """Reject groups and transactions with an error message that clients display."""
     code, problem = KafkaErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, _NO_TRANSACTIONS
-    if request.key_type == _GROUP:
+    if request.key_type == _KEY_TYPE_GROUP:
         code, problem = KafkaErrorCode.GROUP_AUTHORIZATION_FAILED, _PRODUCERS_ONLY
-    each = tuple(Coordinator(key, -1, "", -1, code, problem) for key in request.coordinator_keys)
-    return FindCoordinatorResponse(0, code, problem, -1, "", -1, each)
+    coordinators = tuple(
+        Coordinator(key, -1, "", -1, code, problem) for key in request.coordinator_keys
+    )
+    return FindCoordinatorResponse(0, code, problem, -1, "", -1, coordinators)
 
 
 async def _without_response(task: asyncio.Task[ProduceResponse]) -> None:
@@ -260,6 +264,8 @@ async def _without_response(task: asyncio.Task[ProduceResponse]) -> None:
         ConnectionAbortedError: The write failed. Closing the connection signals this, as in Kafka.
     """
     for topic in (await task).responses:
-        for one in topic.partition_responses:
-            if one.error_code:
-                raise ConnectionAbortedError(f"{topic.name} refused records: {one.error_message}")
+        for partition in topic.partition_responses:
+            if partition.error_code:
+                raise ConnectionAbortedError(
+                    f"{topic.name} refused records: {partition.error_message}"
+                )

@@ -24,14 +24,14 @@ if TYPE_CHECKING:
 _POLL_INTERVAL_S, _RETRY_S = 1.0, 5.0
 
 
-class Follower:
+class Replicator:
     """Keeps the secondary cluster of each topic current.
 
     Args:
         clusters: Source and target.
         plan: The migration plan.
-        at_source: Topics whose primary is Kafka.
-        at_target: Topics whose primary is StreamBus.
+        source_topics: Topics whose primary is Kafka.
+        target_topics: Topics whose primary is StreamBus.
         tell: Called with each message for the operator.
 
     Attributes:
@@ -42,19 +42,19 @@ class Follower:
         self,
         clusters: Clusters,
         plan: Plan,
-        at_source: list[PlannedTopic],
-        at_target: list[PlannedTopic],
+        source_topics: list[PlannedTopic],
+        target_topics: list[PlannedTopic],
         tell: Callable[[str], None],
     ) -> None:
         self._clusters = clusters
         self._plan = plan
-        self._at_source = at_source
-        self._at_target = at_target
+        self._source_topics = source_topics
+        self._target_topics = target_topics
         self._notify = tell
         self.stopped: dict[str, str] = {}
         self._written: dict[tuple[str, int], asyncio.Event] = {}
 
-    def wrote(self, topic: str, partition: int) -> None:
+    def on_produced(self, topic: str, partition: int) -> None:
         """Record that a partition has new records."""
         if (event := self._written.get((topic, partition))) is not None:
             event.set()
@@ -65,24 +65,26 @@ class Follower:
         Raises:
             StoppedError: Kafka now has a different cluster id.
         """
-        await together(self._copy(), *map(self._follow, self._at_target))
+        await run_concurrently(
+            self._copy_to_target(), *map(self._copy_topic_back, self._target_topics)
+        )
 
-    async def _copy(self) -> None:
+    async def _copy_to_target(self) -> None:
         """Copy Kafka's new records; after an error, resume at the target's end offsets."""
-        while going := [each for each in self._at_source if each.name not in self.stopped]:
-            copier = Copier(self._clusters, self._plan, going, warn=self._notify)
+        while active := [each for each in self._source_topics if each.name not in self.stopped]:
+            copier = Copier(self._clusters, self._plan, active, warn=self._notify)
             try:
                 await copier.run(until_caught_up=False)
             except (SourceError, ClientError) as error:
-                await self._pause(error)
+                await self._back_off(error)
             finally:
                 self.stopped |= copier.stopped
 
-    async def _pause(self, error: Exception) -> None:
+    async def _back_off(self, error: Exception) -> None:
         self._notify(f"{error}; trying again")
         await asyncio.sleep(_RETRY_S)
 
-    async def _follow(self, topic: PlannedTopic) -> None:
+    async def _copy_topic_back(self, topic: PlannedTopic) -> None:
         """Copy a topic's new records from StreamBus back to Kafka, partition by partition.
 
         After an error, copying resumes from the checkpoints, because a response may have been lost.
@@ -90,24 +92,24 @@ class Follower:
         try:
             while True:
                 try:
-                    ways = await open_reverse_copies(self._clusters, topic)
-                    await together(*map(self._follow_partition, ways))
+                    copies = await open_reverse_copies(self._clusters, topic)
+                    await run_concurrently(*map(self._copy_partition_back, copies))
                 except (SourceError, ClientError) as error:
-                    await self._pause(error)
+                    await self._back_off(error)
         except StoppedError as error:
             self.stopped[topic.name] = error.reason
             self._notify(f"{topic.name}: replication to Kafka has stopped: {error.reason}")
 
-    async def _follow_partition(self, way: ReverseCopy) -> None:
-        where = way.where
-        written = self._written[where.topic, where.partition] = asyncio.Event()
+    async def _copy_partition_back(self, copy: ReverseCopy) -> None:
+        tp = copy.tp
+        written = self._written[tp.topic, tp.partition] = asyncio.Event()
         while True:
             written.clear()
-            if not await way.bring_back():  # other producers do not set the event
+            if not await copy.copy_back():  # other producers do not set the event
                 await _wait(written, _POLL_INTERVAL_S)
 
 
-async def together(*work: Coroutine[Any, Any, None]) -> None:
+async def run_concurrently(*work: Coroutine[Any, Any, None]) -> None:
     """Run coroutines concurrently. If one fails, cancel the others and raise its error."""
     tasks = [asyncio.create_task(each) for each in work]
     try:

@@ -11,7 +11,7 @@ import contextlib
 from typing import TYPE_CHECKING
 
 from streambus_migrate.errors import SourceError
-from streambus_migrate.source.fetcher import MOVED
+from streambus_migrate.source.fetcher import STALE_METADATA_ERRORS
 from streambus_protocol.errors import BatchError
 from streambus_protocol.kafka import (
     KafkaErrorCode,
@@ -36,10 +36,10 @@ if TYPE_CHECKING:
     """The batches for one broker, by topic."""
     Responses = dict[tuple[str, int], PartitionProduceResponse]
 
-FOREIGN_ID = 1 << 62
+FOREIGN_ID_BIT = 1 << 62
 """The bit set in producer ids forwarded to StreamBus, to avoid collisions with its own ids."""
-_LANES = 16
-_LEADER = 1
+_CONNECTIONS_PER_BROKER = 16
+_ACKS_LEADER = 1
 _GRACE_S = 10.0
 
 
@@ -49,7 +49,7 @@ class Router:
     Args:
         source: The client of the Kafka cluster.
         target: The client of StreamBus's Kafka listener.
-        at_target: Names of the topics whose primary is StreamBus. Kafka is the primary of all
+        target_topics: Names of the topics whose primary is StreamBus. Kafka is the primary of all
             others.
         wrote: Called with each partition that got records.
     """
@@ -58,13 +58,13 @@ class Router:
         self,
         source: KafkaCluster,
         target: KafkaCluster,
-        at_target: Collection[str],
+        target_topics: Collection[str],
         wrote: Callable[[str, int], None],
     ) -> None:
         self._source = source
         self._target = target
-        self._at_target = at_target
-        self._wrote = wrote
+        self._target_topics = target_topics
+        self._on_produced = wrote
 
     async def produce(self, request: ProduceRequest, client: int) -> asyncio.Task[ProduceResponse]:
         """Forward a request, and return a task that produces the response.
@@ -77,29 +77,36 @@ class Router:
             client: A number that identifies the producer's connection.
         """
         responses: Responses = {}
-        under_way = []
-        for (cluster, node_id), parts in self._by_leader(request).items():
+        in_flight = []
+        for (cluster, node_id), parts in self._group_by_leader(request).items():
             try:
-                connection = await cluster.connect(node_id, f"produce {client % _LANES}")
+                connection = await cluster.connect(
+                    node_id, f"produce {client % _CONNECTIONS_PER_BROKER}"
+                )
             except SourceError as error:
                 await _refresh_leaders(cluster, parts)
-                responses |= _refused(parts, KafkaErrorCode.LEADER_NOT_AVAILABLE, str(error))
+                responses |= _error_responses(
+                    parts, KafkaErrorCode.LEADER_NOT_AVAILABLE, str(error)
+                )
                 continue
             if cluster is self._target:
-                responses |= _take_foreign_ids(parts)
+                responses |= _remap_producer_ids(parts)
             # A request with acks=0 is forwarded with acks=1, so the leader's response is awaited.
-            handed_on = ProduceRequest(
-                None, request.acks or _LEADER, request.timeout_ms, _topics(cluster, parts)
+            forwarded = ProduceRequest(
+                None,
+                request.acks or _ACKS_LEADER,
+                request.timeout_ms,
+                _build_topic_data(cluster, parts),
             )
-            wait_limit_s = max(0, request.timeout_ms) / 1000 + _GRACE_S
-            requested = asyncio.create_task(connection.ask(handed_on, wait_limit_s))
-            under_way.append((cluster, parts, requested))
-        return asyncio.create_task(self._collect(request, responses, under_way))
+            timeout_s = max(0, request.timeout_ms) / 1000 + _GRACE_S
+            task = asyncio.create_task(connection.ask(forwarded, timeout_s))
+            in_flight.append((cluster, parts, task))
+        return asyncio.create_task(self._collect(request, responses, in_flight))
 
-    def _by_leader(self, request: ProduceRequest) -> dict[tuple[KafkaCluster, int], Parts]:
+    def _group_by_leader(self, request: ProduceRequest) -> dict[tuple[KafkaCluster, int], Parts]:
         found: dict[tuple[KafkaCluster, int], Parts] = {}
         for topic in request.topic_data:
-            cluster = self._target if topic.name in self._at_target else self._source
+            cluster = self._target if topic.name in self._target_topics else self._source
             for data in topic.partition_data:
                 leader, _ = cluster.leaders.get((topic.name, data.partition_index), (-1, -1))
                 found.setdefault((cluster, leader), {}).setdefault(topic.name, []).append(data)
@@ -109,27 +116,27 @@ class Router:
         self,
         request: ProduceRequest,
         responses: Responses,
-        under_way: list[tuple[KafkaCluster, Parts, asyncio.Task[ProduceResponse]]],
+        in_flight: list[tuple[KafkaCluster, Parts, asyncio.Task[ProduceResponse]]],
     ) -> ProduceResponse:
         throttle_ms = 0
-        for cluster, parts, requested in under_way:
+        for cluster, parts, task in in_flight:
             try:
-                response = await requested
+                response = await task
             except SourceError as error:  # the outcome is unknown: the producer retries
                 await _refresh_leaders(cluster, parts)
-                responses |= _refused(parts, KafkaErrorCode.REQUEST_TIMED_OUT, str(error))
+                responses |= _error_responses(parts, KafkaErrorCode.REQUEST_TIMED_OUT, str(error))
                 continue
             throttle_ms = max(throttle_ms, response.throttle_time_ms)
-            moved = False
+            leader_changed = False
             names = {cluster.topic_ids[name]: name for name in parts}
             for topic in response.responses:  # Kafka may reorder the topics
                 name = topic.name or names[topic.topic_id]
-                for one in topic.partition_responses:
-                    responses[name, one.partition_index] = one
-                    moved |= one.error_code in MOVED
-                    if not one.error_code:
-                        self._wrote(name, one.partition_index)
-            if moved:
+                for result in topic.partition_responses:
+                    responses[name, result.partition_index] = result
+                    leader_changed |= result.error_code in STALE_METADATA_ERRORS
+                    if not result.error_code:
+                        self._on_produced(name, result.partition_index)
+            if leader_changed:
                 await _refresh_leaders(cluster, parts)
         topics = tuple(
             TopicProduceResponse(
@@ -149,40 +156,42 @@ async def _refresh_leaders(cluster: KafkaCluster, parts: Parts) -> None:
         await cluster.topics(parts)
 
 
-def _take_foreign_ids(parts: Parts) -> Responses:
+def _remap_producer_ids(parts: Parts) -> Responses:
     """Remap producer ids so they cannot collide with StreamBus's; reject invalid batches."""
     refused: Responses = {}
     for name in list(parts):
-        good = []
+        valid = []
         for data in parts[name]:
             records = memoryview(data.records or b"")
             try:
                 producer_id = read_record_batch_header(records).producer_id
                 if producer_id >= 0:
-                    moved = set_record_batch_producer(records, producer_id | FOREIGN_ID)
-                    data = data._replace(records=moved)
+                    remapped = set_record_batch_producer(records, producer_id | FOREIGN_ID_BIT)
+                    data = data._replace(records=remapped)
             except BatchError as error:
-                refused |= _refused({name: [data]}, KafkaErrorCode.CORRUPT_MESSAGE, str(error))
+                refused |= _error_responses(
+                    {name: [data]}, KafkaErrorCode.CORRUPT_MESSAGE, str(error)
+                )
             else:
-                good.append(data)
-        parts[name] = good
-        if not good:
+                valid.append(data)
+        parts[name] = valid
+        if not valid:
             del parts[name]
     return refused
 
 
-def _topics(cluster: KafkaCluster, parts: Parts) -> tuple[TopicProduceData, ...]:
+def _build_topic_data(cluster: KafkaCluster, parts: Parts) -> tuple[TopicProduceData, ...]:
     return tuple(
         TopicProduceData(name, cluster.topic_ids[name], tuple(data)) for name, data in parts.items()
     )
 
 
-def _refused(parts: Parts, code: KafkaErrorCode, problem: str) -> Responses:
+def _error_responses(parts: Parts, code: KafkaErrorCode, problem: str) -> Responses:
     """Build an error response on behalf of a broker."""
     return {
         (name, data.partition_index): PartitionProduceResponse(
             data.partition_index, code, -1, error_message=problem
         )
-        for name, given in parts.items()
-        for data in given
+        for name, batches in parts.items()
+        for data in batches
     }

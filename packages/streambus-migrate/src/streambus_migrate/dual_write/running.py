@@ -9,13 +9,13 @@ from typing import TYPE_CHECKING, NamedTuple
 from streambus_client.errors import ClientError
 from streambus_migrate.clusters import open_clusters
 from streambus_migrate.dual_write.gateway import Gateway
-from streambus_migrate.dual_write.replication import Follower, together
+from streambus_migrate.dual_write.replication import Replicator, run_concurrently
 from streambus_migrate.dual_write.routing import Router
 from streambus_migrate.errors import StoppedError
 from streambus_migrate.plan import read_plan
-from streambus_migrate.source.access import read_access
+from streambus_migrate.source.access import read_security_config
 from streambus_migrate.source.cluster import KafkaCluster
-from streambus_migrate.target import State, state_of
+from streambus_migrate.target import MigrationState, fetch_migration_state
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Iterator
@@ -24,11 +24,11 @@ if TYPE_CHECKING:
     from streambus_migrate.plan import Plan, PlannedTopic
 
 _POLL_INTERVAL_S = 1.0
-_DECIDES = {State.COPYING: "Kafka", State.SWITCHED: "StreamBus"}
+_PRIMARY_BY_STATE = {MigrationState.COPYING: "Kafka", MigrationState.SWITCHED: "StreamBus"}
 
 
-class Writing(NamedTuple):
-    """A running dual-write gateway, as yielded by `writing_to_both`.
+class RunningGateway(NamedTuple):
+    """A running dual-write gateway, as yielded by `run_gateway`.
 
     Attributes:
         address: ``host:port`` for producers.
@@ -39,18 +39,18 @@ class Writing(NamedTuple):
 
     address: str
     decides: dict[str, str]
-    follower: Follower
+    follower: Replicator
     ended: asyncio.Task[None]
 
 
 @asynccontextmanager
-async def writing_to_both(
+async def run_gateway(
     plan: Plan,
     target: KafkaCluster,
     listen: tuple[str, int] = ("127.0.0.1", 0),
     advertised: tuple[str, int] | None = None,
     tell: Callable[[str], None] = lambda _: None,
-) -> AsyncIterator[Writing]:
+) -> AsyncIterator[RunningGateway]:
     """Listen for producers, and keep each topic of a plan current in both clusters.
 
     On exit, pending requests complete first.
@@ -69,47 +69,55 @@ async def writing_to_both(
         OSError: The address cannot be bound.
     """
     async with open_clusters(plan) as clusters, target:
-        states = {topic.name: await _state(clusters, plan, topic) for topic in plan.moving}
-        there = [topic for topic in plan.moving if states[topic.name] is State.COPYING]
-        here = [topic for topic in plan.moving if states[topic.name] is State.SWITCHED]
-        names = {topic.name for topic in here}
+        states = {
+            topic.name: await _load_state(clusters, plan, topic) for topic in plan.included_topics
+        }
+        source_topics = [
+            topic for topic in plan.included_topics if states[topic.name] is MigrationState.COPYING
+        ]
+        target_topics = [
+            topic for topic in plan.included_topics if states[topic.name] is MigrationState.SWITCHED
+        ]
+        names = {topic.name for topic in target_topics}
         await target.topics(names)
-        follower = Follower(clusters, plan, there, here, tell)
+        follower = Replicator(clusters, plan, source_topics, target_topics, tell)
         gateway = Gateway(
-            clusters.source, Router(clusters.source, target, names, follower.wrote), tell
+            clusters.source, Router(clusters.source, target, names, follower.on_produced), tell
         )
         address = await gateway.listen(*listen, advertised)
 
         async def follow() -> None:
             try:
-                await together(follower.run(), _watch(clusters, plan, states))
+                await run_concurrently(follower.run(), _watch_primaries(clusters, plan, states))
             finally:
                 await gateway.close()
 
         ended = asyncio.create_task(follow())
-        decides = {name: _DECIDES[state] for name, state in states.items()}
+        primaries = {name: _PRIMARY_BY_STATE[state] for name, state in states.items()}
         try:
-            yield Writing(address, decides, follower, ended)
+            yield RunningGateway(address, primaries, follower, ended)
         finally:
             ended.cancel()
             with suppress(asyncio.CancelledError):
                 await ended
 
 
-async def _state(clusters: Clusters, plan: Plan, topic: PlannedTopic) -> State:
+async def _load_state(clusters: Clusters, plan: Plan, topic: PlannedTopic) -> MigrationState:
     """Determine a topic's primary cluster.
 
     Raises:
         StoppedError: This plan does not migrate the topic, or has not created it yet.
         ClientError: The target does not respond.
     """
-    state = await state_of(clusters.admin, plan, topic)
-    if state not in _DECIDES:
-        raise StoppedError(topic.name, state.obstacle)
+    state = await fetch_migration_state(clusters.admin, plan, topic)
+    if state not in _PRIMARY_BY_STATE:
+        raise StoppedError(topic.name, state.blocker)
     return state
 
 
-async def _watch(clusters: Clusters, plan: Plan, states: dict[str, State]) -> None:
+async def _watch_primaries(
+    clusters: Clusters, plan: Plan, states: dict[str, MigrationState]
+) -> None:
     """Stop the gateway if a topic's primary changes, since records would be misrouted.
 
     Raises:
@@ -118,8 +126,8 @@ async def _watch(clusters: Clusters, plan: Plan, states: dict[str, State]) -> No
     while True:
         await asyncio.sleep(_POLL_INTERVAL_S)
         with suppress(ClientError):  # an unreachable target cannot be changed either
-            for topic in plan.moving:
-                if await _state(clusters, plan, topic) != states[topic.name]:
+            for topic in plan.included_topics:
+                if await _load_state(clusters, plan, topic) != states[topic.name]:
                     problem = "it was cut over or rolled back meanwhile: start dual-write again"
                     raise StoppedError(topic.name, problem)
 
@@ -148,10 +156,10 @@ def dual_write(plan_file: str, target_kafka: str, target_config: str = "") -> It
     """
     from anyio.from_thread import start_blocking_portal
 
-    target = KafkaCluster(target_kafka, read_access(target_config))
-    running = writing_to_both(read_plan(plan_file), target)
+    target = KafkaCluster(target_kafka, read_security_config(target_config))
+    running = run_gateway(read_plan(plan_file), target)
     with (
         start_blocking_portal() as portal,
-        portal.wrap_async_context_manager(running) as writing,
+        portal.wrap_async_context_manager(running) as gateway,
     ):
-        yield writing.address
+        yield gateway.address

@@ -17,9 +17,11 @@ if TYPE_CHECKING:
 
     from streambus_migrate.schemas.registry import Registry
 
-_NAMED = frozenset({"subject", "version", "id", "schemaType", "schema", "references", "deleted"})
+_KNOWN_FIELDS = frozenset(
+    {"subject", "version", "id", "schemaType", "schema", "references", "deleted"}
+)
 """The JSON fields of a schema version that map to attributes of `SchemaVersion`."""
-_ASSIGNED = frozenset({"guid", "ts"})
+_GENERATED_FIELDS = frozenset({"guid", "ts"})
 """Fields that each registry assigns itself: they are neither copied nor compared."""
 
 
@@ -58,58 +60,58 @@ def read_versions(registry: Registry) -> list[SchemaVersion]:
         path = ("subjects", subject, "versions")
         alive = set(registry.get_list(*path) if registry.find(*path) else ())
         for version in registry.get_list(*path, deleted="true"):
-            one = registry.get(*path, version, deleted="true")
+            entry = registry.get(*path, version, deleted="true")
             try:
-                found.append(_parse(subject, version, one, deleted=version not in alive))
+                found.append(_parse(subject, version, entry, deleted=version not in alive))
             except (AttributeError, KeyError, TypeError) as error:
                 problem = f"sent a malformed response for version {version} of {subject}"
                 raise RegistryError(registry.name, problem) from error
     return found
 
 
-def _parse(subject: str, version: int, one: Mapping[str, Any], *, deleted: bool) -> SchemaVersion:
+def _parse(subject: str, version: int, entry: Mapping[str, Any], *, deleted: bool) -> SchemaVersion:
     references = tuple(
-        (each["name"], each["subject"], each["version"]) for each in one.get("references") or ()
+        (each["name"], each["subject"], each["version"]) for each in entry.get("references") or ()
     )
-    more = {
+    extra_fields = {
         key: value
-        for key, value in one.items()
-        if key not in _NAMED | _ASSIGNED and value not in (None, {}, [])
+        for key, value in entry.items()
+        if key not in _KNOWN_FIELDS | _GENERATED_FIELDS and value not in (None, {}, [])
     }
-    kind, encoded = one.get("schemaType") or "AVRO", json.dumps(more, sort_keys=True)
+    kind, encoded = entry.get("schemaType") or "AVRO", json.dumps(extra_fields, sort_keys=True)
     return SchemaVersion(
-        subject, version, one["id"], kind, one["schema"], references, deleted, encoded
+        subject, version, entry["id"], kind, entry["schema"], references, deleted, encoded
     )
 
 
-def _differing(one: SchemaVersion, other: SchemaVersion, *, ignored: Iterable[str] = ()) -> str:
+def _diff_fields(entry: SchemaVersion, other: SchemaVersion, *, ignored: Iterable[str] = ()) -> str:
     """Name the fields in which two versions differ; empty if there are none."""
-    first, second = (_body(each) | {"deleted": each.deleted} for each in (one, other))
+    first, second = (_request_body(each) | {"deleted": each.deleted} for each in (entry, other))
     keys = (first.keys() | second.keys()).difference(ignored)
     return ", ".join(sorted(key for key in keys if first.get(key) != second.get(key)))
 
 
-def in_order(versions: Iterable[SchemaVersion]) -> list[SchemaVersion]:
+def sort_by_dependency(versions: Iterable[SchemaVersion]) -> list[SchemaVersion]:
     """Sort schema versions so that each follows its references and earlier versions. Pure."""
-    needs: dict[SchemaVersion, set[tuple[str, int]]] = {}
+    dependencies: dict[SchemaVersion, set[tuple[str, int]]] = {}
     before: dict[str, int] = {}
-    for one in sorted(versions, key=lambda one: (one.subject, one.version)):
-        needs[one] = {(subject, number) for _, subject, number in one.references}
-        if one.subject in before:
-            needs[one].add((one.subject, before[one.subject]))
-        before[one.subject] = one.version
+    for entry in sorted(versions, key=lambda entry: (entry.subject, entry.version)):
+        dependencies[entry] = {(subject, number) for _, subject, number in entry.references}
+        if entry.subject in before:
+            dependencies[entry].add((entry.subject, before[entry.subject]))
+        before[entry.subject] = entry.version
     done: dict[tuple[str, int], SchemaVersion] = {}
-    while needs:
-        ready = [one for one, places in needs.items() if places <= done.keys()]
+    while dependencies:
+        ready = [entry for entry, required in dependencies.items() if required <= done.keys()]
         # A dangling reference: the target will report it.
-        for one in ready or [next(iter(needs))]:
-            done[one.subject, one.version] = one
-            del needs[one]
+        for entry in ready or [next(iter(dependencies))]:
+            done[entry.subject, entry.version] = entry
+            del dependencies[entry]
     return list(done.values())
 
 
 def missing_versions(
-    theirs: Iterable[SchemaVersion], ours: Iterable[SchemaVersion], name: str
+    source_versions: Iterable[SchemaVersion], ours: Iterable[SchemaVersion], name: str
 ) -> list[SchemaVersion]:
     """List the versions that the target lacks. Pure.
 
@@ -117,19 +119,19 @@ def missing_versions(
         RegistryError: A version or an id has a different schema in the target registry. The error
             identifies that registry by ``name``.
     """
-    places = {(one.subject, one.version): one for one in ours}
-    ids = {one.id: one for one in places.values()}
+    by_version = {(entry.subject, entry.version): entry for entry in ours}
+    ids = {entry.id: entry for entry in by_version.values()}
     missing = []
-    for one in theirs:
-        there = places.get((one.subject, one.version))
-        if fields := _differing(one, there or one, ignored=("deleted",)):
-            problem = f"has a different schema as version {one.version} of {one.subject}"
+    for entry in source_versions:
+        existing = by_version.get((entry.subject, entry.version))
+        if fields := _diff_fields(entry, existing or entry, ignored=("deleted",)):
+            problem = f"has a different schema as version {entry.version} of {entry.subject}"
             raise RegistryError(name, f"{problem}: nothing was written (differences: {fields})")
-        if fields := _differing(one, ids.get(one.id, one), ignored=("deleted", "version")):
-            problem = f"has a different schema with id {one.id}"
+        if fields := _diff_fields(entry, ids.get(entry.id, entry), ignored=("deleted", "version")):
+            problem = f"has a different schema with id {entry.id}"
             raise RegistryError(name, f"{problem}: nothing was written (differences: {fields})")
-        if there is None:
-            missing.append(one)
+        if existing is None:
+            missing.append(entry)
     return missing
 
 
@@ -142,30 +144,30 @@ def copy_schemas(source: Registry, target: Registry) -> tuple[int, int]:
     Raises:
         RegistryError: A registry rejects a request, or the target has conflicting schemas.
     """
-    theirs = read_versions(source)
-    ours = read_versions(target)
-    missing = in_order(missing_versions(theirs, ours, target.name))
-    hidden = {(one.subject, one.version) for one in ours if one.deleted}
+    source_versions = read_versions(source)
+    target_versions = read_versions(target)
+    missing = sort_by_dependency(missing_versions(source_versions, target_versions, target.name))
+    soft_deleted = {(entry.subject, entry.version) for entry in target_versions if entry.deleted}
     to_delete = [
-        one
-        for one in reversed(in_order(theirs))
-        if one.deleted and (one.subject, one.version) not in hidden
+        entry
+        for entry in reversed(sort_by_dependency(source_versions))
+        if entry.deleted and (entry.subject, entry.version) not in soft_deleted
     ]
     with ExitStack() as modes:
-        for subject in dict.fromkeys(one.subject for one in (*missing, *to_delete)):
+        for subject in dict.fromkeys(entry.subject for entry in (*missing, *to_delete)):
             before = target.find("mode", subject)
-            target.change("PUT", "mode", subject, body={"mode": "IMPORT"}, force="true")
+            target.modify("PUT", "mode", subject, body={"mode": "IMPORT"}, force="true")
             modes.callback(_restore_mode, target, subject, before)
-        for one in missing:
-            target.change("POST", "subjects", one.subject, "versions", body=_body(one))
-        for one in to_delete:
-            target.change("DELETE", "subjects", one.subject, "versions", one.version)
-    problems = _copy_configs(source, target, {one.subject for one in theirs})
-    _verify(theirs, target)
+        for entry in missing:
+            target.modify("POST", "subjects", entry.subject, "versions", body=_request_body(entry))
+        for entry in to_delete:
+            target.modify("DELETE", "subjects", entry.subject, "versions", entry.version)
+    problems = _copy_configs(source, target, {entry.subject for entry in source_versions})
+    _verify(source_versions, target)
     if problems:
-        problem = f"has all {len(theirs)} versions, but not all configuration"
+        problem = f"has all {len(source_versions)} versions, but not all configuration"
         raise RegistryError(target.name, f"{problem}: {'; '.join(problems)}")
-    return len(missing), len(theirs)
+    return len(missing), len(source_versions)
 
 
 def _restore_mode(target: Registry, subject: str, before: Any) -> None:
@@ -176,33 +178,41 @@ def _restore_mode(target: Registry, subject: str, before: Any) -> None:
     if before in (None, {"mode": "IMPORT"}):
         target.reset_mode(subject)
     else:
-        target.change("PUT", "mode", subject, body=before, force="true")
+        target.modify("PUT", "mode", subject, body=before, force="true")
 
 
-def _verify(theirs: Iterable[SchemaVersion], target: Registry) -> None:
+def _verify(source_versions: Iterable[SchemaVersion], target: Registry) -> None:
     """Read the target again, and compare every field of every version.
 
     Raises:
         RegistryError: A version is missing or differs.
     """
-    copies = {(one.subject, one.version): one for one in read_versions(target)}
-    for one in theirs:
-        copy, which = copies.get((one.subject, one.version)), f"{one.version} of {one.subject}"
+    copies = {(entry.subject, entry.version): entry for entry in read_versions(target)}
+    for entry in source_versions:
+        copy, which = (
+            copies.get((entry.subject, entry.version)),
+            f"{entry.version} of {entry.subject}",
+        )
         if copy is None:
             raise RegistryError(target.name, f"did not store version {which}")
-        if fields := _differing(one, copy):
+        if fields := _diff_fields(entry, copy):
             problem = f"has version {which} with unexpected content (differences: {fields})"
             raise RegistryError(target.name, problem)
 
 
-def _body(one: SchemaVersion) -> dict[str, Any]:
+def _request_body(entry: SchemaVersion) -> dict[str, Any]:
     references = [
         {"name": name, "subject": subject, "version": version}
-        for name, subject, version in one.references
+        for name, subject, version in entry.references
     ]
-    body: dict[str, Any] = json.loads(one.more)
-    body |= {"schema": one.schema, "id": one.id, "version": one.version, "references": references}
-    return body | ({"schemaType": one.kind} if one.kind != "AVRO" else {})
+    body: dict[str, Any] = json.loads(entry.more)
+    body |= {
+        "schema": entry.schema,
+        "id": entry.id,
+        "version": entry.version,
+        "references": references,
+    }
+    return body | ({"schemaType": entry.kind} if entry.kind != "AVRO" else {})
 
 
 def _copy_configs(source: Registry, target: Registry, subjects: Iterable[str]) -> list[str]:
@@ -214,30 +224,30 @@ def _copy_configs(source: Registry, target: Registry, subjects: Iterable[str]) -
     problems = []
     for path in (("config",), *(("config", subject) for subject in sorted(subjects))):
         wanted = source.find(*path)
-        lacking = _lacking(wanted, target.find(*path)) if wanted else {}
-        if not lacking:
+        missing = _missing_config(wanted, target.find(*path)) if wanted else {}
+        if not missing:
             continue
         # Set the compatibility level in a separate, first request, so that it is copied even if the
         # target rejects the other fields.
         others = {key: value for key, value in wanted.items() if key != "compatibilityLevel"}
         level = wanted.get("compatibilityLevel")
         body = {"compatibility": level} if level else {}
-        if "compatibilityLevel" in lacking:
-            target.change("PUT", *path, body=body)
+        if "compatibilityLevel" in missing:
+            target.modify("PUT", *path, body=body)
         reason = ""
-        if lacking.keys() & others.keys():
+        if missing.keys() & others.keys():
             try:
-                target.change("PUT", *path, body=body | others)
+                target.modify("PUT", *path, body=body | others)
             except RegistryError as error:
                 if error.exit_code != 1:
                     raise
                 reason = f" ({error.problem})"
-        if lacking := _lacking(wanted, target.find(*path)):
-            problems.append(f"/{'/'.join(path)} lacks {', '.join(sorted(lacking))}{reason}")
+        if missing := _missing_config(wanted, target.find(*path)):
+            problems.append(f"/{'/'.join(path)} lacks {', '.join(sorted(missing))}{reason}")
     return problems
 
 
-def _lacking(wanted: Mapping[str, Any], found: Mapping[str, Any] | None) -> dict[str, Any]:
+def _missing_config(wanted: Mapping[str, Any], found: Mapping[str, Any] | None) -> dict[str, Any]:
     """Return the fields of ``wanted`` that differ in ``found``; false or empty counts as unset."""
     found = found or {}
     return {

@@ -55,7 +55,7 @@ class Registry:
         Raises:
             RegistryError: The registry does not respond, or rejects the request.
         """
-        return self._ask("GET", path, query, None, tolerated=(http.client.NOT_FOUND,))
+        return self._request("GET", path, query, None, tolerated=(http.client.NOT_FOUND,))
 
     def get(self, *path: object, **query: str) -> Any:
         """Fetch a resource that must exist.
@@ -64,7 +64,7 @@ class Registry:
             RegistryError: The registry does not respond, rejects the request, or lacks the
                 resource.
         """
-        return self._ask("GET", path, query, None)
+        return self._request("GET", path, query, None)
 
     def get_list(self, *path: object, **query: str) -> list[Any]:
         """Read all pages of a list of subjects or version numbers that must exist.
@@ -89,20 +89,20 @@ class Registry:
             RegistryError: The registry does not respond, or rejects the request.
         """
         tolerated = (http.client.NOT_FOUND, http.client.METHOD_NOT_ALLOWED)
-        deleted = self._ask("DELETE", ("mode", subject), {}, None, tolerated=tolerated)
+        deleted = self._request("DELETE", ("mode", subject), {}, None, tolerated=tolerated)
         if deleted is None and self.find("mode", subject) == {"mode": "IMPORT"}:
             # Older registries cannot delete a mode.
-            self.change("PUT", "mode", subject, body={"mode": "READWRITE"}, force="true")
+            self.modify("PUT", "mode", subject, body={"mode": "READWRITE"}, force="true")
 
-    def change(self, method: str, *path: object, body: Any = None, **query: str) -> Any:
+    def modify(self, method: str, *path: object, body: Any = None, **query: str) -> Any:
         """Send a request that modifies the registry.
 
         Raises:
             RegistryError: The registry does not respond, or rejects the request.
         """
-        return self._ask(method, path, query, body)
+        return self._request(method, path, query, body)
 
-    def _ask(
+    def _request(
         self,
         method: str,
         path: tuple[object, ...],

@@ -18,12 +18,12 @@ from streambus_protocol.sasl import SCRAM_SHA_256, SCRAM_SHA_512
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-_LOGIN = re.compile(r"""\b(username|password)\s*=\s*(?:"((?:[^"\\]|\\.)*)"|'([^']*)')""")
+_JAAS_CREDENTIAL = re.compile(r"""\b(username|password)\s*=\s*(?:"((?:[^"\\]|\\.)*)"|'([^']*)')""")
 _PROTOCOLS = {"PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL"}
 
 
 @dataclass(frozen=True, slots=True)
-class Access:
+class SecurityConfig:
     """The security settings of a connection to the source.
 
     Attributes:
@@ -59,10 +59,8 @@ class Access:
             return None
         try:
             with ExitStack() as files:
-                authority = (
-                    files.enter_context(pem_file(self.authority)) if self.authority else None
-                )
-                context = ssl.create_default_context(cafile=authority)
+                ca_file = files.enter_context(pem_file(self.authority)) if self.authority else None
+                context = ssl.create_default_context(cafile=ca_file)
                 if self.certificate:
                     certificate = files.enter_context(pem_file(self.certificate))
                     context.load_cert_chain(certificate, password=self.key_password or None)
@@ -72,7 +70,7 @@ class Access:
         return context
 
 
-def read_access(path: str) -> Access:
+def read_security_config(path: str) -> SecurityConfig:
     """Read security settings from a Kafka client properties (``--command-config``) file.
 
     Raises:
@@ -80,47 +78,49 @@ def read_access(path: str) -> Access:
         UnreadableFileError, NotPropertiesError: The file cannot be read.
     """
     if not path:
-        return Access()
-    given: dict[str, str] = {}
+        return SecurityConfig()
+    properties: dict[str, str] = {}
     for section in parse(path, read_bytes(path).removeprefix(BOM_UTF8)):
-        given |= {entry.key: entry.value.strip() for entry in section.entries}
-    return access_of(given)
+        properties |= {entry.key: entry.value.strip() for entry in section.entries}
+    return access_of(properties)
 
 
-def access_of(given: Mapping[str, str]) -> Access:
+def access_of(properties: Mapping[str, str]) -> SecurityConfig:
     """Extract the security settings from a client's properties.
 
     Raises:
         AccessError: The properties require an unsupported feature.
     """
-    protocol = given.get("security.protocol", "PLAINTEXT").upper()
+    protocol = properties.get("security.protocol", "PLAINTEXT").upper()
     if protocol not in _PROTOCOLS:
         raise AccessError(f"security.protocol {protocol!r} is not one of {', '.join(_PROTOCOLS)}")
     mechanism = user = password = ""
     if protocol.startswith("SASL"):
-        mechanism = given.get("sasl.mechanism", "GSSAPI")
+        mechanism = properties.get("sasl.mechanism", "GSSAPI")
         if mechanism not in {"PLAIN", SCRAM_SHA_256, SCRAM_SHA_512}:
             known = f"PLAIN, {SCRAM_SHA_256}, {SCRAM_SHA_512}"
             raise AccessError(f"sasl.mechanism {mechanism} is not supported; use one of {known}")
         found = {
             name: re.sub(r"\\(.)", r"\1", quoted) or plain
-            for name, quoted, plain in _LOGIN.findall(given.get("sasl.jaas.config", ""))
+            for name, quoted, plain in _JAAS_CREDENTIAL.findall(
+                properties.get("sasl.jaas.config", "")
+            )
         }
         user, password = found.get("username", ""), found.get("password", "")
         if not user:
             raise AccessError("sasl.jaas.config names no username and password")
     for key in ("ssl.truststore.location", "ssl.keystore.location"):
-        kind = given.get(
-            key.replace("location", "type"), "PEM" if ".pem" in given.get(key, "") else "JKS"
+        kind = properties.get(
+            key.replace("location", "type"), "PEM" if ".pem" in properties.get(key, "") else "JKS"
         )
-        if given.get(key) and kind.upper() != "PEM":
+        if properties.get(key) and kind.upper() != "PEM":
             raise AccessError(f"{key} is a {kind} store; export it as PEM, and set its type to PEM")
-    return Access(
+    return SecurityConfig(
         tls=protocol.endswith("SSL"),
-        authority=given.get("ssl.truststore.location", ""),
-        certificate=given.get("ssl.keystore.location", ""),
-        key_password=given.get("ssl.key.password", ""),
-        checks_name=bool(given.get("ssl.endpoint.identification.algorithm", "https")),
+        authority=properties.get("ssl.truststore.location", ""),
+        certificate=properties.get("ssl.keystore.location", ""),
+        key_password=properties.get("ssl.key.password", ""),
+        checks_name=bool(properties.get("ssl.endpoint.identification.algorithm", "https")),
         mechanism=mechanism,
         user=user,
         password=password,

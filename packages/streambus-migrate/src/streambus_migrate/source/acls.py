@@ -27,7 +27,7 @@ _QUOTAS = {
 _MECHANISMS = {1: "SCRAM-SHA-256", 2: "SCRAM-SHA-512"}
 
 
-async def read_rules(source: KafkaCluster) -> list[Rule]:
+async def read_acls(source: KafkaCluster) -> list[Rule]:
     """Return all ACLs; none if the cluster has no authorizer.
 
     Raises:
@@ -76,15 +76,17 @@ async def read_quotas(source: KafkaCluster) -> list[str]:
     for entry in response.entries or ():
         limits = {value.key: value.value for value in entry.values}
         entity = {each.entity_type: each.entity_name for each in entry.entity}
-        who = " ".join(f"{kind} {name or '(default)'}" for kind, name in sorted(entity.items()))
+        entity_name = " ".join(
+            f"{kind} {name or '(default)'}" for kind, name in sorted(entity.items())
+        )
         if entity.keys() != {"user"} or limits.keys() - _QUOTAS.keys():
-            lines.append(f"quota of {who}: review manually, only users have quotas here")
+            lines.append(f"quota of {entity_name}: review manually, only users have quotas here")
             continue
-        given = " ".join(
+        arguments = " ".join(
             f"{name}={limits[key] * factor:.0f}"
             for key, (name, factor) in _QUOTAS.items()
             if key in limits
         )
         user = entity["user"] or "'*'"
-        lines.append(f"quota of {who}: streambus quota {user} {given}")
+        lines.append(f"quota of {entity_name}: streambus quota {user} {arguments}")
     return lines

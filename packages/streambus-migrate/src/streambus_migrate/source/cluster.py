@@ -14,12 +14,15 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
     from types import TracebackType
 
-    from streambus_migrate.source.access import Access
+    from streambus_migrate.source.access import SecurityConfig
     from streambus_protocol.kafka.messages.metadata import MetadataResponse, MetadataResponseTopic
 
-_ATTEMPTS, _PAUSE_S = 8, 0.25
-_UNSEEN = {KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION, KafkaErrorCode.TOPIC_AUTHORIZATION_FAILED}
-_PASSING = {
+_ATTEMPTS, _BACKOFF_S = 8, 0.25
+_NOT_VISIBLE_ERRORS = {
+    KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION,
+    KafkaErrorCode.TOPIC_AUTHORIZATION_FAILED,
+}
+_RETRIABLE_ERRORS = {
     KafkaErrorCode.LEADER_NOT_AVAILABLE,
     KafkaErrorCode.NOT_LEADER_OR_FOLLOWER,
     KafkaErrorCode.COORDINATOR_NOT_AVAILABLE,
@@ -43,13 +46,13 @@ class KafkaCluster:
         leaders: ``(topic, partition)`` → node id and leader epoch, for the topics requested so far.
     """
 
-    def __init__(self, brokers: str, access: Access) -> None:
-        self._bootstrap = [read_address(each) for each in brokers.split(",") if each.strip()]
+    def __init__(self, brokers: str, access: SecurityConfig) -> None:
+        self._bootstrap = [parse_address(each) for each in brokers.split(",") if each.strip()]
         if not self._bootstrap:
             raise PlanError("name a Kafka broker as HOST:PORT")
-        self._access = access
+        self._security = access
         self._connections: dict[tuple[str, int, str], KafkaConnection] = {}
-        self._connecting: dict[tuple[str, int], asyncio.Lock] = {}
+        self._connect_locks: dict[tuple[str, int], asyncio.Lock] = {}
         self.brokers: dict[int, tuple[str, int]] = {}
         self.cluster_id = ""
         self.topic_ids: dict[str, bytes] = {}
@@ -86,16 +89,19 @@ class KafkaCluster:
         self.cluster_id = response.cluster_id or ""
         found = {}
         for topic in response.topics:
-            if topic.error_code in _UNSEEN:
+            if topic.error_code in _NOT_VISIBLE_ERRORS:
                 continue
-            if topic.error_code and topic.error_code not in _PASSING:
+            if topic.error_code and topic.error_code not in _RETRIABLE_ERRORS:
                 where = ",".join(f"{host}:{port}" for host, port in self._bootstrap)
                 raise SourceRefusalError(where, f"topic {topic.name}", topic.error_code)
             name = topic.name or ""
             found[name] = topic
             self.topic_ids[name] = topic.topic_id
-            for one in topic.partitions:
-                self.leaders[name, one.partition_index] = one.leader_id, one.leader_epoch
+            for partition in topic.partitions:
+                self.leaders[name, partition.partition_index] = (
+                    partition.leader_id,
+                    partition.leader_epoch,
+                )
         return found
 
     async def ask(self, request: tuple[Any, ...]) -> Any:
@@ -104,20 +110,20 @@ class KafkaCluster:
         Raises:
             SourceLostError: No broker responds.
         """
-        last: SourceLostError | None = None
+        last_error: SourceLostError | None = None
         for attempt in range(_ATTEMPTS):
             known = [*self.brokers.values(), *self._bootstrap]
             for host, port in dict.fromkeys(known):
                 try:
                     return await (await self._connection(host, port, "ask")).ask(request)
                 except SourceLostError as error:
-                    last = error
-            await asyncio.sleep(_PAUSE_S * (attempt + 1))
-        assert last is not None
-        raise last
+                    last_error = error
+            await asyncio.sleep(_BACKOFF_S * (attempt + 1))
+        assert last_error is not None
+        raise last_error
 
-    async def connect(self, node_id: int, lane: str) -> KafkaConnection:
-        """Return a connection to a broker; each ``lane`` has a separate connection.
+    async def connect(self, node_id: int, channel: str) -> KafkaConnection:
+        """Return a connection to a broker; each ``channel`` has a separate connection.
 
         Raises:
             SourceError: The broker is unknown or does not respond, or refuses the login.
@@ -128,18 +134,18 @@ class KafkaCluster:
             raise SourceLostError(
                 f"{node_id}", "this broker is not in the cluster's current metadata"
             )
-        return await self._connection(*self.brokers[node_id], lane)
+        return await self._connection(*self.brokers[node_id], channel)
 
-    async def _connection(self, host: str, port: int, lane: str) -> KafkaConnection:
-        async with self._connecting.setdefault((host, port), asyncio.Lock()):
-            found = self._connections.get((host, port, lane))
+    async def _connection(self, host: str, port: int, channel: str) -> KafkaConnection:
+        async with self._connect_locks.setdefault((host, port), asyncio.Lock()):
+            found = self._connections.get((host, port, channel))
             if found is None or not found.is_open:
-                found = await KafkaConnection.connect(host, port, self._access)
-                self._connections[host, port, lane] = found
+                found = await KafkaConnection.connect(host, port, self._security)
+                self._connections[host, port, channel] = found
             return found
 
 
-def read_address(text: str) -> tuple[str, int]:
+def parse_address(text: str) -> tuple[str, int]:
     """Parse ``HOST:PORT``.
 
     Raises:

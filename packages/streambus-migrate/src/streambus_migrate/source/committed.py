@@ -18,7 +18,7 @@ _OLD_ATTRIBUTES_AT, _OLD_CODEC_BITS, _OLD_APPEND_TIME = 17, 7, 8
 _CONTROL, _TRANSACTIONAL = int(BatchFlags.CONTROL), int(BatchFlags.TRANSACTIONAL)
 
 
-class Committed(NamedTuple):
+class CommittedBatches(NamedTuple):
     """The committed batches that a fetch returned for one partition.
 
     Attributes:
@@ -32,12 +32,12 @@ class Committed(NamedTuple):
     leader_epoch: int
 
 
-def committed(
+def filter_committed(
     records: bytes | bytearray | memoryview,
     aborted: Iterable[tuple[int, int]],
     offset: int,
     end: int,
-) -> Committed:
+) -> CommittedBatches:
     """Leave out aborted records, markers, and batches that compaction has emptied.
 
     Messages of magic 0 and 1, which old logs still hold, become batches of magic 2.
@@ -51,14 +51,14 @@ def committed(
     Raises:
         BatchError: The bytes are not valid batches.
     """
-    open_aborts = sorted(aborted, key=lambda each: each[1], reverse=True)
-    aborting: set[int] = set()
+    pending_aborts = sorted(aborted, key=lambda each: each[1], reverse=True)
+    aborted_producers: set[int] = set()
     found: list[bytes | memoryview] = []
     epoch, next_offset = -1, offset
-    for whole in _whole(records):
-        batch: bytes | memoryview = whole
+    for raw in _split_batches(records):
+        batch: bytes | memoryview = raw
         if batch[_MAGIC_AT] < _MAGIC:
-            batch = _reencoded(batch, offset)
+            batch = _reencode(batch, offset)
             if not batch:
                 continue
         header = kafka.read_record_batch_header(batch)
@@ -68,23 +68,23 @@ def committed(
             next_offset = max(next_offset, end)  # compaction may have left a gap before it
             break
         next_offset, epoch = header.next_offset, header.leader_epoch
-        while open_aborts and open_aborts[-1][1] < header.next_offset:
-            aborting.add(open_aborts.pop()[0])
+        while pending_aborts and pending_aborts[-1][1] < header.next_offset:
+            aborted_producers.add(pending_aborts.pop()[0])
         flags = header.flags
         if flags & _CONTROL:
             if flags & _TRANSACTIONAL:
-                aborting.discard(header.producer_id)
+                aborted_producers.discard(header.producer_id)
         elif header.record_count and not (
-            flags & _TRANSACTIONAL and header.producer_id in aborting
+            flags & _TRANSACTIONAL and header.producer_id in aborted_producers
         ):
             if header.base_offset < offset:
-                batch = _reencoded(batch, offset)
+                batch = _reencode(batch, offset)
             if batch:
                 found.append(batch)
-    return Committed(found, next_offset, epoch)
+    return CommittedBatches(found, next_offset, epoch)
 
 
-def _whole(records: bytes | bytearray | memoryview) -> Iterator[memoryview]:
+def _split_batches(records: bytes | bytearray | memoryview) -> Iterator[memoryview]:
     """Split fetched bytes into complete batches, ignoring a truncated last batch."""
     view, at = memoryview(records), 0
     while len(view) - at > _MAGIC_AT:
@@ -95,11 +95,11 @@ def _whole(records: bytes | bytearray | memoryview) -> Iterator[memoryview]:
         at = stop
 
 
-def _reencoded(batch: bytes | memoryview, offset: int) -> bytes:
+def _reencode(batch: bytes | memoryview, offset: int) -> bytes:
     """Re-encode the records from ``offset`` on as a magic 2 batch; empty if there are none."""
     [columns] = kafka.iterate_records(batch)
     header = columns.header
-    rows = [place for place, each in enumerate(columns.offsets) if each >= offset]
+    rows = [index for index, each in enumerate(columns.offsets) if each >= offset]
     if not rows:
         return b""
     first, flags, codec = rows[0], header.flags & BatchFlags.LOG_APPEND_TIME, header.codec

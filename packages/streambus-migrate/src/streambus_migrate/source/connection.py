@@ -19,18 +19,18 @@ from streambus_protocol.kafka.messages.sasl_handshake import SaslHandshakeReques
 from streambus_protocol.sasl import SaslError, ScramClient
 
 if TYPE_CHECKING:
-    from streambus_migrate.source.access import Access
+    from streambus_migrate.source.access import SecurityConfig
 
 CLIENT_ID = "streambus-migrate"
 FRAME_BYTES_MAX = 1 << 30
 """The maximum response size. A longer frame is taken to mean that the peer is not Kafka."""
 _RESPONSE_TIMEOUT_S = 60.0
-_CONNECT_S = 15.0
+_CONNECT_TIMEOUT_S = 15.0
 _SOCKET_BUFFER_BYTES = 4 * 1024 * 1024
 _APIS = {api.request: api for api in kafka.APIS.values()}
 
 
-class _Frames(asyncio.BufferedProtocol):
+class _FrameProtocol(asyncio.BufferedProtocol):
     """Receives whole frames, and gives each to the oldest pending request."""
 
     def __init__(self) -> None:
@@ -50,11 +50,13 @@ class _Frames(asyncio.BufferedProtocol):
         self._filled += nbytes
         if self._filled < len(self._buffer):
             return
-        whole, self._filled = self._buffer, 0
+        frame, self._filled = self._buffer, 0
         if self._is_length:
-            length = int.from_bytes(whole, "big")
+            length = int.from_bytes(frame, "big")
             if not 4 <= length <= FRAME_BYTES_MAX:
-                self._end(f"it sent a frame of {length} bytes: it does not speak Kafka's protocol")
+                self._fail_pending(
+                    f"it sent a frame of {length} bytes: it does not speak Kafka's protocol"
+                )
                 return
             self._buffer, self._is_length = bytearray(length), False
             return
@@ -62,13 +64,13 @@ class _Frames(asyncio.BufferedProtocol):
         if self.waiting:
             future = self.waiting.popleft()
             if not future.done():
-                future.set_result(whole)
+                future.set_result(frame)
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Fail all waiting requests."""
-        self._end(str(exc) if exc else "the broker has closed the connection")
+        self._fail_pending(str(exc) if exc else "the broker has closed the connection")
 
-    def _end(self, reason: str) -> None:
+    def _fail_pending(self, reason: str) -> None:
         self.lost = self.lost or reason
         waiting, self.waiting = self.waiting, deque()
         for future in waiting:
@@ -83,15 +85,15 @@ class KafkaConnection:
         address: The broker's ``host:port``.
     """
 
-    def __init__(self, address: str, transport: asyncio.Transport, frames: _Frames) -> None:
+    def __init__(self, address: str, transport: asyncio.Transport, frames: _FrameProtocol) -> None:
         self.address = address
         self._transport = transport
         self._frames = frames
         self._versions: dict[int, int] = {}
-        self._sent = 0
+        self._correlation_id = 0
 
     @classmethod
-    async def connect(cls, host: str, port: int, access: Access) -> KafkaConnection:
+    async def connect(cls, host: str, port: int, access: SecurityConfig) -> KafkaConnection:
         """Connect, negotiate API versions, and authenticate if SASL is configured.
 
         Raises:
@@ -101,9 +103,9 @@ class KafkaConnection:
         address = f"{host}:{port}"
         tls = access.context()
         try:
-            async with asyncio.timeout(_CONNECT_S):
+            async with asyncio.timeout(_CONNECT_TIMEOUT_S):
                 transport, frames = await asyncio.get_running_loop().create_connection(
-                    _Frames, host, port, ssl=tls
+                    _FrameProtocol, host, port, ssl=tls
                 )
         except (OSError, TimeoutError) as error:
             raise SourceLostError(address, str(error) or "no response") from error
@@ -146,10 +148,12 @@ class KafkaConnection:
     async def _exchange(self, request: tuple[Any, ...], version: int, timeout_s: float) -> Any:
         if not self.is_open:
             raise SourceLostError(self.address, self._frames.lost or "the connection is closed")
-        self._sent += 1
+        self._correlation_id += 1
         future: asyncio.Future[bytearray] = asyncio.get_running_loop().create_future()
         self._frames.waiting.append(future)
-        self._transport.write(kafka.encode_request(request, version, self._sent, CLIENT_ID))
+        self._transport.write(
+            kafka.encode_request(request, version, self._correlation_id, CLIENT_ID)
+        )
         try:
             async with asyncio.timeout(timeout_s):
                 frame = await future
@@ -168,18 +172,18 @@ class KafkaConnection:
         """Find the newest version of each API that both this client and the broker support."""
         for version in (3, 0):  # brokers before 2.4 know only the old layout
             response = await self._exchange(
-                ApiVersionsRequest("streambus", "0.1"), version, _CONNECT_S
+                ApiVersionsRequest("streambus", "0.1"), version, _CONNECT_TIMEOUT_S
             )
             if response.error_code == kafka.KafkaErrorCode.NONE:
                 break
-        for one in response.api_keys:
-            ours = kafka.APIS.get(one.api_key)
-            if ours is not None:
-                newest = min(one.max_version, ours.version_max)
-                if newest >= max(one.min_version, ours.version_min):
-                    self._versions[one.api_key] = newest
+        for remote in response.api_keys:
+            local = kafka.APIS.get(remote.api_key)
+            if local is not None:
+                newest = min(remote.max_version, local.version_max)
+                if newest >= max(remote.min_version, local.version_min):
+                    self._versions[remote.api_key] = newest
 
-    async def _log_in(self, access: Access) -> None:
+    async def _log_in(self, access: SecurityConfig) -> None:
         response = await self.ask(SaslHandshakeRequest(access.mechanism))
         if response.error_code:
             offered = ", ".join(response.mechanisms)

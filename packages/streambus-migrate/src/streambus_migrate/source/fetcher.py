@@ -6,18 +6,18 @@ import asyncio
 from typing import TYPE_CHECKING
 
 from streambus_migrate.errors import SourceLostError, SourceRefusalError
-from streambus_migrate.source.committed import Committed, committed
+from streambus_migrate.source.committed import CommittedBatches, filter_committed
 from streambus_protocol.kafka import KafkaErrorCode
 from streambus_protocol.kafka.messages.fetch import FetchPartition, FetchRequest, FetchTopic
 
 if TYPE_CHECKING:
     from streambus_migrate.source.cluster import KafkaCluster
 
-_BYTES, _OFFSET_BYTES = 8 * 1024 * 1024, 64 * 1024
+_FETCH_BYTES_MAX, _BYTES_PER_OFFSET = 8 * 1024 * 1024, 64 * 1024
 """Fetch size limits: in total, and per requested offset."""
-_COMMITTED, _WAIT_MS = 1, 500
-_ATTEMPTS, _PAUSE_S = 10, 0.3
-MOVED = {
+_READ_COMMITTED, _WAIT_MS = 1, 500
+_ATTEMPTS, _BACKOFF_S = 10, 0.3
+STALE_METADATA_ERRORS = {
     KafkaErrorCode.NOT_LEADER_OR_FOLLOWER,
     KafkaErrorCode.LEADER_NOT_AVAILABLE,
     KafkaErrorCode.FENCED_LEADER_EPOCH,
@@ -29,38 +29,38 @@ MOVED = {
 
 
 async def fetch_committed(
-    source: KafkaCluster, where: tuple[str, int], offset: int, stop: int, lane: str = "read"
-) -> Committed:
+    source: KafkaCluster, tp: tuple[str, int], offset: int, stop: int, channel: str = "read"
+) -> CommittedBatches:
     """Fetch committed records in an offset range, with one request.
 
-    Reads with the same `lane` share a connection to each broker.
+    Reads with the same `channel` share a connection to each broker.
 
     Raises:
         SourceError: The leader is unreachable, or returns no records at ``offset``.
         BatchError: The leader sent corrupt batches.
     """
-    topic, number = where
-    bytes_max = min(_BYTES, (stop - offset) * _OFFSET_BYTES)
-    requested = FetchPartition(number, -1, offset, partition_max_bytes=bytes_max)
+    topic, partition = tp
+    bytes_max = min(_FETCH_BYTES_MAX, (stop - offset) * _BYTES_PER_OFFSET)
+    requested = FetchPartition(partition, -1, offset, partition_max_bytes=bytes_max)
     request = FetchRequest(
         max_wait_ms=_WAIT_MS,
         min_bytes=1,
         max_bytes=bytes_max,
-        isolation_level=_COMMITTED,
+        isolation_level=_READ_COMMITTED,
         topics=(FetchTopic(topic, source.topic_ids[topic], (requested,)),),
     )
-    last: Exception | None = None
+    last_error: Exception | None = None
     for _ in range(_ATTEMPTS):
         try:
-            connection = await source.connect(source.leaders[where][0], lane)
+            connection = await source.connect(source.leaders[tp][0], channel)
             response = await connection.ask(request)
         except SourceLostError as error:
-            last = error
+            last_error = error
         else:
             code = response.error_code or response.responses[0].partitions[0].error_code
             if code:
-                last = SourceRefusalError(connection.address, f"{topic}[{number}]", code)
-                if code not in MOVED:
+                last_error = SourceRefusalError(connection.address, f"{topic}[{partition}]", code)
+                if code not in STALE_METADATA_ERRORS:
                     break
             else:
                 data = response.responses[0].partitions[0]
@@ -69,12 +69,12 @@ async def fetch_committed(
                     for each in data.aborted_transactions or ()
                 ]
                 end = min(stop, data.last_stable_offset)
-                found = committed(data.records or b"", aborted, offset, end)
+                found = filter_committed(data.records or b"", aborted, offset, end)
                 if found.next_offset > offset:
                     return found
-                problem = f"returned no records for {topic}[{number}] at offset {offset}"
-                last = SourceLostError(connection.address, problem)
-        await asyncio.sleep(_PAUSE_S)
+                problem = f"returned no records for {topic}[{partition}] at offset {offset}"
+                last_error = SourceLostError(connection.address, problem)
+        await asyncio.sleep(_BACKOFF_S)
         await source.topics([topic])
-    assert last is not None
-    raise last
+    assert last_error is not None
+    raise last_error

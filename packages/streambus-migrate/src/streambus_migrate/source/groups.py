@@ -25,24 +25,24 @@ if TYPE_CHECKING:
 
     from streambus_migrate.source.cluster import KafkaCluster
 
-_ATTEMPTS, _PAUSE_S = 100, 0.1
-_LOST_ATTEMPTS, _LOST_PAUSE_S = 30, 1.0
-_COMMITS = {"consumer", "streams", ""}
+_ATTEMPTS, _BACKOFF_S = 100, 0.1
+_RECONNECT_ATTEMPTS, _RECONNECT_BACKOFF_S = 30, 1.0
+_CONSUMER_PROTOCOL_TYPES = {"consumer", "streams", ""}
 """The protocol types of groups that commit offsets; this excludes Kafka Connect's workers."""
-_PASSING = {
+_RETRIABLE_ERRORS = {
     KafkaErrorCode.COORDINATOR_NOT_AVAILABLE,
     KafkaErrorCode.COORDINATOR_LOAD_IN_PROGRESS,
     KafkaErrorCode.NOT_COORDINATOR,
     KafkaErrorCode.UNSTABLE_OFFSET_COMMIT,
 }
-_HAS_MEMBERS = {
+_GROUP_ACTIVE_ERRORS = {
     KafkaErrorCode.UNKNOWN_MEMBER_ID,
     KafkaErrorCode.ILLEGAL_GENERATION,
     KafkaErrorCode.REBALANCE_IN_PROGRESS,
     KafkaErrorCode.STALE_MEMBER_EPOCH,
 }
-NO_ID = bytes(16)
-_BY_KEYS, _BY_GROUP = 4, 8
+NO_TOPIC_ID = bytes(16)
+_BATCHED_FIND_VERSION, _BATCHED_FETCH_VERSION = 4, 8
 """The first versions of FindCoordinator and OffsetFetch that support batching."""
 
 
@@ -50,25 +50,25 @@ _P = ParamSpec("_P")
 _T = TypeVar("_T")
 
 
-def _retried(
+def _retry_on_disconnect(
     ask: Callable[Concatenate[KafkaCluster, _P], Awaitable[_T]],
 ) -> Callable[Concatenate[KafkaCluster, _P], Awaitable[_T]]:
     """Retry with fresh metadata, because Kafka lists a dead broker until its session expires."""
 
     @functools.wraps(ask)
     async def retry(source: KafkaCluster, /, *args: _P.args, **kwargs: _P.kwargs) -> _T:
-        for _ in range(_LOST_ATTEMPTS):
+        for _ in range(_RECONNECT_ATTEMPTS):
             try:
                 return await ask(source, *args, **kwargs)
             except SourceLostError:
-                await asyncio.sleep(_LOST_PAUSE_S)
+                await asyncio.sleep(_RECONNECT_BACKOFF_S)
                 await source.topics(())
         return await ask(source, *args, **kwargs)
 
     return retry
 
 
-@_retried
+@_retry_on_disconnect
 async def list_groups(source: KafkaCluster) -> dict[str, str]:
     """Return the consumer groups with their states.
 
@@ -82,12 +82,12 @@ async def list_groups(source: KafkaCluster) -> dict[str, str]:
         if response.error_code:
             raise SourceRefusalError(connection.address, "list of groups", response.error_code)
         for group in response.groups:
-            if group.protocol_type in _COMMITS:
+            if group.protocol_type in _CONSUMER_PROTOCOL_TYPES:
                 found[group.group_id] = group.group_state
     return found
 
 
-@_retried
+@_retry_on_disconnect
 async def committed_offsets(source: KafkaCluster, group: str) -> dict[tuple[str, int], int]:
     """Return a group's committed offsets.
 
@@ -95,38 +95,40 @@ async def committed_offsets(source: KafkaCluster, group: str) -> dict[tuple[str,
         SourceError: Its coordinator is unreachable.
     """
     for _ in range(_ATTEMPTS):
-        node_id, code = await _coordinator(source, group)
+        node_id, code = await _find_coordinator(source, group)
         if not code:
             connection = await source.connect(node_id, "ask")
             request = OffsetFetchRequest(group, None, require_stable=True)
-            if connection.version_of(OffsetFetchRequest) >= _BY_GROUP:
+            if connection.version_of(OffsetFetchRequest) >= _BATCHED_FETCH_VERSION:
                 requested = OffsetFetchRequestGroup(group, topics=None)
                 request = OffsetFetchRequest(groups=(requested,), require_stable=True)
             response = await connection.ask(request)
-            whole = response.groups[0] if response.groups else response
+            result = response.groups[0] if response.groups else response
             # A partition whose offset is part of an open transaction has its own error.
-            codes = (one.error_code for topic in whole.topics for one in topic.partitions)
-            code = whole.error_code or next((each for each in codes if each in _PASSING), 0)
+            codes = (one.error_code for topic in result.topics for one in topic.partitions)
+            code = result.error_code or next(
+                (each for each in codes if each in _RETRIABLE_ERRORS), 0
+            )
             if not code:
                 names = {topic_id: name for name, topic_id in source.topic_ids.items()}
                 return {
-                    (_name_of(topic, names), one.partition_index): one.committed_offset
-                    for topic in whole.topics
+                    (_topic_name(topic, names), one.partition_index): one.committed_offset
+                    for topic in result.topics
                     for one in topic.partitions
                     if one.committed_offset >= 0
                 }
-        if code not in _PASSING:
+        if code not in _RETRIABLE_ERRORS:
             break
-        await asyncio.sleep(_PAUSE_S)
+        await asyncio.sleep(_BACKOFF_S)
     raise SourceRefusalError("of the source", f"offsets of group {group}", code)
 
 
-def _name_of(topic: Any, names: Mapping[bytes, str]) -> str:
+def _topic_name(topic: Any, names: Mapping[bytes, str]) -> str:
     """Return the name of a response's topic; the newest versions carry only the topic id."""
-    return topic.name or names.get(getattr(topic, "topic_id", NO_ID), "")
+    return topic.name or names.get(getattr(topic, "topic_id", NO_TOPIC_ID), "")
 
 
-@_retried
+@_retry_on_disconnect
 async def commit_offsets(
     source: KafkaCluster, group: str, offsets: Mapping[tuple[str, int], int]
 ) -> bool:
@@ -140,31 +142,31 @@ async def commit_offsets(
         topics.setdefault(topic, []).append(OffsetCommitRequestPartition(partition, offset))
     code = 0
     for _ in range(_ATTEMPTS):
-        node_id, code = await _coordinator(source, group)
+        node_id, code = await _find_coordinator(source, group)
         if not code:
             connection = await source.connect(node_id, "ask")
-            named = tuple(
-                OffsetCommitRequestTopic(name, source.topic_ids.get(name, NO_ID), tuple(each))
+            request_topics = tuple(
+                OffsetCommitRequestTopic(name, source.topic_ids.get(name, NO_TOPIC_ID), tuple(each))
                 for name, each in topics.items()
             )
-            response = await connection.ask(OffsetCommitRequest(group, topics=named))
+            response = await connection.ask(OffsetCommitRequest(group, topics=request_topics))
             codes = {one.error_code for topic in response.topics for one in topic.partitions} - {0}
             if not codes:
                 return True
             code = min(codes)
-        if code in _HAS_MEMBERS:
+        if code in _GROUP_ACTIVE_ERRORS:
             return False
-        if code not in _PASSING:
+        if code not in _RETRIABLE_ERRORS:
             break
-        await asyncio.sleep(_PAUSE_S)
+        await asyncio.sleep(_BACKOFF_S)
     raise SourceRefusalError("of the source", f"offsets of group {group}", code)
 
 
-async def _coordinator(source: KafkaCluster, group: str) -> tuple[int, int]:
+async def _find_coordinator(source: KafkaCluster, group: str) -> tuple[int, int]:
     """Find the broker that coordinates a group; return its node id and an error code."""
     connection = await source.connect(min(source.brokers), "ask")
     request = FindCoordinatorRequest(group)
-    if connection.version_of(FindCoordinatorRequest) >= _BY_KEYS:
+    if connection.version_of(FindCoordinatorRequest) >= _BATCHED_FIND_VERSION:
         request = FindCoordinatorRequest(coordinator_keys=(group,))
     response = await connection.ask(request)
     found = response.coordinators[0] if response.coordinators else response

@@ -6,7 +6,7 @@ import asyncio
 from typing import TYPE_CHECKING
 
 from streambus_migrate.errors import SourceLostError, SourceRefusalError
-from streambus_migrate.source.fetcher import MOVED
+from streambus_migrate.source.fetcher import STALE_METADATA_ERRORS
 from streambus_protocol.kafka.messages.describe_configs import (
     DescribeConfigsRequest,
     DescribeConfigsResource,
@@ -24,21 +24,21 @@ if TYPE_CHECKING:
     from streambus_migrate.source.cluster import KafkaCluster
 
 EARLIEST, LATEST = -2, -1
-_UNCOMMITTED, _COMMITTED = 0, 1
-_TOPIC, _SET_FOR_TOPIC = 2, 1
-_ATTEMPTS, _PAUSE_S = 10, 0.3
-_DECIDING = {
+_READ_UNCOMMITTED, _READ_COMMITTED = 0, 1
+_TOPIC, _DYNAMIC_TOPIC_CONFIG = 2, 1
+_ATTEMPTS, _BACKOFF_S = 10, 0.3
+_INHERITED_SETTINGS = {
     "retention.ms", "retention.bytes", "cleanup.policy", "delete.retention.ms",
     "min.compaction.lag.ms", "max.message.bytes", "message.timestamp.type",
 }  # fmt: skip
 """The settings that decide which records a topic accepts and retains."""
 
 
-async def offsets_at(
+async def list_offsets(
     source: KafkaCluster,
     partitions: Iterable[tuple[str, int]],
     time_ms: int,
-    isolation: int = _COMMITTED,
+    isolation: int = _READ_COMMITTED,
 ) -> dict[tuple[str, int], int]:
     """Look up each partition's offset for a timestamp; LATEST gives the last stable offset.
 
@@ -46,24 +46,26 @@ async def offsets_at(
         SourceError: A leader is unreachable.
     """
     found: dict[tuple[str, int], int] = {}
-    left = set(partitions)
+    remaining = set(partitions)
     for attempt in range(_ATTEMPTS):
         by_leader: dict[int, list[tuple[str, int]]] = {}
-        for where in sorted(left):
-            by_leader.setdefault(source.leaders.get(where, (-1, -1))[0], []).append(where)
-        for node_id, mine in by_leader.items():
+        for tp in sorted(remaining):
+            by_leader.setdefault(source.leaders.get(tp, (-1, -1))[0], []).append(tp)
+        for node_id, leader_partitions in by_leader.items():
             if node_id >= 0:
                 try:
-                    found |= await _query_leader(source, node_id, mine, time_ms, isolation)
+                    found |= await _query_leader(
+                        source, node_id, leader_partitions, time_ms, isolation
+                    )
                 except SourceLostError:
                     if attempt == _ATTEMPTS - 1:
                         raise
-        left -= found.keys()
-        if not left:
+        remaining -= found.keys()
+        if not remaining:
             return found
-        await asyncio.sleep(_PAUSE_S)
-        await source.topics({topic for topic, _ in left})
-    topic, partition = min(left)
+        await asyncio.sleep(_BACKOFF_S)
+        await source.topics({topic for topic, _ in remaining})
+    topic, partition = min(remaining)
     raise SourceLostError(f"{topic}[{partition}]", "it has no leader")
 
 
@@ -75,7 +77,7 @@ async def high_watermarks(
     Raises:
         SourceError: A leader is unreachable.
     """
-    return await offsets_at(source, partitions, LATEST, _UNCOMMITTED)
+    return await list_offsets(source, partitions, LATEST, _READ_UNCOMMITTED)
 
 
 async def _query_leader(
@@ -95,16 +97,18 @@ async def _query_leader(
     response = await connection.ask(request)
     found = {}
     for topic in response.topics:
-        for one in topic.partitions:
-            if one.error_code and one.error_code not in MOVED:
-                what = f"offsets of {topic.name}[{one.partition_index}]"
-                raise SourceRefusalError(connection.address, what, one.error_code)
-            if not one.error_code:
-                found[topic.name, one.partition_index] = one.offset
+        for result in topic.partitions:
+            if result.error_code and result.error_code not in STALE_METADATA_ERRORS:
+                what = f"offsets of {topic.name}[{result.partition_index}]"
+                raise SourceRefusalError(connection.address, what, result.error_code)
+            if not result.error_code:
+                found[topic.name, result.partition_index] = result.offset
     return found
 
 
-async def settings_of(source: KafkaCluster, topics: Iterable[str]) -> dict[str, dict[str, str]]:
+async def fetch_topic_configs(
+    source: KafkaCluster, topics: Iterable[str]
+) -> dict[str, dict[str, str]]:
     """Return each topic's explicitly set settings, under Kafka's names.
 
     A value that a topic inherits from its brokers is included if it affects which records are
@@ -119,27 +123,27 @@ async def settings_of(source: KafkaCluster, topics: Iterable[str]) -> dict[str, 
         return {}
     response = await source.ask(DescribeConfigsRequest(resources))
     found = {}
-    for one in response.results:
-        if one.error_code:
-            what = f"settings of topic {one.resource_name}"
-            raise SourceRefusalError("of the source", what, one.error_code)
-        found[one.resource_name] = {
+    for result in response.results:
+        if result.error_code:
+            what = f"settings of topic {result.resource_name}"
+            raise SourceRefusalError("of the source", what, result.error_code)
+        found[result.resource_name] = {
             each.name: each.value or ""
-            for each in one.configs
-            if each.config_source == _SET_FOR_TOPIC or each.name in _DECIDING
+            for each in result.configs
+            if each.config_source == _DYNAMIC_TOPIC_CONFIG or each.name in _INHERITED_SETTINGS
         }
     return found
 
 
-async def sizes_of(source: KafkaCluster) -> dict[tuple[str, int], int]:
+async def fetch_partition_sizes(source: KafkaCluster) -> dict[tuple[str, int], int]:
     """Return each partition's size on its leader; empty if the caller lacks permission."""
     found = {}
     for node_id in source.brokers:
         response = await (await source.connect(node_id, "ask")).ask(DescribeLogDirsRequest(None))
-        for folder in response.results:
-            for topic in folder.topics:
-                for one in topic.partitions:
-                    where = (topic.name, one.partition_index)
-                    if source.leaders.get(where, (-1, -1))[0] == node_id:
-                        found[where] = one.partition_size
+        for log_dir in response.results:
+            for topic in log_dir.topics:
+                for result in topic.partitions:
+                    tp = (topic.name, result.partition_index)
+                    if source.leaders.get(tp, (-1, -1))[0] == node_id:
+                        found[tp] = result.partition_size
     return found

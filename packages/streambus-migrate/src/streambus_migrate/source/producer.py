@@ -6,7 +6,7 @@ import asyncio
 from typing import TYPE_CHECKING
 
 from streambus_migrate.errors import SourceLostError, SourceRefusalError
-from streambus_migrate.source.fetcher import MOVED
+from streambus_migrate.source.fetcher import STALE_METADATA_ERRORS
 from streambus_protocol.kafka import KafkaErrorCode
 from streambus_protocol.kafka.messages.init_producer_id import InitProducerIdRequest
 from streambus_protocol.kafka.messages.produce import (
@@ -18,10 +18,10 @@ from streambus_protocol.kafka.messages.produce import (
 if TYPE_CHECKING:
     from streambus_migrate.source.cluster import KafkaCluster
 
-_ATTEMPTS, _PAUSE_S = 20, 0.5
+_ATTEMPTS, _BACKOFF_S = 20, 0.5
 _TIMEOUT_MS = 30_000
-_ALL = -1
-_PASSING = MOVED | {
+_ACKS_ALL = -1
+_RETRIABLE_ERRORS = STALE_METADATA_ERRORS | {
     KafkaErrorCode.NOT_ENOUGH_REPLICAS,
     KafkaErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND,
     KafkaErrorCode.REQUEST_TIMED_OUT,
@@ -40,36 +40,40 @@ async def new_producer_id(source: KafkaCluster) -> int:
         response = await source.ask(InitProducerIdRequest(None, _TIMEOUT_MS))
         if not response.error_code:
             return int(response.producer_id)
-        if response.error_code not in _PASSING:
+        if response.error_code not in _RETRIABLE_ERRORS:
             break
-        await asyncio.sleep(_PAUSE_S)
+        await asyncio.sleep(_BACKOFF_S)
     raise SourceRefusalError("of the source", "producer id", response.error_code)
 
 
-async def produce(source: KafkaCluster, where: tuple[str, int], batch: bytes) -> int:
+async def produce(source: KafkaCluster, tp: tuple[str, int], batch: bytes) -> int:
     """Append a batch that carries a producer id and a sequence number; return its first offset.
 
     Raises:
         SourceError: The leader does not respond, or rejects the request. The batch may have been
             appended.
     """
-    topic, number = where
-    data = TopicProduceData(topic, source.topic_ids[topic], (PartitionProduceData(number, batch),))
-    request = ProduceRequest(None, _ALL, _TIMEOUT_MS, (data,))
-    last: Exception
+    topic, partition = tp
+    data = TopicProduceData(
+        topic, source.topic_ids[topic], (PartitionProduceData(partition, batch),)
+    )
+    request = ProduceRequest(None, _ACKS_ALL, _TIMEOUT_MS, (data,))
+    last_error: Exception
     for _ in range(_ATTEMPTS):
         try:
-            connection = await source.connect(source.leaders[where][0], "produce")
+            connection = await source.connect(source.leaders[tp][0], "produce")
             response = await connection.ask(request)
         except SourceLostError as error:
-            last = error
+            last_error = error
         else:
-            [[done]] = [each.partition_responses for each in response.responses]
-            if not done.error_code:
-                return int(done.base_offset)
-            last = SourceRefusalError(connection.address, f"{topic}[{number}]", done.error_code)
-            if done.error_code not in _PASSING:
+            [[result]] = [each.partition_responses for each in response.responses]
+            if not result.error_code:
+                return int(result.base_offset)
+            last_error = SourceRefusalError(
+                connection.address, f"{topic}[{partition}]", result.error_code
+            )
+            if result.error_code not in _RETRIABLE_ERRORS:
                 break
-        await asyncio.sleep(_PAUSE_S)
+        await asyncio.sleep(_BACKOFF_S)
         await source.topics([topic])
-    raise last
+    raise last_error

@@ -15,9 +15,9 @@ from streambus_migrate.checkpoints import Checkpoint
 from streambus_migrate.copying.copier import Copier
 from streambus_migrate.errors import StoppedError
 from streambus_migrate.source.groups import committed_offsets, list_groups
-from streambus_migrate.source.inventory import LATEST, high_watermarks, offsets_at
+from streambus_migrate.source.inventory import LATEST, high_watermarks, list_offsets
 from streambus_migrate.switching.groups import ACTIVE, MOVED, move_group
-from streambus_migrate.target import State, state_of
+from streambus_migrate.target import MigrationState, fetch_migration_state
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Sequence
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from streambus_migrate.clusters import Clusters
     from streambus_migrate.plan import Plan, PlannedTopic
 
-_READING = {
+_ACTIVE_GROUP_STATES = {
     "Stable", "PreparingRebalance", "CompletingRebalance", "Assigning", "Reconciling", "NotReady",
 }  # fmt: skip
 
@@ -33,7 +33,8 @@ _READING = {
 class Cutover:
     """A cutover from Kafka to StreamBus.
 
-    Call `watch` first, then `switch_topic` for each topic or `switch_group` for each group.
+    Call `record_baseline` first, then `switch_topic` for each topic or `switch_group` for each
+    group.
 
     Every method raises SourceError or ClientError if a cluster does not respond, and may be
     repeated afterwards.
@@ -48,17 +49,19 @@ class Cutover:
         self._clusters = clusters
         self._plan = plan
         self._notify = tell
-        self._ends: dict[tuple[str, int], int] = {}
+        self._end_offsets: dict[tuple[str, int], int] = {}
         self._committed: dict[str, dict[tuple[str, int], int]] = {}
 
-    async def watch(self, topics: Sequence[PlannedTopic], quiet_s: float) -> None:
+    async def record_baseline(self, topics: Sequence[PlannedTopic], quiet_s: float) -> None:
         """Record the source's end offsets and group offsets, then wait for ``quiet_s`` seconds.
 
         The cutover later checks that these offsets have not changed.
         """
         source = self._clusters.source
-        places = [where for topic in topics for where in topic.places if where in source.leaders]
-        self._ends = await high_watermarks(source, places)
+        partitions = [
+            tp for topic in topics for tp in topic.topic_partitions if tp in source.leaders
+        ]
+        self._end_offsets = await high_watermarks(source, partitions)
         # ListGroups silently omits unauthorized groups, but a request that names one fails.
         for group in sorted({*await list_groups(source), *self._plan.groups}):
             if group not in self._plan.groups_staying:
@@ -72,20 +75,23 @@ class Cutover:
             StoppedError: A cutover check failed; the topic stays read-only.
         """
         clusters = self._clusters
-        if await state_of(clusters.admin, self._plan, topic) is State.SWITCHED:
+        if (
+            await fetch_migration_state(clusters.admin, self._plan, topic)
+            is MigrationState.SWITCHED
+        ):
             self._notify(f"{topic.name}: is already cut over")
             return
-        await self._check_quiet(topic)
+        await self._check_source_idle(topic)
         await self._copy_and_verify(topic)
         for group, offsets in self._committed.items():
-            if not offsets.keys().isdisjoint(topic.places):
-                await self._move(topic.name, group, {topic.name})
-        for where in topic.places:
-            log, end = await clusters.importer.position(where), self._ends[where]
+            if not offsets.keys().isdisjoint(topic.topic_partitions):
+                await self._move_group(topic.name, group, {topic.name})
+        for tp in topic.topic_partitions:
+            log, end = await clusters.importer.position(tp), self._end_offsets[tp]
             if log.next_offset != end:
-                raise StoppedError(topic.name, f"{where} ends at {log.next_offset}, not at {end}")
-            await clusters.checkpoints.save(log.topic_id, where[1], Checkpoint(end, end, end))
-        await self._check_quiet(topic)
+                raise StoppedError(topic.name, f"{tp} ends at {log.next_offset}, not at {end}")
+            await clusters.checkpoints.save(log.topic_id, tp[1], Checkpoint(end, end, end))
+        await self._check_source_idle(topic)
         await clusters.admin.alter_topic(topic.name, config={"importing": None})
         self._notify(f"{topic.name}: cut over; start its producers and consumers on the target")
 
@@ -96,28 +102,31 @@ class Cutover:
             StoppedError: A cutover check failed; the group has to stay with Kafka.
         """
         names = {name for name, _ in self._committed.get(group, ())}
-        topics = [topic for topic in self._plan.moving if topic.name in names]
+        topics = [topic for topic in self._plan.included_topics if topic.name in names]
         if not topics:
             raise StoppedError(group, "the group has no offsets for the migrated topics")
         for topic in topics:
-            if await state_of(self._clusters.admin, self._plan, topic) is not State.SWITCHED:
+            if (
+                await fetch_migration_state(self._clusters.admin, self._plan, topic)
+                is not MigrationState.SWITCHED
+            ):
                 await self._copy_and_verify(topic)
-        await self._move(group, group, {topic.name for topic in topics})
+        await self._move_group(group, group, {topic.name for topic in topics})
         self._notify(f"{group}: start its members on the target")
 
-    async def _check_quiet(self, topic: PlannedTopic) -> None:
+    async def _check_source_idle(self, topic: PlannedTopic) -> None:
         source = self._clusters.source
-        if change := topic.change((await source.topics([topic.name])).get(topic.name)):
+        if change := topic.describe_change((await source.topics([topic.name])).get(topic.name)):
             raise StoppedError(topic.name, change)
-        stable = await offsets_at(source, topic.places, LATEST)
-        ends = await high_watermarks(source, topic.places)
-        if not ends.items() <= self._ends.items():
+        stable = await list_offsets(source, topic.topic_partitions, LATEST)
+        ends = await high_watermarks(source, topic.topic_partitions)
+        if not ends.items() <= self._end_offsets.items():
             raise StoppedError(topic.name, "producers still write to the source: stop them first")
-        for where, end in ends.items():
-            if stable[where] < end:  # committed records may lie beyond it, and cannot be read yet
+        for tp, end in ends.items():
+            if stable[tp] < end:  # committed records may lie beyond it, and cannot be read yet
                 raise StoppedError(
                     topic.name,
-                    f"partition {where[1]} has an open transaction at offset {stable[where]} in "
+                    f"partition {tp[1]} has an open transaction at offset {stable[tp]} in "
                     "the source: retry when it has ended",
                 )
 
@@ -126,13 +135,15 @@ class Cutover:
         await copier.run(until_caught_up=True)
         for name, reason in copier.stopped.items():
             raise StoppedError(name, reason)
-        proofs = await verify_topic(self._clusters, self._plan, topic)
-        for proof in proofs:
-            if not proof.holds:
-                raise StoppedError(topic.name, f"partition {proof.partition}: {proof.result}")
-        self._notify(f"{topic.name}: {sum(each.records for each in proofs):,} records are the same")
+        results = await verify_topic(self._clusters, self._plan, topic)
+        for result in results:
+            if not result.matches:
+                raise StoppedError(topic.name, f"partition {result.partition}: {result.result}")
+        self._notify(
+            f"{topic.name}: {sum(each.records for each in results):,} records are the same"
+        )
 
-    async def _move(self, subject: str, group: str, topics: Collection[str]) -> None:
+    async def _move_group(self, subject: str, group: str, topics: Collection[str]) -> None:
         source = self._clusters.source
         if group not in self._plan.groups:
             advice = "add it to `groups` or to `groups_staying`"
@@ -140,7 +151,7 @@ class Cutover:
         # Consumers with manual assignment are not group members; only their commits reveal them.
         changed = (await committed_offsets(source, group)).items() - self._committed[group].items()
         commits = any(name in topics for (name, _), _ in changed)
-        if commits or (await list_groups(source)).get(group) in _READING:
+        if commits or (await list_groups(source)).get(group) in _ACTIVE_GROUP_STATES:
             problem = f"group {group} still reads from the source: stop its members first"
             raise StoppedError(subject, problem)
         outcome = (await move_group(self._clusters, group, topics))["outcome"]

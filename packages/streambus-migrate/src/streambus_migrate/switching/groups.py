@@ -15,31 +15,31 @@ if TYPE_CHECKING:
     from streambus_migrate.clusters import Clusters
 
 MOVED, ACTIVE = "moved", "is active here, and further than in the source"
-BEHIND, WAITS = "has members here, and was further in the source: stop them", "waits for the copy"
+BEHIND, WAITING = "has members here, and was further in the source: stop them", "waits for the copy"
 
 
 def offsets_to_set(
-    theirs: Mapping[tuple[str, int], int],
+    source_offsets: Mapping[tuple[str, int], int],
     ours: Mapping[tuple[str, int], int],
-    ends: Mapping[tuple[str, int], int],
+    end_offsets: Mapping[tuple[str, int], int],
 ) -> tuple[dict[TopicPartition, int], list[TopicPartition]]:
     """Decide which of a consumer group's offsets to commit on the target. Pure.
 
     Args:
-        theirs: The group's offsets in the source, for the topics that move.
+        source_offsets: The group's offsets in the source, for the topics that move.
         ours: The group's offsets in the target, which are never rewound.
-        ends: The end offset of each partition on the target.
+        end_offsets: The end offset of each partition on the target.
 
     Returns:
         The offsets to set, and the partitions whose copy does not reach the offset yet.
     """
-    wanted, waiting = {}, []
-    for where, offset in theirs.items():
-        if offset > ends.get(where, -1):
-            waiting.append(TopicPartition(*where))
-        elif offset > ours.get(where, -1):
-            wanted[TopicPartition(*where)] = offset
-    return wanted, waiting
+    updates, waiting = {}, []
+    for tp, offset in source_offsets.items():
+        if offset > end_offsets.get(tp, -1):
+            waiting.append(TopicPartition(*tp))
+        elif offset > ours.get(tp, -1):
+            updates[TopicPartition(*tp)] = offset
+    return updates, waiting
 
 
 async def move_group(clusters: Clusters, group: str, topics: Collection[str]) -> dict[str, Any]:
@@ -54,8 +54,8 @@ async def move_group(clusters: Clusters, group: str, topics: Collection[str]) ->
         SourceError, ClientError: One of the clusters does not respond.
     """
     committed = await committed_offsets(clusters.source, group)
-    theirs = {where: offset for where, offset in committed.items() if where[0] in topics}
-    ours: dict[tuple[str, int], int] = {}
+    source_offsets = {tp: offset for tp, offset in committed.items() if tp[0] in topics}
+    target_offsets: dict[tuple[str, int], int] = {}
     has_members = False
     try:
         found = await clusters.admin.describe_group(group)
@@ -63,29 +63,29 @@ async def move_group(clusters: Clusters, group: str, topics: Collection[str]) ->
         pass
     else:
         has_members = bool(found.members)
-        ours = {
+        target_offsets = {
             (each.topic, each.partition): each.offset
             for each in found.partitions
             if each.offset is not None
         }
-    ends = {
-        where: (await clusters.importer.position(TopicPartition(*where))).next_offset
-        for where in theirs
+    end_offsets = {
+        tp: (await clusters.importer.position(TopicPartition(*tp))).next_offset
+        for tp in source_offsets
     }
-    wanted, waiting = offsets_to_set(theirs, ours, ends)
+    updates, waiting = offsets_to_set(source_offsets, target_offsets, end_offsets)
     if has_members:
-        outcome = BEHIND if wanted or waiting else ACTIVE
+        outcome = BEHIND if updates or waiting else ACTIVE
         return {"group": group, "outcome": outcome, "partitions": 0}
-    if wanted:
+    if updates:
         try:
-            await clusters.admin.reset_group(group, dict(wanted))
+            await clusters.admin.reset_group(group, dict(updates))
         except GroupNotEmptyError:  # a member has just joined
             return {"group": group, "outcome": BEHIND, "partitions": 0}
-    outcome = f"{WAITS} of {waiting[0]}" if waiting else MOVED
-    for where, end in (await high_watermarks(clusters.source, waiting)).items():
-        if theirs[where] > end:  # beyond the source's log end, so the target never reaches it
+    outcome = f"{WAITING} of {waiting[0]}" if waiting else MOVED
+    for tp, end in (await high_watermarks(clusters.source, waiting)).items():
+        if source_offsets[tp] > end:  # beyond the source's log end, so the target never reaches it
             outcome = (
-                f"has offset {theirs[where]} in {TopicPartition(*where)}, which ends at {end}:"
+                f"has offset {source_offsets[tp]} in {TopicPartition(*tp)}, which ends at {end}:"
                 " reset the group in Kafka"
             )
-    return {"group": group, "outcome": outcome, "partitions": len(wanted)}
+    return {"group": group, "outcome": outcome, "partitions": len(updates)}

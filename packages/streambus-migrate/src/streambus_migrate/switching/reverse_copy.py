@@ -17,7 +17,7 @@ from streambus_migrate.checkpoints import Checkpoint
 from streambus_migrate.comparison import Record, records_of
 from streambus_migrate.errors import SourceRefusalError, StoppedError
 from streambus_migrate.source.fetcher import fetch_committed
-from streambus_migrate.source.inventory import EARLIEST, offsets_at
+from streambus_migrate.source.inventory import EARLIEST, list_offsets
 from streambus_migrate.source.producer import new_producer_id, produce
 from streambus_migrate.target import read_batches
 from streambus_protocol import ProducerStamp, decode_columns, iterate_batches, kafka
@@ -30,9 +30,9 @@ if TYPE_CHECKING:
 
 _READ_BYTES = 512 * 1024
 _BATCH_RECORDS_MAX = 10_000
-_SEQUENCES = 2**31
+_SEQUENCE_MODULUS = 2**31
 _TOO_LARGE = "is too large: raise max.message.bytes in Kafka"
-_REFUSALS: dict[int, str] = {
+_RECORD_ERRORS: dict[int, str] = {
     kafka.KafkaErrorCode.MESSAGE_TOO_LARGE: _TOO_LARGE,
     kafka.KafkaErrorCode.RECORD_LIST_TOO_LARGE: _TOO_LARGE,
     kafka.KafkaErrorCode.INVALID_TIMESTAMP: (
@@ -48,48 +48,48 @@ class ReverseCopy:
     """Copies one partition's new records from StreamBus back to Kafka; create it with `open`.
 
     Attributes:
-        where: The topic and partition number, which are equal on both clusters.
+        tp: The topic and partition number, which are equal on both clusters.
         checkpoint: The progress of the reverse copy.
         log: The target's start and end offsets at the last request.
     """
 
     def __init__(
-        self, clusters: Clusters, where: TopicPartition, log: ImportPosition, checkpoint: Checkpoint
+        self, clusters: Clusters, tp: TopicPartition, log: ImportPosition, checkpoint: Checkpoint
     ) -> None:
         self._clusters = clusters
         self._saved = checkpoint
-        self.where = where
+        self.tp = tp
         self.log = log
         self.checkpoint = checkpoint
 
     @classmethod
-    async def open(cls, clusters: Clusters, where: TopicPartition, source_end: int) -> Self:
+    async def open(cls, clusters: Clusters, tp: TopicPartition, source_end: int) -> Self:
         """Load the checkpoint, and check Kafka's log against it. Nothing is written.
 
         Args:
             clusters: Source and target.
-            where: The partition.
+            tp: The partition.
             source_end: The partition's high watermark in Kafka.
 
         Raises:
             StoppedError: Kafka has lost records, or holds records of another producer.
             SourceError, ClientError: One of the clusters does not respond.
         """
-        log = await clusters.importer.position(where)
-        found = await clusters.checkpoints.load(log.topic_id, where.partition)
+        log = await clusters.importer.position(tp)
+        found = await clusters.checkpoints.load(log.topic_id, tp.partition)
         if found is None:
-            await _check_cut(clusters, where, log, source_end)
+            await _check_cutover_offset(clusters, tp, log, source_end)
             found = Checkpoint(source_end, source_end, source_end)
-        way = cls(clusters, where, log, found)
-        if found.sent_count and source_end > found.source_end and await way._has_arrived():
-            way.checkpoint = found.arrived()
-        expected = way.checkpoint.source_end
+        copy = cls(clusters, tp, log, found)
+        if found.sent_count and source_end > found.source_end and await copy._is_pending_appended():
+            copy.checkpoint = found.after_append()
+        expected = copy.checkpoint.source_end
         if source_end < expected:
             problem = f"the source has lost records: it ends at {source_end}, not at {expected}"
-            raise await way._stopped(problem)
-        if source_end > expected and await way.count_left():
-            raise await way._stopped(_foreign(expected, source_end))
-        return way
+            raise await copy._make_stopped_error(problem)
+        if source_end > expected and await copy.count_remaining():
+            raise await copy._make_stopped_error(_describe_foreign_writes(expected, source_end))
+        return copy
 
     @property
     def expired(self) -> range:
@@ -104,8 +104,8 @@ class ReverseCopy:
         """
         if lost := self.expired:
             raise StoppedError(
-                self.where.topic,
-                f"partition {self.where.partition}: the target has deleted offsets {lost[0]} to"
+                self.tp.topic,
+                f"partition {self.tp.partition}: the target has deleted offsets {lost[0]} to"
                 f" {lost[-1]}, which Kafka lacks; `rollback --accept-loss` brings back the rest",
             )
 
@@ -121,35 +121,35 @@ class ReverseCopy:
         """
         if self.log.next_offset == self.checkpoint.cut:  # the log was never compacted
             return
-        source, where, stop = self._clusters.source, self.where, self.checkpoint.source_end
+        source, tp, stop = self._clusters.source, self.tp, self.checkpoint.source_end
         # Kafka's offsets never exceed the target's, so a key missing from here on was not removed
         # by retention.
-        start = max(self.log.log_start_offset, (await offsets_at(source, [where], EARLIEST))[where])
-        alive: dict[bytes | None, int] = {}
+        start = max(self.log.log_start_offset, (await list_offsets(source, [tp], EARLIEST))[tp])
+        live_keys: dict[bytes | None, int] = {}
         while start < stop:
-            found = await fetch_committed(source, where, start, stop)
+            found = await fetch_committed(source, tp, start, stop)
             start = found.next_offset
             for batch in found.batches:
                 for record in records_of(kafka.decode_record_batch(batch)):
-                    alive.pop(record.key, None)
+                    live_keys.pop(record.key, None)
                     if record.key is not None and record.value is not None:
-                        alive[record.key] = record.offset
+                        live_keys[record.key] = record.offset
         async for records, _, _ in self._read(0):
             for record in records:
-                alive.pop(record.key, None)
-        for key, offset in alive.items():
+                live_keys.pop(record.key, None)
+        for key, offset in live_keys.items():
             raise StoppedError(
-                where.topic,
-                f"partition {where.partition}: Kafka still has {len(alive):,} keys that were"
+                tp.topic,
+                f"partition {tp.partition}: Kafka still has {len(live_keys):,} keys that were"
                 f" deleted on the target, first {key!r:.80} at offset {offset}; their tombstones"
                 " are gone, so `rollback --accept-loss` leaves their old values in Kafka",
             )
 
-    async def count_left(self) -> int:
+    async def count_remaining(self) -> int:
         """Count the committed records that only the target has. Cost: reads all of them."""
         return sum([len(found) async for found, _, _ in self._read(self.checkpoint.position)])
 
-    async def bring_back(self, *, accept_loss: bool = False) -> int:
+    async def copy_back(self, *, accept_loss: bool = False) -> int:
         """Append the committed records that only the target has; return their number.
 
         Args:
@@ -160,30 +160,30 @@ class ReverseCopy:
                 Kafka lacks, or Kafka rejects a record.
             SourceError, ClientError: One of the clusters does not respond; call `open` to resume.
         """
-        self.log = await self._clusters.importer.position(self.where)
+        self.log = await self._clusters.importer.position(self.tp)
         if self.expired and accept_loss:
             self.checkpoint = replace(self.checkpoint, position=self.expired.stop)
         self.check_complete()
         before = self.checkpoint.source_end
-        async for records, codec, reached in self._read(self.checkpoint.position):
+        async for records, codec, next_offset in self._read(self.checkpoint.position):
             while records:  # a pending batch may be in flight: resend it with the same size
                 count = self.checkpoint.sent_count or _BATCH_RECORDS_MAX
                 await self._send(records[:count], codec)
                 del records[:count]
-            self.checkpoint = replace(self.checkpoint, position=reached)
-        await self._save()
+            self.checkpoint = replace(self.checkpoint, position=next_offset)
+        await self._save_checkpoint()
         return self.checkpoint.source_end - before
 
-    async def translate(self, offsets: Collection[int]) -> dict[int, int]:
-        """Translate target offsets to Kafka offsets; call after `bring_back`.
+    async def translate_offsets(self, offsets: Collection[int]) -> dict[int, int]:
+        """Translate target offsets to Kafka offsets; call after `copy_back`.
 
         If the target has deleted records since they were copied back, a result may be too
         small. It is never too large: a group may read a record again, but skips none.
         """
-        cut, shift = self.checkpoint.cut, self.checkpoint.shift
-        counted = {offset: min(offset, cut) for offset in offsets}
-        if shift and any(cut < offset < self.checkpoint.position for offset in offsets):
-            async for records, _, _ in self._read(cut):
+        cutover_offset, shift = self.checkpoint.cut, self.checkpoint.offset_delta
+        counted = {offset: min(offset, cutover_offset) for offset in offsets}
+        if shift and any(cutover_offset < offset < self.checkpoint.position for offset in offsets):
+            async for records, _, _ in self._read(cutover_offset):
                 for offset in counted:
                     counted[offset] += bisect_left(records, offset, key=lambda each: each.offset)
         end = self.checkpoint.source_end
@@ -193,14 +193,14 @@ class ReverseCopy:
         """Read the target's committed records; yield (records, compression codec, next offset)."""
         start, stop = max(start, self.log.log_start_offset), self.log.next_offset
         importer = self._clusters.importer
-        async for batches, reached in read_batches(importer, self.where, start, stop, _READ_BYTES):
+        async for batches, next_offset in read_batches(importer, self.tp, start, stop, _READ_BYTES):
             records = [
                 record
                 for _, batch in batches
                 for record in records_of(decode_columns(batch, verify=False))
                 if record.offset >= start
             ]
-            yield records, max((header.codec for header, _ in batches), default=0), reached
+            yield records, max((header.codec for header, _ in batches), default=0), next_offset
 
     async def _send(self, records: list[Record], codec: int) -> None:
         """Checkpoint and append a batch; split it in two if Kafka rejects its size or a record."""
@@ -215,34 +215,38 @@ class ReverseCopy:
             sent_position=records[-1].offset + 1,
             sent_hash=_hash(records),
         )
-        await self._save()
-        stamp = ProducerStamp(producer_id, 0, (before.source_end - before.cut) % _SEQUENCES)
+        await self._save_checkpoint()
+        producer = ProducerStamp(
+            producer_id, 0, (before.source_end - before.cut) % _SEQUENCE_MODULUS
+        )
         try:
-            offset = await produce(source, self.where, _encode(records, codec, stamp))
+            offset = await produce(source, self.tp, _encode(records, codec, producer))
         except SourceRefusalError as error:
-            if error.code not in _REFUSALS:
+            if error.code not in _RECORD_ERRORS:
                 raise
             if len(records) == 1:
-                problem = f"offset {records[0].offset} {_REFUSALS[error.code]}"
-                raise await self._stopped(problem) from error
+                problem = f"offset {records[0].offset} {_RECORD_ERRORS[error.code]}"
+                raise await self._make_stopped_error(problem) from error
             half = len(records) // 2
             await self._send(records[:half], codec)
             await self._send(records[half:], codec)
             return
-        self.checkpoint = self.checkpoint.arrived()
+        self.checkpoint = self.checkpoint.after_append()
         if offset != before.source_end:
-            raise await self._stopped(_foreign(before.source_end, offset))
+            raise await self._make_stopped_error(
+                _describe_foreign_writes(before.source_end, offset)
+            )
 
-    async def _save(self) -> None:
+    async def _save_checkpoint(self) -> None:
         if self.checkpoint != self._saved:
-            partition = self.where.partition
+            partition = self.tp.partition
             await self._clusters.checkpoints.save(self.log.topic_id, partition, self.checkpoint)
             self._saved = self.checkpoint
 
-    async def _has_arrived(self) -> bool:
+    async def _is_pending_appended(self) -> bool:
         """Whether Kafka has appended the batch that the checkpoint records as in flight."""
         source, offset = self._clusters.source, self.checkpoint.source_end
-        found = await fetch_committed(source, self.where, offset, offset + 1)
+        found = await fetch_committed(source, self.tp, offset, offset + 1)
         records = [
             record
             for batch in found.batches
@@ -250,15 +254,15 @@ class ReverseCopy:
         ]
         return _hash(records) == self.checkpoint.sent_hash
 
-    async def _stopped(self, problem: str) -> StoppedError:
+    async def _make_stopped_error(self, problem: str) -> StoppedError:
         """Build an error that also counts the records that a rollback would lose now."""
-        left = f"{await self.count_left():,} records from offset {self.checkpoint.position} on"
-        reason = f"partition {self.where.partition}: {problem}; {left} are only on the target"
-        return StoppedError(self.where.topic, reason)
+        left = f"{await self.count_remaining():,} records from offset {self.checkpoint.position} on"
+        reason = f"partition {self.tp.partition}: {problem}; {left} are only on the target"
+        return StoppedError(self.tp.topic, reason)
 
 
-async def _check_cut(
-    clusters: Clusters, where: TopicPartition, log: ImportPosition, source_end: int
+async def _check_cutover_offset(
+    clusters: Clusters, tp: TopicPartition, log: ImportPosition, source_end: int
 ) -> None:
     """Check a partition without a checkpoint: its imported batches must end where Kafka's log does.
 
@@ -266,19 +270,19 @@ async def _check_cut(
     """
     imported_end = 0
     if log.log_start_offset < source_end <= log.next_offset:
-        found = await clusters.importer.read(where, source_end - 1)
+        found = await clusters.importer.read(tp, source_end - 1)
         for header, _ in iterate_batches(found.batches):
             if header.source_epoch >= 0:
                 imported_end = header.next_offset
     if imported_end != source_end:
         raise StoppedError(
-            where.topic,
-            f"partition {where.partition} was not cut over by `migrate cutover`, and its imported"
+            tp.topic,
+            f"partition {tp.partition} was not cut over by `migrate cutover`, and its imported"
             f" records do not end at {source_end} as Kafka's do: cannot identify new records",
         )
 
 
-def _foreign(start: int, stop: int) -> str:
+def _describe_foreign_writes(start: int, stop: int) -> str:
     return (
         f"another producer wrote offsets {start} to {stop - 1} to Kafka after the cutover,"
         " and two histories cannot be joined"

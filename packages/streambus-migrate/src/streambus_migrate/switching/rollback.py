@@ -17,14 +17,14 @@ from streambus_migrate.errors import StoppedError
 from streambus_migrate.source.groups import commit_offsets, committed_offsets
 from streambus_migrate.source.inventory import high_watermarks
 from streambus_migrate.switching.reverse_copy import ReverseCopy
-from streambus_migrate.target import State, rolled_back, state_of
+from streambus_migrate.target import MigrationState, fetch_migration_state, rollback_marker
 from streambus_protocol import ErrorCode
 
 if TYPE_CHECKING:
     from streambus_migrate.clusters import Clusters
     from streambus_migrate.plan import Plan, PlannedTopic
 
-MOVED_BACK, ACTIVE_THERE = "moved back", "has members in the source: stop them, and repeat this"
+MOVED_BACK, ACTIVE_IN_SOURCE = "moved back", "has members in the source: stop them, and repeat this"
 _FENCE_ATTEMPTS, _FENCE_PAUSE_S = 300, 0.1
 
 
@@ -36,18 +36,18 @@ async def open_reverse_copies(clusters: Clusters, topic: PlannedTopic) -> list[R
         SourceError, ClientError: One of the clusters does not respond.
     """
     count = len((await clusters.admin.describe_topic(topic.name)).partitions)
-    there = (await clusters.source.topics([topic.name])).get(topic.name)
-    if there is None or there.topic_id.hex() != topic.id:
+    source_topic = (await clusters.source.topics([topic.name])).get(topic.name)
+    if source_topic is None or source_topic.topic_id.hex() != topic.id:
         raise StoppedError(topic.name, "it was deleted in the source")
-    if len(there.partitions) < count:
+    if len(source_topic.partitions) < count:
         raise StoppedError(topic.name, f"it now has {count} partitions: add them in Kafka, too")
-    places = [TopicPartition(topic.name, number) for number in range(count)]
-    ends = await high_watermarks(clusters.source, places)
-    return [await ReverseCopy.open(clusters, where, ends[where]) for where in places]
+    partitions = [TopicPartition(topic.name, number) for number in range(count)]
+    ends = await high_watermarks(clusters.source, partitions)
+    return [await ReverseCopy.open(clusters, tp, ends[tp]) for tp in partitions]
 
 
 class Rollback:
-    """One rollback: call `read_groups`, then `take_back` for each topic, then `move_groups`.
+    """One rollback: call `read_groups`, then `roll_back_topic` for each topic, then `move_groups`.
 
     Every method raises SourceError or ClientError if a cluster does not respond. A new rollback
     continues where a failed or killed one ended.
@@ -65,7 +65,7 @@ class Rollback:
         self._dry_run = dry_run
         self._accept_loss = accept_loss
         self._committed: dict[tuple[str, int], dict[str, int]] = {}
-        self._wanted: dict[str, dict[tuple[str, int], int]] = {}
+        self._offsets_to_commit: dict[str, dict[tuple[str, int], int]] = {}
 
     async def read_groups(self) -> None:
         """Record the offsets of the target's groups, including groups created after the cutover."""
@@ -73,10 +73,10 @@ class Rollback:
         await admin.describe_cluster()  # fails for a user who may not see all groups
         for group in await admin.list_groups():
             if group.name not in self._plan.groups_staying:
-                for where, offset in (await target_offsets(admin, group.name)).items():
-                    self._committed.setdefault(where, {})[group.name] = offset
+                for tp, offset in (await target_offsets(admin, group.name)).items():
+                    self._committed.setdefault(tp, {})[group.name] = offset
 
-    async def take_back(self, topic: PlannedTopic) -> list[dict[str, Any]]:
+    async def roll_back_topic(self, topic: PlannedTopic) -> list[dict[str, Any]]:
         """Copy a topic's new records back to Kafka.
 
         The result has a report row for each partition that may have new records.
@@ -85,58 +85,64 @@ class Rollback:
             StoppedError: Records cannot be copied back. The topic stays writable if this was
                 detected in advance.
         """
-        state = await state_of(self._clusters.admin, self._plan, topic)
-        if state is State.FOREIGN:
-            raise StoppedError(topic.name, state.obstacle)
-        if state is State.COPYING and not self._dry_run:  # only consumers may have moved
-            for where in topic.places:
-                for group, offset in self._committed.get(where, {}).items():
-                    self._wanted.setdefault(group, {})[where] = offset
-        if state in {State.COPYING, State.MISSING}:
+        state = await fetch_migration_state(self._clusters.admin, self._plan, topic)
+        if state is MigrationState.FOREIGN:
+            raise StoppedError(topic.name, state.blocker)
+        if state is MigrationState.COPYING and not self._dry_run:  # only consumers may have moved
+            for tp in topic.topic_partitions:
+                for group, offset in self._committed.get(tp, {}).items():
+                    self._offsets_to_commit.setdefault(group, {})[tp] = offset
+        if state in {MigrationState.COPYING, MigrationState.MISSING}:
             return []
-        ways = await open_reverse_copies(self._clusters, topic)
+        copies = await open_reverse_copies(self._clusters, topic)
         admin, origin = self._clusters.admin, self._plan.provenance(topic)
         if not self._accept_loss:
             policy = (await admin.describe_topic(topic.name)).config["cleanup_policy"]
-            for way in ways:
-                way.check_complete()
-                if state is State.SWITCHED and "compact" in policy:
-                    await way.check_deletions()
+            for copy in copies:
+                copy.check_complete()
+                if state is MigrationState.SWITCHED and "compact" in policy:
+                    await copy.check_deletions()
         if self._dry_run:
-            return [_row(way) | {"to bring back": await way.count_left()} for way in ways]
-        config = {"importing": True, "imported_from": rolled_back(origin)}
+            return [
+                _report_row(copy) | {"to bring back": await copy.count_remaining()}
+                for copy in copies
+            ]
+        config = {"importing": True, "imported_from": rollback_marker(origin)}
         await admin.alter_topic(topic.name, config=config)
-        rows = [await self._bring_back(way) for way in ways]
-        if await self._are_equal(topic, ways):  # copying from Kafka may resume
+        rows = [await self._roll_back_partition(copy) for copy in copies]
+        if await self._logs_match(topic, copies):  # copying from Kafka may resume
             await admin.alter_topic(topic.name, config={"imported_from": origin})
         return rows
 
-    async def _are_equal(self, topic: PlannedTopic, ways: list[ReverseCopy]) -> bool:
+    async def _logs_match(self, topic: PlannedTopic, copies: list[ReverseCopy]) -> bool:
         """Whether Kafka preserved the offsets and timestamps; LogAppendTime replaces timestamps."""
-        if any(way.checkpoint.shift for way in ways):
+        if any(copy.checkpoint.offset_delta for copy in copies):
             return False
-        for way in ways:
-            proof = await verify_tail(self._clusters, topic, way.where.partition, "tail")
-            if proof.difference_count:
+        for copy in copies:
+            result = await verify_tail(self._clusters, topic, copy.tp.partition, "tail")
+            if result.difference_count:
                 return False
         return True
 
-    async def _bring_back(self, way: ReverseCopy) -> dict[str, Any]:
-        await self._fence(way.where)
-        brought = await way.bring_back(accept_loss=self._accept_loss)
-        if way.checkpoint.position < way.log.next_offset:
+    async def _roll_back_partition(self, copy: ReverseCopy) -> dict[str, Any]:
+        await self._fence(copy.tp)
+        copied = await copy.copy_back(accept_loss=self._accept_loss)
+        if copy.checkpoint.position < copy.log.next_offset:
             raise StoppedError(
-                way.where.topic,
-                f"partition {way.where.partition} has an open transaction at offset "
-                f"{way.checkpoint.position} on the target: retry when it has ended",
+                copy.tp.topic,
+                f"partition {copy.tp.partition} has an open transaction at offset "
+                f"{copy.checkpoint.position} on the target: retry when it has ended",
             )
-        groups = self._committed.get(way.where, {})
-        translated = await way.translate(groups.values())
+        groups = self._committed.get(copy.tp, {})
+        translated = await copy.translate_offsets(groups.values())
         for group, offset in groups.items():
-            self._wanted.setdefault(group, {})[way.where] = translated[offset]
-        return _row(way) | {"brought back": brought, "source end": way.checkpoint.source_end}
+            self._offsets_to_commit.setdefault(group, {})[copy.tp] = translated[offset]
+        return _report_row(copy) | {
+            "brought back": copied,
+            "source end": copy.checkpoint.source_end,
+        }
 
-    async def _fence(self, where: TopicPartition) -> None:
+    async def _fence(self, tp: TopicPartition) -> None:
         """Wait until the partition's leader on the target rejects writes from producers.
 
         The check sends an empty import request, which the leader accepts only once the topic is
@@ -144,28 +150,28 @@ class Rollback:
         """
         importer = self._clusters.importer
         for _ in range(_FENCE_ATTEMPTS):
-            end = (await importer.position(where)).next_offset
+            end = (await importer.position(tp)).next_offset
             try:
-                await importer.append(where, start=end, end=end)
+                await importer.append(tp, start=end, end=end)
             except BrokerError as error:
                 if error.code != ErrorCode.TOPIC_NOT_IMPORTING:
                     raise
                 await asyncio.sleep(_FENCE_PAUSE_S)
             else:
                 return
-        raise StoppedError(where.topic, f"partition {where.partition} still accepts writes")
+        raise StoppedError(tp.topic, f"partition {tp.partition} still accepts writes")
 
     async def move_groups(self) -> list[dict[str, Any]]:
         """Commit the groups' offsets in Kafka, without rewinding; skip active groups."""
         source, rows = self._clusters.source, []
-        for group, offsets in sorted(self._wanted.items()):
-            there = await committed_offsets(source, group)
-            ahead = {where: at for where, at in offsets.items() if at > there.get(where, -1)}
+        for group, offsets in sorted(self._offsets_to_commit.items()):
+            source_offsets = await committed_offsets(source, group)
+            ahead = {tp: at for tp, at in offsets.items() if at > source_offsets.get(tp, -1)}
             done = not ahead or await commit_offsets(source, group, ahead)
-            outcome = MOVED_BACK if done else ACTIVE_THERE
+            outcome = MOVED_BACK if done else ACTIVE_IN_SOURCE
             rows.append({"group": group, "outcome": outcome, "partitions": len(ahead) * done})
         return rows
 
 
-def _row(way: ReverseCopy) -> dict[str, Any]:
-    return {"partition": str(way.where), "cut at": way.checkpoint.cut, "end": way.log.next_offset}
+def _report_row(copy: ReverseCopy) -> dict[str, Any]:
+    return {"partition": str(copy.tp), "cut at": copy.checkpoint.cut, "end": copy.log.next_offset}

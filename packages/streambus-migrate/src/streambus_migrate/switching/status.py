@@ -6,16 +6,16 @@ from typing import TYPE_CHECKING, Any
 
 from streambus_migrate.checking.groups import target_offsets
 from streambus_migrate.source.groups import committed_offsets, list_groups
-from streambus_migrate.source.inventory import LATEST, offsets_at
-from streambus_migrate.target import State, state_of
+from streambus_migrate.source.inventory import LATEST, list_offsets
+from streambus_migrate.target import MigrationState, fetch_migration_state
 
 if TYPE_CHECKING:
     from streambus_migrate.clusters import Clusters
     from streambus_migrate.plan import Plan
 
 _NEGATIVE_LAG = {
-    State.COPYING: "the copy is ahead: the source has lost records",
-    State.SWITCHED: "Kafka is ahead: a producer may still write there",
+    MigrationState.COPYING: "the copy is ahead: the source has lost records",
+    MigrationState.SWITCHED: "Kafka is ahead: a producer may still write there",
 }
 
 
@@ -28,27 +28,30 @@ async def topic_rows(clusters: Clusters, plan: Plan) -> list[dict[str, Any]]:
         SourceError, ClientError: One of the clusters does not respond.
     """
     source, rows = clusters.source, []
-    found = await source.topics(topic.name for topic in plan.moving)
-    for topic in plan.moving:
-        state = await state_of(clusters.admin, plan, topic)
-        ours = [0] * topic.partitions
-        if state not in {State.MISSING, State.FOREIGN}:  # query the copy first, so it never leads
-            ours = [each.latest for each in await clusters.admin.offsets(topic.name)]
-        remark = topic.change(found.get(topic.name))
+    found = await source.topics(topic.name for topic in plan.included_topics)
+    for topic in plan.included_topics:
+        state = await fetch_migration_state(clusters.admin, plan, topic)
+        on_target = [0] * topic.partitions
+        if state not in {
+            MigrationState.MISSING,
+            MigrationState.FOREIGN,
+        }:  # query the copy first, so it never leads
+            on_target = [each.latest for each in await clusters.admin.offsets(topic.name)]
+        remark = topic.describe_change(found.get(topic.name))
         source_end = behind = None
         if not remark:
-            ends = await offsets_at(source, topic.places, LATEST)
-            theirs = [ends[where] for where in topic.places]
-            lags = [there - here for there, here in zip(theirs, ours, strict=False)]
-            if state is State.SWITCHED:
+            ends = await list_offsets(source, topic.topic_partitions, LATEST)
+            on_source = [ends[tp] for tp in topic.topic_partitions]
+            lags = [there - here for there, here in zip(on_source, on_target, strict=False)]
+            if state is MigrationState.SWITCHED:
                 lags = [-lag for lag in lags]
             if min(lags) < 0:
                 remark = _NEGATIVE_LAG.get(state, "")
-            source_end, behind = sum(theirs), sum(max(0, lag) for lag in lags)
+            source_end, behind = sum(on_source), sum(max(0, lag) for lag in lags)
         rows.append(
             {
                 "topic": topic.name, "state": state.value, "source end": source_end,
-                "copy end": sum(ours), "behind": behind, "remarks": remark,
+                "copy end": sum(on_target), "behind": behind, "remarks": remark,
             }
         )  # fmt: skip
     return rows
@@ -60,17 +63,17 @@ async def group_rows(clusters: Clusters, plan: Plan) -> list[dict[str, Any]]:
     Raises:
         SourceError, ClientError: One of the clusters does not respond.
     """
-    names, rows = {topic.name for topic in plan.moving}, []
-    there = await list_groups(clusters.source)
-    here = {group.name: group.state for group in await clusters.admin.list_groups()}
+    names, rows = {topic.name for topic in plan.included_topics}, []
+    source_states = await list_groups(clusters.source)
+    target_states = {group.name: group.state for group in await clusters.admin.list_groups()}
     for group in plan.groups:
-        theirs = await committed_offsets(clusters.source, group)
-        ours = await target_offsets(clusters.admin, group)
-        lags = (at - ours.get(where, 0) for where, at in theirs.items() if where[0] in names)
+        on_source = await committed_offsets(clusters.source, group)
+        on_target = await target_offsets(clusters.admin, group)
+        lags = (offset - on_target.get(tp, 0) for tp, offset in on_source.items() if tp[0] in names)
         rows.append(
             {
-                "group": group, "in the source": there.get(group, "deleted").lower(),
-                "on the target": here.get(group, "not moved"),
+                "group": group, "in the source": source_states.get(group, "deleted").lower(),
+                "on the target": target_states.get(group, "not moved"),
                 "behind": sum(max(0, lag) for lag in lags),
             }
         )  # fmt: skip

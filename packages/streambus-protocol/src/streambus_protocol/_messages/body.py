@@ -15,10 +15,10 @@ import msgpack
 
 from streambus_protocol._messages.apis import APIS
 from streambus_protocol._wire.budget import (
-    ELEMENTS_IN_ALL_MAX,
     ELEMENTS_MAX,
     RESPONSE_ELEMENTS_MAX,
     SMALL_BYTES,
+    TOTAL_ELEMENTS_MAX,
     check_budget,
 )
 from streambus_protocol._wire.decoder import MismatchError, compiled_decoder
@@ -39,7 +39,7 @@ def encode_message(message: tuple[Any, ...], version: int) -> bytes:
     """Encode a message's body in ``version``, omitting the fields of later versions."""
     message_type = type(message)
     content: Any = message
-    if version < _newest(message_type):
+    if version < _newest_version(message_type):
         content = downgrade(message_shape(message_type), message, version)
     return pack_value(content)
 
@@ -50,7 +50,7 @@ def encode_message_parts(message: tuple[Any, ...], version: int) -> Iterator[byt
     The message's own lists are split; the lists inside their entries are not.
     """
     header = msgpack.Packer().pack_array_header
-    fields = message_shape(type(message)).present(version)
+    fields = message_shape(type(message)).fields_in_version(version)
     yield header(len(fields))
     for field, value in zip(fields, message, strict=False):
         if isinstance(field.shape, ListShape):
@@ -76,7 +76,7 @@ def decode_message(message_type: type[_MessageT], body: bytes, version: int) -> 
             if message_type in _RESPONSES:
                 entries_max = RESPONSE_ELEMENTS_MAX
                 check_budget(body, RESPONSE_ELEMENTS_MAX)
-            elif len(body) > ELEMENTS_IN_ALL_MAX:  # each object takes a byte or more
+            elif len(body) > TOTAL_ELEMENTS_MAX:  # each object takes a byte or more
                 check_budget(body)
         fields = msgpack.unpackb(body, max_array_len=entries_max, max_map_len=entries_max)
     except (ValueError, MemoryError, msgpack.UnpackException) as error:
@@ -91,5 +91,5 @@ def decode_message(message_type: type[_MessageT], body: bytes, version: int) -> 
 
 
 @cache
-def _newest(message_type: type[tuple[Any, ...]]) -> int:
+def _newest_version(message_type: type[tuple[Any, ...]]) -> int:
     return newest_version(message_shape(message_type))

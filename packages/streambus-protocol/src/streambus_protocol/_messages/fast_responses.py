@@ -24,25 +24,25 @@ from streambus_protocol._wire.frame import FrameFlags
 
 _PRODUCE, _FETCH = int(ApiKey.PRODUCE), int(ApiKey.FETCH)
 _RESPONSE = int(FrameFlags.RESPONSE)
-_UNCOUNTED_BYTES = 4  # a frame's length field
+_LENGTH_FIELD_BYTES = 4  # a frame's length field
 _UINT_64, _BIN_32 = b"\xcf", b"\xc6"
-_OFFSETS = (2**62 + 1, 2**62 + 2)  # placeholders that occur nowhere else in a message
-_BATCHES = b"\x00the batches' place\x00"
+_OFFSET_PLACEHOLDERS = (2**62 + 1, 2**62 + 2)  # placeholders that occur nowhere else in a message
+_BATCHES_PLACEHOLDER = b"\x00the batches' place\x00"
 _KIND = struct.Struct(">HBB")  # of a frame: API, version and flags
 
 
 class PlainProduced:
     """The codec for one version of a successful single-partition produce response."""
 
-    __slots__ = ("_before_base", "_before_start", "_behind", "_head", "_struct")
+    __slots__ = ("_before_base", "_before_start", "_head", "_struct", "_suffix")
 
     def __init__(self, version: int) -> None:
-        base, start = _OFFSETS
+        base, start = _OFFSET_PLACEHOLDERS
         response = ProduceResponse(0, (ProducedPartition(0, None, base, -1, start),))
-        before, between, behind = _divided(encode_message(response, version))
-        self._before_base, self._before_start, self._behind = before, between, behind
-        self._struct = struct.Struct(f">8sI{len(before)}sq{len(between)}sq{len(behind)}s")
-        length = self._struct.size - _UNCOUNTED_BYTES
+        before, between, suffix = _split_at_offsets(encode_message(response, version))
+        self._before_base, self._before_start, self._suffix = before, between, suffix
+        self._struct = struct.Struct(f">8sI{len(before)}sq{len(between)}sq{len(suffix)}s")
+        length = self._struct.size - _LENGTH_FIELD_BYTES
         self._head = length.to_bytes(4, "big") + _KIND.pack(_PRODUCE, version, _RESPONSE)
 
     def frame(self, correlation_id: int, base_offset: int, log_start_offset: int) -> bytes:
@@ -54,7 +54,7 @@ class PlainProduced:
             base_offset,
             self._before_start,
             log_start_offset,
-            self._behind,
+            self._suffix,
         )
 
     def read(self, frame: bytes, correlation_id: int) -> int | None:
@@ -65,15 +65,15 @@ class PlainProduced:
             correlation_id: The request's correlation id.
         """
         try:
-            head, answered_id, before, offset, between, start, behind = self._struct.unpack(frame)
+            head, response_id, before, offset, between, start, suffix = self._struct.unpack(frame)
         except struct.error:  # the frame has a different length
             return None
         if (
-            answered_id == correlation_id
+            response_id == correlation_id
             and head == self._head
             and before == self._before_base
             and between == self._before_start
-            and behind == self._behind
+            and suffix == self._suffix
             and offset >= 0 <= start
         ):
             base_offset: int = offset
@@ -95,20 +95,20 @@ class PlainFetched:
         "_before_batches",
         "_before_start",
         "_before_watermark",
-        "_behind",
         "_head_bytes",
         "_kind",
         "_length",
         "_struct",
+        "_suffix",
     )
 
     def __init__(self, version: int) -> None:
-        watermark, start = _OFFSETS
-        part = FetchedPartition(0, None, watermark, start, _BATCHES)
+        watermark, start = _OFFSET_PLACEHOLDERS
+        part = FetchedPartition(0, None, watermark, start, _BATCHES_PLACEHOLDER)
         message = encode_message(FetchResponse(0, (part,)), version)
-        before, between, rest = _divided(message)
-        mark = bytes((0xC4, len(_BATCHES))) + _BATCHES
-        head, found, self._behind = rest.partition(mark)
+        before, between, rest = _split_at_offsets(message)
+        placeholder = bytes((0xC4, len(_BATCHES_PLACEHOLDER))) + _BATCHES_PLACEHOLDER
+        head, found, self._suffix = rest.partition(placeholder)
         assert found, "the encoded fetch response lacks its batches"
         self._before_watermark, self._before_start = before, between
         self._before_batches = head + _BIN_32
@@ -116,7 +116,7 @@ class PlainFetched:
             f">I4sI{len(before)}sq{len(between)}sq{len(self._before_batches)}sI"
         )
         self._head_bytes = self._struct.size
-        self._length = self._head_bytes + len(self._behind) - _UNCOUNTED_BYTES
+        self._length = self._head_bytes + len(self._suffix) - _LENGTH_FIELD_BYTES
         self._kind = _KIND.pack(_FETCH, version, _RESPONSE)
 
     def frame(
@@ -135,7 +135,7 @@ class PlainFetched:
             self._before_batches,
             size,
         )
-        return b"".join((head, batches, self._behind)) if self._behind else head + batches
+        return b"".join((head, batches, self._suffix)) if self._suffix else head + batches
 
     def read(self, frame: bytes, correlation_id: int) -> Fetched | None:
         """Return the high watermark and the batches; None if the fast path does not apply.
@@ -145,20 +145,20 @@ class PlainFetched:
             correlation_id: The request's correlation id.
         """
         try:
-            length, kind, answered_id, before, watermark, between, start, mark, size = (
+            length, kind, response_id, before, watermark, between, start, before_batches, size = (
                 self._struct.unpack_from(frame)
             )
         except struct.error:  # too short
             return None
         if (
-            answered_id == correlation_id
+            response_id == correlation_id
             and kind == self._kind
             and before == self._before_watermark
             and between == self._before_start
-            and mark == self._before_batches
-            and length == self._length + size == len(frame) - _UNCOUNTED_BYTES
+            and before_batches == self._before_batches
+            and length == self._length + size == len(frame) - _LENGTH_FIELD_BYTES
             and watermark >= 0 <= start
-            and frame.endswith(self._behind)
+            and frame.endswith(self._suffix)
         ):
             batches = frame[self._head_bytes : self._head_bytes + size]
             return tuple.__new__(Fetched, (watermark, batches))
@@ -171,14 +171,14 @@ plain_fetched = cache(PlainFetched)
 """Return the cached fast-path codec for a version of the fetch response."""
 
 
-def _divided(message: bytes) -> tuple[bytes, bytes, bytes]:
+def _split_at_offsets(message: bytes) -> tuple[bytes, bytes, bytes]:
     """Split an encoded response into the bytes before, between and after its two offsets.
 
     Each offset's msgpack type byte stays at the end of the preceding part.
     """
-    first, second = (_UINT_64 + offset.to_bytes(8, "big") for offset in _OFFSETS)
+    first, second = (_UINT_64 + offset.to_bytes(8, "big") for offset in _OFFSET_PLACEHOLDERS)
     before, found, rest = message.partition(first)
     assert found, "the encoded response lacks its first offset"
-    between, found, behind = rest.partition(second)
+    between, found, suffix = rest.partition(second)
     assert found, "the encoded response lacks a second offset after the first"
-    return before + _UINT_64, between + _UINT_64, behind
+    return before + _UINT_64, between + _UINT_64, suffix

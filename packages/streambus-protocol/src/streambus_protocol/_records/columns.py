@@ -23,7 +23,7 @@ from streambus_protocol._records.compression import (
 )
 from streambus_protocol._records.header import (
     BATCH_HEADER_BYTES,
-    CHECKED_HEADER,
+    CHECKSUMMED_HEADER,
     LOG_APPEND_TIME,
     MAGIC,
     NO_PRODUCER_ID,
@@ -33,7 +33,7 @@ from streambus_protocol._records.header import (
     BatchHeader,
 )
 from streambus_protocol._tuples import NamedTuple
-from streambus_protocol._wire.budget import SMALL_BYTES, ListBudget, no_maps
+from streambus_protocol._wire.budget import SMALL_BYTES, ListBudget, reject_map
 from streambus_protocol._wire.packing import pack_value
 from streambus_protocol.errors import CorruptBatchError, InvalidRecordError
 
@@ -43,10 +43,10 @@ _BYTES_OR_NONE = frozenset({bytes, type(None)})
 _DELTA_MAX = 2**62
 HEADERS_MAX = 1000
 """The maximum number of headers in a record."""
-_FLAT_MAX = 2 * HEADERS_MAX
+_FLAT_HEADERS_MAX = 2 * HEADERS_MAX
 _ALL_DEFAULT = [None, None, None, None]
 _COLUMNS = 5
-_GAPS = "the last offset does not match the header"
+_LAST_OFFSET_MISMATCH = "the last offset does not match the header"
 
 
 class ProducerStamp(NamedTuple):
@@ -130,7 +130,7 @@ def flatten_headers(headers: Iterable[tuple[str, bytes | None]]) -> list[str | b
         if not name.isascii() and any("\ud800" <= each <= "\udfff" for each in name):
             raise InvalidRecordError(f"header {name!r} has half a surrogate pair in its name")
         flat += (name, value)
-    if len(flat) > _FLAT_MAX:
+    if len(flat) > _FLAT_HEADERS_MAX:
         raise InvalidRecordError(f"{len(flat) // 2} headers are over the limit of {HEADERS_MAX}")
     return flat
 
@@ -186,24 +186,24 @@ def encode_batch(
             if not -(2**63) <= max_timestamp_ms < 2**63:
                 raise InvalidRecordError("a record's timestamp does not fit 64 bits")
     try:
-        plain = pack_value(columns)
+        uncompressed = pack_value(columns)
     except (TypeError, ValueError, OverflowError) as error:
         raise InvalidRecordError(f"a record cannot be encoded: {error}") from error
-    payload = plain
+    payload = uncompressed
     if codec:
-        payload = compress(codec, plain)
-        if len(payload) >= len(plain):
-            codec, payload = Codec.NONE, plain
+        payload = compress(codec, uncompressed)
+        if len(payload) >= len(uncompressed):
+            codec, payload = Codec.NONE, uncompressed
     producer_id, producer_epoch, base_sequence = producer
-    checked = (
-        CHECKED_HEADER.pack(
+    checksummed = (
+        CHECKSUMMED_HEADER.pack(
             BATCH_HEADER_BYTES + len(payload),
             MAGIC,
             codec,
             flags,
             count,
             count - 1 if offset_deltas is None else offset_deltas[-1],
-            len(plain),
+            len(uncompressed),
             base_timestamp_ms,
             max_timestamp_ms,
             producer_id,
@@ -213,7 +213,7 @@ def encode_batch(
         )
         + payload
     )
-    return PREFIX.pack(base_offset, leader_epoch, xxh3_64_intdigest(checked)) + checked
+    return PREFIX.pack(base_offset, leader_epoch, xxh3_64_intdigest(checksummed)) + checksummed
 
 
 def check_columns(
@@ -228,17 +228,17 @@ def check_columns(
     if verify and keys is not None and not _are_bytes_or_none(keys):
         raise InvalidRecordError("every key must be bytes or None: encode other types first")
     _, _, deltas, flat_headers, offset_deltas = columns
-    problem = _invalid_other_columns(deltas, flat_headers if verify else None, offset_deltas)
+    problem = _find_column_problem(deltas, flat_headers if verify else None, offset_deltas)
     if problem:
         raise InvalidRecordError(problem)
 
 
-def fit_columns(deltas: list[int] | None, flat_headers: Any) -> bool:
+def fits_native_format(deltas: list[int] | None, flat_headers: Any) -> bool:
     """Whether the native format can hold these timestamp deltas and headers."""
-    return _invalid_other_columns(deltas, flat_headers, None) is None
+    return _find_column_problem(deltas, flat_headers, None) is None
 
 
-def _invalid_other_columns(
+def _find_column_problem(
     deltas: Any, flat_headers: Any, offset_deltas: Any, *, thinned: bool = False
 ) -> str | None:
     """Describe a fault in the columns other than keys and values; None if they are valid."""
@@ -268,13 +268,13 @@ def _are_deltas(numbers: Any) -> bool:
 
 def _are_flat_headers(column: Any) -> bool:
     """Validate all headers in one pass: a call per record would double the cost."""
-    every: list[Any] = []
+    items: list[Any] = []
     for flat in column:
         if flat is not None:
-            if type(flat) is not list or (length := len(flat)) % 2 or length > _FLAT_MAX:
+            if type(flat) is not list or (length := len(flat)) % 2 or length > _FLAT_HEADERS_MAX:
                 return False
-            every += flat
-    return 2 * countOf(map(type, every[::2]), str) == len(every) and _are_bytes_or_none(every[1::2])
+            items += flat
+    return 2 * countOf(map(type, items[::2]), str) == len(items) and _are_bytes_or_none(items[1::2])
 
 
 def _are_bytes_or_none(column: Any) -> bool:
@@ -294,11 +294,11 @@ def decode_native_columns(
     try:
         columns = msgpack.unpackb(
             payload,
-            max_array_len=count if count > _FLAT_MAX else _FLAT_MAX,
+            max_array_len=count if count > _FLAT_HEADERS_MAX else _FLAT_HEADERS_MAX,
             max_map_len=0,
             max_ext_len=0,
             list_hook=ListBudget(count + _COLUMNS + 1) if is_large else None,
-            object_hook=no_maps if is_large else None,
+            object_hook=reject_map if is_large else None,
         )
     except (ValueError, MemoryError, msgpack.UnpackException) as error:
         raise CorruptBatchError(f"the columns of a batch cannot be read: {error}") from error
@@ -312,12 +312,12 @@ def decode_native_columns(
         raise CorruptBatchError("a value is neither bytes nor nil")
     if keys is not None and not _are_bytes_or_none(keys):
         raise CorruptBatchError("a key is neither bytes nor nil")
-    thinned = bool(header.flags & THINNED)
-    problem = _invalid_other_columns(deltas, flat_headers, offset_deltas, thinned=thinned)
+    compacted = bool(header.flags & THINNED)
+    problem = _find_column_problem(deltas, flat_headers, offset_deltas, thinned=compacted)
     if problem is None:
         last = count - 1 if offset_deltas is None else offset_deltas[-1]
-        fits = last <= header.last_offset_delta if thinned else last == header.last_offset_delta
-        problem = None if fits else _GAPS
+        fits = last <= header.last_offset_delta if compacted else last == header.last_offset_delta
+        problem = None if fits else _LAST_OFFSET_MISMATCH
     if problem:
         raise CorruptBatchError(problem)
     return tuple.__new__(Columns, (header, values, keys, deltas, flat_headers, offset_deltas))

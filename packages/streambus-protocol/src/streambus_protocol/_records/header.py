@@ -35,13 +35,13 @@ if TYPE_CHECKING:
 
 HEADER = struct.Struct(">qiQIBBHIIIqqqihH")
 BATCH_HEADER_BYTES = HEADER.size
-STAMP = struct.Struct(">qi")
+OFFSET_AND_EPOCH = struct.Struct(">qi")
 """The part of the header that the leader writes: base offset and leader epoch."""
-STAMP_BYTES = STAMP.size
+OFFSET_AND_EPOCH_BYTES = OFFSET_AND_EPOCH.size
 PREFIX = struct.Struct(">qiQ")
-CHECKED_FROM = PREFIX.size
+CHECKSUMMED_FROM = PREFIX.size
 """The checksum covers every byte from here to the end of the batch."""
-CHECKED_HEADER = struct.Struct(">IBBHIIIqqqihH")
+CHECKSUMMED_HEADER = struct.Struct(">IBBHIIIqqqihH")
 
 MAGIC = 1
 KAFKA_MAGIC = 2
@@ -51,7 +51,7 @@ See ``kafka/_stored``.
 """
 KAFKA_BATCH_BYTES_MIN = HEADER.size + 6
 _KAFKA_ADDED_BYTES = KAFKA_BATCH_BYTES_MIN - 61  # stored header size minus Kafka's header size
-_MAGIC_AT = CHECKED_FROM + 4
+_MAGIC_AT = CHECKSUMMED_FROM + 4
 _COPY_BYTES_MAX = 4096
 _EXPANSION_MAX = 4  # rejects decompression bombs: consumers allocate the declared size
 RECORDS_MAX = 1_000_000
@@ -184,7 +184,7 @@ def check_batch(data: bytes | memoryview, position: int = 0) -> BatchHeader:
         CorruptBatchError: as for ``read_batch_header``, or the checksum is wrong.
     """
     header = read_batch_header(data, position)
-    start, stop = position + CHECKED_FROM, position + header[3]
+    start, stop = position + CHECKSUMMED_FROM, position + header[3]
     # Copying a few bytes is cheaper than making two views of them.
     covered = data[start:stop] if stop - start <= _COPY_BYTES_MAX else memoryview(data)[start:stop]
     if xxh3_64_intdigest(covered) != header[2]:
@@ -216,7 +216,9 @@ def check_produced_batch(data: bytes | memoryview, batch_bytes_max: int) -> Batc
             _, _, producer_id, _, _, reserved,
         ) = header  # fmt: skip
         covered = (
-            data[CHECKED_FROM:] if size <= _COPY_BYTES_MAX else memoryview(data)[CHECKED_FROM:]
+            data[CHECKSUMMED_FROM:]
+            if size <= _COPY_BYTES_MAX
+            else memoryview(data)[CHECKSUMMED_FROM:]
         )
         if (
             length == size
@@ -230,8 +232,8 @@ def check_produced_batch(data: bytes | memoryview, batch_bytes_max: int) -> Batc
             and columns_length <= _EXPANSION_MAX * batch_bytes_max
             and xxh3_64_intdigest(covered) == checksum
         ):
-            good: BatchHeader = _new_tuple(BatchHeader, header)
-            return good
+            valid: BatchHeader = _new_tuple(BatchHeader, header)
+            return valid
     return _diagnose_produced_batch(data, batch_bytes_max)
 
 
@@ -261,7 +263,7 @@ def _diagnose_produced_batch(data: bytes | memoryview, batch_bytes_max: int) -> 
 
 def stamp_batch(data: bytes, base_offset: int, leader_epoch: int) -> bytes:
     """Return the batch with its base offset and leader epoch set; the checksum stays valid."""
-    return STAMP.pack(base_offset, leader_epoch) + data[STAMP_BYTES:]
+    return OFFSET_AND_EPOCH.pack(base_offset, leader_epoch) + data[OFFSET_AND_EPOCH_BYTES:]
 
 
 def iterate_batches(data: bytes | memoryview) -> Iterator[tuple[BatchHeader, memoryview]]:

@@ -12,15 +12,15 @@ from typing import NamedTuple
 
 from xxhash import xxh3_64_intdigest
 
-from streambus_protocol._records.header import BATCH_HEADER_BYTES, CHECKED_FROM, HEADER, MAGIC
+from streambus_protocol._records.header import BATCH_HEADER_BYTES, CHECKSUMMED_FROM, HEADER, MAGIC
 
 _BATCH = struct.Struct(HEADER.format + "3sB")
 """The layout of a batch header and the first column bytes, up to a short value's length byte."""
 _VALUE_AT = _BATCH.size
-_VALUES = b"\x95\x91\xc4"  # five columns; the first holds one value of up to 255 bytes
-_NOTHING_ELSE = b"\xc0\xc0\xc0\xc0"  # no key, times, headers or gaps
-_KEYS = b"\x91\xc4"
-_NOTHING_BEHIND_KEY = b"\xc0\xc0\xc0"
+_VALUE_PREFIX = b"\x95\x91\xc4"  # five columns; the first holds one value of up to 255 bytes
+_NILS_AFTER_VALUE = b"\xc0\xc0\xc0\xc0"  # no key, times, headers or gaps
+_KEY_PREFIX = b"\x91\xc4"
+_NILS_AFTER_KEY = b"\xc0\xc0\xc0"
 
 
 class LoneRecord(NamedTuple):
@@ -44,11 +44,11 @@ def read_lone_record(batch: bytes) -> LoneRecord | None:
         return None
     (
         base_offset, _, checksum, length, magic, codec, flags, count, last_delta, columns_length,
-        timestamp_ms, _, _, _, _, reserved, mark, value_bytes,
+        timestamp_ms, _, _, _, _, reserved, prefix, value_bytes,
     ) = _BATCH.unpack_from(batch)  # fmt: skip
     if (
         length != size
-        or mark != _VALUES
+        or prefix != _VALUE_PREFIX
         or count != 1
         or codec
         or flags
@@ -56,21 +56,21 @@ def read_lone_record(batch: bytes) -> LoneRecord | None:
         or last_delta
         or reserved
         or columns_length != size - BATCH_HEADER_BYTES
-        or xxh3_64_intdigest(batch[CHECKED_FROM:]) != checksum
+        or xxh3_64_intdigest(batch[CHECKSUMMED_FROM:]) != checksum
     ):
         return None
     stop = _VALUE_AT + value_bytes
-    behind = batch[stop:]
-    if behind == _NOTHING_ELSE:
+    rest = batch[stop:]
+    if rest == _NILS_AFTER_VALUE:
         key = None
     else:
-        key_bytes = len(behind) - 6  # minus 2 type bytes, 1 length byte and 3 nil columns
+        key_bytes = len(rest) - 6  # minus 2 type bytes, 1 length byte and 3 nil columns
         if (
             key_bytes < 0
-            or behind[:2] != _KEYS
-            or behind[2] != key_bytes
-            or behind[-3:] != _NOTHING_BEHIND_KEY
+            or rest[:2] != _KEY_PREFIX
+            or rest[2] != key_bytes
+            or rest[-3:] != _NILS_AFTER_KEY
         ):
             return None
-        key = behind[3:-3]
+        key = rest[3:-3]
     return tuple.__new__(LoneRecord, (base_offset, timestamp_ms, key, batch[_VALUE_AT:stop]))

@@ -15,7 +15,7 @@ SMALL_BYTES = 64 * 1024
 """Bodies up to this size skip the memory check: even the worst expansion, 72-fold, is harmless."""
 ELEMENTS_MAX = 100_000
 """The maximum number of entries in any one array or map in a request."""
-ELEMENTS_IN_ALL_MAX = 500_000
+TOTAL_ELEMENTS_MAX = 500_000
 """The maximum object count of a request."""
 RESPONSE_ELEMENTS_MAX = 5_000_000
 """The maximum object count of a response, which may describe every topic or group of a cluster."""
@@ -32,7 +32,7 @@ class OverBudgetError(ValueError):
     """A body has more objects than the budget allows; a ValueError, like msgpack's own errors."""
 
 
-def check_budget(body: bytes, elements_max: int = ELEMENTS_IN_ALL_MAX) -> None:
+def check_budget(body: bytes, elements_max: int = TOTAL_ELEMENTS_MAX) -> None:
     """Check the number of objects in a msgpack value, without decoding it.
 
     Raises:
@@ -40,17 +40,17 @@ def check_budget(body: bytes, elements_max: int = ELEMENTS_IN_ALL_MAX) -> None:
             A truncated body raises nothing here: the decoder reports it. Cost: about 0.2 µs an
             object, however large the strings and batches are.
     """
-    position, end, left, seen = 0, len(body), 1, 0
-    while left and position < end:
+    position, end, remaining, seen = 0, len(body), 1, 0
+    while remaining and position < end:
         first = body[position]
-        left -= 1
-        inside = 0
+        remaining -= 1
+        children = 0
         if first < 0x80 or first >= 0xE0 or first in _ONE_BYTE:
             position += 1
         elif first < 0x90:
-            inside, position = 2 * (first & 0x0F), position + 1
+            children, position = 2 * (first & 0x0F), position + 1
         elif first < 0xA0:
-            inside, position = first & 0x0F, position + 1
+            children, position = first & 0x0F, position + 1
         elif first < 0xC0:
             position += 1 + (first & 0x1F)
         elif first in _BYTES:
@@ -60,14 +60,14 @@ def check_budget(body: bytes, elements_max: int = ELEMENTS_IN_ALL_MAX) -> None:
             position += _FIXED[first]
         elif first in _ARRAYS or first in _MAPS:
             width = _ARRAYS.get(first) or _MAPS[first]
-            inside = int.from_bytes(body[position + 1 : position + 1 + width], "big")
-            inside *= 2 if first in _MAPS else 1
+            children = int.from_bytes(body[position + 1 : position + 1 + width], "big")
+            children *= 2 if first in _MAPS else 1
             position += 1 + width
         else:
             raise OverBudgetError(f"msgpack type 0x{first:02x} is not used by any message")
-        left += inside
+        remaining += children
         seen += 1
-        if seen + left > elements_max:
+        if seen + remaining > elements_max:
             raise OverBudgetError(f"more than {elements_max} objects")
 
 
@@ -75,17 +75,17 @@ class ListBudget:
     """A msgpack ``list_hook`` that counts a batch's decoded lists, and raises if over the limit."""
 
     def __init__(self, lists_max: int) -> None:
-        self._left = lists_max
+        self._remaining = lists_max
 
     def __call__(self, entries: list[Any]) -> list[Any]:
         """Count one list."""
-        self._left -= 1
-        if self._left < 0:
+        self._remaining -= 1
+        if self._remaining < 0:
             raise OverBudgetError("more lists than the batch has columns and records")
         return entries
 
 
-def no_maps(_: dict[Any, Any]) -> Any:
+def reject_map(_: dict[Any, Any]) -> Any:
     """A msgpack ``object_hook`` that rejects every map.
 
     A valid batch has no maps, and even empty maps would use memory.

@@ -37,7 +37,7 @@ def compiled_decoder(message_type: type[tuple[Any, ...]], version: int) -> Calla
     The decoder raises MismatchError if a field has a wrong type, length or range.
     """
     shape = message_shape(message_type)
-    present = shape.present(version)
+    present = shape.fields_in_version(version)
     names: dict[str, Any] = {
         "message_type": message_type,
         "mismatch": MismatchError,

@@ -53,7 +53,7 @@ def find_fault(shape: Shape, value: Any, version: int, where: str = "") -> Fault
 
 
 def _message_fault(shape: MessageShape, value: Any, version: int, where: str) -> Fault | None:
-    present = shape.present(version)
+    present = shape.fields_in_version(version)
     if type(value) is not list or len(value) != len(present):
         problem = f"{len(present)} fields expected in version {version}, not {_describe(value)}"
         return Fault(where, problem)

@@ -45,7 +45,7 @@ class FrameFlags(IntFlag):
 _new_tuple = tuple.__new__
 _LONG_FRAME_BYTES = 64 * 1024
 """Frames of at least this length are buffered as a list of chunks, to avoid copying."""
-_PIECE_BYTES_MIN = 4096
+_CHUNK_BYTES_MIN = 4096
 """Received chunks below this size are merged when buffered."""
 _KNOWN_FLAGS = int(FrameFlags.RESPONSE | FrameFlags.ERROR | FrameFlags.TRACED)
 
@@ -73,7 +73,7 @@ def encode_frame(api: int, version: int, flags: int, correlation_id: int, body: 
     return HEADER.pack(_LENGTH_MIN + len(body), api, version, flags, correlation_id) + body
 
 
-class Pieces:
+class ChunkBuffer:
     """The received chunks of a large body, of which ``missing`` bytes are outstanding."""
 
     __slots__ = ("missing", "pieces")
@@ -85,7 +85,7 @@ class Pieces:
     def add(self, data: bytes | memoryview) -> None:
         """Add a chunk that does not complete the body."""
         self.missing -= len(data)
-        if len(data) >= _PIECE_BYTES_MIN:
+        if len(data) >= _CHUNK_BYTES_MIN:
             self.pieces.append(data)
         elif self.pieces and type(self.pieces[-1]) is bytearray:
             self.pieces[-1] += data  # tiny reads do not cost one object each
@@ -108,7 +108,7 @@ class FrameDecoder:
     def __init__(self, frame_bytes_max: int = FRAME_BYTES_MAX) -> None:
         self.frame_bytes_max = frame_bytes_max
         self._pending = bytearray()
-        self._long: Pieces | None = None
+        self._long_body: ChunkBuffer | None = None
         self._long_header = (0, 0, 0, 0)
         self._long_bytes = 0
         self._error: MalformedFrameError | FrameTooLargeError | None = None
@@ -116,8 +116,8 @@ class FrameDecoder:
     @property
     def pending_bytes(self) -> int:
         """How many bytes of an unfinished frame are held."""
-        if self._long is not None:
-            return self._long_bytes - self._long.missing
+        if self._long_body is not None:
+            return self._long_bytes - self._long_body.missing
         return len(self._pending)
 
     def receive(self, data: bytes) -> list[Frame]:
@@ -136,7 +136,7 @@ class FrameDecoder:
             raise self._error
         frames: list[Frame] = []
         position, end = 0, len(data)
-        long = self._long
+        long = self._long_body
         if long is not None:
             if end < long.missing:
                 long.add(data)
@@ -144,11 +144,11 @@ class FrameDecoder:
             position = long.missing
             body = long.finish(memoryview(data)[:position])
             frames.append(_new_tuple(Frame, (*self._long_header, body)))
-            self._long = None
+            self._long_body = None
         elif self._pending:
             pending = self._pending
             pending += data
-            if len(pending) < self._needed(pending):
+            if len(pending) < self._bytes_needed(pending):
                 return frames
             data = bytes(pending)
             end = len(data)
@@ -156,17 +156,19 @@ class FrameDecoder:
         while end - position >= HEADER_BYTES:
             length, api, version, flags, correlation_id = HEADER.unpack_from(data, position)
             if length < _LENGTH_MIN or length > self.frame_bytes_max or flags & ~_KNOWN_FLAGS:
-                self._refuse(length, flags)
+                self._reject_frame(length, flags)
             stop = position + _LENGTH_FIELD_BYTES + length
             if stop > end:
                 if length >= _LONG_FRAME_BYTES:
                     self._long_bytes = stop - position
                     position += HEADER_BYTES
                     self._long_header = (api, version, flags, correlation_id)
-                    self._long = Pieces(stop - position)
+                    self._long_body = ChunkBuffer(stop - position)
                     # A view keeps all of `data` alive, so use one only if it covers at least half.
-                    most = 2 * position <= end
-                    self._long.add(memoryview(data)[position:] if most else data[position:])
+                    use_view = 2 * position <= end
+                    self._long_body.add(
+                        memoryview(data)[position:] if use_view else data[position:]
+                    )
                     return frames
                 break
             body = data[position + HEADER_BYTES : stop]
@@ -174,10 +176,10 @@ class FrameDecoder:
             position = stop
         if position < end:
             self._pending += data[position:] if position else data
-            self._needed(self._pending)
+            self._bytes_needed(self._pending)
         return frames
 
-    def _needed(self, pending: bytearray) -> int:
+    def _bytes_needed(self, pending: bytearray) -> int:
         """Return the size of the first pending frame, validating its length once that is known.
 
         For a long frame, return only the size of its header.
@@ -186,10 +188,10 @@ class FrameDecoder:
             return _LENGTH_FIELD_BYTES
         length = int.from_bytes(pending[:_LENGTH_FIELD_BYTES], "big")
         if length < _LENGTH_MIN or length > self.frame_bytes_max:
-            self._refuse(length, 0)
+            self._reject_frame(length, 0)
         return HEADER_BYTES if length >= _LONG_FRAME_BYTES else length + _LENGTH_FIELD_BYTES
 
-    def _refuse(self, length: int, flags: int) -> None:
+    def _reject_frame(self, length: int, flags: int) -> None:
         self._pending.clear()
         if length > self.frame_bytes_max:
             self._error = FrameTooLargeError(length, self.frame_bytes_max)

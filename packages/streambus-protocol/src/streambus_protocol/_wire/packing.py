@@ -10,8 +10,8 @@ from typing import Any
 
 import msgpack
 
-_KEPT_BYTES_MAX = 1024 * 1024
-_idle: list[msgpack.Packer] = []
+_POOLED_BYTES_MAX = 1024 * 1024
+_idle_packers: list[msgpack.Packer] = []
 
 
 def pack_value(value: Any) -> bytes:
@@ -23,10 +23,10 @@ def pack_value(value: Any) -> bytes:
         OverflowError: an int beyond 64 bits.
     """
     try:
-        packer = _idle.pop()
+        packer = _idle_packers.pop()
     except IndexError:
         packer = msgpack.Packer(buf_size=65536)
     data: bytes = packer.pack(value)
-    if len(data) <= _KEPT_BYTES_MAX:  # do not pool a packer whose buffer has grown large
-        _idle.append(packer)
+    if len(data) <= _POOLED_BYTES_MAX:  # do not pool a packer whose buffer has grown large
+        _idle_packers.append(packer)
     return data

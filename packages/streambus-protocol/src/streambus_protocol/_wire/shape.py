@@ -87,7 +87,7 @@ class MessageShape(NamedTuple):
     type: type[tuple[Any, ...]]
     fields: tuple[Field, ...]
 
-    def present(self, version: int) -> tuple[Field, ...]:
+    def fields_in_version(self, version: int) -> tuple[Field, ...]:
         """Return the fields that exist in API version ``version``."""
         return tuple(field for field in self.fields if field.since <= version)
 
@@ -156,7 +156,7 @@ def newest_version(shape: Shape) -> int:
 @cache
 def _downgrade_plan(message_type: type[tuple[Any, ...]], version: int) -> tuple[int, list[int]]:
     """Return the field count in ``version``, and the indexes of fields with newer nested fields."""
-    present = message_shape(message_type).present(version)
+    present = message_shape(message_type).fields_in_version(version)
     changed = [at for at, field in enumerate(present) if newest_version(field.shape) > version]
     return len(present), changed
 

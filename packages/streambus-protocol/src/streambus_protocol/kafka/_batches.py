@@ -14,17 +14,17 @@ from streambus_protocol._records.compression import DECOMPRESSED_BYTES_MAX
 from streambus_protocol._records.header import RECORDS_MAX, BatchFlags
 from streambus_protocol.errors import CorruptBatchError, InvalidRecordError
 from streambus_protocol.kafka._compression import compress_records, decompress_records
-from streambus_protocol.kafka._old_messages import decode_old_messages
+from streambus_protocol.kafka._old_messages import decode_legacy_messages
 from streambus_protocol.kafka._record_batch import (
-    CHECKED_HEADER,
+    CHECKSUMMED_HEADER,
     CODEC_BITS,
     LENGTH_FROM,
     MAGIC,
     MAGIC_AT,
+    OFFSET_AND_LENGTH,
     OLD_MAGIC_MAX,
     PREFIX,
     RECORD_BATCH_HEADER_BYTES,
-    START,
     RecordBatchHeader,
     attributes_of,
     check_record_batch,
@@ -105,10 +105,10 @@ def encode_record_batch(
         base_sequence=producer.base_sequence,
         record_count=count,
     )
-    return seal_record_batch(header, section)
+    return build_record_batch(header, section)
 
 
-def seal_record_batch(header: RecordBatchHeader, section: bytes) -> bytes:
+def build_record_batch(header: RecordBatchHeader, section: bytes) -> bytes:
     """Prepend the header to the records, compressing them unless that makes them larger.
 
     The header's length, codec and checksum are updated to match.
@@ -125,9 +125,11 @@ def seal_record_batch(header: RecordBatchHeader, section: bytes) -> bytes:
             attributes &= ~CODEC_BITS
     length = RECORD_BATCH_HEADER_BYTES - LENGTH_FROM + len(section)
     try:
-        checked = CHECKED_HEADER.pack(attributes, *header[6:]) + section
-        crc = crc32c_function()(checked)
-        return PREFIX.pack(header.base_offset, length, header.leader_epoch, MAGIC, crc) + checked
+        checksummed = CHECKSUMMED_HEADER.pack(attributes, *header[6:]) + section
+        crc = crc32c_function()(checksummed)
+        return (
+            PREFIX.pack(header.base_offset, length, header.leader_epoch, MAGIC, crc) + checksummed
+        )
     except struct.error as error:
         raise InvalidRecordError(f"a number is too large for a batch: {error}") from error
 
@@ -151,10 +153,12 @@ def decode_record_batch(
     """
     header = check_record_batch(batch) if verify else read_record_batch_header(batch)
     section = memoryview(batch)[RECORD_BATCH_HEADER_BYTES : header.size]
-    return open_records(header, section, decompressed_bytes_max)
+    return decode_records_section(header, section, decompressed_bytes_max)
 
 
-def open_records(header: RecordBatchHeader, section: memoryview, bytes_max: int) -> Columns:
+def decode_records_section(
+    header: RecordBatchHeader, section: memoryview, bytes_max: int
+) -> Columns:
     """Decode a batch's records section, given its header; raises as ``decode_record_batch``."""
     records = decompress_records(header.codec, section, bytes_max)
     columns = decode_records(records, header.record_count, header.last_offset_delta)
@@ -185,24 +189,26 @@ def iterate_records(
         BatchError: corrupt, too large or of an unknown kind; the earlier records were yielded.
     """
     view = memoryview(data)
-    at = old_from = 0
+    at = legacy_start = 0
     while len(view) - at > MAGIC_AT:
-        length = START.unpack_from(view, at)[1]
+        length = OFFSET_AND_LENGTH.unpack_from(view, at)[1]
         stop = at + LENGTH_FROM + length
         if stop > len(view):
             break
         if stop <= at + MAGIC_AT:
             raise CorruptBatchError(f"a batch declares {length} bytes, which is less than a header")
         if view[at + MAGIC_AT] > OLD_MAGIC_MAX:
-            if old_from < at:
-                yield decode_old_messages(view[old_from:at], decompressed_bytes_max, verify=verify)
+            if legacy_start < at:
+                yield decode_legacy_messages(
+                    view[legacy_start:at], decompressed_bytes_max, verify=verify
+                )
             yield decode_record_batch(
                 view[at:stop], decompressed_bytes_max=decompressed_bytes_max, verify=verify
             )
-            old_from = stop
+            legacy_start = stop
         at = stop
-    if old_from < at:
-        yield decode_old_messages(view[old_from:at], decompressed_bytes_max, verify=verify)
+    if legacy_start < at:
+        yield decode_legacy_messages(view[legacy_start:at], decompressed_bytes_max, verify=verify)
 
 
 def encode_marker(

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 _XERIAL = b"\x82SNAPPY\x00"
 _XERIAL_HEADER_BYTES = 16
 _BLOCK_LENGTH = struct.Struct(">I")
-_LITTLE = struct.Struct("<I")
+_UINT32_LE = struct.Struct("<I")
 
 _LZ4_MAGIC = 0x184D2204
 _LZ4_CONTENT_SIZE, _LZ4_DICTIONARY, _LZ4_BLOCK_SUM, _LZ4_CONTENT_SUM = 8, 1, 16, 4
@@ -82,7 +82,7 @@ def decompress_records(codec: int, data: bytes | memoryview, bytes_max: int) -> 
         raise CorruptBatchError(f"{name} data of records is damaged: {error}") from error
 
 
-def _plain(data: bytes, bytes_max: int) -> bytes:
+def _uncompressed(data: bytes, bytes_max: int) -> bytes:
     if len(data) > bytes_max:
         raise BatchTooLargeError("records", len(data), bytes_max)
     return data
@@ -122,7 +122,9 @@ def _snappy(data: bytes, bytes_max: int) -> bytes:
 
 
 def _snappy_block(block: bytes, bytes_max: int) -> bytes:
-    return _into(cramjam.snappy.decompress_raw_into, block, _snappy_size(block), bytes_max)
+    return _decompress_into(
+        cramjam.snappy.decompress_raw_into, block, _snappy_size(block), bytes_max
+    )
 
 
 def _snappy_size(block: bytes) -> int:
@@ -131,14 +133,18 @@ def _snappy_size(block: bytes) -> int:
 
 
 def _lz4(data: bytes, bytes_max: int) -> bytes:
-    return _into(cramjam.lz4.decompress_into, data, _lz4_bound(data), bytes_max, exact=False)
+    return _decompress_into(
+        cramjam.lz4.decompress_into, data, _lz4_bound(data), bytes_max, exact=False
+    )
 
 
 def _zstd(data: bytes, bytes_max: int) -> bytes:
-    return _into(cramjam.zstd.decompress_into, data, _zstd_bound(data), bytes_max, exact=False)
+    return _decompress_into(
+        cramjam.zstd.decompress_into, data, _zstd_bound(data), bytes_max, exact=False
+    )
 
 
-def _into(
+def _decompress_into(
     function: Callable[..., Any], data: bytes, size: int, bytes_max: int, *, exact: bool = True
 ) -> bytes:
     """Decompress into a buffer of ``size`` bytes, refusing output larger than ``bytes_max``.
@@ -171,7 +177,7 @@ def _lz4_bound(data: bytes) -> int:
         at += 7 + 8 * bool(flags & _LZ4_CONTENT_SIZE) + 4 * bool(flags & _LZ4_DICTIONARY)
         block_bytes_max = 1 << (8 + 2 * (block >> 4 & 7))
         while True:
-            (length,) = _LITTLE.unpack_from(data, at)
+            (length,) = _UINT32_LE.unpack_from(data, at)
             at += 4
             if not length:
                 break
@@ -216,7 +222,7 @@ def fix_old_lz4_checksum(data: bytes) -> bytes:
 
 
 _DECOMPRESS: dict[int, Callable[[bytes, int], bytes]] = {
-    Codec.NONE: _plain,
+    Codec.NONE: _uncompressed,
     Codec.GZIP: _gzip,
     Codec.SNAPPY: _snappy,
     Codec.LZ4: _lz4,

@@ -58,6 +58,6 @@ def kafka_code_of(code: ErrorCode) -> KafkaErrorCode:
     """
     found = _CODES.get(code)
     if found is None:
-        again = code.retriable
-        return KafkaErrorCode.REQUEST_TIMED_OUT if again else KafkaErrorCode.UNKNOWN_SERVER_ERROR
+        retry = code.retriable
+        return KafkaErrorCode.REQUEST_TIMED_OUT if retry else KafkaErrorCode.UNKNOWN_SERVER_ERROR
     return found

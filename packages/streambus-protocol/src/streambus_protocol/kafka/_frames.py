@@ -10,13 +10,13 @@ from __future__ import annotations
 import struct
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
 
-from streambus_protocol._wire.frame import Pieces
+from streambus_protocol._wire.frame import ChunkBuffer
 from streambus_protocol.kafka._apis import API_VERSIONS, APIS, api_of_message, find_api
 from streambus_protocol.kafka._error_codes import KafkaErrorCode
 from streambus_protocol.kafka._messages import (
     ENTRIES_MAX,
     decode_message,
-    encode_pieces,
+    encode_parts,
 )
 from streambus_protocol.kafka._varint import VarintError, skip_tags
 from streambus_protocol.kafka.errors import (
@@ -129,17 +129,17 @@ def encode_request(
     """
     api = api_of_message(type(message))
     name = b"" if client_id is None else client_id.encode()
-    pieces = encode_pieces(message, version, b"")
+    parts = encode_parts(message, version, b"")
     header = name + b"\0" * api.is_flexible(version)
-    length = _REQUEST.size + len(header) + sum(map(len, pieces))
+    length = _REQUEST.size + len(header) + sum(map(len, parts))
     name_length = -1 if client_id is None else len(name)
     try:
-        pieces[0] = (
+        parts[0] = (
             _REQUEST_FRAME.pack(length, api.key, version, correlation_id, name_length) + header
         )
     except struct.error as error:
         raise InvalidKafkaMessageError("RequestHeader", "", str(error)) from None
-    return b"".join(pieces)
+    return b"".join(parts)
 
 
 def decode_response(
@@ -178,11 +178,11 @@ def encode_response(message: tuple[Any, ...], version: int, correlation_id: int)
     Raises:
         InvalidKafkaMessageError, UnsupportedKafkaVersionError: as ``encode_message`` does.
     """
-    pieces = encode_pieces(message, version, b"")
+    parts = encode_parts(message, version, b"")
     header = _TAGGED_RESPONSE if _has_tags(api_of_message(type(message)), version) else _RESPONSE
-    length = header.size - _LENGTH_BYTES + sum(map(len, pieces))
-    pieces[0] = header.pack(length, correlation_id)
-    return b"".join(pieces)
+    length = header.size - _LENGTH_BYTES + sum(map(len, parts))
+    parts[0] = header.pack(length, correlation_id)
+    return b"".join(parts)
 
 
 def _has_tags(api: Api, version: int) -> bool:
@@ -199,17 +199,17 @@ class FrameDecoder:
 
     def __init__(self, frame_bytes_max: int = FRAME_BYTES_MAX) -> None:
         self.frame_bytes_max = frame_bytes_max
-        self._start = b""
-        self._rest: Pieces | None = None
+        self._partial_length = b""
+        self._partial_body: ChunkBuffer | None = None
         self._length = 0
         self._error: KafkaFrameError | None = None
 
     @property
     def pending_bytes(self) -> int:
         """The number of buffered bytes that belong to an incomplete frame."""
-        if self._rest is not None:
-            return self._length - self._rest.missing + _LENGTH_BYTES
-        return len(self._start)
+        if self._partial_body is not None:
+            return self._length - self._partial_body.missing + _LENGTH_BYTES
+        return len(self._partial_length)
 
     def receive(self, data: bytes) -> list[bytes]:
         """Consume the next bytes of the stream, and return the frames that they complete.
@@ -222,16 +222,16 @@ class FrameDecoder:
             raise self._error
         frames: list[bytes] = []
         at, end = 0, len(data)
-        if self._rest is not None:
-            if end < self._rest.missing:
-                self._rest.add(data)
+        if self._partial_body is not None:
+            if end < self._partial_body.missing:
+                self._partial_body.add(data)
                 return frames
-            at = self._rest.missing
-            frames.append(self._rest.finish(memoryview(data)[:at]))
-            self._rest = None
-        elif self._start:
-            data = self._start + data
-            self._start, end = b"", len(data)
+            at = self._partial_body.missing
+            frames.append(self._partial_body.finish(memoryview(data)[:at]))
+            self._partial_body = None
+        elif self._partial_length:
+            data = self._partial_length + data
+            self._partial_length, end = b"", len(data)
         while end - at >= _LENGTH_BYTES:
             (length,) = _LENGTH.unpack_from(data, at)
             if not _LENGTH_MIN <= length <= self.frame_bytes_max:
@@ -239,10 +239,10 @@ class FrameDecoder:
                 raise self._error
             at += _LENGTH_BYTES
             if length > end - at:
-                self._rest, self._length = Pieces(length), length
-                self._rest.add(data[at:])
+                self._partial_body, self._length = ChunkBuffer(length), length
+                self._partial_body.add(data[at:])
                 return frames
             frames.append(data[at : at + length])
             at += length
-        self._start = data[at:]
+        self._partial_length = data[at:]
         return frames

@@ -19,7 +19,7 @@ from streambus_protocol.kafka.errors import InvalidKafkaMessageError, MalformedK
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from streambus_protocol.kafka._source import Source
+    from streambus_protocol.kafka._source import SourceBuilder
 
 _MessageT = TypeVar("_MessageT", bound=tuple[Any, ...])
 
@@ -48,22 +48,22 @@ _PROBLEMS: dict[type[Exception], str] = {
 }
 
 
-class Compiled:
+class CompiledCodec:
     """A generated encoder or decoder, with its source, which maps a failing line to a field."""
 
     __slots__ = ("name", "run", "source")
 
-    def __init__(self, name: str, source: Source) -> None:
+    def __init__(self, name: str, source: SourceBuilder) -> None:
         self.name = name
         self.source = source
         self.run: Callable[..., Any] = source.compile()
 
 
-_decoders: dict[tuple[type[tuple[Any, ...]], int], Compiled] = {}
-_encoders: dict[tuple[type[tuple[Any, ...]], int], Compiled] = {}
+_decoders: dict[tuple[type[tuple[Any, ...]], int], CompiledCodec] = {}
+_encoders: dict[tuple[type[tuple[Any, ...]], int], CompiledCodec] = {}
 
 
-def decoder_of(message: type[tuple[Any, ...]], version: int) -> Compiled:
+def decoder_of(message: type[tuple[Any, ...]], version: int) -> CompiledCodec:
     """The decoder of a message in one version.
 
     Raises:
@@ -75,11 +75,11 @@ def decoder_of(message: type[tuple[Any, ...]], version: int) -> Compiled:
         api.check(version)
         flexible, is_request = api.is_flexible(version), message is api.request
         source = DecoderCompiler(message, version, flexible=flexible, is_request=is_request).source
-        found = _decoders[message, version] = Compiled(f"{message.__name__} {version}", source)
+        found = _decoders[message, version] = CompiledCodec(f"{message.__name__} {version}", source)
     return found
 
 
-def encoder_of(message: type[tuple[Any, ...]], version: int) -> Compiled:
+def encoder_of(message: type[tuple[Any, ...]], version: int) -> CompiledCodec:
     """The encoder of a message in one version.
 
     Raises:
@@ -91,7 +91,7 @@ def encoder_of(message: type[tuple[Any, ...]], version: int) -> Compiled:
         api.check(version)
         flexible = api.is_flexible(version)
         source = EncoderCompiler(message, version, flexible=flexible).source
-        found = _encoders[message, version] = Compiled(f"{message.__name__} {version}", source)
+        found = _encoders[message, version] = CompiledCodec(f"{message.__name__} {version}", source)
     return found
 
 
@@ -136,25 +136,25 @@ def encode_message(message: tuple[Any, ...], version: int) -> bytes:
             version cannot carry it. The error names the field.
         UnsupportedKafkaVersionError: the codec does not know the version.
     """
-    return b"".join(encode_pieces(message, version, b""))
+    return b"".join(encode_parts(message, version, b""))
 
 
-def encode_pieces(message: tuple[Any, ...], version: int, header: bytes) -> list[bytes]:
+def encode_parts(message: tuple[Any, ...], version: int, header: bytes) -> list[bytes]:
     """Encode a body as a list of byte strings that starts with ``header``.
 
     Raises the same errors as ``encode_message``.
     """
     kind = type(message)
     encoder = _encoders.get((kind, version)) or encoder_of(kind, version)
-    pieces = [header]
+    parts = [header]
     try:
-        encoder.run(message, pieces)
+        encoder.run(message, parts)
     except _ENCODE_ERRORS as error:
-        _refuse(encoder, error)
-    return pieces
+        _raise_encode_error(encoder, error)
+    return parts
 
 
-def _refuse(encoder: Compiled, error: Exception) -> NoReturn:
+def _raise_encode_error(encoder: CompiledCodec, error: Exception) -> NoReturn:
     field = encoder.source.field_at(error.__traceback__)
     problem = str(error)
     if isinstance(error, TypeError | AttributeError):

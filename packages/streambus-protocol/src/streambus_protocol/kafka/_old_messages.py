@@ -30,7 +30,7 @@ _START = struct.Struct(">qiIbb")
 _TIMESTAMP = struct.Struct(">q")
 _LENGTH = struct.Struct(">i")
 _LENGTH_FROM = 12
-_CHECKED_FROM = 16
+_CHECKSUMMED_FROM = 16
 _CODEC_BITS = 7
 _APPEND_TIME = 8
 _NO_TIMESTAMP = -1
@@ -43,7 +43,7 @@ class _Message(NamedTuple):
     value: bytes | None
 
 
-def decode_old_messages(data: bytes | memoryview, bytes_max: int, *, verify: bool) -> Columns:
+def decode_legacy_messages(data: bytes | memoryview, bytes_max: int, *, verify: bool) -> Columns:
     """Decode consecutive messages, including compressed ones.
 
     Args:
@@ -58,23 +58,23 @@ def decode_old_messages(data: bytes | memoryview, bytes_max: int, *, verify: boo
         BatchError: corrupt, too large or unsupported; see its subclasses.
     """
     messages: list[_Message] = []
-    for magic, attributes, message in _walk(bytes(data), verify=verify):
+    for magic, attributes, message in _read_messages(bytes(data), verify=verify):
         codec = attributes & _CODEC_BITS
         if not codec:
             messages.append(message)
             continue
-        packed = message.value or b""
-        if codec == Codec.LZ4 and magic == 0 and len(packed) > _LENGTH.size:
-            packed = fix_old_lz4_checksum(packed)
-        inner = decompress_records(codec, packed, bytes_max)
+        compressed = message.value or b""
+        if codec == Codec.LZ4 and magic == 0 and len(compressed) > _LENGTH.size:
+            compressed = fix_old_lz4_checksum(compressed)
+        inner = decompress_records(codec, compressed, bytes_max)
         bytes_max -= len(inner)
-        messages += _inner(inner, magic, attributes, message, verify=verify)
+        messages += _read_inner_messages(inner, magic, attributes, message, verify=verify)
     if not messages:
         raise CorruptBatchError("a compressed message holds no messages")
-    return _columns(messages, len(data))
+    return _to_columns(messages, len(data))
 
 
-def _walk(data: bytes, *, verify: bool) -> list[tuple[int, int, _Message]]:
+def _read_messages(data: bytes, *, verify: bool) -> list[tuple[int, int, _Message]]:
     """Read messages without decompressing them."""
     found: list[tuple[int, int, _Message]] = []
     at = 0
@@ -88,7 +88,7 @@ def _walk(data: bytes, *, verify: bool) -> list[tuple[int, int, _Message]]:
                 )
             if stop > len(data) or stop < at + _START.size:
                 raise CorruptBatchError(f"a message has an invalid length of {length} bytes")
-            if verify and crc32(data[at + _CHECKED_FROM : stop]) != checksum:
+            if verify and crc32(data[at + _CHECKSUMMED_FROM : stop]) != checksum:
                 raise CorruptBatchError(f"checksum of the message at {offset} does not match")
             at += _START.size
             timestamp_ms = _NO_TIMESTAMP
@@ -117,11 +117,11 @@ def _read_bytes(data: bytes, at: int, stop: int) -> tuple[bytes | None, int]:
     return data[at : at + length], at + length
 
 
-def _inner(
+def _read_inner_messages(
     data: bytes, magic: int, attributes: int, outer: _Message, *, verify: bool
 ) -> list[_Message]:
     """Read the inner messages of a compressed wrapper, with their own offsets and timestamps."""
-    inner = _walk(data, verify=verify)
+    inner = _read_messages(data, verify=verify)
     if any(one[1] & _CODEC_BITS for one in inner):
         raise CorruptBatchError("a compressed message must not be nested within a compressed one")
     messages = [message for _, _, message in inner]
@@ -133,7 +133,7 @@ def _inner(
     return messages
 
 
-def _columns(messages: list[_Message], length: int) -> Columns:
+def _to_columns(messages: list[_Message], length: int) -> Columns:
     """Turn messages into the columns of one batch."""
     count = len(messages)
     if count > RECORDS_MAX:

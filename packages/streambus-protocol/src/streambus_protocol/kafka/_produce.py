@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     _Batches = list[tuple[str | bytes, int, memoryview]]
 
 _PRODUCE = 0
-_LOG_START_FROM, _MESSAGES_FROM, _IDS_FROM = 5, 8, 13
+_LOG_START_VERSION, _ERROR_MESSAGE_VERSION, _TOPIC_ID_VERSION = 5, 8, 13
 _ID_FROM, _ID_TO = 4, 8  # the correlation id in a request
 _UUID_BYTES = 16
 _HEAD_BYTES_MAX = 1024  # limits the cached request prefix, which no memory budget counts
@@ -67,7 +67,7 @@ class ProduceCodec:
         _, self.version, _, _, at = read_request_header(frame)
         self._entries_max = entries_max
         self._is_flexible = find_api(_PRODUCE, self.version).is_flexible(self.version)
-        self._has_ids = self.version >= _IDS_FROM
+        self._has_topic_ids = self.version >= _TOPIC_ID_VERSION
         try:
             if self._is_flexible:
                 size, at = read_varint(frame, at)
@@ -85,9 +85,9 @@ class ProduceCodec:
         self._api = frame[:_ID_FROM]
         self._head = frame[_ID_TO : self._topics_at] if stop <= _HEAD_BYTES_MAX else None
         self._tags = b"\0" * self._is_flexible
-        self._result_bytes = 26 if self.version >= _LOG_START_FROM else 18
+        self._result_bytes = 26 if self.version >= _LOG_START_VERSION else 18
         no_messages = b"\1\0\0" if self._is_flexible else b"\0\0\0\0\xff\xff"
-        self._result_end = no_messages if self.version >= _MESSAGES_FROM else b""
+        self._result_end = no_messages if self.version >= _ERROR_MESSAGE_VERSION else b""
 
     def reads(self, frame: bytes) -> bool:
         """Whether a frame is a produce request with this codec's version, client and settings."""
@@ -108,19 +108,19 @@ class ProduceCodec:
         except _READ_ERRORS:
             pass
         request = decode_request(frame, entries_max=self._entries_max)
-        plain = encode_request(request, self.version, *_read_int32(frame, _ID_FROM))[4:]
-        return ProduceCodec(plain, self._entries_max)._read_compact(plain)
+        normalized = encode_request(request, self.version, *_read_int32(frame, _ID_FROM))[4:]
+        return ProduceCodec(normalized, self._entries_max)._read_compact(normalized)
 
     def _read_compact(self, frame: bytes) -> tuple[_Batches, list[bytes]]:
         """Read the topics of a flexible version."""
         batches: _Batches = []
-        outline, view = [frame[_ID_FROM:_ID_TO] + b"\0"], memoryview(frame)
+        template, view = [frame[_ID_FROM:_ID_TO] + b"\0"], memoryview(frame)
         copied = at = self._topics_at
         topic_count, at = (frame[at], at + 1) if frame[at] < 128 else read_varint(frame, at)
         entries = 0
         topic: str | bytes
         for _ in range(1, topic_count):  # a compact length is one more than the count
-            if self._has_ids:
+            if self._has_topic_ids:
                 topic, at = frame[at : at + _UUID_BYTES], at + _UUID_BYTES
             else:
                 size, start = (frame[at], at + 1) if frame[at] < 128 else read_varint(frame, at)
@@ -134,7 +134,7 @@ class ProduceCodec:
                 raise _IrregularError
             for _ in range(1, count):
                 partition, low, high = _read_compact_partition(frame, at)
-                outline.append(frame[copied : at + 4])
+                template.append(frame[copied : at + 4])
                 if low > 127 >= high > 0:
                     start = at + 6
                     at = start + high * 128 + low - 129
@@ -150,13 +150,13 @@ class ProduceCodec:
             at += 1
         if frame[at] or not topic_count:
             raise _IrregularError
-        outline.append(frame[copied:at])
-        return batches, outline
+        template.append(frame[copied:at])
+        return batches, template
 
     def _read_fixed(self, frame: bytes) -> tuple[_Batches, list[bytes]]:
         """Read the topics of a version whose lengths have a fixed width."""
         batches: _Batches = []
-        outline, view = [frame[_ID_FROM:_ID_TO]], memoryview(frame)
+        template, view = [frame[_ID_FROM:_ID_TO]], memoryview(frame)
         copied = self._topics_at
         entries, at = _read_int32(frame, copied)[0], copied + 4
         for _ in range(entries):
@@ -168,14 +168,14 @@ class ProduceCodec:
                 raise _IrregularError
             for _ in range(count):
                 partition, size = _read_partition(frame, at)
-                outline.append(frame[copied : at + 4])
+                template.append(frame[copied : at + 4])
                 start = at + 8
                 copied = at = start + size if size > 0 else start
                 batches.append((topic, partition, view[start:at]))
         if entries < 0 or at > len(frame):
             raise _IrregularError
-        outline.append(frame[copied:at])
-        return batches, outline
+        template.append(frame[copied:at])
+        return batches, template
 
     def acknowledge(
         self, outline: Sequence[bytes], results: Iterable[Sequence[object]], throttle_ms: int = 0
@@ -189,9 +189,9 @@ class ProduceCodec:
             throttle_ms: how long the client is asked to wait.
         """
         pieces = [outline[0]]
-        for place, result in enumerate(results, 1):
+        for index, result in enumerate(results, 1):
             numbers = _pack_result(*result[-3:])[: self._result_bytes]
-            pieces += outline[place], numbers, self._result_end
+            pieces += outline[index], numbers, self._result_end
         pieces += outline[-1], throttle_ms.to_bytes(4), self._tags
         body = b"".join(pieces)
         return len(body).to_bytes(4) + body

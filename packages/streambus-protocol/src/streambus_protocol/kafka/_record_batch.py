@@ -32,12 +32,12 @@ if TYPE_CHECKING:
 
 HEADER = struct.Struct(">qiibIHiqqqhii")
 RECORD_BATCH_HEADER_BYTES = HEADER.size
-CHECKED_HEADER = struct.Struct(">Hiqqqhii")
-CHECKED_FROM = 21
+CHECKSUMMED_HEADER = struct.Struct(">Hiqqqhii")
+CHECKSUMMED_FROM = 21
 PREFIX = struct.Struct(">qiibI")
 LENGTH_FROM = 12
 """The position in a batch of the first byte that its length field counts."""
-START = struct.Struct(">qi")
+OFFSET_AND_LENGTH = struct.Struct(">qi")
 MAGIC_AT = 16
 MAGIC = 2
 OLD_MAGIC_MAX = 1
@@ -163,7 +163,7 @@ def check_record_batch(data: bytes | memoryview, position: int = 0) -> RecordBat
         ModuleNotFoundError: the package ``crc32c`` is missing; the extra ``kafka`` installs it.
     """
     header = read_record_batch_header(data, position)
-    covered = memoryview(data)[position + CHECKED_FROM : position + LENGTH_FROM + header.length]
+    covered = memoryview(data)[position + CHECKSUMMED_FROM : position + LENGTH_FROM + header.length]
     if crc32c_function()(covered) != header.crc:
         raise CorruptBatchError(
             f"checksum of a batch of {header.size} bytes does not match: the batch is corrupt"
@@ -188,7 +188,7 @@ def set_record_batch_producer(batch: bytes | memoryview, producer_id: int) -> by
     header = check_record_batch(batch)._replace(producer_id=producer_id)
     section = memoryview(batch)[RECORD_BATCH_HEADER_BYTES : header.size]
     crc32c = crc32c_function()
-    header = header._replace(crc=crc32c(section, crc32c(CHECKED_HEADER.pack(*header[5:]))))
+    header = header._replace(crc=crc32c(section, crc32c(CHECKSUMMED_HEADER.pack(*header[5:]))))
     return b"".join((HEADER.pack(*header), section))
 
 
@@ -209,7 +209,7 @@ def iterate_record_batches(
     view = memoryview(data)
     position = 0
     while len(view) - position >= LENGTH_FROM:
-        _, length = START.unpack_from(view, position)
+        _, length = OFFSET_AND_LENGTH.unpack_from(view, position)
         stop = position + LENGTH_FROM + length
         if stop > len(view):
             return

@@ -24,7 +24,7 @@ FlatHeaders: TypeAlias = list[str | bytes | None]
 _NULL = b"\x01"
 _OFFSET_WIDTHS = ((64, 1), (8192, 2), (1 << 20, 3))
 """Pairs of an exclusive upper bound on the offset delta, and its varint width in bytes."""
-_KEPT_MAX = 1 << 16
+_CACHED_VARINT_MAX = 1 << 16
 _PARSED_HEADERS_MAX = 64
 _VARINT_BYTES_MAX = 10
 
@@ -47,7 +47,7 @@ class RecordColumns(NamedTuple):
     offset_deltas: list[int] | None
 
 
-class _Varints(dict[int, bytes]):
+class _VarintCache(dict[int, bytes]):
     """A cache of the encoded varints of small numbers."""
 
     def __missing__(self, number: int) -> bytes:
@@ -58,12 +58,12 @@ class _Varints(dict[int, bytes]):
             rest >>= 7
         encoded.append(rest)
         varint = bytes(encoded)
-        if 0 <= number < _KEPT_MAX:
+        if 0 <= number < _CACHED_VARINT_MAX:
             self[number] = varint
         return varint
 
 
-VARINTS = _Varints()
+VARINTS = _VarintCache()
 
 
 def read_zigzag(data: bytes, at: int) -> tuple[int, int]:
@@ -77,11 +77,11 @@ def read_zigzag(data: bytes, at: int) -> tuple[int, int]:
     if rest < 128:
         return rest >> 1 ^ -(rest & 1), at + 1
     rest = 0
-    for place in range(_VARINT_BYTES_MAX):
-        byte = data[at + place]
-        rest |= (byte & 127) << 7 * place
+    for index in range(_VARINT_BYTES_MAX):
+        byte = data[at + index]
+        rest |= (byte & 127) << 7 * index
         if byte < 128:
-            return rest >> 1 ^ -(rest & 1), at + place + 1
+            return rest >> 1 ^ -(rest & 1), at + index + 1
     raise CorruptBatchError("a number in a record is longer than 64 bits")
 
 
@@ -102,15 +102,15 @@ def decode_records(section: bytes, count: int, last_offset_delta: int) -> Record
     columns = None
     try:
         if last_offset_delta == count - 1:
-            columns = _decode(section, count)
+            columns = _decode_fast(section, count)
         if columns is None:
-            columns = decode_any(section, count)
+            columns = decode_records_slow(section, count)
     except IndexError:
         raise CorruptBatchError("the records of a batch end too early") from None
     return columns
 
 
-def _decode(data: bytes, count: int) -> RecordColumns | None:
+def _decode_fast(data: bytes, count: int) -> RecordColumns | None:
     """Decode records whose offsets have no gaps; None if the fast path does not apply.
 
     Without gaps the offset deltas are 0, 1, 2 ..., so only their encoded widths are needed.
@@ -122,15 +122,15 @@ def _decode(data: bytes, count: int) -> RecordColumns | None:
     deltas: list[int] = []
     headers: dict[int, FlatHeaders] = {}
     parsed: dict[bytes, FlatHeaders] = {}
-    for below, width in _OFFSET_WIDTHS:
-        for index in range(first, min(below, count)):
+    for limit, width in _OFFSET_WIDTHS:
+        for index in range(first, min(limit, count)):
             size = data[at]
             at += 1
             if size > 127:
                 size += (data[at] << 7) - 128
                 at += 1
                 if size > 16383:
-                    size, at = read_length(data, at - 2)
+                    size, at = read_raw_varint(data, at - 2)
             stop = at + (size >> 1)
             delta = data[at + 1]  # skip the unused attributes byte
             at += 2
@@ -139,7 +139,7 @@ def _decode(data: bytes, count: int) -> RecordColumns | None:
                     delta += (data[at] << 7) - 128
                     at += 1
                     if delta > 16383:
-                        delta, at = read_length(data, at - 2)
+                        delta, at = read_raw_varint(data, at - 2)
                 delta = delta >> 1 ^ -(delta & 1)
             deltas.append(delta)
             at += width
@@ -149,7 +149,7 @@ def _decode(data: bytes, count: int) -> RecordColumns | None:
                 keys.append(None)
             else:
                 if size > 127:
-                    size, at = read_length(data, at - 1)
+                    size, at = read_raw_varint(data, at - 1)
                 if size & 1:
                     return None
                 size >>= 1
@@ -161,7 +161,7 @@ def _decode(data: bytes, count: int) -> RecordColumns | None:
                 size += (data[at] << 7) - 128
                 at += 1
                 if size > 16383:
-                    size, at = read_length(data, at - 2)
+                    size, at = read_raw_varint(data, at - 2)
             if size & 1:
                 if size != 1:
                     return None
@@ -180,13 +180,13 @@ def _decode(data: bytes, count: int) -> RecordColumns | None:
                     parsed[encoded] = headers[index]
             if at != stop:
                 return None
-        first = min(below, count)
+        first = min(limit, count)
     if at != len(data):
         return None
     return _columns(values, keys, deltas, headers, None)
 
 
-def decode_any(data: bytes, count: int) -> RecordColumns:
+def decode_records_slow(data: bytes, count: int) -> RecordColumns:
     """Decode records field by field. This slow path reports the exact fault in invalid data."""
     at = 0
     values: list[bytes | None] = []
@@ -236,7 +236,7 @@ def _columns(
     )
 
 
-def read_length(data: bytes, at: int) -> tuple[int, int]:
+def read_raw_varint(data: bytes, at: int) -> tuple[int, int]:
     """Read a varint without zigzag decoding."""
     number, at = read_zigzag(data, at)
     return (number << 1 if number >= 0 else ~(number << 1)), at
@@ -314,9 +314,9 @@ def _encode_values(values: Sequence[bytes | None]) -> bytes:
     varints = VARINTS
     parts: list[bytes] = []
     first = 0
-    for below, width in _OFFSET_WIDTHS:
+    for limit, width in _OFFSET_WIDTHS:
         heads: dict[int, tuple[bytes, bytes]] = {}
-        for offset in range(first, min(below, len(values))):
+        for offset in range(first, min(limit, len(values))):
             value = values[offset]
             size = -1 if value is None else len(value)
             found = heads.get(size)
@@ -325,7 +325,7 @@ def _encode_values(values: Sequence[bytes | None]) -> bytes:
                 length = 2 + width + len(before_value) + max(size, 0) + 1
                 found = heads[size] = (varints[length] + b"\0\0", before_value)
             parts += (found[0], varints[offset], found[1], value or b"", b"\0")
-        first = min(below, len(values))
+        first = min(limit, len(values))
     return b"".join(parts)
 
 

@@ -15,10 +15,10 @@ if TYPE_CHECKING:
     from types import TracebackType
 
 
-class Run:
+class FixedFields:
     """Consecutive fields of a fixed size, which one ``struct`` call will read or write."""
 
-    def __init__(self, source: Source) -> None:
+    def __init__(self, source: SourceBuilder) -> None:
         self._source = source
         self._fields: list[tuple[str, str, str]] = []
 
@@ -44,12 +44,12 @@ class Run:
         return ", ".join(name for _, name, _ in self._fields if name)
 
     @property
-    def serves(self) -> str:
+    def field_paths(self) -> str:
         """The paths of the fields, for the error message if their ``struct`` call fails."""
         return " or ".join(dict.fromkeys(path for _, _, path in self._fields if path))
 
 
-class Source:
+class SourceBuilder:
     """Lines of a function under construction, and the constants that they use."""
 
     def __init__(self, title: str) -> None:
@@ -59,7 +59,7 @@ class Source:
         self._fields: list[str] = []
         self._path: list[str] = []
         self._depth = 0
-        self._last = 0
+        self._variable_count = 0
 
     def add(self, *lines: str, serves: str = "") -> None:
         """Add source lines at the current indentation.
@@ -90,10 +90,10 @@ class Source:
         yield
         self._path.pop()
 
-    def variable(self) -> str:
+    def new_variable(self) -> str:
         """Return a new, unused variable name."""
-        self._last += 1
-        return f"v{self._last}"
+        self._variable_count += 1
+        return f"v{self._variable_count}"
 
     def constant(self, value: Any) -> str:
         """Add a value to the generated function's globals, and return its name there."""

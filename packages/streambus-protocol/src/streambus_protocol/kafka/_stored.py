@@ -18,7 +18,7 @@ from streambus_protocol._records.columns import Columns, decode_native_columns
 from streambus_protocol._records.compression import DECOMPRESSED_BYTES_MAX
 from streambus_protocol._records.header import (
     BATCH_HEADER_BYTES,
-    CHECKED_HEADER,
+    CHECKSUMMED_HEADER,
     KAFKA_MAGIC,
     LOG_APPEND_TIME,
     PREFIX,
@@ -27,7 +27,7 @@ from streambus_protocol._records.header import (
     read_batch_header,
 )
 from streambus_protocol.errors import CorruptBatchError, InvalidRecordError, UnsupportedBatchError
-from streambus_protocol.kafka._batches import UNKNOWN_MARKER_KEY, seal_record_batch
+from streambus_protocol.kafka._batches import UNKNOWN_MARKER_KEY, build_record_batch
 from streambus_protocol.kafka._compression import decompress_records
 from streambus_protocol.kafka._record_batch import (
     APPEND_TIME,
@@ -41,7 +41,7 @@ from streambus_protocol.kafka._record_batch import (
     check_record_batch,
     crc32c_function,
 )
-from streambus_protocol.kafka._record_batch import CHECKED_HEADER as KAFKA_CHECKED_HEADER
+from streambus_protocol.kafka._record_batch import CHECKSUMMED_HEADER as KAFKA_CHECKED_HEADER
 from streambus_protocol.kafka._record_batch import PREFIX as KAFKA_PREFIX
 from streambus_protocol.kafka._records import decode_records, encode_records
 from streambus_protocol.kafka._validation import check_records
@@ -49,10 +49,10 @@ from streambus_protocol.kafka._validation import check_records
 if TYPE_CHECKING:
     from streambus_protocol._records.header import BatchHeader
 
-SEAL = struct.Struct(">HI")
+ATTRIBUTES_AND_CRC = struct.Struct(">HI")
 """The layout of Kafka's attributes and CRC32C, stored between the batch header and the records."""
-RECORDS_FROM = BATCH_HEADER_BYTES + SEAL.size
-_SEALED_HEADER = struct.Struct(CHECKED_HEADER.format + SEAL.format[1:])
+RECORDS_FROM = BATCH_HEADER_BYTES + ATTRIBUTES_AND_CRC.size
+_STORED_HEADER = struct.Struct(CHECKSUMMED_HEADER.format + ATTRIBUTES_AND_CRC.format[1:])
 
 
 def wrap_record_batch(batch: bytes | memoryview) -> bytes:
@@ -67,7 +67,7 @@ def wrap_record_batch(batch: bytes | memoryview) -> bytes:
     Cost: two checksums and two copies.
     """
     header = check_record_batch(batch)
-    return _wrapped(header, memoryview(batch)[RECORD_BATCH_HEADER_BYTES : header.size])
+    return _wrap(header, memoryview(batch)[RECORD_BATCH_HEADER_BYTES : header.size])
 
 
 def wrap_produced_batch(
@@ -102,7 +102,7 @@ def wrap_produced_batch(
             "a produce request must contain exactly one batch per partition"
         )
     section = memoryview(batch)[RECORD_BATCH_HEADER_BYTES:]
-    stored = _wrapped(header, section)
+    stored = _wrap(header, section)
     if not check_inside and max_ms >= base_ms:
         return header, stored
     if last_delta != count - 1:
@@ -116,11 +116,11 @@ def wrap_produced_batch(
         return header, stored
     if not -(2**63) <= largest_ms < 2**63:
         raise CorruptBatchError("a record's timestamp does not fit 64 bits")
-    header = _resealed(header._replace(max_timestamp_ms=largest_ms), section)
-    return header, _wrapped(header, section)
+    header = _with_new_crc(header._replace(max_timestamp_ms=largest_ms), section)
+    return header, _wrap(header, section)
 
 
-def _resealed(header: RecordBatchHeader, section: memoryview) -> RecordBatchHeader:
+def _with_new_crc(header: RecordBatchHeader, section: memoryview) -> RecordBatchHeader:
     """Recompute the checksum of a changed header."""
     crc32c = crc32c_function()
     return header._replace(crc=crc32c(section, crc32c(KAFKA_CHECKED_HEADER.pack(*header[5:]))))
@@ -145,10 +145,10 @@ def detach_record_batch(batch: bytes | memoryview) -> bytes:
         base_sequence=header.leader_epoch,
     )
     section = memoryview(batch)[RECORD_BATCH_HEADER_BYTES : header.size]
-    return _wrapped(_resealed(header, section), section)
+    return _wrap(_with_new_crc(header, section), section)
 
 
-def _wrapped(header: RecordBatchHeader, section: memoryview) -> bytes:
+def _wrap(header: RecordBatchHeader, section: memoryview) -> bytes:
     """Put StreamBus's header before Kafka's records."""
     (
         base_offset, _, leader_epoch, _, crc, attributes, last_delta, base_ms, max_ms,
@@ -156,7 +156,7 @@ def _wrapped(header: RecordBatchHeader, section: memoryview) -> bytes:
     ) = header  # fmt: skip
     if not count:
         raise CorruptBatchError("a batch without records cannot be stored")
-    head = _SEALED_HEADER.pack(
+    head = _STORED_HEADER.pack(
         RECORDS_FROM + len(section), KAFKA_MAGIC, attributes & CODEC_BITS, header.flags, count,
         last_delta, 0, base_ms, max_ms, producer_id, base_sequence, producer_epoch, 0,
         attributes, crc,
@@ -180,22 +180,22 @@ def unwrap_record_batch(stored: bytes | memoryview, *, verify: bool = True) -> b
     header = check_batch(stored) if verify else read_batch_header(stored)
     try:
         if header.magic == KAFKA_MAGIC:
-            return _restored(header, stored)
-        return _translate(decode_native_columns(header, stored, DECOMPRESSED_BYTES_MAX))
+            return _unwrap(header, stored)
+        return _to_kafka_batch(decode_native_columns(header, stored, DECOMPRESSED_BYTES_MAX))
     except (struct.error, InvalidRecordError) as error:
         raise CorruptBatchError(f"a batch does not fit Kafka's format: {error}") from None
 
 
-def _restored(header: BatchHeader, stored: bytes | memoryview) -> bytes:
+def _unwrap(header: BatchHeader, stored: bytes | memoryview) -> bytes:
     """Rebuild the original Kafka batch from a stored batch by restoring Kafka's header."""
-    attributes, crc = SEAL.unpack_from(stored, BATCH_HEADER_BYTES)
+    attributes, crc = ATTRIBUTES_AND_CRC.unpack_from(stored, BATCH_HEADER_BYTES)
     section = memoryview(stored)[RECORDS_FROM : header.length]
     length = RECORD_BATCH_HEADER_BYTES - LENGTH_FROM + len(section)
     prefix = KAFKA_PREFIX.pack(header.base_offset, length, header.leader_epoch, MAGIC, crc)
-    return b"".join((prefix, _checked_header(header, attributes), section))
+    return b"".join((prefix, _checksummed_header(header, attributes), section))
 
 
-def _checked_header(header: BatchHeader, attributes: int) -> bytes:
+def _checksummed_header(header: BatchHeader, attributes: int) -> bytes:
     """The part of Kafka's header that its checksum covers."""
     return KAFKA_CHECKED_HEADER.pack(
         attributes,
@@ -209,7 +209,7 @@ def _checked_header(header: BatchHeader, attributes: int) -> bytes:
     )
 
 
-def _translate(columns: Columns) -> bytes:
+def _to_kafka_batch(columns: Columns) -> bytes:
     """Encode the records of a native batch as Kafka's, with the same codec.
 
     Kafka clients cannot interpret a native control batch. They receive a control batch of an
@@ -221,7 +221,7 @@ def _translate(columns: Columns) -> bytes:
         section = encode_records([b""] * count, [UNKNOWN_MARKER_KEY] * count)
     else:
         section = encode_records(*columns[1:])
-    return seal_record_batch(
+    return build_record_batch(
         RecordBatchHeader(
             base_offset=header.base_offset,
             length=0,
@@ -241,16 +241,16 @@ def _translate(columns: Columns) -> bytes:
     )
 
 
-def store_columns(columns: Columns) -> bytes:
-    """Encode records as a stored batch of magic 2; the inverse of `open_stored`.
+def encode_stored(columns: Columns) -> bytes:
+    """Encode records as a stored batch of magic 2; the inverse of `decode_stored`.
 
     Raises:
         ModuleNotFoundError: the package ``crc32c`` is missing; the extra ``kafka`` installs it.
     """
-    return wrap_record_batch(_translate(columns))
+    return wrap_record_batch(_to_kafka_batch(columns))
 
 
-def open_stored(header: BatchHeader, stored: bytes | memoryview, bytes_max: int) -> Columns:
+def decode_stored(header: BatchHeader, stored: bytes | memoryview, bytes_max: int) -> Columns:
     """Decode the records of a stored batch of magic 2; ``decode_columns`` calls this.
 
     Raises:
@@ -261,7 +261,7 @@ def open_stored(header: BatchHeader, stored: bytes | memoryview, bytes_max: int)
     return Columns(header, *decode_records(records, header.record_count, header.last_offset_delta))
 
 
-def seal_again(header: BatchHeader, payload: bytes | memoryview) -> bytes:
+def update_kafka_crc(header: BatchHeader, payload: bytes | memoryview) -> bytes:
     """Recompute Kafka's attributes and checksum, after a broker has changed the header.
 
     Args:
@@ -271,12 +271,12 @@ def seal_again(header: BatchHeader, payload: bytes | memoryview) -> bytes:
     Raises:
         ModuleNotFoundError: the package ``crc32c`` is missing; the extra ``kafka`` installs it.
     """
-    attributes, _ = SEAL.unpack_from(payload)
+    attributes, _ = ATTRIBUTES_AND_CRC.unpack_from(payload)
     if header.flags & LOG_APPEND_TIME:
         attributes |= APPEND_TIME
     if not header.flags & BatchFlags.TRANSACTIONAL:
         attributes &= ~TRANSACTIONAL
-    section = memoryview(payload)[SEAL.size :]
+    section = memoryview(payload)[ATTRIBUTES_AND_CRC.size :]
     crc32c = crc32c_function()
-    crc = crc32c(section, crc32c(_checked_header(header, attributes)))
-    return b"".join((SEAL.pack(attributes, crc), section))
+    crc = crc32c(section, crc32c(_checksummed_header(header, attributes)))
+    return b"".join((ATTRIBUTES_AND_CRC.pack(attributes, crc), section))

@@ -10,7 +10,7 @@ from __future__ import annotations
 from functools import cache
 
 from streambus_protocol.errors import CorruptBatchError
-from streambus_protocol.kafka._records import decode_any, read_headers, read_zigzag
+from streambus_protocol.kafka._records import decode_records_slow, read_headers, read_zigzag
 
 _RUN_MIN = 24
 """The minimum number of consecutive same-size records for which bulk validation is faster."""
@@ -21,12 +21,12 @@ _OFFSETS_MAX = 1 << 14
 _HIGH_BIT = bytes(byte & 128 for byte in range(256))
 _LOW_BITS = bytes(byte & 127 for byte in range(256))
 _BYTES = bytes(range(256))
-_BELOW_ALL_DELTAS = -(1 << 70)
-_NOWHERE = 1 << 40
-_LENGTHS = [_NOWHERE] * (1 << 15)
+_DELTA_SENTINEL = -(1 << 70)
+_OUT_OF_BOUNDS = 1 << 40
+_LENGTHS = [_OUT_OF_BOUNDS] * (1 << 15)
 """Maps the first two bytes of a length varint to the number of bytes that follow the varint.
 
-The entry is `_NOWHERE` if the varint is negative or longer than two bytes.
+The entry is `_OUT_OF_BOUNDS` if the varint is negative or longer than two bytes.
 """
 _LENGTHS[: 1 << 14 : 2] = range(1 << 13)
 _LENGTHS[1] = 0  # None
@@ -43,13 +43,13 @@ def check_records(section: bytes, count: int) -> int:
     Cost: about half as much as ``decode_records``, and far less for records of one size.
     """
     try:
-        largest = _walk(section, count)
+        largest = _check_fast(section, count)
         if largest is not None:
             return largest
     except (IndexError, CorruptBatchError):
         pass  # the slow decoder below reports the exact error
     try:
-        columns = decode_any(section, count)
+        columns = decode_records_slow(section, count)
     except IndexError:
         raise CorruptBatchError("the records of a batch end too early") from None
     if columns.offset_deltas:
@@ -57,15 +57,15 @@ def check_records(section: bytes, count: int) -> int:
     return max(columns.timestamp_deltas or (0,))
 
 
-def _walk(data: bytes, count: int) -> int | None:
+def _check_fast(data: bytes, count: int) -> int | None:
     """Check each record's length fields in turn, and return the largest timestamp delta.
 
-    On None or an error, the caller falls back to ``decode_any``.
+    On None or an error, the caller falls back to ``decode_records_slow``.
     """
     at = done = 0
-    largest, counted = _BELOW_ALL_DELTAS, -1  # counted: the latest delta, as a zigzag number
+    largest, previous = _DELTA_SENTINEL, -1  # counted: the latest delta, as a zigzag number
     headers = b"\0"  # the latest valid headers, with their count
-    while count - done >= _RUN_MIN and (run := _run_at(data, at, done, count)):
+    while count - done >= _RUN_MIN and (run := _check_uniform_run(data, at, done, count)):
         at, done, delta = run
         largest = max(largest, delta)
     for offset in range(2 * done, 2 * count, 2):  # as zigzag numbers
@@ -87,8 +87,8 @@ def _walk(data: bytes, count: int) -> int | None:
             else:
                 delta += data[at] * 128 - 128
                 at += 1
-        if delta != counted:
-            counted, delta = delta, delta >> 1 ^ -(delta & 1)
+        if delta != previous:
+            previous, delta = delta, delta >> 1 ^ -(delta & 1)
             largest = delta if delta > largest else largest  # faster than a call of max
         size = data[at]
         if size > 127:
@@ -138,7 +138,7 @@ def _skip_headers(data: bytes, at: int) -> int:
 def _skip_long_record(data: bytes, at: int, offset: int) -> tuple[int, int]:
     """Walk over a record of 8 KiB or more; return the position after it, and its timestamp delta.
 
-    The position is `_NOWHERE` unless the record is valid, and has this zigzag offset.
+    The position is `_OUT_OF_BOUNDS` unless the record is valid, and has this zigzag offset.
     """
     size, at = read_zigzag(data, at)
     stop = at + size
@@ -147,13 +147,13 @@ def _skip_long_record(data: bytes, at: int, offset: int) -> tuple[int, int]:
     for _ in ("key", "value"):
         size, at = read_zigzag(data, at)
         if size < -1:
-            return _NOWHERE, delta
+            return _OUT_OF_BOUNDS, delta
         at += max(size, 0)
     at = read_headers(data, at)[1]
-    return at if at == stop and 2 * found == offset else _NOWHERE, delta
+    return at if at == stop and 2 * found == offset else _OUT_OF_BOUNDS, delta
 
 
-def _run_at(data: bytes, at: int, done: int, count: int) -> tuple[int, int, int] | None:
+def _check_uniform_run(data: bytes, at: int, done: int, count: int) -> tuple[int, int, int] | None:
     """Validate in bulk the consecutive records that have the layout of the record at ``at``.
 
     ``done`` is the number of records that have already been checked.
@@ -180,14 +180,14 @@ def _run_at(data: bytes, at: int, done: int, count: int) -> tuple[int, int, int]
         return None
     stop = at + length * stride
     lengths = (*range(at, attributes), *range(key_at, key), *range(value_at, value), last)
-    columns = [data[place:stop:stride] for place in lengths]
+    columns = [data[pos:stop:stride] for pos in lengths]
     deltas = range(attributes + 1, key_at)  # their values vary, their widths may not
-    columns += (data[place:stop:stride].translate(_HIGH_BIT) for place in deltas)
+    columns += (data[pos:stop:stride].translate(_HIGH_BIT) for pos in deltas)
     length -= max(len(column.lstrip(column[:1])) for column in columns)
     stop = at + length * stride
     if length < _RUN_MIN or any(
-        data[place:stop:stride].translate(_LOW_BITS) != _offset_digits(digit)[done : done + length]
-        for digit, place in enumerate(range(offset_at, key_at))
+        data[pos:stop:stride].translate(_LOW_BITS) != _offset_digits(digit)[done : done + length]
+        for digit, pos in enumerate(range(offset_at, key_at))
     ):
         return None
     return stop, done + length, _largest_delta(data, range(attributes + 1, offset_at), stop, stride)
@@ -200,12 +200,12 @@ def _largest_delta(data: bytes, first: range, stop: int, stride: int) -> int:
         above_last = column.translate(None, _BYTES[: column[-1] + 1])  # mostly empty
         varint = bytes([max(above_last, default=column[-1])])
     else:
-        digits = (data[place:stop:stride] for place in reversed(first))
+        digits = (data[pos:stop:stride] for pos in reversed(first))
         varint = bytes(max(zip(*digits, strict=True)))[::-1]
     farthest = read_zigzag(varint, 0)[0]
     if farthest >= 0:
         return farthest
-    return max(read_zigzag(data, place)[0] for place in range(first.start, stop, stride))
+    return max(read_zigzag(data, pos)[0] for pos in range(first.start, stop, stride))
 
 
 @cache

@@ -37,15 +37,15 @@ def end_point_of(certificate: bytes) -> bytes | None:
     Raises:
         ValueError: The data is not a certificate.
     """
-    start, _ = _element(certificate, 0, _SEQUENCE)
-    _, end_of_content = _element(certificate, start, _SEQUENCE)
-    start_of_algorithm, _ = _element(certificate, end_of_content, _SEQUENCE)
-    start, end = _element(certificate, start_of_algorithm, _OBJECT_IDENTIFIER)
+    start, _ = _read_der_element(certificate, 0, _SEQUENCE)
+    _, end_of_content = _read_der_element(certificate, start, _SEQUENCE)
+    start_of_algorithm, _ = _read_der_element(certificate, end_of_content, _SEQUENCE)
+    start, end = _read_der_element(certificate, start_of_algorithm, _OBJECT_IDENTIFIER)
     name = _HASH_OF_SIGNATURE.get(certificate[start:end].hex())
     return None if name is None else hashlib.new(name, certificate).digest()
 
 
-def _element(data: bytes, at: int, tag: int) -> tuple[int, int]:
+def _read_der_element(data: bytes, at: int, tag: int) -> tuple[int, int]:
     """Return the start and end of the content of the DER element at a position."""
     if len(data) < at + 2 or data[at] != tag:
         raise ValueError("not a certificate")

@@ -20,12 +20,12 @@ from streambus_protocol.sasl._keys import (
     stored_key,
 )
 from streambus_protocol.sasl._scram_messages import (
-    END_POINT,
-    attributes_of,
+    BINDING_TYPE,
+    decode_base64,
+    decode_text,
+    encode_base64,
     escape,
-    pack,
-    text_of,
-    unpack,
+    parse_attributes,
 )
 from streambus_protocol.sasl.errors import SaslError
 
@@ -51,14 +51,14 @@ class ScramClient:
         is_bound = mechanism.endswith(PLUS)
         assert self._mechanism in HASHES
         assert is_bound == (end_point is not None)
-        self._header = f"p={END_POINT},," if is_bound else "n,,"
-        self._binding = pack(self._header.encode() + (end_point or b""))
-        self._bare = f"n={escape(user)},r={nonce}"
-        self._signature = b""
+        self._header = f"p={BINDING_TYPE},," if is_bound else "n,,"
+        self._binding = encode_base64(self._header.encode() + (end_point or b""))
+        self._client_first_bare = f"n={escape(user)},r={nonce}"
+        self._server_signature = b""
 
     def first(self) -> bytes:
         """Return the first message."""
-        return f"{self._header}{self._bare}".encode()
+        return f"{self._header}{self._client_first_bare}".encode()
 
     def final(self, answer: bytes) -> bytes:
         """Process the server's first message, and return the client proof.
@@ -69,8 +69,8 @@ class ScramClient:
             SaslError: The server's nonce does not extend the client's, or its iteration count is
                 out of range.
         """
-        text = text_of(answer)
-        nonce, salt, count = attributes_of(text, "r", "s", "i")
+        text = decode_text(answer)
+        nonce, salt, count = parse_attributes(text, "r", "s", "i")
         if not nonce.startswith(self._nonce) or len(nonce) == len(self._nonce):
             raise SaslError("the broker did not extend the client's nonce")
         iterations = int(count) if count.isascii() and count.isdigit() and len(count) < 9 else 0
@@ -79,19 +79,19 @@ class ScramClient:
                 f"the broker requests {count:.20} SCRAM iterations; this client accepts "
                 f"{ITERATIONS_MIN} to {ITERATIONS_MAX}"
             )
-        salt_bytes = unpack(salt)
+        salt_bytes = decode_base64(salt)
         if not 0 < len(salt_bytes) <= SALT_BYTES_MAX:
             raise SaslError("the broker's salt is empty or too long")
         mechanism = self._mechanism
         salted = salt_password(mechanism, self._password, salt_bytes, iterations)
         key = client_key(mechanism, salted)
         without_proof = f"c={self._binding},r={nonce}"
-        auth_message = f"{self._bare},{text},{without_proof}".encode()
+        auth_message = f"{self._client_first_bare},{text},{without_proof}".encode()
         name = HASHES[mechanism]
-        self._signature = hmac.digest(server_key(mechanism, salted), auth_message, name)
+        self._server_signature = hmac.digest(server_key(mechanism, salted), auth_message, name)
         signature = hmac.digest(stored_key(mechanism, key), auth_message, name)
         proof = bytes(a ^ b for a, b in zip(key, signature, strict=True))
-        return f"{without_proof},p={pack(proof)}".encode()
+        return f"{without_proof},p={encode_base64(proof)}".encode()
 
     def check(self, answer: bytes) -> None:
         """Verify the server's signature, which proves that the server knows the password's keys.
@@ -99,8 +99,10 @@ class ScramClient:
         Raises:
             SaslError: The signature is wrong: the peer is impersonating the broker.
         """
-        (signature,) = attributes_of(text_of(answer), "v")
-        if not self._signature or not hmac.compare_digest(unpack(signature), self._signature):
+        (signature,) = parse_attributes(decode_text(answer), "v")
+        if not self._server_signature or not hmac.compare_digest(
+            decode_base64(signature), self._server_signature
+        ):
             raise SaslError(
                 "the server signature is invalid for this user's keys: the peer is not the broker"
             )

@@ -8,10 +8,10 @@ import binascii
 from streambus_protocol.sasl.errors import SaslError
 
 MESSAGE_BYTES_MAX = 4_096
-END_POINT = "tls-server-end-point"
+BINDING_TYPE = "tls-server-end-point"
 
 
-def text_of(message: bytes) -> str:
+def decode_text(message: bytes) -> str:
     """Decode a SCRAM message as UTF-8 text.
 
     Raises:
@@ -27,7 +27,7 @@ def text_of(message: bytes) -> str:
         raise SaslError("a login message is not valid UTF-8") from None
 
 
-def attributes_of(text: str, *names: str) -> list[str]:
+def parse_attributes(text: str, *names: str) -> list[str]:
     """Parse ``a=...,b=...``, and return the values of the named attributes.
 
     The attributes must appear in the given order. Further attributes may follow them.
@@ -46,7 +46,7 @@ def attributes_of(text: str, *names: str) -> list[str]:
     return values
 
 
-def unpack(text: str) -> bytes:
+def decode_base64(text: str) -> bytes:
     """Read base64 in its canonical form (RFC 5802, section 2.1): the spare bits are zero.
 
     Raises:
@@ -56,12 +56,12 @@ def unpack(text: str) -> bytes:
         data = base64.b64decode(text, validate=True)
     except (binascii.Error, ValueError):
         data = None
-    if data is None or pack(data) != text:
+    if data is None or encode_base64(data) != text:
         raise SaslError("a login message has a part that is not valid base64")
     return data
 
 
-def pack(data: bytes) -> str:
+def encode_base64(data: bytes) -> str:
     """Encode bytes as base64."""
     return base64.b64encode(data).decode()
 

@@ -14,19 +14,19 @@ from typing import TYPE_CHECKING
 
 from streambus_protocol.sasl._keys import HASHES, PLUS, ScramKeys, stored_key
 from streambus_protocol.sasl._scram_messages import (
-    END_POINT,
-    attributes_of,
-    pack,
-    text_of,
+    BINDING_TYPE,
+    decode_base64,
+    decode_text,
+    encode_base64,
+    parse_attributes,
     unescape,
-    unpack,
 )
 from streambus_protocol.sasl.errors import SaslError
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-_NOT_PROVEN = "the name or the password is wrong"
+_INVALID_CREDENTIALS = "the name or the password is wrong"
 _NONCE_CHARACTERS_MAX = 256
 
 
@@ -59,12 +59,12 @@ class ScramServer:
         self._is_bound = mechanism.endswith(PLUS)
         self._mechanism = mechanism.removesuffix(PLUS)
         assert self._mechanism in HASHES
-        self._find = find
+        self._find_keys = find
         self._nonce = nonce
         self._end_point = end_point
         self._offers_binding = offers_binding
-        self._next: Callable[[str], str] | None = self._first
-        self._doubled = ""
+        self._next_handler: Callable[[str], str] | None = self._handle_client_first
+        self._doubled_nonce = ""
         self._transcript = ""
         self._binding = ""
         self._keys = ScramKeys(b"", 0, b"", b"")
@@ -75,48 +75,50 @@ class ScramServer:
         Raises:
             SaslError: The message is not the expected one, or the password is wrong.
         """
-        take, self._next = self._next, None
-        if take is None:
+        handler, self._next_handler = self._next_handler, None
+        if handler is None:
             raise SaslError("a login message came after the end of the login")
-        return take(text_of(message)).encode()
+        return handler(decode_text(message)).encode()
 
-    def _first(self, text: str) -> str:
+    def _handle_client_first(self, text: str) -> str:
         flag, comma, rest = text.partition(",")
         identity, comma, bare = rest.partition(",") if comma else ("", "", "")
         if not comma:
             raise SaslError("the first login message has no header")
-        self._check_flag(flag)
-        name, client_nonce = attributes_of(bare, "n", "r")
+        self._check_binding_flag(flag)
+        name, client_nonce = parse_attributes(bare, "n", "r")
         self.user = unescape(name)
         if identity and identity != f"a={name}":
             raise SaslError("the authorization identity must match the login name")
         if not 0 < len(client_nonce) <= _NONCE_CHARACTERS_MAX:
             raise SaslError("the nonce of a login message is empty, or too long")
-        keys = self._keys = self._find(self.user)
+        keys = self._keys = self._find_keys(self.user)
         self._nonce = client_nonce + self._nonce
-        self._doubled = client_nonce + self._nonce
-        response = f"r={self._nonce},s={pack(keys.salt)},i={keys.iterations}"
+        self._doubled_nonce = client_nonce + self._nonce
+        response = f"r={self._nonce},s={encode_base64(keys.salt)},i={keys.iterations}"
         bound = self._end_point if self._is_bound and self._end_point else b""
-        self._binding = pack(f"{flag},{identity},".encode() + bound)
+        self._binding = encode_base64(f"{flag},{identity},".encode() + bound)
         self._transcript = f"{bare},{response}"
-        self._next = self._final
+        self._next_handler = self._handle_client_final
         return response
 
-    def _check_flag(self, flag: str) -> None:
+    def _check_binding_flag(self, flag: str) -> None:
         """Check that the channel binding flag matches the mechanism, and detect a downgrade."""
         if self._is_bound:
-            if self._end_point is None or flag != f"p={END_POINT}":
-                raise SaslError(f"this login has to be bound to its TLS connection by {END_POINT}")
+            if self._end_point is None or flag != f"p={BINDING_TYPE}":
+                raise SaslError(
+                    f"this login has to be bound to its TLS connection by {BINDING_TYPE}"
+                )
         elif flag == "y" and self._offers_binding:
             raise SaslError("channel binding downgrade: the -PLUS offer was hidden from the client")
         elif flag not in ("n", "y"):
             raise SaslError("channel binding requires a mechanism with -PLUS")
 
-    def _final(self, text: str) -> str:
+    def _handle_client_final(self, text: str) -> str:
         without_proof, comma, proof = text.rpartition(",p=")
-        binding, nonce = attributes_of(without_proof, "c", "r")
+        binding, nonce = parse_attributes(without_proof, "c", "r")
         # librdkafka before 2.6.1 prepends its own nonce to the server's again (its issue 4895).
-        is_doubled = not self._is_bound and nonce == self._doubled
+        is_doubled = not self._is_bound and nonce == self._doubled_nonce
         if not comma or not (nonce == self._nonce or is_doubled):
             raise SaslError("the nonce of the final login message does not match the server's")
         if not hmac.compare_digest(binding.encode(), self._binding.encode()):
@@ -125,11 +127,11 @@ class ScramServer:
         name = HASHES[mechanism]
         auth_message = f"{self._transcript},{without_proof}".encode()
         signature = hmac.digest(keys.stored_key, auth_message, name)
-        given = unpack(proof)
-        if len(given) != len(signature):
-            raise SaslError(_NOT_PROVEN)
-        client_key = bytes(a ^ b for a, b in zip(given, signature, strict=True))
+        client_proof = decode_base64(proof)
+        if len(client_proof) != len(signature):
+            raise SaslError(_INVALID_CREDENTIALS)
+        client_key = bytes(a ^ b for a, b in zip(client_proof, signature, strict=True))
         if not hmac.compare_digest(stored_key(mechanism, client_key), keys.stored_key):
-            raise SaslError(_NOT_PROVEN)
+            raise SaslError(_INVALID_CREDENTIALS)
         self.is_done = True
-        return f"v={pack(hmac.digest(keys.server_key, auth_message, name))}"
+        return f"v={encode_base64(hmac.digest(keys.server_key, auth_message, name))}"

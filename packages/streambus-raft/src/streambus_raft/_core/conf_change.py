@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING
 from streambus_raft._core.leader_transfer import step_down
 from streambus_raft._core.replication import advance_commit, append_as_leader, broadcast_appends
 from streambus_raft._model.entry import Entry, EntryKind
-from streambus_raft._model.membership import change_membership, leave_joint, take_changes
+from streambus_raft._model.membership import change_membership, leave_joint, validate_changes
 from streambus_raft.errors import MembershipPendingError
 
 if TYPE_CHECKING:
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
 def is_pending(node: Node) -> bool:
     """Whether a membership change is in progress: its configuration is uncommitted or joint."""
-    return node.track.index > node.commit or node.track.current.is_joint
+    return node.conf_history.index > node.commit or node.conf_history.current.is_joint
 
 
 def propose_changes(node: Node, changes: Iterable[Change]) -> Index:
@@ -44,15 +44,15 @@ def propose_changes(node: Node, changes: Iterable[Change]) -> Index:
     if not node.committed_in_term():
         raise MembershipPendingError("this leader has not committed an entry of its term yet")
     if is_pending(node):
-        raise MembershipPendingError(f"the change at {node.track.index} is in progress")
-    changes = take_changes(changes)
-    after = change_membership(node.track.current, changes)
-    renewed = {change.node for change in changes}
+        raise MembershipPendingError(f"the change at {node.conf_history.index} is in progress")
+    changes = validate_changes(changes)
+    after = change_membership(node.conf_history.current, changes)
+    changed = {change.node for change in changes}
     # Forget the storage id of a new learner: the node may now use a new disk.
     storages = tuple(
         (member, storage_id)
         for member, storage_id in after.storages
-        if member not in renewed or after.is_voter(member)
+        if member not in changed or after.is_voter(member)
     )
     return _append(node, after._replace(storages=storages))
 
@@ -68,20 +68,20 @@ def _append(node: Node, membership: Membership) -> Index:
 
 def after_commit(node: Node) -> None:
     """After a commit, end a joint configuration, or step down if this leader is not a voter."""
-    if not node.committed_in_term() or node.track.index > node.commit:
+    if not node.committed_in_term() or node.conf_history.index > node.commit:
         return
-    current = node.track.current
+    current = node.conf_history.current
     if current.is_joint:
         _append(node, leave_joint(current))
     elif not current.is_voter(node.id):
         step_down(node)
 
 
-def register_storages(node: Node) -> None:
+def record_storage_ids(node: Node) -> None:
     """Record each member's storage id in the configuration, once the member has responded."""
     if not node.committed_in_term() or is_pending(node):
         return
-    current = node.track.current
+    current = node.conf_history.current
     found = {
         member: each.storage_id
         for member, each in node.progress.items()

@@ -11,7 +11,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, NamedTuple
 
-from streambus_raft._arguments import BytesLike, take_command, take_commands, take_node
+from streambus_raft._arguments import (
+    BytesLike,
+    validate_command,
+    validate_commands,
+    validate_node_id,
+)
 from streambus_raft._core import (
     conf_change,
     election,
@@ -22,7 +27,7 @@ from streambus_raft._core import (
 )
 from streambus_raft._core import read_index as _reads
 from streambus_raft._core.dispatch import step_message
-from streambus_raft._core.election import is_time_out
+from streambus_raft._core.election import past_election_timeout
 from streambus_raft._core.progress import ProgressState
 from streambus_raft._core.quorum import has_quorum
 from streambus_raft._core.ready import Ready, Standing
@@ -89,8 +94,10 @@ class RaftCore:
         self, config: Config, storage: LogReader, random: Dice, applied: Index | None = None
     ) -> None:
         node = self._node = open_node(config, storage, random, applied)
-        if node.quarantine is None and election.is_time_out(node):  # this node is the only voter
-            election.time_out(node)
+        if node.quarantine is None and election.past_election_timeout(
+            node
+        ):  # this node is the only voter
+            election.on_election_timeout(node)
 
     # Time
 
@@ -107,16 +114,16 @@ class RaftCore:
             return
         node.elapsed_ticks += 1
         if node.ticks % node.config.election_ticks == 0:
-            node.writes.hint_wanted = True
+            node.writes.persist_commit = True
         if node.role == Role.LEADER:
             self._tick_leader()
         else:
             _reads.expire_forwarded(node)
             if node.elapsed_ticks >= node.config.election_ticks:
-                node.grace = False
-            if election.is_time_out(node):
-                election.time_out(node)
-        self._settle()
+                node.restart_grace = False
+            if election.past_election_timeout(node):
+                election.on_election_timeout(node)
+        self._process_progress()
 
     def quiet_ticks(self) -> int:
         """Return the number of upcoming ticks that trigger no timeout, heartbeat or write."""
@@ -139,7 +146,7 @@ class RaftCore:
             if config.check_quorum and self._has_lost_quorum():
                 become_follower(node, node.term, NO_NODE)
                 return
-            conf_change.register_storages(node)
+            conf_change.record_storage_ids(node)
         leader_transfer.tick_transfer(node)
         node.heartbeat_elapsed_ticks += 1
         if node.heartbeat_elapsed_ticks >= config.heartbeat_ticks:
@@ -152,9 +159,11 @@ class RaftCore:
         alive[node.id] = True
         for progress in node.progress.values():
             progress.active = False
-        has_contact = has_quorum(node.track.current, alive)
-        node.silent_ticks = 0 if has_contact else node.silent_ticks + node.config.election_ticks
-        return not has_contact and node.silent_ticks >= node.config.quorum_ticks
+        has_contact = has_quorum(node.conf_history.current, alive)
+        node.no_quorum_ticks = (
+            0 if has_contact else node.no_quorum_ticks + node.config.election_ticks
+        )
+        return not has_contact and node.no_quorum_ticks >= node.config.quorum_ticks
 
     # Inputs
 
@@ -169,12 +178,12 @@ class RaftCore:
         if message.to != node.id or message.sender == node.id:
             raise MessageMisdirectedError(message.sender, message.to, node.id)
         step_message(node, message)
-        self._settle()
+        self._process_progress()
 
     def propose(self, data: BytesLike) -> Proposal:
         """Append one command. Raises as :meth:`propose_many`."""
         if type(data) is not bytes:
-            data = take_command(data)
+            data = validate_command(data)
         node, config = self._node, self._node.config
         self._check_can_propose()
         size = len(data)
@@ -203,7 +212,7 @@ class RaftCore:
         """
         node, config = self._node, self._node.config
         self._check_can_propose()
-        commands = take_commands(payloads)
+        commands = validate_commands(payloads)
         if not commands:
             raise InvalidArgumentError("at least one command is required")
         largest = max(map(len, commands))
@@ -235,7 +244,7 @@ class RaftCore:
             raise TransferPendingError(self._node.transfer.target)
         self._check_can_propose()
         index = conf_change.propose_changes(self._node, changes)
-        self._settle()
+        self._process_progress()
         return Proposal(index, self._node.term)
 
     def _check_can_propose(self) -> None:
@@ -317,7 +326,7 @@ class RaftCore:
                 continues.
             InvalidTypeError, InvalidArgumentError: the target is not a node id.
         """
-        node, target = self._node, take_node(target)
+        node, target = self._node, validate_node_id(target)
         self._check_not_quarantined()
         if node.role != Role.LEADER:
             raise NotLeaderError(node.leader or None)
@@ -327,7 +336,7 @@ class RaftCore:
         """Try to become leader now; a no-op if this node leads or may not campaign."""
         if self._node.quarantine is None:
             election.campaign(self._node)
-            self._settle()
+            self._process_progress()
 
     def leader_gone(self, leader: NodeId) -> None:
         """Report that the leader's process has exited, to start an election without a timeout.
@@ -338,7 +347,7 @@ class RaftCore:
         """
         if self._node.quarantine is None:
             election.leader_gone(self._node, leader)
-            self._settle()
+            self._process_progress()
 
     def report_unreachable(self, member: NodeId) -> None:
         """Report lost messages to ``member``; replication resumes at its last acknowledgement."""
@@ -359,15 +368,15 @@ class RaftCore:
             if installed is not None and not node.writes.installing:
                 node.restore = installed
         node.log.persisted(sequence)
-        while node.writes.gated and node.writes.gated[0][0] <= sequence:
-            message = node.writes.gated.popleft()[1]
+        while node.writes.deferred_messages and node.writes.deferred_messages[0][0] <= sequence:
+            message = node.writes.deferred_messages.popleft()[1]
             if message.to != node.id:
                 node.messages.append(message)
             elif node.quarantine is None:
                 step_message(node, message)
         if node.role == Role.LEADER:
             replication.advance_commit(node)
-        self._settle()
+        self._process_progress()
 
     def applied(self, index: Index) -> None:
         """Report that the state machine holds the effects of all entries up to ``index``.
@@ -376,9 +385,9 @@ class RaftCore:
             InvalidArgumentError: no ``Ready`` has returned that entry.
         """
         node = self._node
-        if index > node.handed_out:
+        if index > node.delivered:
             raise InvalidArgumentError(
-                f"cannot mark {index} as applied: ready() returned entries up to {node.handed_out}"
+                f"cannot mark {index} as applied: ready() returned entries up to {node.delivered}"
             )
         node.applied = max(node.applied, index)
         node.applying.release(index)
@@ -395,13 +404,13 @@ class RaftCore:
 
     def compacted(self) -> None:
         """Report a log compaction, so that the core discards obsolete configurations."""
-        self._node.track.compact(self._node.storage.first_index() - 1)
+        self._node.conf_history.compact(self._node.storage.first_index() - 1)
 
-    def _settle(self) -> None:
+    def _process_progress(self) -> None:
         """Act on a new commit index or a confirmed heartbeat round."""
         node = self._node
-        while node.commit_moved:
-            node.commit_moved = False
+        while node.commit_advanced:
+            node.commit_advanced = False
             if node.role == Role.LEADER:
                 _reads.enqueue_deferred(node)
                 conf_change.after_commit(node)
@@ -417,31 +426,31 @@ class RaftCore:
         # Check the cheap and likely conditions first: owners call this after every event.
         if node.messages or node.reads.answered or node.reads.failed or node.reads.round_wanted:
             return True
-        if node.is_dirty() or (node.commit > node.handed_out and self._can_apply()):
+        if node.is_dirty() or (node.commit > node.delivered and self._can_apply()):
             return True
-        if node.restore is not None or (node.writes.hint_wanted and self._hint_is_due()):
+        if node.restore is not None or (node.writes.persist_commit and self._commit_write_due()):
             return True
-        if node.standing != (node.role, node.term, node.leader):
+        if node.soft_state != (node.role, node.term, node.leader):
             return True
         if node.quarantine is not None and not node.quarantine_reported:
             return True
-        return node.role == Role.LEADER and self._has_to_send()
+        return node.role == Role.LEADER and self._has_pending_appends()
 
     def _can_apply(self) -> bool:
         node = self._node
         return (
             node.quarantine is None
-            and self._applicable() > node.handed_out
+            and self._max_appliable_index() > node.delivered
             and node.applying.bytes < node.config.apply_bytes_max
             and not node.writes.installing
             and node.writes.install is None
         )
 
-    def _applicable(self) -> Index:
+    def _max_appliable_index(self) -> Index:
         """Return the highest index that may be applied: committed, and durable on this node."""
         return min(self._node.commit, self._node.log.stable)
 
-    def _has_to_send(self) -> bool:
+    def _has_pending_appends(self) -> bool:
         node = self._node
         last, commit = node.log.last, node.commit
         for progress in node.progress.values():
@@ -466,12 +475,12 @@ class RaftCore:
             else:
                 replication.send_heartbeats(node, 0)
         changed = None
-        if node.standing != (node.role, node.term, node.leader):
-            changed = node.standing = Standing(node.role, node.term, node.leader)
+        if node.soft_state != (node.role, node.term, node.leader):
+            changed = node.soft_state = Standing(node.role, node.term, node.leader)
         write = None
         if node.is_dirty():
             write = self._take_write(must_sync=True)
-        elif self._hint_is_due():
+        elif self._commit_write_due():
             write = self._take_write(must_sync=False)
         restore = self._take_restore()
         result = Ready(
@@ -494,10 +503,10 @@ class RaftCore:
         node.quarantine_reported = True
         return node.quarantine
 
-    def _hint_is_due(self) -> bool:
+    def _commit_write_due(self) -> bool:
         """Whether the stored commit index is stale, and no other write will update it."""
         node = self._node
-        if not node.writes.hint_wanted or node.quarantine is not None:
+        if not node.writes.persist_commit or node.quarantine is not None:
             return False
         return node.writes.hard_state.commit < min(node.commit, node.log.stable)
 
@@ -514,7 +523,7 @@ class RaftCore:
             entries,
             must_sync=must_sync,
         )
-        node.writes.hint_wanted = False
+        node.writes.persist_commit = False
         if hard_state[:2] != node.writes.hard_state[:2]:
             node.writes.vote_sequence = node.writes.sequence
         node.writes.hard_state = hard_state
@@ -528,26 +537,26 @@ class RaftCore:
         node = self._node
         meta, node.restore = node.restore, None
         if meta is not None:
-            node.handed_out = meta.index
+            node.delivered = meta.index
         return meta
 
     def _take_committed(self) -> list[Entry]:
         node = self._node
         if not self._can_apply():
             return []
-        stop = self._applicable() + 1
-        room = node.config.apply_bytes_max - node.applying.bytes
-        entries = node.log.entries(node.handed_out + 1, stop, room)
-        node.handed_out = entries[-1].index
+        stop = self._max_appliable_index() + 1
+        available_bytes = node.config.apply_bytes_max - node.applying.bytes
+        entries = node.log.entries(node.delivered + 1, stop, available_bytes)
+        node.delivered = entries[-1].index
         size = entries_bytes(entries)
-        node.applying.add(node.handed_out, size)
+        node.applying.add(node.delivered, size)
         return entries
 
     # Queries
 
     def membership(self) -> Membership:
         """Return the newest configuration in the log; it may be uncommitted."""
-        return self._node.track.current
+        return self._node.conf_history.current
 
     def membership_at(self, index: Index) -> Membership:
         """Return the configuration that was active at ``index``, for a snapshot at that index.
@@ -556,7 +565,7 @@ class RaftCore:
             MembershipError: this node joined after ``index``, and does not know that configuration.
                 No snapshot is possible yet.
         """
-        membership = self._node.track.at(index)
+        membership = self._node.conf_history.at(index)
         if not membership.voters:
             raise MembershipError(f"the configuration at {index} is unknown to this node")
         return membership
@@ -576,12 +585,12 @@ def quiet_ticks(node: Node) -> int:
     if node.quarantine is not None:
         return quiet
     if node.role != Role.LEADER:
-        if node.reads.forwarded or is_time_out(node):
+        if node.reads.forwarded or past_election_timeout(node):
             return 0
         quiet = node.timeout_ticks - node.elapsed_ticks - 1
     elif node.writes.under_way or node.transfer.target != NO_NODE:
         return 0
-    elif node.progress or node.track.current.storage_of(node.id) is None:
+    elif node.progress or node.conf_history.current.storage_of(node.id) is None:
         quiet = min(
             config.heartbeat_ticks - node.heartbeat_elapsed_ticks - 1,
             config.election_ticks - node.elapsed_ticks - 1,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from streambus_raft._core import election, read_index, replication, snapshots
-from streambus_raft._core.identity import admit_reply, enter_quarantine, refuse
+from streambus_raft._core.identity import admit_reply, enter_quarantine, send_refusal
 from streambus_raft._core.state import become_follower
 from streambus_raft._model.messages import (
     AppendReply,
@@ -34,10 +34,10 @@ _TO_LEADER = (AppendReply, HeartbeatReply, SnapshotReply)
 def step_message(node: Node, message: Message) -> None:
     """Handle one message."""
     if node.quarantine is not None:
-        refuse(node, message)
+        send_refusal(node, message)
         return
     if isinstance(message, Refusal):
-        _note_refusal(node, message)
+        _handle_refusal(node, message)
         return
     if message.term > node.term:
         if not _enter_higher_term(node, message):
@@ -46,9 +46,9 @@ def step_message(node: Node, message: Message) -> None:
         _reply_to_lower_term(node, message)
         return
     if isinstance(message, _FROM_LEADER):
-        _from_leader(node, message)
+        _step_follower(node, message)
     elif isinstance(message, _TO_LEADER):
-        _to_leader(node, message)
+        _step_leader(node, message)
     elif isinstance(message, VoteRequest):
         election.handle_vote_request(node, message)
     elif isinstance(message, VoteReply):
@@ -58,7 +58,7 @@ def step_message(node: Node, message: Message) -> None:
     elif isinstance(message, ReadReply):
         read_index.handle_read_reply(node, message)
     else:
-        _timeout_now(node, message)
+        _handle_timeout_now(node, message)
 
 
 def _enter_higher_term(node: Node, message: Message) -> bool:
@@ -68,7 +68,7 @@ def _enter_higher_term(node: Node, message: Message) -> bool:
         node.ignored += 1
         return False
     if isinstance(message, VoteRequest):
-        if not message.transfer and node.protects_leader():
+        if not message.transfer and node.in_leader_lease():
             node.ignored += 1
             return False
         if message.pre_vote:
@@ -122,7 +122,7 @@ def _reply_to_lower_term(node: Node, message: Message) -> None:
         node.ignored += 1
 
 
-def _from_leader(node: Node, message: AppendRequest | Heartbeat | SnapshotChunk) -> None:
+def _step_follower(node: Node, message: AppendRequest | Heartbeat | SnapshotChunk) -> None:
     if node.role == Role.LEADER:
         # A term has one leader, which is this node: the message is a forgery or a fault.
         node.ignored += 1
@@ -130,7 +130,7 @@ def _from_leader(node: Node, message: AppendRequest | Heartbeat | SnapshotChunk)
     if node.role != Role.FOLLOWER or node.leader != message.sender:
         become_follower(node, message.term, message.sender)
     node.elapsed_ticks = 0
-    node.grace = False
+    node.restart_grace = False
     reason = None
     if isinstance(message, AppendRequest):
         reason = replication.handle_append(node, message)
@@ -140,10 +140,10 @@ def _from_leader(node: Node, message: AppendRequest | Heartbeat | SnapshotChunk)
         snapshots.handle_chunk(node, message)
     if reason is not None:
         enter_quarantine(node, reason)
-        refuse(node, message)
+        send_refusal(node, message)
 
 
-def _to_leader(node: Node, message: AppendReply | HeartbeatReply | SnapshotReply) -> None:
+def _step_leader(node: Node, message: AppendReply | HeartbeatReply | SnapshotReply) -> None:
     progress = node.progress.get(message.sender)
     if node.role != Role.LEADER or progress is None or message.session != progress.session:
         node.ignored += 1
@@ -151,7 +151,7 @@ def _to_leader(node: Node, message: AppendReply | HeartbeatReply | SnapshotReply
     if not admit_reply(node, message.sender, progress, message.storage_id):
         node.ignored += 1
         return
-    progress.refusal = None
+    progress.quarantine_reason = None
     progress.active = not progress.foreign
     if isinstance(message, AppendReply):
         replication.handle_append_reply(node, message, progress)
@@ -164,15 +164,15 @@ def _to_leader(node: Node, message: AppendReply | HeartbeatReply | SnapshotReply
         replication.send_appends(node, message.sender, progress)
 
 
-def _note_refusal(node: Node, message: Refusal) -> None:
+def _handle_refusal(node: Node, message: Refusal) -> None:
     progress = node.progress.get(message.sender)
     if progress is None:
         node.ignored += 1
     else:
-        progress.refusal = message.reason
+        progress.quarantine_reason = message.reason
 
 
-def _timeout_now(node: Node, message: TimeoutNow) -> None:
+def _handle_timeout_now(node: Node, message: TimeoutNow) -> None:
     """Campaign immediately for a leadership transfer, even though the leader is still alive."""
     if node.role == Role.LEADER or message.sender != node.leader:
         node.ignored += 1

@@ -31,28 +31,28 @@ if TYPE_CHECKING:
     from streambus_raft._core.state import Node
     from streambus_raft._types import NodeId
 
-_TURN_TICKS = 2
+_STAGGER_TICKS = 2
 """Ticks between the staggered campaigns of successive voters after the leader's process exits."""
 _SYNCS_AWAITED = 3
 """After a slow local fsync, an election waits this many more fsync durations for votes.
 
 Another voter's fsync may be queued behind its earlier writes.
 """
-_DOUBLINGS_MAX = 3
+_BACKOFF_EXPONENT_MAX = 3
 
 
 def may_campaign(node: Node) -> bool:
     """Whether this node is a voter whose storage has the registered id and is not stalled."""
     return (
         node.quarantine is None
-        and node.track.may_campaign(node.id, node.commit)
-        and not node.is_other_storage()
+        and node.conf_history.may_campaign(node.id, node.commit)
+        and not node.has_storage_mismatch()
         and not node.is_stalled()
         and node.log.base is None
     )
 
 
-def is_time_out(node: Node) -> bool:
+def past_election_timeout(node: Node) -> bool:
     """Whether this follower or candidate has waited long enough for a leader.
 
     A sole voter campaigns immediately. As a candidate it waits for its own vote to become durable.
@@ -63,30 +63,30 @@ def is_time_out(node: Node) -> bool:
 
 
 def _is_persisting_vote(node: Node) -> bool:
-    under_way = node.writes.under_way
-    is_pending = bool(under_way) and under_way[0][0] <= node.writes.vote_sequence
+    in_flight = node.writes.under_way
+    is_pending = bool(in_flight) and in_flight[0][0] <= node.writes.vote_sequence
     return is_pending and node.leader == NO_NODE
 
 
-def vote_persisted(node: Node, took_ticks: int) -> None:
+def vote_persisted(node: Node, sync_ticks: int) -> None:
     """Extend the election timeout if persisting the vote took longer than a heartbeat interval."""
-    if node.leader == NO_NODE and took_ticks > node.config.heartbeat_ticks:
-        node.timeout_ticks += (1 + _SYNCS_AWAITED) * took_ticks
+    if node.leader == NO_NODE and sync_ticks > node.config.heartbeat_ticks:
+        node.timeout_ticks += (1 + _SYNCS_AWAITED) * sync_ticks
 
 
-def time_out(node: Node) -> None:
+def on_election_timeout(node: Node) -> None:
     """Campaign after a timeout, or stop following the silent leader.
 
     A node that may not campaign stops following, too. Otherwise it would continue refusing votes to
     a successor, to protect a leader that is gone.
     """
     if node.role == Role.CANDIDATE and node.config.pre_vote:  # a majority was reachable
-        node.lost_campaigns = min(node.lost_campaigns + 1, _DOUBLINGS_MAX)
+        node.lost_campaigns = min(node.lost_campaigns + 1, _BACKOFF_EXPONENT_MAX)
     if node.config.priority and may_campaign(node):
         campaign(node)
     else:
         become_follower(node, node.term, NO_NODE)
-        node.draw_timeout()
+        node.reset_election_timeout()
 
 
 def leader_gone(node: Node, leader: NodeId) -> None:
@@ -98,9 +98,9 @@ def leader_gone(node: Node, leader: NodeId) -> None:
     if node.role == Role.LEADER or node.leader != leader:
         return
     become_follower(node, node.term, NO_NODE)
-    current = node.track.current
+    current = node.conf_history.current
     rank = sum(1 for each in current.voters if each < node.id and each != leader)
-    node.timeout_ticks = min(node.timeout_ticks, node.elapsed_ticks + 1 + _TURN_TICKS * rank)
+    node.timeout_ticks = min(node.timeout_ticks, node.elapsed_ticks + 1 + _STAGGER_TICKS * rank)
 
 
 def campaign(node: Node, *, transfer: bool = False) -> None:
@@ -110,14 +110,14 @@ def campaign(node: Node, *, transfer: bool = False) -> None:
     if node.config.pre_vote and not transfer:
         become_pre_candidate(node)
         _request_votes(node, Term(node.term + 1), pre_vote=True, transfer=False)
-        _count(node, node.id, granted=True)
+        _record_vote(node, node.id, granted=True)
     else:
         become_candidate(node)
         _request_votes(node, node.term, pre_vote=False, transfer=transfer)
 
 
 def _request_votes(node: Node, term: Term, *, pre_vote: bool, transfer: bool) -> None:
-    current = node.track.current
+    current = node.conf_history.current
     for voter in sorted({*current.voters, *current.outgoing}):
         if voter == node.id:
             continue
@@ -135,13 +135,15 @@ def handle_vote_request(node: Node, message: VoteRequest) -> None:
 
     Unless the request is a pre-vote, this node has already advanced to the request's term.
     """
-    fits = node.log.is_up_to_date(message.last_index, message.last_term)
-    free = node.leader == NO_NODE and node.vote in (NO_NODE, message.sender)
+    up_to_date = node.log.is_up_to_date(message.last_index, message.last_term)
+    can_vote = node.leader == NO_NODE and node.vote in (NO_NODE, message.sender)
     if message.pre_vote:
-        granted = fits and (message.term > node.term or (message.term == node.term and free))
+        granted = up_to_date and (
+            message.term > node.term or (message.term == node.term and can_vote)
+        )
     else:
         voted = node.vote == message.sender
-        granted = message.term == node.term and fits and (voted or free)
+        granted = message.term == node.term and up_to_date and (voted or can_vote)
     if granted and not message.pre_vote:
         node.vote = message.sender
         node.elapsed_ticks = 0
@@ -166,16 +168,16 @@ def handle_vote_reply(node: Node, message: VoteReply) -> None:
             expected = False
     else:
         expected = node.role == Role.CANDIDATE and message.term == node.term
-    known = node.track.current.storage_of(message.sender)
+    known = node.conf_history.current.storage_of(message.sender)
     if not expected or (known is not None and known != message.storage_id):
         node.ignored += 1
         return
-    _count(node, message.sender, granted=message.granted)
+    _record_vote(node, message.sender, granted=message.granted)
 
 
-def _count(node: Node, voter: int, *, granted: bool) -> None:
+def _record_vote(node: Node, voter: int, *, granted: bool) -> None:
     node.votes.setdefault(voter, granted)  # type: ignore[arg-type]  # a sender is a NodeId
-    result = vote_result(node.track.current, node.votes)
+    result = vote_result(node.conf_history.current, node.votes)
     if result == VoteResult.PENDING:
         return
     if result == VoteResult.LOST:
@@ -193,14 +195,14 @@ def _become_leader(node: Node) -> None:
     node.leader = node.id
     node.lost_campaigns = 0
     node.votes = {}
-    node.elapsed_ticks = node.silent_ticks = 0
+    node.elapsed_ticks = node.no_quorum_ticks = 0
     node.heartbeat_elapsed_ticks = 0
     node.lease_forfeited = False
     node.reads.round = 0
     node.sessions = 0
     node.term_start = node.log.last + 1
     append_as_leader(node, [Entry(node.term_start, node.term, EntryKind.NOOP, b"")])
-    for member in node.track.current.members():
+    for member in node.conf_history.current.members():
         if member != node.id:
             node.progress[member] = node.new_progress(node.term_start)
     reconcile_progress(node)

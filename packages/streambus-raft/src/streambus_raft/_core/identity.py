@@ -35,7 +35,7 @@ REASON_CHARACTERS_MAX = 1000
 
 def check_storage_ids(node: Node) -> None:
     """After a configuration change, recheck each member's storage id against the recorded id."""
-    current = node.track.current
+    current = node.conf_history.current
     for member, progress in node.progress.items():
         known = current.storage_of(member)
         if known is not None and progress.storage_id:
@@ -50,7 +50,7 @@ def renew_sessions(node: Node, before: Membership) -> None:
     Otherwise the leader would record the lost disk's storage id in the configuration again, and
     exclude the replacement disk from quorums.
     """
-    after = node.track.current
+    after = node.conf_history.current
     for member in node.progress:
         if before.storage_of(member) is not None and after.storage_of(member) is None:
             node.progress[member] = node.new_progress(node.log.last)
@@ -65,14 +65,14 @@ def admit_reply(node: Node, member: NodeId, progress: Progress, storage_id: int)
     """
     if progress.storage_id == storage_id:
         return True
-    known = node.track.current.storage_of(member)
+    known = node.conf_history.current.storage_of(member)
     if not progress.storage_id:
         progress.storage_id = storage_id
         progress.foreign = known is not None and known != storage_id
         return True
     fresh = node.new_progress(node.log.last + 1)
     fresh.storage_id = storage_id
-    if node.track.current.is_voter(member):
+    if node.conf_history.current.is_voter(member):
         fresh.foreign = storage_id != (progress.storage_id if known is None else known)
     node.progress[member] = fresh
     node.reads.rounds_acked.pop(member, None)
@@ -85,11 +85,11 @@ def enter_quarantine(node: Node, reason: str) -> None:
         return
     become_follower(node, node.term, NO_NODE)
     node.quarantine = reason
-    node.writes.gated.clear()
+    node.writes.deferred_messages.clear()
     node.messages.clear()
 
 
-def refuse(node: Node, message: Message) -> None:
+def send_refusal(node: Node, message: Message) -> None:
     """Send the quarantine reason to a leader or candidate."""
     if isinstance(message, AppendRequest | Heartbeat | SnapshotChunk | VoteRequest):
         reason = (node.quarantine or "")[:REASON_CHARACTERS_MAX]

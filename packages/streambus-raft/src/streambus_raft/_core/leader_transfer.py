@@ -27,9 +27,9 @@ def start_transfer(node: Node, target: NodeId) -> None:
         node.transfer.target = NO_NODE
         return
     progress = node.progress.get(target)
-    if progress is None or target not in node.track.current.voters:
+    if progress is None or target not in node.conf_history.current.voters:
         raise TransferError(f"node {target} is not a voter")
-    if progress.foreign or progress.refusal is not None:
+    if progress.foreign or progress.quarantine_reason is not None:
         raise TransferError(f"node {target} is quarantined or has lost its storage")
     if node.transfer.target == target:
         return
@@ -46,7 +46,7 @@ def finish_if_caught_up(node: Node) -> None:
     if target == NO_NODE or node.transfer.notified:
         return
     progress = node.progress.get(target)
-    if progress is None or target not in node.track.current.voters:
+    if progress is None or target not in node.conf_history.current.voters:
         node.transfer.target = NO_NODE
     elif progress.match == node.log.last:
         node.transfer.notified = True
@@ -74,11 +74,14 @@ def tick_transfer(node: Node) -> None:
 
 def step_down(node: Node) -> None:
     """Step down at once, and tell the voter with the most complete log to campaign."""
-    current = node.track.current
+    current = node.conf_history.current
     candidates = [
         (each.match, member)
         for member, each in node.progress.items()
-        if member in current.voters and each.active and not each.foreign and each.refusal is None
+        if member in current.voters
+        and each.active
+        and not each.foreign
+        and each.quarantine_reason is None
     ]
     if candidates:
         _send_timeout_now(node, max(candidates)[1])
@@ -92,7 +95,7 @@ def should_step_down(node: Node) -> bool:
     disk hangs, as can happen on a shared machine, the leader stays: an election would only add
     writes.
     """
-    voters, stable = node.track.current.voters, node.log.stable
+    voters, stable = node.conf_history.current.voters, node.log.stable
     return node.is_stalled() and any(
         each.match > stable for member, each in node.progress.items() if member in voters
     )

@@ -6,7 +6,7 @@ Invariants::
     entries from ``offset`` on      are in ``tail``
     ``stable``                      the last durable index of *this* log; never counts an entry that
                                     was replaced, even when its old version was written (ABA)
-    ``handed``                      the last index that was put into a ``Write``
+    ``submitted``                      the last index that was put into a ``Write``
     offset - 1 <= stable <= handed <= last
 
 While a received snapshot is being installed, ``base`` holds its metadata. Entries before the
@@ -36,7 +36,7 @@ class Log:
         self.offset: Index = self.last + 1
         self.tail: list[Entry] = []
         self.stable: Index = self.last
-        self.handed: Index = self.last
+        self.submitted: Index = self.last
         self.base: SnapshotMeta | None = None
         # Writes in progress, oldest first: [sequence, last index that is durable after it].
         self._writes: deque[list[int]] = deque()
@@ -112,8 +112,8 @@ class Log:
             self.offset = start
         self.last_term = self.term_before(start)
         self.last = start - 1
-        self.handed = min(self.handed, self.last)
-        self._forget_durable(self.last)
+        self.submitted = min(self.submitted, self.last)
+        self._clamp_stable(self.last)
 
     def term_before(self, start: Index) -> Term:
         """The term of the entry before ``start``."""
@@ -125,18 +125,18 @@ class Log:
         self.tail.clear()
         self.offset = meta.index + 1
         self.last, self.last_term = meta.index, meta.term
-        self.handed = meta.index
-        self._forget_durable(0)
+        self.submitted = meta.index
+        self._clamp_stable(0)
 
-    def _forget_durable(self, last: Index) -> None:
+    def _clamp_stable(self, last: Index) -> None:
         self.stable = min(self.stable, last)
         for write in self._writes:
             write[1] = min(write[1], last)
 
     def take_unwritten(self, sequence: int) -> list[Entry]:
         """Return the unwritten entries, and assign them to the write numbered ``sequence``."""
-        taken = self.tail[max(self.handed + 1 - self.offset, 0) :]
-        self.handed = self.last
+        taken = self.tail[max(self.submitted + 1 - self.offset, 0) :]
+        self.submitted = self.last
         self._writes.append([sequence, self.last])
         return taken
 

@@ -36,7 +36,7 @@ class ProgressState(IntEnum):
     SNAPSHOT = 2
 
 
-class Window:
+class InflightWindow:
     """In-flight appends, bounded in number and bytes.
 
     The limit on appends adapts like TCP's congestion window: a rejection halves it, and each
@@ -78,7 +78,7 @@ class Progress:
         "match",
         "next",
         "probe_sent",
-        "refusal",
+        "quarantine_reason",
         "session",
         "snapshot",
         "snapshot_idle_ticks",
@@ -88,7 +88,7 @@ class Progress:
         "window",
     )
 
-    def __init__(self, next_index: Index, session: int, window: Window) -> None:
+    def __init__(self, next_index: Index, session: int, window: InflightWindow) -> None:
         self.match: Index = 0
         """The last index that is durable at the member; used to compute the commit index."""
         self.next: Index = next_index
@@ -106,7 +106,7 @@ class Progress:
         """The storage id in the member's responses; 0 if unknown."""
         self.foreign = False
         """The member's storage id differs from the configuration's, so quorums exclude it."""
-        self.refusal: str | None = None
+        self.quarantine_reason: str | None = None
         """The quarantine reason that the member reported; None if not quarantined."""
         self.snapshot: SnapshotMeta | None = None
         self.snapshot_offset = 0

@@ -103,7 +103,9 @@ def acknowledge_round(node: Node, member: NodeId, number: int) -> None:
 
 def _confirmed_round(node: Node) -> int:
     """Return the number of the last heartbeat round that a quorum has acknowledged."""
-    return quorum_value(node.track.current, {**node.reads.rounds_acked, node.id: node.reads.round})
+    return quorum_value(
+        node.conf_history.current, {**node.reads.rounds_acked, node.id: node.reads.round}
+    )
 
 
 def release_reads(node: Node) -> None:

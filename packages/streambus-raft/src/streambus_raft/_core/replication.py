@@ -51,9 +51,9 @@ def _adopt_memberships(node: Node, memberships: list[tuple[Index, Membership]]) 
     """Activate new configurations."""
     if not memberships:
         return
-    before = node.track.current
+    before = node.conf_history.current
     for index, membership in memberships:
-        node.track.append(index, membership)
+        node.conf_history.append(index, membership)
     if node.role == Role.LEADER:
         reconcile_progress(node)
         renew_sessions(node, before)
@@ -61,7 +61,7 @@ def _adopt_memberships(node: Node, memberships: list[tuple[Index, Membership]]) 
 
 def reconcile_progress(node: Node) -> None:
     """Keep a ``Progress`` for each other member; a new member gets a new replication session."""
-    members = node.track.current.members()
+    members = node.conf_history.current.members()
     node.is_leaving = not node.is_voter()
     for member in [each for each in node.progress if each not in members]:
         del node.progress[member]
@@ -126,7 +126,7 @@ def advance_commit(node: Node) -> None:
 
     An entry of an earlier term may still be overwritten, even on a majority (paper, figure 8).
     """
-    reached = quorum_value(node.track.current, node.matches())
+    reached = quorum_value(node.conf_history.current, node.match_indexes())
     if reached > node.commit and node.log.term(reached) == node.term:
         _commit_to(node, reached)
 
@@ -135,7 +135,7 @@ def _commit_to(node: Node, index: Index) -> None:
     if index <= node.commit:
         return
     node.commit = index
-    node.commit_moved = True
+    node.commit_advanced = True
     node.proposed.release(index)
 
 
@@ -151,14 +151,14 @@ def handle_append_reply(node: Node, message: AppendReply, progress: Progress) ->
         node.ignored += 1
         return
     was_paused = progress.is_paused
-    updates = progress.accepted(message.index)
+    advanced = progress.accepted(message.index)
     if progress.state == ProgressState.PROBE:
         progress.become_replicate()
     elif progress.state == ProgressState.SNAPSHOT:
         snapshots.stop_if_caught_up(node, progress)
-    if updates:
+    if advanced:
         advance_commit(node)
-    if updates or was_paused:
+    if advanced or was_paused:
         send_appends(node, message.sender, progress)
 
 
@@ -245,7 +245,7 @@ def handle_append(node: Node, message: AppendRequest) -> str | None:
         memberships = _memberships_in(fresh)  # a malformed entry changes nothing
         if fresh[0].index <= log.last:
             log.truncate(fresh[0].index)
-            node.track.truncate(fresh[0].index)
+            node.conf_history.truncate(fresh[0].index)
         log.append(fresh)
         _adopt_memberships(node, memberships)
     verified = message.prev_index + len(message.entries)

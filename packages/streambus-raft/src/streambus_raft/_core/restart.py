@@ -20,15 +20,15 @@ SCAN_BYTES = 4 << 20
 def open_node(config: Config, storage: LogReader, random: Dice, applied: Index | None) -> Node:
     """Make a node from its storage. Cost: linear in the log after the snapshot."""
     node = Node(config, storage, random)
-    node.quarantine = _find_loss(node, applied)
+    node.quarantine = _detect_data_loss(node, applied)
     if node.quarantine is None:
         _scan_memberships(node)
-        _take_up_position(node, applied)
-    node.draw_timeout()
+        _restore_applied_index(node, applied)
+    node.reset_election_timeout()
     return node
 
 
-def _find_loss(node: Node, applied: Index | None) -> str | None:
+def _detect_data_loss(node: Node, applied: Index | None) -> str | None:
     """Describe the entries or votes that this storage has lost; None if it lost nothing."""
     state = node.storage.state()
     log = node.log
@@ -49,20 +49,20 @@ def _find_loss(node: Node, applied: Index | None) -> str | None:
 
 
 def _scan_memberships(node: Node) -> None:
-    index, stop = node.track.index + 1, node.log.last + 1
+    index, stop = node.conf_history.index + 1, node.log.last + 1
     while index < stop:
         entries = node.storage.entries(index, stop, SCAN_BYTES)
         for entry in entries:
             if entry.kind == EntryKind.MEMBERSHIP:
-                node.track.append(entry.index, decode_membership(entry.data))
+                node.conf_history.append(entry.index, decode_membership(entry.data))
         index = entries[-1].index + 1
 
 
-def _take_up_position(node: Node, applied: Index | None) -> None:
+def _restore_applied_index(node: Node, applied: Index | None) -> None:
     """Resume applying after ``applied``, or restore the snapshot first."""
     snapshot = node.storage.state().snapshot
     node.commit = max(snapshot.index, node.writes.hard_state.commit, applied or 0)
     if applied is not None and applied >= snapshot.index:
-        node.applied = node.handed_out = applied
+        node.applied = node.delivered = applied
     elif snapshot.index:
         node.restore = snapshot

@@ -25,10 +25,10 @@ if TYPE_CHECKING:
 def start_sending(node: Node, member: NodeId, progress: Progress) -> None:
     """Send the newest snapshot to a member that needs compacted entries."""
     progress.become_snapshot(node.storage.snapshot())
-    _send_piece(node, member, progress)
+    _send_chunk(node, member, progress)
 
 
-def _send_piece(node: Node, member: NodeId, progress: Progress) -> None:
+def _send_chunk(node: Node, member: NodeId, progress: Progress) -> None:
     meta = progress.snapshot
     assert meta is not None
     try:
@@ -50,7 +50,7 @@ def _send_piece(node: Node, member: NodeId, progress: Progress) -> None:
 def resend_if_idle(node: Node, member: NodeId, progress: Progress) -> None:
     """Resend a chunk that has gone unacknowledged for an election timeout."""
     if progress.snapshot_idle_ticks >= node.config.election_ticks:
-        _send_piece(node, member, progress)
+        _send_chunk(node, member, progress)
 
 
 def count_idle_tick(progress: Progress) -> None:
@@ -77,7 +77,7 @@ def handle_snapshot_reply(node: Node, message: SnapshotReply, progress: Progress
         return True
     if message.offset != progress.snapshot_offset and message.offset < meta.size_bytes:
         progress.snapshot_offset = message.offset
-        _send_piece(node, message.sender, progress)
+        _send_chunk(node, message.sender, progress)
     return False
 
 
@@ -93,14 +93,14 @@ def handle_chunk(node: Node, message: SnapshotChunk) -> bool:
     if node.log.matches(meta.index, meta.term):
         # The log already covers the snapshot, so only the commit index advances.
         node.commit = meta.index
-        node.commit_moved = True
+        node.commit_advanced = True
         _reply(node, message, 0, done=True)
         return False
-    if node.partial != meta:
+    if node.partial_snapshot != meta:
         if message.offset:
             _reply(node, message, 0, done=False)
             return False
-        node.partial, node.partial_bytes = meta, 0
+        node.partial_snapshot, node.partial_bytes = meta, 0
     if node.partial_bytes == meta.size_bytes and meta.size_bytes:
         # All chunks are here: power was lost between the last one and the installation.
         _install(node)
@@ -143,11 +143,11 @@ def _install(node: Node) -> None:
 
     The state machine restores the snapshot once it is durable.
     """
-    meta = node.partial
+    meta = node.partial_snapshot
     assert meta is not None
     node.writes.install = meta
-    node.partial, node.partial_bytes = None, 0
+    node.partial_snapshot, node.partial_bytes = None, 0
     node.log.restore(meta)
-    node.track.restore(meta.index, meta.membership)
+    node.conf_history.restore(meta.index, meta.membership)
     node.commit = meta.index
-    node.commit_moved = True
+    node.commit_advanced = True

@@ -13,7 +13,7 @@ from streambus_raft._core.backlog import Backlog
 from streambus_raft._core.conf_history import MembershipHistory
 from streambus_raft._core.config import PRIORITY_MAX
 from streambus_raft._core.log import Log
-from streambus_raft._core.progress import Progress, Window
+from streambus_raft._core.progress import InflightWindow, Progress
 from streambus_raft._core.ready import Standing
 from streambus_raft._model.hard_state import HardState
 from streambus_raft._model.messages import VoteReply
@@ -70,7 +70,7 @@ class Writes:
         """The sequence number of the latest write."""
         self.hard_state = hard_state
         """The hard state of the latest write."""
-        self.hint_wanted = False
+        self.persist_commit = False
         """The next ``Ready`` must persist the commit index, even with nothing else to write."""
         self.pieces: list[SnapshotPiece] = []
         """Received snapshot chunks to include in the next write."""
@@ -82,7 +82,7 @@ class Writes:
         """Writes that are not yet durable: (sequence, tick at which it was handed out)."""
         self.vote_sequence = 0
         """The sequence number of the latest write that changed the term or the vote."""
-        self.gated: deque[tuple[int, Message]] = deque()
+        self.deferred_messages: deque[tuple[int, Message]] = deque()
         """(sequence, message): each message is sent once its write is durable."""
 
 
@@ -109,7 +109,7 @@ class Node:
         self.storage = storage
         self.storage_id = state.storage_id
         self.log = Log(storage)
-        self.track = MembershipHistory(state.snapshot.index, state.snapshot.membership)
+        self.conf_history = MembershipHistory(state.snapshot.index, state.snapshot.membership)
 
         self.term: Term = state.hard_state.term
         self.vote: NodeId = state.hard_state.vote
@@ -120,13 +120,13 @@ class Node:
         self.quarantine: str | None = None
         """The quarantine reason. Never cleared."""
         self.quarantine_reported = False
-        self.standing = Standing(self.role, self.term, self.leader)
+        self.soft_state = Standing(self.role, self.term, self.leader)
         """The role, term and leader that the latest ``Ready`` reported."""
 
         # Commit and application: applied <= handed_out <= commit, and handed_out <= log.stable.
         self.commit: Index = state.snapshot.index
-        self.commit_moved = False
-        self.handed_out: Index = state.snapshot.index
+        self.commit_advanced = False
+        self.delivered: Index = state.snapshot.index
         self.applied: Index = state.snapshot.index
         self.applying = Backlog()
         """Entries that a ``Ready`` has returned and that are not yet applied."""
@@ -139,13 +139,13 @@ class Node:
         """The clock at the last tick; for leases only."""
         self.elapsed_ticks = 0
         """Ticks since the last leader contact or vote (follower), or quorum check (leader)."""
-        self.silent_ticks = 0
+        self.no_quorum_ticks = 0
         """On a leader: ticks without contact to a quorum, in whole election timeouts."""
         self.timeout_ticks = 0
         self.lost_campaigns = 0
         """Consecutive campaigns that timed out; each doubles the next election timeout."""
         self.heartbeat_elapsed_ticks = 0
-        self.grace = state.hard_state.term > 0
+        self.restart_grace = state.hard_state.term > 0
         """Set after a restart: a leader's lease may still rely on this node refusing votes."""
 
         # Leadership. All of it is empty while this node is not the leader.
@@ -166,7 +166,7 @@ class Node:
         self.writes = Writes(HardState(self.term, self.vote, state.hard_state.commit))
         self.messages: list[Message] = []
         """Outgoing messages, for the next ``Ready``."""
-        self.partial: SnapshotMeta | None = state.partial
+        self.partial_snapshot: SnapshotMeta | None = state.partial
         """The snapshot that is being received."""
         self.partial_bytes = state.partial_bytes
         self.ignored = 0
@@ -176,19 +176,19 @@ class Node:
 
     def is_voter(self) -> bool:
         """Whether this node is a voter in the active configuration."""
-        return self.track.current.is_voter(self.id)
+        return self.conf_history.current.is_voter(self.id)
 
     def is_only_voter(self) -> bool:
         """Whether this node is the cluster's only voter, so no other node can be elected."""
-        current = self.track.current
+        current = self.conf_history.current
         return current.voters == (self.id,) and not current.outgoing
 
-    def is_other_storage(self) -> bool:
+    def has_storage_mismatch(self) -> bool:
         """Whether the configuration records a different storage id for this node.
 
         If so, this storage lacks the votes and acknowledgements of the recorded storage.
         """
-        known = self.track.current.storage_of(self.id)
+        known = self.conf_history.current.storage_of(self.id)
         return known is not None and known != self.storage_id
 
     # Durability
@@ -197,7 +197,7 @@ class Node:
         """Whether there are entries, a term, a vote or snapshot data not yet sent to storage."""
         writes, written = self.writes, self.writes.hard_state
         return self.quarantine is None and (
-            self.log.handed < self.log.last
+            self.log.submitted < self.log.last
             or self.term != written.term
             or self.vote != written.vote
             or writes.install is not None
@@ -206,8 +206,8 @@ class Node:
 
     def is_stalled(self) -> bool:
         """Whether a write has been in progress for longer than ``storage_stall_ticks``."""
-        under_way = self.writes.under_way
-        return bool(under_way) and self.ticks - under_way[0][1] > self.config.storage_stall_ticks
+        in_flight = self.writes.under_way
+        return bool(in_flight) and self.ticks - in_flight[0][1] > self.config.storage_stall_ticks
 
     def send(self, message: Message) -> None:
         """Immediately send a message that does not depend on this node's durable state."""
@@ -217,15 +217,15 @@ class Node:
         """Send a message once all of this node's state changes so far are durable."""
         writes = self.writes
         if self.is_dirty():
-            writes.gated.append((writes.sequence + 1, message))
+            writes.deferred_messages.append((writes.sequence + 1, message))
         elif writes.under_way:
-            writes.gated.append((writes.under_way[-1][0], message))
+            writes.deferred_messages.append((writes.under_way[-1][0], message))
         else:
             self.messages.append(message)
 
     # Timers
 
-    def draw_timeout(self, *, again: bool = False) -> None:
+    def reset_election_timeout(self, *, again: bool = False) -> None:
         """Choose a random election timeout; a node with a lower priority waits longer.
 
         Args:
@@ -238,21 +238,21 @@ class Node:
         self.timeout_ticks = ticks + self.random.randrange(0, ticks) + penalty
         self.elapsed_ticks = 0
 
-    def protects_leader(self) -> bool:
+    def in_leader_lease(self) -> bool:
         """Whether this node must ignore vote requests because a leader's lease may be valid."""
         if not self.config.check_quorum or self.elapsed_ticks >= self.config.election_ticks:
             return False
-        return self.leader != NO_NODE or self.grace
+        return self.leader != NO_NODE or self.restart_grace
 
     # Leadership
 
     def new_progress(self, next_index: Index) -> Progress:
         """Start a new replication session with a member, and return its progress tracker."""
         self.sessions += 1
-        window = Window(self.config.inflight_appends_max, self.config.inflight_bytes_max)
+        window = InflightWindow(self.config.inflight_appends_max, self.config.inflight_bytes_max)
         return Progress(next_index, self.sessions, window)
 
-    def matches(self) -> dict[NodeId, int]:
+    def match_indexes(self) -> dict[NodeId, int]:
         """Map each member to its last durable index, omitting members with a replaced disk."""
         found = {node: each.match for node, each in self.progress.items() if not each.foreign}
         found[self.id] = self.log.stable
@@ -274,7 +274,7 @@ def become_follower(node: Node, term: Term, leader: NodeId) -> None:
     # A higher term alone does not restart the election clock. Quick candidates that cannot win
     # would otherwise keep the only electable one from campaigning (paper, 5.2).
     if leader != NO_NODE or node.role == Role.LEADER:
-        node.draw_timeout()
+        node.reset_election_timeout()
         node.lost_campaigns = 0
     node.role = Role.FOLLOWER
     node.leader = leader
@@ -287,8 +287,8 @@ def become_pre_candidate(node: Node) -> None:
     node.role = Role.PRE_CANDIDATE
     node.leader = NO_NODE
     node.votes = {}
-    node.draw_timeout(again=True)
-    node.grace = False
+    node.reset_election_timeout(again=True)
+    node.restart_grace = False
 
 
 def become_candidate(node: Node) -> None:
@@ -300,9 +300,9 @@ def become_candidate(node: Node) -> None:
     node.leader = NO_NODE
     node.vote = node.id
     node.votes = {}
-    node.draw_timeout(again=True)
+    node.reset_election_timeout(again=True)
     node.timeout_ticks <<= node.lost_campaigns  # the voters' disks may be slow
-    node.grace = False
+    node.restart_grace = False
     own = VoteReply(
         node.id, node.id, node.term, pre_vote=False, granted=True, storage_id=node.storage_id
     )
@@ -314,7 +314,7 @@ def _enter_term(node: Node, term: Term) -> None:
     node.vote = NO_NODE
     # Drop messages that still wait for the disk: they belong to an older term, and their receivers
     # would ignore them.
-    node.writes.gated.clear()
+    node.writes.deferred_messages.clear()
 
 
 def _clear_leader_state(node: Node) -> None:

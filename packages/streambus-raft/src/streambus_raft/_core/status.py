@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, NamedTuple
 
-from streambus_raft._compat import also_dataclass
+from streambus_raft._compat import dataclass_compatible
 from streambus_raft._core.read_index import pending_reads
 
 if TYPE_CHECKING:
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from streambus_raft._types import Index, NodeId, Role, Term
 
 
-@also_dataclass
+@dataclass_compatible
 class MemberStatus(NamedTuple):
     """One member as its leader sees it."""
 
@@ -36,7 +36,7 @@ class MemberStatus(NamedTuple):
     inflight_bytes: int
 
 
-@also_dataclass
+@dataclass_compatible
 class Status(NamedTuple):
     """A point-in-time copy of a node's state."""
 
@@ -71,7 +71,7 @@ class Status(NamedTuple):
 
 def status_of(node: Node) -> Status:
     """Copy a node's state."""
-    track = node.track
+    history = node.conf_history
     return Status(
         node_id=node.id,
         storage_id=node.storage_id,
@@ -84,9 +84,9 @@ def status_of(node: Node) -> Status:
         stable=node.log.stable,
         commit=node.commit,
         applied=node.applied,
-        membership=track.current,
-        membership_index=track.index,
-        membership_pending=track.index > node.commit or track.current.is_joint,
+        membership=history.current,
+        membership_index=history.index,
+        membership_pending=history.index > node.commit or history.current.is_joint,
         quarantine=node.quarantine,
         uncommitted_bytes=node.proposed.bytes,
         pending_reads=pending_reads(node),
@@ -99,7 +99,7 @@ def status_of(node: Node) -> Status:
                 state=each.state,
                 active=each.active,
                 foreign=each.foreign,
-                refusal=each.refusal,
+                refusal=each.quarantine_reason,
                 snapshot_offset=each.snapshot_offset,
                 inflight_bytes=each.window.sent.bytes,
             )

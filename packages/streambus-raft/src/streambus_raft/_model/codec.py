@@ -40,50 +40,50 @@ _term_of, _kind_of, _data_of = itemgetter(1), itemgetter(2), itemgetter(3)
 _KINDS = frozenset(map(int, EntryKind))
 
 
-def _number(value: object) -> int:
+def _check_int(value: object) -> int:
     if type(value) is int and 0 <= value <= NUMBER_MAX:
         return value
     raise MessageMalformedError(f"{value!r:.60} is not a number from 0 to {NUMBER_MAX}")
 
 
-def _node(value: object) -> int:
+def _check_id(value: object) -> int:
     if type(value) is int and 0 < value <= NUMBER_MAX:
         return value
     raise MessageMalformedError(f"{value!r:.60} is not a node id")
 
 
-def _flag(value: object) -> bool:
+def _check_bool(value: object) -> bool:
     if type(value) is bool:
         return value
     raise MessageMalformedError(f"{value!r:.60} is not a boolean")
 
 
-def _bytes(value: object) -> bytes:
+def _check_bytes(value: object) -> bytes:
     if type(value) is bytes:
         return value
     raise MessageMalformedError(f"{value!r:.60} is not a byte string")
 
 
-def _text(value: object) -> str:
+def _check_text(value: object) -> str:
     if type(value) is str and len(value) <= TEXT_CHARACTERS_MAX:
         return value
     raise MessageMalformedError(f"{value!r:.60} is not text of length <= {TEXT_CHARACTERS_MAX}")
 
 
-def _meta(value: object) -> SnapshotMeta:
+def _decode_meta(value: object) -> SnapshotMeta:
     if type(value) is not tuple or len(value) != 5:
         raise MessageMalformedError("snapshot metadata must have five fields")
     index, term, membership, size, checksum = value
     return SnapshotMeta(
-        _number(index),
-        _number(term),  # type: ignore[arg-type]  # a checked number is a term
+        _check_int(index),
+        _check_int(term),  # type: ignore[arg-type]  # a checked number is a term
         membership_from_fields(membership),
-        _number(size),
-        _number(checksum),
+        _check_int(size),
+        _check_int(checksum),
     )
 
 
-def _columns(value: object) -> tuple[list[int], bytes, tuple[bytes, ...]]:
+def _decode_columns(value: object) -> tuple[list[int], bytes, tuple[bytes, ...]]:
     if type(value) is not tuple or len(value) != 3:
         raise MessageMalformedError("entries must have three columns")
     runs, kinds, payloads = value
@@ -93,9 +93,9 @@ def _columns(value: object) -> tuple[list[int], bytes, tuple[bytes, ...]]:
     if len(kinds) != count or len(runs) > count:
         raise MessageMalformedError("the columns of entries differ in length")
     for run in runs:
-        if type(run) is not tuple or len(run) != 2 or not 0 < _number(run[0]) <= count:
+        if type(run) is not tuple or len(run) != 2 or not 0 < _check_int(run[0]) <= count:
             raise MessageMalformedError("a run of terms must be a pair of count and term")
-        _number(run[1])
+        _check_int(run[1])
     if sum(run[0] for run in runs) != count or any(a[1] >= b[1] for a, b in pairwise(runs)):
         raise MessageMalformedError("the runs of terms do not ascend, or do not cover the entries")
     if not _KINDS.issuperset(kinds):
@@ -112,25 +112,25 @@ def _pack_entries(entries: list[Entry]) -> tuple[object, bytes, list[bytes]]:
 
 
 _FIELDS: dict[type, tuple[Callable[[object], object], ...]] = {
-    messages.VoteRequest: (_number, _number, _flag, _flag),
-    messages.VoteReply: (_flag, _flag, _node),
-    messages.AppendRequest: (_number, _number, _number, _number, _columns),
-    messages.AppendReply: (_number, _flag, _number, _number, _number, _node),
-    messages.Heartbeat: (_number, _number, _number, _number),
-    messages.HeartbeatReply: (_number, _number, _node),
-    messages.SnapshotChunk: (_number, _meta, _number, _bytes),
-    messages.SnapshotReply: (_number, _number, _number, _flag, _node),
+    messages.VoteRequest: (_check_int, _check_int, _check_bool, _check_bool),
+    messages.VoteReply: (_check_bool, _check_bool, _check_id),
+    messages.AppendRequest: (_check_int, _check_int, _check_int, _check_int, _decode_columns),
+    messages.AppendReply: (_check_int, _check_bool, _check_int, _check_int, _check_int, _check_id),
+    messages.Heartbeat: (_check_int, _check_int, _check_int, _check_int),
+    messages.HeartbeatReply: (_check_int, _check_int, _check_id),
+    messages.SnapshotChunk: (_check_int, _decode_meta, _check_int, _check_bytes),
+    messages.SnapshotReply: (_check_int, _check_int, _check_int, _check_bool, _check_id),
     messages.TimeoutNow: (),
-    messages.ReadRequest: (_number,),
-    messages.ReadReply: (_number, _number),
-    messages.Refusal: (_node, _text),
+    messages.ReadRequest: (_check_int,),
+    messages.ReadReply: (_check_int, _check_int),
+    messages.Refusal: (_check_id, _check_text),
 }
 """Per message type, the validators of the fields after ``sender``, ``to`` and ``term``.
 
 A type's position in this dictionary determines its wire code.
 """
 
-_CHECKS = {kind: (_node, _node, _number, *checks) for kind, checks in _FIELDS.items()}
+_CHECKS = {kind: (_check_id, _check_id, _check_int, *checks) for kind, checks in _FIELDS.items()}
 """Per message type, the validators of all its fields."""
 
 _KIND_OF_CLASS = {message_class: code for code, message_class in enumerate(_FIELDS, 1)}
@@ -185,9 +185,9 @@ class Codec:
             raise MessageMalformedError("expected an array of version, cluster, kind and fields")
         version, cluster, kind, *fields = row
         if version != FORMAT_VERSION or type(version) is not int:
-            raise MessageVersionError(_number(version))
+            raise MessageVersionError(_check_int(version))
         if cluster != self.cluster:
-            raise ForeignClusterError(_text(cluster), self.cluster)
+            raise ForeignClusterError(_check_text(cluster), self.cluster)
         message_class = _CLASS_OF_KIND.get(kind) if type(kind) is int else None
         if message_class is None:
             raise MessageMalformedError(f"{kind!r:.60} is not a known message kind")
@@ -199,12 +199,12 @@ class Codec:
             raise MessageMalformedError(f"{message_class.__name__} must have {len(checks)} fields")
         checked = [check(field) for check, field in zip(checks, fields, strict=True)]
         if message_class is messages.AppendRequest:
-            checked[-1] = _entries(checked)
+            checked[-1] = _build_entries(checked)
         message: Message = message_class(*checked)
         return message
 
 
-def _entries(checked: list[object]) -> list[Entry]:
+def _build_entries(checked: list[object]) -> list[Entry]:
     """Build entries from an append request's columns."""
     term, prev_index, prev_term, columns = checked[2], checked[4], checked[5], checked[7]
     assert isinstance(term, int)

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgpack
 
-from streambus_raft._arguments import take_number
+from streambus_raft._arguments import validate_int
 from streambus_raft._model.membership import UNPACK_ERRORS
 from streambus_raft._types import NUMBER_MAX
 from streambus_raft.errors import EnvelopeError, EnvelopeVersionError, InvalidTypeError
@@ -45,7 +45,7 @@ class SessionRequest(NamedTuple):
     acknowledged_below: int
 
 
-def take_request(request: object) -> SessionRequest:
+def validate_request(request: object) -> SessionRequest:
     """Validate and return a caller's session request.
 
     Raises:
@@ -55,11 +55,11 @@ def take_request(request: object) -> SessionRequest:
     if not isinstance(request, tuple) or len(request) != 3:
         raise InvalidTypeError(f"a session request must be a SessionRequest, not {request!r:.60}")
     session, sequence, acknowledged_below = request
-    sequence = take_number("a request's sequence", sequence, 1)
+    sequence = validate_int("a request's sequence", sequence, 1)
     return SessionRequest(
-        take_number("a request's session", session, OPEN_SESSION),
+        validate_int("a request's session", session, OPEN_SESSION),
         sequence,
-        take_number("a request's acknowledged_below", acknowledged_below, 0, sequence),
+        validate_int("a request's acknowledged_below", acknowledged_below, 0, sequence),
     )
 
 
@@ -112,11 +112,11 @@ def decode_envelope(data: bytes) -> Envelope:
     node, ticket, commands = fields[1:4]
     if not _is_number(node) or not _is_number(ticket) or not _all_bytes(commands):
         raise EnvelopeError("an envelope's field has a wrong type")
-    requests = _requests(fields[4], len(commands)) if len(fields) == 5 else None
+    requests = _decode_requests(fields[4], len(commands)) if len(fields) == 5 else None
     return Envelope(node, ticket, commands, requests)
 
 
-def _requests(column: object, count: int) -> list[SessionRequest | None]:
+def _decode_requests(column: object, count: int) -> list[SessionRequest | None]:
     if not isinstance(column, list) or len(column) != count:
         raise EnvelopeError("an envelope's requests do not match its commands")
     requests: list[SessionRequest | None] = []

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import msgpack
 
-from streambus_raft._arguments import take_node
+from streambus_raft._arguments import validate_node_id
 from streambus_raft._types import NUMBER_MAX, NodeId
 from streambus_raft.errors import (
     InvalidArgumentError,
@@ -100,22 +100,22 @@ class Membership(NamedTuple):
         return msgpack.packb(self)  # type: ignore[no-any-return]  # msgpack is typed as Any
 
 
-def take_changes(changes: Iterable[object]) -> list[Change]:
+def validate_changes(changes: Iterable[object]) -> list[Change]:
     """Validate each of a caller's changes; their combination is not checked.
 
     Raises:
         InvalidTypeError: a change is not a pair of kind and node id.
         MembershipError: a kind or a node id does not exist.
     """
-    taken = []
+    validated = []
     for change in changes:
         if not isinstance(change, tuple) or len(change) != 2:
             raise InvalidTypeError(f"a change must be Change(kind, node), not {change!r:.60}")
         try:
-            taken.append(Change(ChangeKind(change[0]), take_node(change[1])))
+            validated.append(Change(ChangeKind(change[0]), validate_node_id(change[1])))
         except ValueError as exc:
             raise MembershipError(f"{change!r:.60} is not a valid change: {exc}") from exc
-    return taken
+    return validated
 
 
 def new_membership(voters: Iterable[int], learners: Iterable[int] = ()) -> Membership:
@@ -127,17 +127,20 @@ def new_membership(voters: Iterable[int], learners: Iterable[int] = ()) -> Membe
             an id is out of range.
     """
     try:
-        voting, learning = list(map(take_node, voters)), list(map(take_node, learners))
+        voter_ids, learner_ids = (
+            list(map(validate_node_id, voters)),
+            list(map(validate_node_id, learners)),
+        )
     except InvalidArgumentError as exc:
         raise MembershipError(str(exc)) from exc
-    everyone = voting + learning
-    if not voting:
+    members = voter_ids + learner_ids
+    if not voter_ids:
         raise MembershipError("a cluster needs at least one voter")
-    if len(set(everyone)) != len(everyone):
-        raise MembershipError(f"a node is listed twice: {sorted(everyone)}")
-    if len(everyone) > MEMBERS_MAX:
-        raise MembershipError(f"{len(everyone)} members; the limit is {MEMBERS_MAX}")
-    return Membership(voters=tuple(sorted(voting)), learners=tuple(sorted(learning)))
+    if len(set(members)) != len(members):
+        raise MembershipError(f"a node is listed twice: {sorted(members)}")
+    if len(members) > MEMBERS_MAX:
+        raise MembershipError(f"{len(members)} members; the limit is {MEMBERS_MAX}")
+    return Membership(voters=tuple(sorted(voter_ids)), learners=tuple(sorted(learner_ids)))
 
 
 def decode_membership(data: bytes) -> Membership:
@@ -188,7 +191,7 @@ def change_membership(current: Membership, changes: Iterable[Change]) -> Members
 
     Args:
         current: the active configuration, which must not be joint.
-        changes: from :func:`take_changes`, at most one for each node; all take effect together.
+        changes: from :func:`validate_changes`, at most one for each node; all take effect together.
 
     Raises:
         MembershipError: ``current`` is joint, nothing would change, a node is unknown or listed

@@ -205,8 +205,8 @@ def snapshot_chunks(log: LogReader, meta: SnapshotMeta) -> Iterator[bytes]:
     """Read a whole snapshot in chunks; raises ``StorageError`` if it is truncated."""
     offset = 0
     while offset < meta.size_bytes:
-        piece = log.read_snapshot(meta, offset, READ_BYTES)
-        if not piece:
+        chunk = log.read_snapshot(meta, offset, READ_BYTES)
+        if not chunk:
             raise StorageError(f"the snapshot at {meta.index} ends after {offset} bytes")
-        yield piece
-        offset += len(piece)
+        yield chunk
+        offset += len(chunk)

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from streambus_raft._types import NodeId
 
 
-def begin_log(
+def initialize_log(
     storage: LogStorage, node_id: NodeId, founders: Membership, *, bootstrap: bool, join: bool
 ) -> None:
     """Initialize the log if it is empty. Blocks on disk I/O.
@@ -40,8 +40,8 @@ def begin_log(
     if not bootstrap:
         raise StorageEmptyError(node_id)
     meta = bootstrap_snapshot(founders)
-    piece = SnapshotPiece(meta, 0, b"")
-    storage.write(Write(0, None, (piece,), meta, [], must_sync=True))
+    chunk = SnapshotPiece(meta, 0, b"")
+    storage.write(Write(0, None, (chunk,), meta, [], must_sync=True))
     storage.sync()
 
 

@@ -1,8 +1,8 @@
 """Drives the core: processes each ``Ready`` on the event loop, without blocking.
 
-:meth:`Driver.turn` handles new messages, submits proposals and reads, and processes each ``Ready``
-in order. One turn starts blocking work (a sync, writing or restoring a snapshot), and a later turn
-handles its completion.
+:meth:`Driver.run_once` handles new messages, submits proposals and reads, and processes each
+``Ready`` in order. One turn starts blocking work (a sync, writing or restoring a snapshot), and a
+later turn handles its completion.
 
 If the storage or the state machine fails, the core is quarantined, and peers and callers get the
 reason.
@@ -24,8 +24,8 @@ from streambus_raft._model.forwarding import Forward, ForwardRefused
 from streambus_raft._model.membership import decode_membership
 from streambus_raft._model.messages import HeartbeatReply
 from streambus_raft._server.pending_reads import PendingRead, PendingReads
-from streambus_raft._server.proposals import Proposals, fail, resolve_waiters
-from streambus_raft._server.relay import Relay, error_factory
+from streambus_raft._server.proposals import Proposals, fail_waiters, resolve_waiters
+from streambus_raft._server.relay import ProposalRouter, error_factory
 from streambus_raft._types import NO_NODE, NodeId, Role
 from streambus_raft.errors import (
     EnvelopeError,
@@ -58,7 +58,7 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("streambus_raft.server")
 
-_FULL_TICKS = 4
+_FULL_RETRY_TICKS = 4
 """Ticks between retries of a write while the storage is full."""
 
 
@@ -71,13 +71,13 @@ class Driver:
         transport: The network.
         replica: The state machine and client sessions.
         proposals: The pending proposals and their waiting callers.
-        signal: Set when :meth:`turn` has something to do.
+        signal: Set when :meth:`run_once` has something to do.
         forward: Whether proposals are forwarded to the leader.
         patience_ticks: The timeout for forwarded proposals, and for reads without a leader.
         sent_on_bytes_max: How many bytes of proposals may wait for a leader.
         on_standing: Called when role, term or leader changed.
-        on_restore: Called when a snapshot must be restored. It must call :meth:`restored` when the
-            restore ends.
+        on_restore: Called when a snapshot must be restored. It must call :meth:`on_restored` when
+            the restore ends.
     """
 
     def __init__(
@@ -104,7 +104,7 @@ class Driver:
         self.failure: RaftError | None = None
         self.full: StorageFullError | None = None
         """Why this node is paused; None while it runs."""
-        self.standing: Standing | None = None
+        self.soft_state: Standing | None = None
         self.applied_index = 0
         self.applied_bytes = 0
         """Bytes of entries applied since the last snapshot."""
@@ -115,7 +115,7 @@ class Driver:
         self.unreadable_entries = 0
         self._transport = transport
         self._signal = signal
-        self._relay = Relay(
+        self._relay = ProposalRouter(
             core,
             transport,
             proposals,
@@ -123,9 +123,9 @@ class Driver:
             patience_ticks=patience_ticks,
             bytes_max=sent_on_bytes_max,
         )
-        self.catch_up: Callable[[], object] = lambda: None
+        self.catch_up_ticks: Callable[[], object] = lambda: None
         """Delivers elapsed ticks; called before any other input is handled."""
-        self._on_standing = on_standing
+        self._on_soft_state = on_standing
         self._on_restore = on_restore
         self._node_id = NodeId(core.status().node_id)
         self._inbox: list[PeerMessage] = []
@@ -137,8 +137,8 @@ class Driver:
         self._to_apply: deque[SnapshotMeta | list[Entry]] = deque()
         self._restoring: SnapshotMeta | None = None
         self._membership_waiters: list[tuple[Proposal, Waiter[Membership]]] = []
-        self._turning = False
-        self._halted: Ready | None = None
+        self._is_processing = False
+        self._blocked_ready: Ready | None = None
         """The ``Ready`` whose write failed because the storage is full."""
 
     # --- inputs: each method records an event and schedules a turn ---
@@ -147,14 +147,14 @@ class Driver:
         """Receive messages from the transport.
 
         Most heartbeat responses cause no work, and are handled here without scheduling
-        :meth:`turn`.
+        :meth:`run_once`.
         """
-        self.catch_up()
+        self.catch_up_ticks()
         if len(messages) == 1 and type(messages[0]) is HeartbeatReply and self._is_idle():
             try:
-                self._take_in(messages[0])
-            except Exception as exc:  # noqa: BLE001 - as in `turn`
-                self._fault(exc)
+                self._handle_message(messages[0])
+            except Exception as exc:  # noqa: BLE001 - as in `run_once`
+                self._handle_error(exc)
                 return
             if not self.core.has_ready():
                 return
@@ -165,7 +165,7 @@ class Driver:
     def tick(self, now_seconds: float) -> None:
         """Advance by one tick.
 
-        A tick that causes no work is handled here without scheduling :meth:`turn`. If the event
+        A tick that causes no work is handled here without scheduling :meth:`run_once`. If the event
         loop is running behind or a message is queued, the next turn handles the tick after the
         messages.
         """
@@ -173,51 +173,56 @@ class Driver:
         self._ticks_due += 1
         if self._is_idle():
             try:
-                self._pass_time()
-            except Exception as exc:  # noqa: BLE001 - as in `turn`
-                self._fault(exc)
+                self._deliver_ticks()
+            except Exception as exc:  # noqa: BLE001 - as in `run_once`
+                self._handle_error(exc)
                 return
-            if not (self._relay.is_holding or self.reading.has_fresh or self.core.has_ready()):
+            if not (self._relay.has_retries or self.reading.has_queued or self.core.has_ready()):
                 return
         self._signal.set()
 
     def quiet_ticks(self) -> int:
         """Return the number of upcoming ticks that trigger no timeout, heartbeat or write."""
-        if self._ticks_due or self._halted or self._relay.is_holding or self.proposals.forwarded:
+        if (
+            self._ticks_due
+            or self._blocked_ready
+            or self._relay.has_retries
+            or self.proposals.forwarded
+        ):
             return 0
         return 0 if self.reading.pending_count else self.core.quiet_ticks()
 
-    def pass_quietly(self, now_seconds: float, count: int) -> None:
+    def advance_idle_ticks(self, now_seconds: float, count: int) -> None:
         """Advance by ``count`` ticks that cause no work; ``count`` is at most `quiet_ticks`."""
         self._now_seconds = now_seconds
         for _ in range(count):
             self.ticks += 1
             self.core.tick(now_seconds)
-        self._relay.pass_time(self.ticks)
+        self._relay.on_tick(self.ticks)
 
     def leader_gone(self, leader: NodeId) -> None:
         """Elect another leader soon: see ``RaftServer.leader_gone``."""
         if self.full is None:
-            self.catch_up()
+            self.catch_up_ticks()
             self.core.leader_gone(leader)
             self._signal.set()
 
     def _is_idle(self) -> bool:
-        """Whether :meth:`turn` is neither scheduled nor running."""
-        return not (self._signal.is_set or self._turning or self._halted)
+        """Whether :meth:`run_once` is neither scheduled nor running."""
+        return not (self._signal.is_set or self._is_processing or self._blocked_ready)
 
-    def persisted(self, sequence: int, failure: StorageError | None) -> None:
+    def on_persisted(self, sequence: int, failure: StorageError | None) -> None:
         """Handle a completed sync; see ``Persister``."""
         if failure is not None:
             self.fail(failure)
-        elif self._turning:  # the storage reported before ``request`` returned
+        elif self._is_processing:  # the storage reported before ``request`` returned
             self._durable = sequence
             self.core.persisted(sequence)
         else:
             self._persisted = sequence
             self._signal.set()
 
-    def restored(self, failure: RaftError | None) -> None:
+    def on_restored(self, failure: RaftError | None) -> None:
         """Handle the completion of a snapshot restore that ``on_restore`` started."""
         meta, self._restoring = self._restoring, None
         if failure is not None:
@@ -225,15 +230,17 @@ class Driver:
         elif meta is not None and self.failure is None:
             self.applied_index = meta.index
             self.core.applied(meta.index)
-            for group in self.proposals.jumped_over(meta.index, meta.term):
-                fail(
+            for group in self.proposals.take_skipped_by_snapshot(meta.index, meta.term):
+                fail_waiters(
                     group.waiters, lambda: ProposalUnknownError("a snapshot replaced its log entry")
                 )
             for (
                 _,
                 waiter,
             ) in self._membership_waiters:  # a change after the snapshot belonged to an older term
-                fail((waiter,), lambda: ProposalUnknownError("a snapshot replaced its log entry"))
+                fail_waiters(
+                    (waiter,), lambda: ProposalUnknownError("a snapshot replaced its log entry")
+                )
             self._membership_waiters = []
         self._signal.set()
 
@@ -252,9 +259,9 @@ class Driver:
         status = self.core.status()
         if status.role != Role.LEADER or status.term != term:
             raise NotLeaderError(status.leader or None, f"term {term} is over")
-        group = self.proposals.lone_group(command, waiter)
+        group = self.proposals.make_single_group(command, waiter)
         proposal = self.core.propose(group.data)
-        self.proposals.appended(group, proposal.index, proposal.term)
+        self.proposals.mark_appended(group, proposal.index, proposal.term)
         self._signal.set()
 
     def expect_membership(self, proposal: Proposal, waiter: Waiter[Membership]) -> None:
@@ -264,44 +271,44 @@ class Driver:
 
     # --- the turn ---
 
-    def turn(self) -> None:
+    def run_once(self) -> None:
         """Do all pending work. An error is recorded, and quarantines this node."""
-        self._turning = True
+        self._is_processing = True
         try:
-            self._turn()
+            self._run_once()
         except Exception as exc:  # noqa: BLE001 - an internal error quarantines this node
-            self._fault(exc)
+            self._handle_error(exc)
         finally:
-            self._turning = False
+            self._is_processing = False
 
-    def _fault(self, exc: Exception) -> None:
+    def _handle_error(self, exc: Exception) -> None:
         if isinstance(exc, RaftError):
             self.fail(exc)
             return
         logger.error("node %d: an internal error", self._node_id, exc_info=exc)
         self.fail(RaftError(f"an internal error: {exc!r}"))
 
-    def _turn(self) -> None:
+    def _run_once(self) -> None:
         core = self.core
-        self.catch_up()
-        if self._halted is not None and not self._try_resume(self._halted):
+        self.catch_up_ticks()
+        if self._blocked_ready is not None and not self._try_resume(self._blocked_ready):
             return
         inbox, self._inbox = self._inbox, []
         for message in inbox:
-            self._take_in(message)
+            self._handle_message(message)
         if self._persisted:
             self._durable = self._persisted
             self._persisted = 0
             core.persisted(self._durable)
         if self._ticks_due:
-            self._pass_time()
+            self._deliver_ticks()
         if self.failure is None:
             self._relay.propose()
             if self.proposals.pending_count:
                 self._signal.set()
             self._request_read_index()
-        while self._halted is None and core.has_ready():
-            self._carry_out(core.ready())
+        while self._blocked_ready is None and core.has_ready():
+            self._handle_ready(core.ready())
             self._apply_all()
         self._complete_reads()
 
@@ -310,40 +317,42 @@ class Driver:
     def _pause_for_space(self, ready: Ready, full: StorageFullError) -> None:
         """Pause on a full storage: keep the ``Ready``, step down, and fail waiting callers."""
         logger.error("node %d is paused: %s", self._node_id, full)
-        self._halted, self.full = ready, full
+        self._blocked_ready, self.full = ready, full
         self.core.resign()
-        self._held_back()
-        if self.standing is not None:
-            self._on_standing(Standing(Role.FOLLOWER, self.standing.term, NO_NODE))
+        self._reject_while_full()
+        if self.soft_state is not None:
+            self._on_soft_state(Standing(Role.FOLLOWER, self.soft_state.term, NO_NODE))
 
     def _try_resume(self, ready: Ready) -> bool:
         """Retry the write that a full storage rejected, if due; return whether it succeeded."""
         due, self._ticks_due = self._ticks_due, 0
         before, self.ticks = self.ticks, self.ticks + due
-        if before // _FULL_TICKS == self.ticks // _FULL_TICKS or not self._write_of(ready):
-            self._held_back()
+        if before // _FULL_RETRY_TICKS == self.ticks // _FULL_RETRY_TICKS or not self._try_write(
+            ready
+        ):
+            self._reject_while_full()
             return False
         logger.warning("node %d resumes: its storage has free space again", self._node_id)
-        self._halted = self.full = None
-        if self.standing is not None:
-            self._on_standing(self.standing)
-        self._finish(ready)
+        self._blocked_ready = self.full = None
+        if self.soft_state is not None:
+            self._on_soft_state(self.soft_state)
+        self._finish_ready(ready)
         self._apply_all()
         return True
 
-    def _held_back(self) -> None:
+    def _reject_while_full(self) -> None:
         """While the storage is full, drop received messages and fail waiting callers."""
         full = self.full
         assert full is not None
         self._inbox.clear()
-        self._release(str(full), lambda: StorageFullError(full.problem))
+        self._fail_waiters(str(full), lambda: StorageFullError(full.problem))
 
-    def _take_in(self, message: PeerMessage) -> None:
+    def _handle_message(self, message: PeerMessage) -> None:
         try:
             if isinstance(message, Forward):
-                self._relay.take_forward(message)
+                self._relay.handle_forward(message)
             elif isinstance(message, ForwardRefused):
-                self._relay.take_refusal(message)
+                self._relay.handle_refusal(message)
             else:
                 self.core.step(message)
         except (
@@ -353,33 +362,35 @@ class Driver:
             self.rejected_messages += 1
             logger.warning("node %d: %s", self._node_id, exc)
 
-    def _pass_time(self) -> None:
+    def _deliver_ticks(self) -> None:
         due, self._ticks_due = self._ticks_due, 0
         for _ in range(due):
             self.ticks += 1
             self.core.tick(self._now_seconds)
-        self._relay.pass_time(self.ticks)
+        self._relay.on_tick(self.ticks)
         for read in self.reading.tick(self.ticks):
-            fail((read.waiter,), lambda: NotLeaderError(None, "no leader confirmed the read"))
+            fail_waiters(
+                (read.waiter,), lambda: NotLeaderError(None, "no leader confirmed the read")
+            )
 
     # --- reads ---
 
     def _request_read_index(self) -> None:
-        fresh = self.reading.take_fresh()
+        fresh = self.reading.take_queued()
         if not fresh:
             return
         try:
-            self.reading.asked(self.core.read_index(), fresh)
+            self.reading.mark_requested(self.core.read_index(), fresh)
         except RaftError as exc:
-            fail([read.waiter for read in fresh], error_factory(exc))
+            fail_waiters([read.waiter for read in fresh], error_factory(exc))
 
     def _complete_reads(self) -> None:
         if self._restoring is not None:
             return
         for read in self.reading.due(self.applied_index):
-            self.complete_now(read)
+            self.serve_read(read)
 
-    def complete_now(self, read: PendingRead) -> None:
+    def serve_read(self, read: PendingRead) -> None:
         """Serve a read from the current state."""
         if read.waiter.done():
             return
@@ -392,22 +403,22 @@ class Driver:
 
     # --- readies ---
 
-    def _carry_out(self, ready: Ready) -> None:
-        if self._write_of(ready):
-            self._finish(ready)
+    def _handle_ready(self, ready: Ready) -> None:
+        if self._try_write(ready):
+            self._finish_ready(ready)
 
-    def _write_of(self, ready: Ready) -> bool:
+    def _try_write(self, ready: Ready) -> bool:
         """Pass a ``Ready``'s write to the storage; if it is full, pause and return False."""
         if ready.write is not None and self.failure is None:
             try:
                 self._write(ready.write)
             except StorageFullError as exc:
-                if self._halted is None:
+                if self._blocked_ready is None:
                     self._pause_for_space(ready, exc)
                 return False
         return True
 
-    def _finish(self, ready: Ready) -> None:
+    def _finish_ready(self, ready: Ready) -> None:
         if ready.messages:
             self._send(ready.messages)
         if ready.restore is not None:
@@ -415,14 +426,14 @@ class Driver:
         if ready.committed:
             self._to_apply.append(ready.committed)
         for ticket, index in ready.reads:
-            self.reading.confirmed(ticket, index)
+            self.reading.mark_confirmed(ticket, index)
         for ticket in ready.reads_failed:
             self.reading.failed(ticket)
         if ready.standing is not None:
-            self._change_standing(ready.standing)
+            self._update_soft_state(ready.standing)
         if ready.quarantine is not None:
-            is_sound = isinstance(self.failure, SnapshotMismatchError)  # nothing was installed
-            if self.failure is None or (isinstance(self.failure, StorageError) and not is_sound):
+            is_intact = isinstance(self.failure, SnapshotMismatchError)  # nothing was installed
+            if self.failure is None or (isinstance(self.failure, StorageError) and not is_intact):
                 self.storage.condemn(ready.quarantine)
             if self.failure is None:
                 self.fail(QuarantinedError(ready.quarantine))
@@ -446,13 +457,13 @@ class Driver:
         for to, group in by_receiver.items():
             self._transport.send(to, group)
 
-    def _change_standing(self, standing: Standing) -> None:
-        self.standing = standing
-        if self._relay.follow(standing):
+    def _update_soft_state(self, soft_state: Standing) -> None:
+        self.soft_state = soft_state
+        if self._relay.on_leader_change(soft_state):
             self._signal.set()
-        if standing.leader != NO_NODE and self.reading.retry_requests():
+        if soft_state.leader != NO_NODE and self.reading.retry_requests():
             self._signal.set()
-        self._on_standing(standing)
+        self._on_soft_state(soft_state)
 
     def _apply_all(self) -> None:
         while self._to_apply and self._restoring is None and self.failure is None:
@@ -466,9 +477,9 @@ class Driver:
     def _apply(self, entries: list[Entry]) -> None:
         proposals, replica, node_id = self.proposals, self.replica, self._node_id
         for index, term, kind, data in entries:
-            dropped = proposals.dropped_before(term)
+            dropped = proposals.take_dropped(term)
             for group in dropped:
-                fail(
+                fail_waiters(
                     group.waiters,
                     lambda: ProposalDroppedError("the leader changed before it was committed"),
                 )
@@ -499,7 +510,7 @@ class Driver:
         logger.error("node %d skips entry %d: %s", self._node_id, index, problem)
         group = self.proposals.applied(None, index, term)
         if group is not None:
-            fail(group.waiters, error_factory(problem))
+            fail_waiters(group.waiters, error_factory(problem))
 
     def _report_conf_changes(self, index: int, term: int, membership: Membership | None) -> None:
         """Report the outcome of a membership change to the callers that wait for it.
@@ -532,20 +543,20 @@ class Driver:
             self.failure = failure
             logger.error("node %d has stopped participating: %s", self._node_id, failure)
             self.core.storage_failed(str(failure))
-        self.release_all(f"node {self._node_id} has stopped participating: {failure}")
+        self.fail_pending(f"node {self._node_id} has stopped participating: {failure}")
         self._signal.set()
 
-    def release_all(self, reason: str) -> None:
+    def fail_pending(self, reason: str) -> None:
         """Fail all waiting callers."""
-        self._release(reason, lambda: StoppedError(reason))
+        self._fail_waiters(reason, lambda: StoppedError(reason))
 
-    def _release(self, reason: str, not_begun: Callable[[], Exception]) -> None:
+    def _fail_waiters(self, reason: str, make_error: Callable[[], Exception]) -> None:
         groups, waiters = self.proposals.take_all()
         for group in groups:
-            fail(group.waiters, lambda: ProposalUnknownError(reason))
-        self._relay.release(not_begun)
-        fail(waiters, not_begun)
-        fail([read.waiter for read in self.reading.take_all()], not_begun)
+            fail_waiters(group.waiters, lambda: ProposalUnknownError(reason))
+        self._relay.release(make_error)
+        fail_waiters(waiters, make_error)
+        fail_waiters([read.waiter for read in self.reading.take_all()], make_error)
         for _, waiter in self._membership_waiters:
-            fail((waiter,), lambda: ProposalUnknownError(reason))
+            fail_waiters((waiter,), lambda: ProposalUnknownError(reason))
         self._membership_waiters = []

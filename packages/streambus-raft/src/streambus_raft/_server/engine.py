@@ -1,7 +1,7 @@
 """The tasks and threads of a running server.
 
 Callers queue their proposals and reads, and wait. One task runs
-``Driver.turn``, at most once for each turn of the event loop; it does everything that does not
+``Driver.run_once``, at most once for each turn of the event loop; it does everything that does not
 block. Alongside it run the ticker task, the transport's tasks, and perhaps a thread that
 syncs the storage. Occasionally a thread writes or restores a snapshot. All the rest runs on the
 event loop's thread, so it needs no locks.
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from streambus_raft._event_loop import Tasks
     from streambus_raft._model.storage import LogStorage, SnapshotMeta
     from streambus_raft._server.state_machine import StateMachine
-    from streambus_raft._server.watch import Watch
+    from streambus_raft._server.watch import LeadershipWatch
     from streambus_raft._transport.interface import Transport
     from streambus_raft.errors import RaftError
 
@@ -63,7 +63,7 @@ class Engine:
         driver: Drives the core.
         proposals: The pending proposals and their waiting callers.
         replica: The state machine and client sessions.
-        snapshotting: Writes and restores snapshots.
+        snapshotter: Writes and restores snapshots.
     """
 
     def __init__(
@@ -72,7 +72,7 @@ class Engine:
         state_machine: StateMachine,
         storage: LogStorage,
         transport: Transport,
-        watch: Watch,
+        watch: LeadershipWatch,
         random: Random,
         *,
         forward: bool,
@@ -85,14 +85,14 @@ class Engine:
         # an entry or response from the earlier run could match a caller in this run.
         self.loop = running_event_loop()
         incarnation = f"{random.getrandbits(64)} {self.loop.time()}"
-        chance = random_module.Random(incarnation)  # noqa: S311 - election timeouts and tickets, no secret
+        rng = random_module.Random(incarnation)  # noqa: S311 - election timeouts and tickets, no secret
         self.clock = clock or self.loop.time
         self.signal = Signal(self.loop)
         self.replica = Replica(state_machine)
-        first_ticket = chance.randrange(1, NUMBER_MAX // 2)
+        first_ticket = rng.randrange(1, NUMBER_MAX // 2)
         self.proposals = Proposals(config.node_id, first_ticket, config.command_bytes_max)
         self.driver = Driver(
-            RaftCore(config, storage, chance),
+            RaftCore(config, storage, rng),
             storage,
             transport,
             self.replica,
@@ -101,12 +101,12 @@ class Engine:
             forward=forward,
             patience_ticks=patience_ticks,
             sent_on_bytes_max=config.uncommitted_bytes_max,
-            on_standing=watch.note,
+            on_standing=watch.update,
             on_restore=self._begin_restore,
         )
         self._ticker = Ticker(self.driver, self.loop, self.clock, config.tick_seconds)
-        self.driver.catch_up = self._ticker.catch_up
-        self.snapshotting = Snapshotter(self.driver, self.replica, storage, keep_entries)
+        self.driver.catch_up_ticks = self._ticker.catch_up
+        self.snapshotter = Snapshotter(self.driver, self.replica, storage, keep_entries)
         self._storage = storage
         self._transport = transport
         self._watch = watch
@@ -119,11 +119,11 @@ class Engine:
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
         """Run the node until the context exits, then fail all pending calls."""
-        persister = Persister(self._storage, self.loop, self.driver.persisted)
+        persister = Persister(self._storage, self.loop, self.driver.on_persisted)
         self.driver.persister = persister
         try:
-            carrying = self._transport.running(self.driver)
-            async with carrying, self.loop.tasks() as tasks:
+            transport_context = self._transport.running(self.driver)
+            async with transport_context, self.loop.tasks() as tasks:
                 self._tasks = tasks
                 self._is_running = True
                 tasks.start_soon(self._drive)
@@ -132,7 +132,7 @@ class Engine:
                     yield
                 finally:
                     self._is_running = False
-                    self.driver.release_all("it was stopped")
+                    self.driver.fail_pending("it was stopped")
                     self._watch.wake()
                     tasks.cancel()
         finally:
@@ -141,7 +141,7 @@ class Engine:
     async def transfer_leadership(self, target: NodeId) -> None:
         """See ``RaftServer.transfer_leadership``."""
         driver, core = self.driver, self.driver.core
-        driver.catch_up()
+        driver.catch_up_ticks()
         core.transfer_leadership(target)
         self.signal.set()
         deadline = self.loop.time() + 2 * self._election_ticks * self._tick_seconds
@@ -161,7 +161,7 @@ class Engine:
                 with anyio.move_on_after(self._tick_seconds):
                     await watcher.wait()
 
-    async def wait_for_end(self) -> RaftError | None:
+    async def wait_stopped(self) -> RaftError | None:
         """Wait until this node has failed or is stopped; return the failure, if there is one."""
         with self._watch.watcher(self.loop) as watcher:
             while self._is_running and self.driver.failure is None:
@@ -169,17 +169,17 @@ class Engine:
         return self.driver.failure
 
     async def _drive(self) -> None:
-        """Call ``Driver.turn`` whenever the driver has work."""
-        driver, signal, snapshotting = self.driver, self.signal, self.snapshotting
+        """Call ``Driver.run_once`` whenever the driver has work."""
+        driver, signal, snapshotter = self.driver, self.signal, self.snapshotter
         limit = self._snapshot_log_bytes
         while True:
-            driver.turn()
-            self._ticker.check()
+            driver.run_once()
+            self._ticker.reschedule()
             if driver.failure is not None:  # even if role, term and leader are unchanged
                 self._watch.wake()
-            if limit and driver.applied_bytes >= limit and not snapshotting.is_busy:
-                self._tasks.start_soon(snapshotting.save_quietly)
+            if limit and driver.applied_bytes >= limit and not snapshotter.is_busy:
+                self._tasks.start_soon(snapshotter.try_save)
             await signal.wait()
 
     def _begin_restore(self, meta: SnapshotMeta) -> None:
-        self._tasks.start_soon(self.snapshotting.restore, meta)
+        self._tasks.start_soon(self.snapshotter.restore, meta)

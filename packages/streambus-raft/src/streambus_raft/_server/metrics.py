@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, NamedTuple
 
-from streambus_raft._compat import also_dataclass, without_entries_unreadable
+from streambus_raft._compat import dataclass_compatible, default_entries_unreadable
 
 if TYPE_CHECKING:
     from streambus_raft._core.status import Status
@@ -25,7 +25,7 @@ class Leadership(NamedTuple):
     is_leader: bool
 
 
-@also_dataclass
+@dataclass_compatible
 class ServerMetrics(NamedTuple):
     """A point-in-time copy of a server's metrics.
 
@@ -63,4 +63,4 @@ class ServerMetrics(NamedTuple):
     transport: TransportMetrics | None
 
 
-without_entries_unreadable(ServerMetrics)
+default_entries_unreadable(ServerMetrics)

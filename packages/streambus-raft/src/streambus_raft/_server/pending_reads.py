@@ -25,7 +25,7 @@ class PendingReads:
     """The reads of one node."""
 
     def __init__(self) -> None:
-        self._fresh: list[PendingRead] = []
+        self._queued: list[PendingRead] = []
         self._requested: dict[int, list[PendingRead]] = {}
         self._retry: list[PendingRead] = []
         self._confirmed: deque[tuple[int, list[PendingRead]]] = deque()
@@ -34,27 +34,27 @@ class PendingReads:
     def pending_count(self) -> int:
         """Reads that are still pending."""
         groups = [*self._requested.values(), *(reads for _, reads in self._confirmed)]
-        return len(self._fresh) + len(self._retry) + sum(map(len, groups))
+        return len(self._queued) + len(self._retry) + sum(map(len, groups))
 
     @property
-    def has_fresh(self) -> bool:
+    def has_queued(self) -> bool:
         """Whether any reads have not been submitted to the core yet."""
-        return bool(self._fresh)
+        return bool(self._queued)
 
     def add(self, read: PendingRead) -> None:
         """Queue a read for the next batch that is submitted to the core."""
-        self._fresh.append(read)
+        self._queued.append(read)
 
-    def take_fresh(self) -> list[PendingRead]:
+    def take_queued(self) -> list[PendingRead]:
         """Remove and return the reads not yet submitted to the core."""
-        fresh, self._fresh = self._fresh, []
-        return fresh
+        queued, self._queued = self._queued, []
+        return queued
 
-    def asked(self, ticket: int, reads: list[PendingRead]) -> None:
+    def mark_requested(self, ticket: int, reads: list[PendingRead]) -> None:
         """Record that ``reads`` were submitted to the core."""
         self._requested[ticket] = reads
 
-    def confirmed(self, ticket: int, index: int) -> None:
+    def mark_confirmed(self, ticket: int, index: int) -> None:
         """Record that the read batch with id ``ticket`` may be served once ``index`` is applied."""
         reads = self._requested.pop(ticket, None)
         if reads is not None:
@@ -66,8 +66,8 @@ class PendingReads:
 
     def retry_requests(self) -> bool:
         """Retry failed reads now that a leader is known; return whether there are any."""
-        self._fresh, self._retry = [*self._retry, *self._fresh], []
-        return bool(self._fresh)
+        self._queued, self._retry = [*self._retry, *self._queued], []
+        return bool(self._queued)
 
     def due(self, applied: int) -> list[PendingRead]:
         """Remove and return the confirmed reads whose read index has been applied."""
@@ -88,17 +88,17 @@ class PendingReads:
         if not self._retry:
             return []
         retry, self._retry = self._retry, []
-        self._fresh = [read for read in retry if read.deadline_tick > tick] + self._fresh
+        self._queued = [read for read in retry if read.deadline_tick > tick] + self._queued
         return [read for read in retry if read.deadline_tick <= tick]
 
     def take_all(self) -> list[PendingRead]:
         """Remove and return all pending reads, so that the caller can fail them."""
-        reads = [*self._fresh, *self._retry]
+        reads = [*self._queued, *self._retry]
         for group in self._requested.values():
             reads += group
         for _, group in self._confirmed:
             reads += group
-        self._fresh, self._retry = [], []
+        self._queued, self._retry = [], []
         self._requested.clear()
         self._confirmed.clear()
         return reads

@@ -46,7 +46,7 @@ class Persister:
         self._sync_soon = storage.sync_soon if isinstance(storage, SelfSyncing) else None
         self._requests: SimpleQueue[int | None] = SimpleQueue()
         self._thread: threading.Thread | None = None
-        self._home = threading.get_ident()
+        self._loop_thread_id = threading.get_ident()
         if self._sync_soon is None:
             self._thread = threading.Thread(target=self._run, name="raft-persister", daemon=True)
             self._thread.start()
@@ -56,7 +56,7 @@ class Persister:
         if self._sync_soon is None:
             self._requests.put(sequence)
         else:
-            self._sync_soon(_Report(self, sequence))
+            self._sync_soon(_SyncCallback(self, sequence))
 
     def stop(self) -> None:
         """Stop the thread after its pending requests, and wait for it."""
@@ -88,7 +88,7 @@ class Persister:
             self._loop.call_soon_threadsafe(self._done, sequence, failure)
 
 
-class _Report:
+class _SyncCallback:
     """Reports the end of a sync on the loop's thread."""
 
     __slots__ = ("_persister", "_sequence")
@@ -99,7 +99,7 @@ class _Report:
 
     def __call__(self, failure: StorageError | None) -> None:
         persister = self._persister
-        if threading.get_ident() == persister._home:
+        if threading.get_ident() == persister._loop_thread_id:
             persister._done(self._sequence, failure)
         else:
             persister._loop.call_soon_threadsafe(persister._done, self._sequence, failure)

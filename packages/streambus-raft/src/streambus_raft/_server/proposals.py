@@ -42,7 +42,7 @@ _FRAMING_BYTES: Final = 33
 
 
 @dataclass(slots=True, eq=False)
-class Group:
+class ProposalGroup:
     """Proposals that share an entry.
 
     Attributes:
@@ -79,16 +79,16 @@ class Proposals:
 
     def __init__(self, node_id: int, first_ticket: int, entry_bytes_max: int) -> None:
         self._node_id = node_id
-        self._room_bytes = entry_bytes_max - _HEAD_BYTES
+        self._payload_bytes_max = entry_bytes_max - _HEAD_BYTES
         self._next_ticket = first_ticket
         self._commands: list[bytes] = []
         self._requests: list[SessionRequest | None] = []
         self._waiters: list[Waiter[Any]] = []
         self._has_requests = False
         self.pending_bytes = 0
-        self._appended: deque[Group] = deque()
+        self._appended: deque[ProposalGroup] = deque()
         """Groups that this node appended as leader, in the order of their index."""
-        self.forwarded: dict[int, Group] = {}
+        self.forwarded: dict[int, ProposalGroup] = {}
 
     @property
     def pending_count(self) -> int:
@@ -111,7 +111,7 @@ class Proposals:
                 self._requests = [None] * (len(self._commands) - 1)
             self._requests.append(request)
 
-    def take_groups(self) -> list[Group]:
+    def take_groups(self) -> list[ProposalGroup]:
         """Batch the queued proposals into groups, which the caller appends or forwards.
 
         One call batches at most about ``TURN_BYTES``, so that a large backlog does not delay
@@ -121,44 +121,46 @@ class Proposals:
         if not commands:
             return []
         requests = self._requests if self._has_requests else None
-        cuts = [(0, len(commands))]
-        fits = self.pending_bytes + len(commands) * _FRAMING_BYTES <= self._room_bytes
+        ranges = [(0, len(commands))]
+        fits = self.pending_bytes + len(commands) * _FRAMING_BYTES <= self._payload_bytes_max
         if not fits or self.pending_bytes > GROUP_BYTES or len(commands) > GROUP_COMMANDS:
-            cuts = list(islice(_cuts(commands, self._room_bytes), TURN_BYTES // GROUP_BYTES))
-        end = cuts[-1][1]
+            ranges = list(
+                islice(_split_ranges(commands, self._payload_bytes_max), TURN_BYTES // GROUP_BYTES)
+            )
+        end = ranges[-1][1]
         self._commands, self._waiters = commands[end:], waiters[end:]
         self._requests = requests[end:] if requests is not None else []
         self._has_requests = requests is not None and bool(self._commands)
         self.pending_bytes = sum(map(len, self._commands))
-        groups: list[Group] = []
-        for start, stop in cuts:
+        groups: list[ProposalGroup] = []
+        for start, stop in ranges:
             part = requests[start:stop] if requests is not None else None
-            group = self._group(commands[start:stop], waiters[start:stop], part)
+            group = self._make_group(commands[start:stop], waiters[start:stop], part)
             group.repeatable = part is not None and None not in part
             groups.append(group)
         return groups
 
-    def lone_group(self, command: bytes, waiter: Waiter[Any]) -> Group:
+    def make_single_group(self, command: bytes, waiter: Waiter[Any]) -> ProposalGroup:
         """Wrap a single proposal in its own batch, which the caller appends to the log."""
-        return self._group([command], [waiter], None)
+        return self._make_group([command], [waiter], None)
 
-    def _group(
+    def _make_group(
         self,
         commands: list[bytes],
         waiters: list[Waiter[Any]],
         requests: list[SessionRequest | None] | None,
-    ) -> Group:
+    ) -> ProposalGroup:
         ticket = self._next_ticket
         self._next_ticket += 1
         data = encode_envelope(Envelope(self._node_id, ticket, commands, requests))
-        return Group(ticket, data, waiters)
+        return ProposalGroup(ticket, data, waiters)
 
-    def appended(self, group: Group, index: int, term: int) -> None:
+    def mark_appended(self, group: ProposalGroup, index: int, term: int) -> None:
         """Record the index and term at which this leader appended a group. Call in log order."""
         group.index, group.term = index, term
         self._appended.append(group)
 
-    def applied(self, ticket: int | None, index: int, term: int) -> Group | None:
+    def applied(self, ticket: int | None, index: int, term: int) -> ProposalGroup | None:
         """Return the pending proposal group that an applied entry contains, if there is one.
 
         Args:
@@ -172,7 +174,7 @@ class Proposals:
                 return group
         return None if ticket is None else self.forwarded.pop(ticket, None)
 
-    def dropped_before(self, term: int) -> list[Group]:
+    def take_dropped(self, term: int) -> list[ProposalGroup]:
         """Remove and return the proposal batches that were appended before ``term``.
 
         Call when an entry of ``term`` is applied: those batches can no longer be committed.
@@ -183,31 +185,31 @@ class Proposals:
         self._appended = deque(group for group in self._appended if group.term >= term)
         return dropped
 
-    def jumped_over(self, index: int, term: int) -> list[Group]:
+    def take_skipped_by_snapshot(self, index: int, term: int) -> list[ProposalGroup]:
         """Return the groups that this node will not apply, because it restored a snapshot.
 
         A group (batch of proposals) with a higher index but an older term than the snapshot is
         certainly lost. A group before the snapshot's index may be included in the snapshot.
         """
-        jumped = [group for group in self._appended if group.index <= index or group.term < term]
-        self._appended = deque(group for group in self._appended if group not in jumped)
-        return jumped
+        skipped = [group for group in self._appended if group.index <= index or group.term < term]
+        self._appended = deque(group for group in self._appended if group not in skipped)
+        return skipped
 
-    def overdue(self, tick: int) -> list[Group]:
+    def take_expired(self, tick: int) -> list[ProposalGroup]:
         """Remove and return the forwarded proposal batches that have timed out."""
-        late = [group for group in self.forwarded.values() if group.deadline_tick <= tick]
-        for group in late:
+        expired = [group for group in self.forwarded.values() if group.deadline_tick <= tick]
+        for group in expired:
             del self.forwarded[group.ticket]
-        return late
+        return expired
 
-    def take_repeatable(self) -> list[Group]:
+    def take_retriable(self) -> list[ProposalGroup]:
         """Remove and return the forwarded proposal groups that are safe to resend."""
-        again = [group for group in self.forwarded.values() if group.repeatable]
-        for group in again:
+        retriable = [group for group in self.forwarded.values() if group.repeatable]
+        for group in retriable:
             del self.forwarded[group.ticket]
-        return again
+        return retriable
 
-    def take_all(self) -> tuple[list[Group], list[Waiter[Any]]]:
+    def take_all(self) -> tuple[list[ProposalGroup], list[Waiter[Any]]]:
         """Remove and return all pending proposals, so that the caller can fail them.
 
         Returns:
@@ -222,11 +224,11 @@ class Proposals:
         return groups, waiters
 
 
-def _cuts(commands: list[bytes], room_bytes: int) -> Iterator[tuple[int, int]]:
+def _split_ranges(commands: list[bytes], bytes_max: int) -> Iterator[tuple[int, int]]:
     start = size = 0
     for position, command in enumerate(commands):
         size += len(command)
-        if position > start and size + (position + 1 - start) * _FRAMING_BYTES > room_bytes:
+        if position > start and size + (position + 1 - start) * _FRAMING_BYTES > bytes_max:
             yield start, position
             start, size = position, len(command)
         if size > GROUP_BYTES or position - start >= GROUP_COMMANDS - 1:
@@ -246,14 +248,14 @@ def resolve_waiters(waiters: Sequence[Waiter[Any]], results: Sequence[Any]) -> N
                 waiter.set_result(value)
 
 
-def fail(waiters: Sequence[Waiter[Any]], make_error: Callable[[], Exception]) -> None:
+def fail_waiters(waiters: Sequence[Waiter[Any]], make_error: Callable[[], Exception]) -> None:
     """Fail each waiter with its own exception object."""
     for waiter in waiters:
         if not waiter.done():
             waiter.set_exception(make_error())
 
 
-class Collector:
+class ResultCollector:
     """Collects many results for one waiter; a future per result would cost more than a proposal.
 
     Args:
@@ -270,9 +272,9 @@ class Collector:
         self._first_failed = count
         self.failure: BaseException | None = None
 
-    def slots(self) -> list[Slot]:
+    def slots(self) -> list[ResultSlot]:
         """Return one slot per result, in order: a ``Waiter`` that no task awaits directly."""
-        return [Slot(self, position) for position in range(len(self._results))]
+        return [ResultSlot(self, position) for position in range(len(self._results))]
 
     def settle(self, position: int, value: Any, failure: BaseException | None) -> None:
         """Record the result of a slot."""
@@ -288,12 +290,12 @@ class Collector:
             self._waiter.set_result(self._results)
 
 
-class Slot:
-    """One result of a :class:`Collector`."""
+class ResultSlot:
+    """One result of a :class:`ResultCollector`."""
 
     __slots__ = ("_collector", "_done", "_position")
 
-    def __init__(self, collector: Collector, position: int) -> None:
+    def __init__(self, collector: ResultCollector, position: int) -> None:
         self._collector = collector
         self._position = position
         self._done = False

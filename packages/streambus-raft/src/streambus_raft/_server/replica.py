@@ -45,44 +45,44 @@ class Replica:
         """
         self.index = index
         if envelope.requests is None:
-            return self._apply_plain(index, envelope.commands)
+            return self._apply_commands(index, envelope.commands)
         results: list[Any] = [None] * len(envelope.commands)
-        fresh: list[bytes] = []
-        places: list[int] = []  # the result index of each new command
+        new_commands: list[bytes] = []
+        slots: list[int] = []  # the result index of each new command
         first: dict[tuple[int, int], int] = {}  # the result index of each new request
         repeated: list[
             tuple[int, int]
         ] = []  # (result index of a duplicate request, result index of the original)
-        for place, (command, request) in enumerate(
+        for slot, (command, request) in enumerate(
             zip(envelope.commands, envelope.requests, strict=True)
         ):
             if request is not None:
                 if request.session == OPEN_SESSION:
-                    results[place] = self.sessions.open(index, request.sequence)
+                    results[slot] = self.sessions.open(index, request.sequence)
                     continue
                 if request[:2] in first:
-                    repeated.append((place, first[request[:2]]))
+                    repeated.append((slot, first[request[:2]]))
                     continue
                 verdict = self.sessions.check(index, request)
                 if verdict is not None:
-                    results[place] = verdict[0] if isinstance(verdict, tuple) else verdict
+                    results[slot] = verdict[0] if isinstance(verdict, tuple) else verdict
                     continue
-                first[request[:2]] = place
-            fresh.append(command)
-            places.append(place)
+                first[request[:2]] = slot
+            new_commands.append(command)
+            slots.append(slot)
         # Apply all commands in one call: the state machine may rely on seeing each index once.
-        if fresh:
-            for place, result in zip(places, self._apply_plain(index, fresh), strict=True):
-                results[place] = result
-                request = envelope.requests[place]
+        if new_commands:
+            for slot, result in zip(slots, self._apply_commands(index, new_commands), strict=True):
+                results[slot] = result
+                request = envelope.requests[slot]
                 if request is not None:
-                    self._keep(index, request, result)
-        for place, earlier in repeated:
-            results[place] = results[earlier]
+                    self._cache_result(index, request, result)
+        for slot, earlier in repeated:
+            results[slot] = results[earlier]
         return results
 
-    def _apply_plain(self, index: int, commands: Sequence[bytes]) -> Sequence[Any]:
-        results: Sequence[Any] = _guarded(
+    def _apply_commands(self, index: int, commands: Sequence[bytes]) -> Sequence[Any]:
+        results: Sequence[Any] = _call_state_machine(
             index, "apply", self._state_machine.apply, index, commands
         )
         try:
@@ -94,7 +94,7 @@ class Replica:
             raise StateMachineError(index, "apply", problem)
         return results
 
-    def _keep(self, index: int, request: SessionRequest, result: Any) -> None:
+    def _cache_result(self, index: int, request: SessionRequest, result: Any) -> None:
         try:
             self.sessions.keep(request, result)
         except (TypeError, ValueError, OverflowError) as exc:
@@ -108,15 +108,15 @@ class Replica:
         except StopIteration as exc:  # asyncio futures reject StopIteration
             raise RuntimeError("the query raised StopIteration") from exc
 
-    def capture(self) -> Iterator[bytes]:
+    def take_snapshot(self) -> Iterator[bytes]:
         """Capture the state as it is now; another thread may read the result.
 
         Raises:
             StateMachineError: the state machine raised. Reading the result may raise it, too.
         """
         head = sessions_prefix(self.sessions)
-        chunks = _guarded(self.index, "take a snapshot", self._state_machine.snapshot)
-        return chain((head,), _guarded_pieces(self.index, chunks))
+        chunks = _call_state_machine(self.index, "take a snapshot", self._state_machine.snapshot)
+        return chain((head,), _iter_snapshot_chunks(self.index, chunks))
 
     def restore(self, index: int, chunks: Iterable[bytes]) -> None:
         """Replace the state by the snapshot at ``index``; blocks while it reads.
@@ -137,10 +137,10 @@ class Replica:
             if len(head) >= _LENGTH.size:
                 need = _LENGTH.size + _LENGTH.unpack_from(head)[0]
         sessions = Sessions()
-        _guarded(index, "restore", sessions.load, bytes(head[_LENGTH.size : need]))
+        _call_state_machine(index, "restore", sessions.load, bytes(head[_LENGTH.size : need]))
         rest = bytes(head[need:])
         pieces = chain((rest,), source) if rest else source
-        _guarded(index, "restore", self._state_machine.restore, pieces)
+        _call_state_machine(index, "restore", self._state_machine.restore, pieces)
         self.sessions = sessions
         self.index = index
 
@@ -151,7 +151,7 @@ def sessions_prefix(sessions: Sessions) -> bytes:
     return _LENGTH.pack(len(dumped)) + dumped
 
 
-def _guarded_pieces(index: int, chunks: Iterable[bytes]) -> Iterator[bytes]:
+def _iter_snapshot_chunks(index: int, chunks: Iterable[bytes]) -> Iterator[bytes]:
     """Read the application's snapshot, keeping its errors distinct from storage failures."""
     try:
         for chunk in chunks:
@@ -160,11 +160,13 @@ def _guarded_pieces(index: int, chunks: Iterable[bytes]) -> Iterator[bytes]:
         raise StateMachineError(index, "take a snapshot", repr(exc)) from exc
 
 
-def _guarded(index: int, doing: str, call: Callable[..., Any], *arguments: Any) -> Any:
+def _call_state_machine(
+    index: int, operation: str, call: Callable[..., Any], *arguments: Any
+) -> Any:
     """Call the program's code, and turn its exceptions into ``StateMachineError``."""
     try:
         return call(*arguments)
     except (StateMachineError, StorageError):
         raise
     except Exception as exc:
-        raise StateMachineError(index, doing, repr(exc)) from exc
+        raise StateMachineError(index, operation, repr(exc)) from exc

@@ -19,32 +19,32 @@ import anyio
 
 from streambus_raft._arguments import (
     BytesLike,
-    check_part,
+    check_implements,
     check_setting,
-    take_command,
-    take_commands,
-    take_node,
-    take_number,
+    validate_command,
+    validate_commands,
+    validate_int,
+    validate_node_id,
 )
 from streambus_raft._core.config import Config
 from streambus_raft._event_loop import run_blocking
-from streambus_raft._model.envelope import OPEN_SESSION, SessionRequest, take_request
+from streambus_raft._model.envelope import OPEN_SESSION, SessionRequest, validate_request
 from streambus_raft._model.membership import (
     Change,
     ChangeKind,
     Membership,
     new_membership,
-    take_changes,
+    validate_changes,
 )
 from streambus_raft._model.storage import LogStorage
-from streambus_raft._server.bootstrap import begin_log
+from streambus_raft._server.bootstrap import initialize_log
 from streambus_raft._server.engine import Engine
 from streambus_raft._server.metrics import Leadership, ServerMetrics
 from streambus_raft._server.pending_reads import PendingRead
-from streambus_raft._server.proposals import Collector
+from streambus_raft._server.proposals import ResultCollector
 from streambus_raft._server.sessions import EXPIRE_AFTER_ENTRIES_DEFAULT
 from streambus_raft._server.state_machine import StateMachine
-from streambus_raft._server.watch import Watch
+from streambus_raft._server.watch import LeadershipWatch
 from streambus_raft._transport.interface import Transport
 from streambus_raft._types import NodeId, Role
 from streambus_raft.errors import (
@@ -67,8 +67,8 @@ if TYPE_CHECKING:
     from streambus_raft._event_loop import Waiter
     from streambus_raft._model.storage import SnapshotMeta
 
-_PAUSE_SECONDS_MIN: Final = 0.02
-_PAUSE_SECONDS_MAX: Final = 1.0
+_BACKOFF_SECONDS_MIN: Final = 0.02
+_BACKOFF_SECONDS_MAX: Final = 1.0
 ENVELOPE_BYTES = 128
 """The maximum overhead in bytes of encoding a command as a log entry."""
 
@@ -130,9 +130,9 @@ class RaftServer:
         random: Random | None = None,
     ) -> None:
         peers = tuple(peers)
-        check_part("state_machine", state_machine, StateMachine)
-        check_part("storage", storage, LogStorage)
-        check_part("transport", transport, Transport)
+        check_implements("state_machine", state_machine, StateMachine)
+        check_implements("storage", storage, LogStorage)
+        check_implements("transport", transport, Transport)
         check_setting("snapshot_log_bytes", snapshot_log_bytes, 0)
         check_setting("keep_entries", keep_entries, 0)
         check_setting("patience_ticks", patience_ticks or 1, 1)
@@ -144,14 +144,19 @@ class RaftServer:
         if not join and node_id not in peers:
             raise ConfigError(f"node {node_id} is not among its peers {peers}")
         try:
-            founders = new_membership(peers) if peers else Membership()
+            initial_membership = new_membership(peers) if peers else Membership()
         except (MembershipError, InvalidTypeError) as exc:
             raise ConfigError(str(exc)) from exc
         self.node_id = node_id
-        self._begin_log = partial(
-            begin_log, storage, self.config.node_id, founders, bootstrap=bootstrap, join=join
+        self._initialize_log = partial(
+            initialize_log,
+            storage,
+            self.config.node_id,
+            initial_membership,
+            bootstrap=bootstrap,
+            join=join,
         )
-        self._watch = Watch()
+        self._watch = LeadershipWatch()
         self._timeout_ticks = patience_ticks or 4 * self.config.election_ticks
         self._make_engine = partial(
             Engine,
@@ -170,19 +175,19 @@ class RaftServer:
         self._storage = storage
         self._transport = transport
         self._command_bytes_max = self.config.command_bytes_max - ENVELOPE_BYTES
-        self._stopped: str | None = "it was not started"
+        self._stop_reason: str | None = "it was not started"
         self._run_context = self._running()
         self._engine: Engine  # set when the server starts
-        self._made = False
+        self._has_engine = False
 
     # --- running ---
 
     async def __aenter__(self) -> Self:
-        if self._stopped != "it was not started":
+        if self._stop_reason != "it was not started":
             raise StoppedError("a server runs once; create a new server with the same storage")
-        self._stopped = "it could not be started"
+        self._stop_reason = "it could not be started"
         await self._run_context.__aenter__()
-        self._stopped = None
+        self._stop_reason = None
         return self
 
     async def __aexit__(
@@ -191,7 +196,7 @@ class RaftServer:
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        self._stopped = "it was stopped"
+        self._stop_reason = "it was stopped"
         # Do not pass the exception in: the task groups would wrap it in an ExceptionGroup.
         await self._run_context.__aexit__(None, None, None)
 
@@ -199,17 +204,17 @@ class RaftServer:
     async def _running(self) -> AsyncIterator[None]:
         """Initialize the log and run the background tasks; close the storage on exit."""
         try:
-            await run_blocking(self._begin_log)
+            await run_blocking(self._initialize_log)
             self._engine = self._make_engine()
-            self._made = True
+            self._has_engine = True
             async with self._engine.running():
                 yield
         finally:
             self._storage.close()
 
     def _check_running(self) -> None:
-        if self._stopped is not None:
-            raise StoppedError(self._stopped)
+        if self._stop_reason is not None:
+            raise StoppedError(self._stop_reason)
         failure = self._engine.driver.failure
         if failure is not None:
             raise StoppedError(str(failure)) from failure
@@ -241,12 +246,12 @@ class RaftServer:
             SessionError: the session has expired, or no longer has the request's result.
             StoppedError: the server is not running, or has failed. Not proposed.
         """
-        if self._stopped is not None or self._engine.driver.failure is not None:
+        if self._stop_reason is not None or self._engine.driver.failure is not None:
             self._check_running()
         if type(command) is not bytes:
-            command = take_command(command)
+            command = validate_command(command)
         if request is not None:
-            request = take_request(request)
+            request = validate_request(request)
         if len(command) > self._command_bytes_max:
             raise ProposalTooLargeError(len(command), self._command_bytes_max)
         waiter = self._engine.loop.create_waiter()
@@ -265,7 +270,7 @@ class RaftServer:
             RaftError: as :meth:`propose`; NotLeaderError if the term is over. Not proposed.
         """
         self._check_running()
-        command, term = take_command(command), take_number("term", term, 0)
+        command, term = validate_command(command), validate_int("term", term, 0)
         if len(command) > self._command_bytes_max:
             raise ProposalTooLargeError(len(command), self._command_bytes_max)
         waiter = self._engine.loop.create_waiter()
@@ -282,14 +287,16 @@ class RaftServer:
             RaftError: as :meth:`propose`, for the first command that failed.
         """
         self._check_running()
-        taken = take_commands(commands)
-        if not taken:
+        validated = validate_commands(commands)
+        if not validated:
             return []
-        largest = max(map(len, taken))
+        largest = max(map(len, validated))
         if largest > self._command_bytes_max:
             raise ProposalTooLargeError(largest, self._command_bytes_max)
         waiter: Waiter[list[Any]] = self._engine.loop.create_waiter()
-        for command, slot in zip(taken, Collector(waiter, len(taken)).slots(), strict=True):
+        for command, slot in zip(
+            validated, ResultCollector(waiter, len(validated)).slots(), strict=True
+        ):
             self._engine.proposals.add(command, None, slot)
         self._engine.signal.set()
         return await waiter
@@ -308,7 +315,7 @@ class RaftServer:
             InvalidTypeError, InvalidArgumentError: ``expire_after_entries`` is not 1 or more.
             StoppedError: the server is not running, or has failed.
         """
-        entries = take_number("expire_after_entries", expire_after_entries, 1)
+        entries = validate_int("expire_after_entries", expire_after_entries, 1)
         request = SessionRequest(OPEN_SESSION, entries, 0)
         number = await propose_with_retries(self, b"", request)
         return ClientSession(self, number)
@@ -340,7 +347,7 @@ class RaftServer:
             if index is not None and index <= driver.applied_index and not driver.is_restoring:
                 return self._engine.replica.query(query)
         waiter = self._engine.loop.create_waiter()
-        driver.catch_up()
+        driver.catch_up_ticks()
         driver.reading.add(PendingRead(query, waiter, driver.ticks + self._timeout_ticks))
         self._engine.signal.set()
         return await waiter
@@ -372,7 +379,7 @@ class RaftServer:
             StoppedError: the server is not running, or has failed.
         """
         self._check_running()
-        term = take_number("term", term, 0)
+        term = validate_int("term", term, 0)
         return self._engine.driver.core.confirmed_at(term, self._engine.clock())
 
     # --- membership and leadership ---
@@ -392,9 +399,9 @@ class RaftServer:
             ProposalUnknownError: the server stopped. The change may or may not have been made.
             StoppedError: the server is not running, or has failed.
         """
-        changes = take_changes(changes)
+        changes = validate_changes(changes)
         self._check_running()
-        self._engine.driver.catch_up()
+        self._engine.driver.catch_up_ticks()
         deadline = self._engine.driver.ticks + self._timeout_ticks
         while True:
             self._check_running()
@@ -419,7 +426,7 @@ class RaftServer:
         The node must already be a member. Otherwise a mistyped id would add a nonexistent voter,
         and a small cluster could lose its quorum.
         """
-        changes = take_changes([Change(ChangeKind.VOTER, NodeId(node))])
+        changes = validate_changes([Change(ChangeKind.VOTER, NodeId(node))])
         self._check_running()
         status = self._engine.driver.core.status()
         if status.role == Role.LEADER and node not in status.membership.members():
@@ -445,7 +452,7 @@ class RaftServer:
             StoppedError: the server is not running, or has failed.
         """
         self._check_running()
-        await self._engine.transfer_leadership(take_node(target))
+        await self._engine.transfer_leadership(validate_node_id(target))
 
     def leader_gone(self, leader: int) -> None:
         """Report that a node's process has exited; if it was leader, an election starts at once.
@@ -455,8 +462,8 @@ class RaftServer:
         false report deposes a live leader, whose lease reads (:meth:`read`) may then briefly return
         stale data.
         """
-        leader = take_node(leader)
-        if self._stopped is None:
+        leader = validate_node_id(leader)
+        if self._stop_reason is None:
             self._engine.driver.leader_gone(leader)
 
     @property
@@ -467,7 +474,7 @@ class RaftServer:
     @property
     def membership(self) -> Membership:
         """The newest configuration in this node's log; empty before the server has started."""
-        return self._engine.driver.core.membership() if self._made else Membership()
+        return self._engine.driver.core.membership() if self._has_engine else Membership()
 
     async def watch_leadership(self) -> AsyncGenerator[Leadership, None]:
         """Yield the current leadership and each change; a slow reader skips to the latest.
@@ -512,15 +519,15 @@ class RaftServer:
             StoppedError: the server is not running, or has failed.
         """
         self._check_running()
-        return await self._engine.snapshotting.save()
+        return await self._engine.snapshotter.save()
 
     async def wait_failed(self) -> RaftError:
         """Wait until this node fails or stops, and return the reason; for supervisors.
 
         The reason is a ``StoppedError`` after an orderly stop, and before the start.
         """
-        failure = await self._engine.wait_for_end() if self._made else None
-        return failure or StoppedError(self._stopped or "it was stopped")
+        failure = await self._engine.wait_stopped() if self._has_engine else None
+        return failure or StoppedError(self._stop_reason or "it was stopped")
 
     @property
     def full(self) -> str | None:
@@ -534,8 +541,8 @@ class RaftServer:
         Raises:
             StoppedError: the server was never started, or is reading its log.
         """
-        if not self._made:
-            raise StoppedError(self._stopped or "it was not started")
+        if not self._has_engine:
+            raise StoppedError(self._stop_reason or "it was not started")
         driver = self._engine.driver
         return ServerMetrics(
             status=driver.core.status(),
@@ -544,9 +551,9 @@ class RaftServer:
             proposals_pending=self._engine.proposals.group_count,
             reads_pending=driver.reading.pending_count,
             sessions=len(self._engine.replica.sessions),
-            snapshots_saved=self._engine.snapshotting.saved_count,
-            snapshots_failed=self._engine.snapshotting.failed_count,
-            snapshots_restored=self._engine.snapshotting.restored_count,
+            snapshots_saved=self._engine.snapshotter.saved_count,
+            snapshots_failed=self._engine.snapshotter.failed_count,
+            snapshots_restored=self._engine.snapshotter.restored_count,
             messages_rejected=driver.rejected_messages,
             entries_unreadable=driver.unreadable_entries,
             failure=str(driver.failure) if driver.failure else None,
@@ -584,7 +591,7 @@ class ClientSession:
             StoppedError: the server has stopped. Whether the command was applied is unknown.
             RaftError: any other error that a retry cannot fix.
         """
-        command = take_command(command)
+        command = validate_command(command)
         self._sequence += 1
         sequence = self._sequence
         self._pending.add(sequence)
@@ -597,7 +604,7 @@ class ClientSession:
 
 async def propose_with_retries(server: RaftServer, command: bytes, request: SessionRequest) -> Any:
     """Propose a session's request until it has a result."""
-    pause = _PAUSE_SECONDS_MIN
+    backoff = _BACKOFF_SECONDS_MIN
     while True:
         try:
             return await server.propose(command, request=request)
@@ -606,5 +613,5 @@ async def propose_with_retries(server: RaftServer, command: bytes, request: Sess
         except RaftError as exc:
             if not exc.retriable:
                 raise
-        await anyio.sleep(pause)
-        pause = min(2 * pause, _PAUSE_SECONDS_MAX)
+        await anyio.sleep(backoff)
+        backoff = min(2 * backoff, _BACKOFF_SECONDS_MAX)

@@ -28,14 +28,14 @@ EXPIRE_AFTER_ENTRIES_DEFAULT: Final = 1_000_000
 
 
 class _Session:
-    __slots__ = ("answers", "expire_after_entries", "floor", "used_at")
+    __slots__ = ("expire_after_entries", "last_used_index", "min_sequence", "results")
 
     def __init__(self, used_at: int, expire_after_entries: int, floor: int) -> None:
-        self.used_at = used_at
+        self.last_used_index = used_at
         self.expire_after_entries = expire_after_entries
-        self.floor = floor
+        self.min_sequence = floor
         """Requests below this number are refused."""
-        self.answers: dict[int, bytes] = {}
+        self.results: dict[int, bytes] = {}
         """Maps sequence numbers to encoded results, in the order applied."""
 
 
@@ -71,15 +71,15 @@ class Sessions:
         session = self._sessions.get(request.session)
         if session is None or _expired(session, index):
             return SessionExpiredError(request.session)
-        session.used_at = index
+        session.last_used_index = index
         self._sessions[request.session] = self._sessions.pop(request.session)
-        if request.acknowledged_below > session.floor:
-            session.floor = request.acknowledged_below
-            for sequence in [s for s in session.answers if s < session.floor]:
-                del session.answers[sequence]
-        if request.sequence < session.floor:
+        if request.acknowledged_below > session.min_sequence:
+            session.min_sequence = request.acknowledged_below
+            for sequence in [s for s in session.results if s < session.min_sequence]:
+                del session.results[sequence]
+        if request.sequence < session.min_sequence:
             return AnswerForgottenError(request.session, request.sequence)
-        packed = session.answers.get(request.sequence)
+        packed = session.results.get(request.sequence)
         return None if packed is None else (_unpack_result(packed),)
 
     def keep(self, request: SessionRequest, result: Any) -> None:
@@ -92,23 +92,23 @@ class Sessions:
         session = self._sessions.get(request.session)
         if session is None:
             return  # evicted by a session opened in the same entry
-        session.answers[request.sequence] = packed
-        if len(session.answers) > RESULTS_MAX:
-            oldest = min(session.answers)
-            del session.answers[oldest]
+        session.results[request.sequence] = packed
+        if len(session.results) > RESULTS_MAX:
+            oldest = min(session.results)
+            del session.results[oldest]
             # Requests may arrive in any order, but an evicted result stays evicted.
-            session.floor = max(session.floor, oldest + 1)
+            session.min_sequence = max(session.min_sequence, oldest + 1)
 
     def dump(self) -> bytes:
         """Encode the whole table for a snapshot."""
         rows = [
             (
                 n,
-                s.used_at,
+                s.last_used_index,
                 s.expire_after_entries,
-                s.floor,
-                list(s.answers),
-                list(s.answers.values()),
+                s.min_sequence,
+                list(s.results),
+                list(s.results.values()),
             )
             for n, s in self._sessions.items()
         ]
@@ -121,7 +121,7 @@ class Sessions:
         sessions: dict[int, _Session] = {}
         for number, used_at, expire_after_entries, floor, sequences, results in rows:
             session = sessions[number] = _Session(used_at, expire_after_entries, floor)
-            session.answers = dict(zip(sequences, results, strict=True))
+            session.results = dict(zip(sequences, results, strict=True))
         self._sessions = sessions
         self._last_number = last_number
 
@@ -134,4 +134,4 @@ def _unpack_result(packed: bytes) -> Any:
 
 
 def _expired(session: _Session, index: int) -> bool:
-    return index > session.used_at + session.expire_after_entries
+    return index > session.last_used_index + session.expire_after_entries

@@ -80,7 +80,7 @@ class Snapshotter:
             return storage.snapshot()
         membership = driver.core.membership_at(index)
         try:
-            chunks = self._replica.capture()
+            chunks = self._replica.take_snapshot()
             driver.applied_bytes = 0
             meta = await run_blocking(storage.save_snapshot, index, membership, chunks)
         except StateMachineError as exc:
@@ -93,7 +93,7 @@ class Snapshotter:
             driver.core.compacted()
         return meta
 
-    async def save_quietly(self) -> None:
+    async def try_save(self) -> None:
         """Write a snapshot; a failure is logged, and retried after another snapshot interval."""
         try:
             await self.save()
@@ -118,4 +118,4 @@ class Snapshotter:
         except Exception as exc:
             logger.exception("a snapshot could not be restored")
             failure = StorageError(f"restoring a snapshot failed: {exc!r}")
-        self._driver.restored(failure)
+        self._driver.on_restored(failure)

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from streambus_raft._event_loop import EventLoop
     from streambus_raft._server.driver import Driver
 
-_EARLY = 0.05
+_TIMER_TOLERANCE = 0.05
 """The fraction of a tick by which a timer may fire early, because event loops round times."""
 
 
@@ -41,19 +41,19 @@ class Ticker:
         self._driver = driver
         self._loop = loop
         self._clock = clock
-        self._length = tick_seconds
-        self._due = loop.time() + tick_seconds
+        self._tick_seconds = tick_seconds
+        self._next_tick_at = loop.time() + tick_seconds
         """The end time of the first tick not yet delivered to the driver."""
         self._wakes_at = 0.0
-        self._sooner = Signal(loop)
+        self._wakeup = Signal(loop)
 
     async def run(self) -> None:
         """Deliver ticks to the driver until cancelled."""
         while True:
-            self._wakes_at = self._next()
-            await self._loop.wait(self._sooner, self._wakes_at - self._loop.time())
+            self._wakes_at = self._next_wakeup_time()
+            await self._loop.wait(self._wakeup, self._wakes_at - self._loop.time())
             if self.catch_up():
-                self._due += self._length
+                self._next_tick_at += self._tick_seconds
                 self._driver.tick(self._clock())
 
     def catch_up(self) -> bool:
@@ -61,24 +61,29 @@ class Ticker:
 
         Call before handling a message, so that the message takes effect at the current tick.
         """
-        ended = floor((self._loop.time() - self._due) / self._length + _EARLY) + 1
-        if ended <= 0:
+        elapsed = (
+            floor((self._loop.time() - self._next_tick_at) / self._tick_seconds + _TIMER_TOLERANCE)
+            + 1
+        )
+        if elapsed <= 0:
             return False
         quiet = self._driver.quiet_ticks()
-        self._due += min(ended, quiet) * self._length
-        self._driver.pass_quietly(self._clock(), min(ended, quiet))
-        if ended > quiet + 1:  # the process was paused, or the loop is late
-            self._due = self._loop.time()
+        self._next_tick_at += min(elapsed, quiet) * self._tick_seconds
+        self._driver.advance_idle_ticks(self._clock(), min(elapsed, quiet))
+        if elapsed > quiet + 1:  # the process was paused, or the loop is late
+            self._next_tick_at = self._loop.time()
             if quiet and not self._driver.core.leads:
-                self._due += self._length
+                self._next_tick_at += self._tick_seconds
                 return False
-        return ended > quiet
+        return elapsed > quiet
 
-    def check(self) -> None:
+    def reschedule(self) -> None:
         """Wake earlier if the next tick that causes work is now due sooner."""
-        sooner = self._wakes_at - self._length / 2
-        if self._due < sooner and self._next() < sooner:  # a busy node wakes for every tick
-            self._sooner.set()
+        threshold = self._wakes_at - self._tick_seconds / 2
+        if (
+            self._next_tick_at < threshold and self._next_wakeup_time() < threshold
+        ):  # a busy node wakes for every tick
+            self._wakeup.set()
 
-    def _next(self) -> float:
-        return self._due + self._driver.quiet_ticks() * self._length
+    def _next_wakeup_time(self) -> float:
+        return self._next_tick_at + self._driver.quiet_ticks() * self._tick_seconds

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from streambus_raft._event_loop import EventLoop
 
 
-class Watch:
+class LeadershipWatch:
     """Wakes the tasks that watch a node.
 
     Attributes:
@@ -27,10 +27,10 @@ class Watch:
         self.leadership = Leadership(None, 0, is_leader=False)
         self._watchers: dict[Signal, None] = {}
 
-    def note(self, standing: Standing) -> None:
+    def update(self, soft_state: Standing) -> None:
         """Record a new role, term or leader."""
         self.leadership = Leadership(
-            standing.leader or None, standing.term, standing.role == Role.LEADER
+            soft_state.leader or None, soft_state.term, soft_state.role == Role.LEADER
         )
         self.wake()
 

@@ -20,13 +20,13 @@ class CheckedFileError(Exception):
     """The file is corrupt."""
 
 
-def encode_checked(magic: bytes, version: int, fields: Sequence[object]) -> bytes:
+def encode_checksummed(magic: bytes, version: int, fields: Sequence[object]) -> bytes:
     """Encode ``fields`` as the content of a file; ``magic`` has 8 bytes."""
     body: bytes = msgpack.packb(fields)
     return _HEAD.pack(magic, version, len(body), xxh3_64_intdigest(body)) + body
 
 
-def decode_checked(magic: bytes, version: int, data: bytes) -> tuple[Any, ...]:
+def decode_checksummed(magic: bytes, version: int, data: bytes) -> tuple[Any, ...]:
     """Decode the content of a file; arrays come as tuples.
 
     Raises:

@@ -22,7 +22,7 @@ from streambus_raft._model.entry import ENTRY_OVERHEAD_BYTES, entries_bytes, lim
 from streambus_raft._model.storage import EMPTY_SNAPSHOT, SnapshotMeta, StorageState, Write
 from streambus_raft._storage.filesystem import RealFileSystem
 from streambus_raft._storage.log_creation import create_log, read_identity
-from streambus_raft._storage.log_index import LogIndex, Place
+from streambus_raft._storage.log_index import LogIndex, RecordLocation
 from streambus_raft._storage.log_records import (
     CheckpointRecord,
     EntriesRecord,
@@ -56,7 +56,7 @@ if TYPE_CHECKING:
 SEGMENT_BYTES_MIN: Final = 4096
 SEGMENT_BYTES_DEFAULT: Final = 64 << 20
 CACHE_BYTES_DEFAULT: Final = 64 << 20
-CONDEMNED: Final = "condemned"
+QUARANTINE_FILE: Final = "condemned"
 RECORD_ENTRIES_BYTES: Final = 1 << 20
 """Target size of a segment record of entries. Reading an uncached entry reads its whole record."""
 
@@ -114,7 +114,7 @@ class FileLogStorage:
         self._index_lock = threading.Lock()
         self._snapshot_lock = threading.Lock()
         self._failure: StorageError | None = None
-        self._loss: str | None = None
+        self._data_loss: str | None = None
         self._closed = False
         self._lock: DirectoryLock | None = None
         self._pending_snapshot: SnapshotMeta | None = None
@@ -157,15 +157,15 @@ class FileLogStorage:
         self._hard_state = recovered.hard_state
         self._index = recovered.log
         if not recovered.segments:
-            self._loss = f"{self.directory} has its identity file, but the log itself is gone"
+            self._data_loss = f"{self.directory} has its identity file, but the log itself is gone"
             return
         self._writer.open(recovered.segments[-1], recovered.position)
         for number in recovered.leftovers:
             self._files.unlink(self._path(segment_name(number)))
         self._reconcile()
-        if CONDEMNED in self._files.list_directory(self.directory):
-            reason = self._files.read(self._path(CONDEMNED)).decode(errors="replace")
-            self._loss = f"condemned: {reason}"
+        if QUARANTINE_FILE in self._files.list_directory(self.directory):
+            reason = self._files.read(self._path(QUARANTINE_FILE)).decode(errors="replace")
+            self._data_loss = f"condemned: {reason}"
 
     def _reconcile(self) -> None:
         """Finish the installation of a snapshot that a crash interrupted."""
@@ -211,7 +211,7 @@ class FileLogStorage:
             snapshot=self.snapshot(),
             partial=partial.meta if partial else None,
             partial_bytes=partial.size_bytes if partial else 0,
-            loss=self._loss,
+            loss=self._data_loss,
         )
 
     def first_index(self) -> Index:
@@ -228,42 +228,42 @@ class FileLogStorage:
 
     def entries(self, start: Index, stop: Index, bytes_max: int) -> list[Entry]:
         """See ``LogReader``. Entries older than the cache are read from their segments."""
-        found = self._index.cached(start, stop, bytes_max)
+        found = self._index.lookup(start, stop, bytes_max)
         if isinstance(found, list):
             return found
         result: list[Entry] = []
-        room = bytes_max
+        remaining_bytes = bytes_max
         while True:
-            if isinstance(found, Place):
+            if isinstance(found, RecordLocation):
                 until = min(stop, self._index.valid_until(found) + 1)
-                read = self._read_place(found)
+                read = self._read_record(found)
                 part = read[start - read[0].index : until - read[0].index]
             else:
                 part = found
-            fitting = limit_bytes(part, room)
+            fitting = limit_bytes(part, remaining_bytes)
             size = entries_bytes(fitting)
-            if result and size > room:
+            if result and size > remaining_bytes:
                 return result
             result += fitting
             start += len(fitting)
-            room -= size
-            if start >= stop or len(fitting) < len(part) or room < ENTRY_OVERHEAD_BYTES:
+            remaining_bytes -= size
+            if start >= stop or len(fitting) < len(part) or remaining_bytes < ENTRY_OVERHEAD_BYTES:
                 return result
-            found = self._index.cached(start, stop, room)
+            found = self._index.lookup(start, stop, remaining_bytes)
 
-    def _read_place(self, place: Place) -> list[Entry]:
-        path = self._path(segment_name(place.segment))
+    def _read_record(self, location: RecordLocation) -> list[Entry]:
+        path = self._path(segment_name(location.segment))
         try:
-            data = self._files.read(path, place.position, place.framed_bytes)
+            data = self._files.read(path, location.position, location.framed_bytes)
         except OSError as exc:
             raise StorageFailedError(path, exc) from exc
-        body = decode_record(data, place.segment, place.position)
+        body = decode_record(data, location.segment, location.position)
         try:
             record = decode_log_record(body or b"")
         except RecordError as exc:
-            raise LogDamagedError(path, place.position, str(exc)) from exc
+            raise LogDamagedError(path, location.position, str(exc)) from exc
         if not isinstance(record, EntriesRecord):
-            raise LogDamagedError(path, place.position, "expected a record of log entries")
+            raise LogDamagedError(path, location.position, "expected a record of log entries")
         return record.entries
 
     def snapshot(self) -> SnapshotMeta:
@@ -283,7 +283,7 @@ class FileLogStorage:
 
     def write(self, write: Write) -> None:
         """See ``LogStorage``. It only queues; :meth:`sync` writes to the disk."""
-        self._usable()
+        self._check_usable()
         with self._index_lock:
             if write.hard_state is not None:
                 self._writer.append(encode_hard_state(write.hard_state))
@@ -303,8 +303,8 @@ class FileLogStorage:
             part = limit_bytes(entries, RECORD_ENTRIES_BYTES)
             body = encode_entries(part)
             number, position = self._writer.append(body)
-            place = Place(part[0].index, number, position, framed_bytes(len(body)))
-            self._index.append(part, place)
+            location = RecordLocation(part[0].index, number, position, framed_bytes(len(body)))
+            self._index.append(part, location)
             if len(part) == len(entries):
                 break
             entries = entries[len(part) :]
@@ -318,7 +318,7 @@ class FileLogStorage:
                 writes.
         """
         with self._flush_lock:
-            self._usable()
+            self._check_usable()
             try:
                 self._writer.flush()
             except OSError as exc:
@@ -335,12 +335,12 @@ class FileLogStorage:
 
         After failure: the log continues without the snapshot.
         """
-        self._usable()
+        self._check_usable()
         with self._index_lock:
             term = self._index.term(index)
         try:
             with self._snapshot_lock:
-                self._usable()  # it may have been closed meanwhile
+                self._check_usable()  # it may have been closed meanwhile
                 meta = self._snapshots.save(index, term, membership, chunks)
                 self._snapshots.remove_older(meta.index)
         except OSError as exc:
@@ -349,7 +349,7 @@ class FileLogStorage:
 
     def compact(self, index: Index) -> None:
         """See ``LogStorage``. The next sync removes whole segments."""
-        self._usable()
+        self._check_usable()
         if index > self.snapshot().index:
             raise StorageError(f"no snapshot covers the log up to {index}")
         if index <= self._index.start_index:
@@ -366,10 +366,10 @@ class FileLogStorage:
         After a failed sync the page cache may hold bytes that are not on disk, which a new process
         must not trust. That process sees the marker even if the marker could not be synced.
         """
-        if self._loss is None:
-            self._loss = reason
+        if self._data_loss is None:
+            self._data_loss = reason
         with contextlib.suppress(Exception):  # best effort: it never raises
-            file = self._files.open_append(self._path(CONDEMNED))
+            file = self._files.open_append(self._path(QUARANTINE_FILE))
             try:
                 file.write(reason.encode())
                 file.sync()
@@ -387,7 +387,7 @@ class FileLogStorage:
             return
         try:
             with self._flush_lock:
-                if self._failure is None and self._loss is None:
+                if self._failure is None and self._data_loss is None:
                     # This record tells recovery that all earlier bytes were durable.
                     self._writer.flush()
                     self._writer.append(encode_hard_state(self._hard_state))
@@ -399,13 +399,13 @@ class FileLogStorage:
                 self._closed = True
             self._release()
 
-    def _usable(self) -> None:
+    def _check_usable(self) -> None:
         if self._failure is not None:
             raise self._failure
         if self._closed:
             raise StorageError("the storage is closed")
-        if self._loss is not None:
-            raise StorageError(self._loss)
+        if self._data_loss is not None:
+            raise StorageError(self._data_loss)
 
     def _release(self) -> None:
         self._snapshots.close()

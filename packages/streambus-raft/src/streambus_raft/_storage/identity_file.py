@@ -10,8 +10,8 @@ from typing import Final, NamedTuple
 
 from streambus_raft._storage.checksummed_file import (
     CheckedFileError,
-    decode_checked,
-    encode_checked,
+    decode_checksummed,
+    encode_checksummed,
 )
 from streambus_raft._types import NUMBER_MAX
 
@@ -36,7 +36,7 @@ class Identity(NamedTuple):
 
 def encode_identity(identity: Identity) -> bytes:
     """Encode the whole file."""
-    return encode_checked(MAGIC, VERSION, identity)
+    return encode_checksummed(MAGIC, VERSION, identity)
 
 
 def decode_identity(data: bytes) -> Identity:
@@ -45,7 +45,7 @@ def decode_identity(data: bytes) -> Identity:
     Raises:
         CheckedFileError: it is truncated, corrupt, or of an unknown version.
     """
-    fields = decode_checked(MAGIC, VERSION, data)
+    fields = decode_checksummed(MAGIC, VERSION, data)
     if [type(field) for field in fields] != [int, int, str] or not all(
         0 < number <= NUMBER_MAX for number in fields[:2]
     ):

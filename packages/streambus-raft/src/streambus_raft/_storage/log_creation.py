@@ -47,15 +47,17 @@ def create_log(
     first = segment_name(1)
     listed = files.list_directory(directory)
     names = [name for name in listed if name.endswith((".seg", ".meta"))]
-    begun = names == [first] and recover_log(files, directory).log.last_index == 0
-    if names and not begun:
+    partly_created = names == [first] and recover_log(files, directory).log.last_index == 0
+    if names and not partly_created:
         raise LogDamagedError(f"{directory}/{IDENTITY}", 0, "the file is missing, but a log exists")
     if not create:
         raise StorageMissingError(directory)
     files.unlink(f"{directory}/{first}")
     file = files.open_append(f"{directory}/{first}")
     try:
-        file.write(encode_opening(1, 0, CheckpointRecord(HardState(), 0, Term(0), 0, Term(0))))
+        file.write(
+            encode_segment_start(1, 0, CheckpointRecord(HardState(), 0, Term(0), 0, Term(0)))
+        )
         file.sync()
     finally:
         file.close()
@@ -66,7 +68,9 @@ def create_log(
     return identity
 
 
-def encode_opening(number: int, predecessor_bytes: int, checkpoint: CheckpointRecord) -> bytes:
+def encode_segment_start(
+    number: int, predecessor_bytes: int, checkpoint: CheckpointRecord
+) -> bytes:
     """Encode the start of a segment: its header, and a checkpoint of all earlier segments."""
     header = encode_header(number, predecessor_bytes)
     return header + encode_record(encode_checkpoint(checkpoint), number, len(header), 0)

@@ -4,9 +4,9 @@ Pure bookkeeping without I/O, shared by the storages. Invariants:
 
 - ``start_index`` comes before the first entry. All entries up to it are compacted.
 - ``_cache`` holds the entries from ``cached_from`` to ``last_index``, without a gap.
-- ``_runs`` has the term of each entry, and ``_places`` the location on disk of each older entry's
-  record. If two records overlap, the earlier record is valid only up to the start of the later
-  record.
+- ``_term_starts`` has the term of each entry, and ``_locations`` the location on disk of each older
+  entry's record. If two records overlap, the earlier record is valid only up to the start of the
+  later record.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ _first = itemgetter(0)
 _segment_and_position = itemgetter(1, 2)
 
 
-class Place(NamedTuple):
+class RecordLocation(NamedTuple):
     """The location in the segment files of a record that contains log entries."""
 
     first: Index
@@ -46,18 +46,18 @@ class LogIndex:
         self.cached_from = start_index + 1
         self.cached_bytes = 0
         self._cache: list[Entry] = []
-        self._runs: list[tuple[Index, Term]] = []
-        self._places: list[Place] = []
+        self._term_starts: list[tuple[Index, Term]] = []
+        self._locations: list[RecordLocation] = []
 
     @property
     def last_term(self) -> Term:
         """The term of the last entry; ``start_term`` if the log is empty."""
-        return self._runs[-1][1] if self._runs else self.start_term
+        return self._term_starts[-1][1] if self._term_starts else self.start_term
 
     @property
     def first_segment(self) -> int | None:
         """The oldest segment that still has a needed entry, or None."""
-        return self._places[0].segment if self._places else None
+        return self._locations[0].segment if self._locations else None
 
     def term(self, index: Index) -> Term:
         """Return the term of the entry at ``index``. Raises as :meth:`LogReader.term`."""
@@ -67,11 +67,11 @@ class LogIndex:
             raise CompactedError(index, self.start_index + 1)
         if index > self.last_index:
             raise UnavailableError(index, self.last_index)
-        if index >= self._runs[-1][0]:
-            return self._runs[-1][1]
-        return self._runs[bisect_right(self._runs, index, key=_first) - 1][1]
+        if index >= self._term_starts[-1][0]:
+            return self._term_starts[-1][1]
+        return self._term_starts[bisect_right(self._term_starts, index, key=_first) - 1][1]
 
-    def append(self, entries: list[Entry], place: Place | None) -> None:
+    def append(self, entries: list[Entry], location: RecordLocation | None) -> None:
         """Append consecutive entries, replacing all existing entries from the first new index on.
 
         Raises:
@@ -88,23 +88,23 @@ class LogIndex:
         self._cache += entries
         self.cached_bytes += entries_bytes(entries)
         self.last_index = first + len(entries) - 1
-        if place is not None:
-            self._places.append(place)
+        if location is not None:
+            self._locations.append(location)
         term = entries[0].term
-        if not self._runs or self._runs[-1][1] != term:
-            self._runs.append((first, term))
+        if not self._term_starts or self._term_starts[-1][1] != term:
+            self._term_starts.append((first, term))
         if entries[-1].term != term:
             for entry in entries:
                 if entry.term != term:
                     term = entry.term
-                    self._runs.append((entry.index, term))
+                    self._term_starts.append((entry.index, term))
 
     def skip(self, last_index: Index, last_term: Term) -> None:
         """Record that the segments of the entries up to ``last_index`` were dropped.
 
         Compact these entries before any of them is read.
         """
-        self._runs.append((self.start_index + 1, last_term))
+        self._term_starts.append((self.start_index + 1, last_term))
         self.last_index = last_index
         self.cached_from = last_index + 1
 
@@ -118,13 +118,13 @@ class LogIndex:
             self._cache.clear()
             self.cached_bytes = 0
             self.cached_from = first
-        while self._runs and self._runs[-1][0] >= first:
-            self._runs.pop()
-        while self._places and self._places[-1].first >= first:
-            self._places.pop()
+        while self._term_starts and self._term_starts[-1][0] >= first:
+            self._term_starts.pop()
+        while self._locations and self._locations[-1].first >= first:
+            self._locations.pop()
         self.last_index = first - 1
 
-    def cached(self, start: Index, stop: Index, bytes_max: int) -> list[Entry] | Place:
+    def lookup(self, start: Index, stop: Index, bytes_max: int) -> list[Entry] | RecordLocation:
         """Return the cached entries from ``start``, or their location on disk if not cached.
 
         Raises as :meth:`LogReader.entries` does.
@@ -134,25 +134,25 @@ class LogIndex:
         if stop - 1 > self.last_index or start >= stop:
             raise UnavailableError(max(start, stop - 1), self.last_index)
         if start < self.cached_from:
-            return self._places[bisect_right(self._places, start, key=_first) - 1]
+            return self._locations[bisect_right(self._locations, start, key=_first) - 1]
         low, high = start - self.cached_from, stop - self.cached_from
         found: list[Entry] = []
         while low < high:
             part = self._cache[low : min(high, low + _SLICE_ENTRIES)]
-            room = bytes_max if not found else bytes_max - entries_bytes(found)
-            if found and entries_bytes(part[:1]) > room:
+            remaining_bytes = bytes_max if not found else bytes_max - entries_bytes(found)
+            if found and entries_bytes(part[:1]) > remaining_bytes:
                 break
-            fitting = limit_bytes(part, room)
+            fitting = limit_bytes(part, remaining_bytes)
             found = found + fitting if found else fitting
             if len(fitting) < len(part):
                 break
             low += len(part)
         return found
 
-    def valid_until(self, place: Place) -> Index:
+    def valid_until(self, location: RecordLocation) -> Index:
         """Return the last log index to read from a segment record; later records have the rest."""
-        at = bisect_right(self._places, place.first, key=_first)
-        return self._places[at].first - 1 if at < len(self._places) else self.last_index
+        at = bisect_right(self._locations, location.first, key=_first)
+        return self._locations[at].first - 1 if at < len(self._locations) else self.last_index
 
     def compact(self, index: Index) -> None:
         """Drop the entries up to ``index``, which is from ``start_index`` to ``last_index``."""
@@ -160,14 +160,14 @@ class LogIndex:
         self.start_index = index
         if index >= self.cached_from:
             self._drop_cached(index)
-        runs = bisect_right(self._runs, index + 1, key=_first) - 1
-        del self._runs[: max(0, runs)]
+        runs = bisect_right(self._term_starts, index + 1, key=_first) - 1
+        del self._term_starts[: max(0, runs)]
         if index == self.last_index:
-            self._runs.clear()
-        places = bisect_right(self._places, index + 1, key=_first) - 1
-        del self._places[: max(0, places)]
+            self._term_starts.clear()
+        places = bisect_right(self._locations, index + 1, key=_first) - 1
+        del self._locations[: max(0, places)]
         if index == self.last_index:
-            self._places.clear()
+            self._locations.clear()
 
     def evict(self, bytes_max: int, flushed: tuple[int, int]) -> None:
         """Drop the content of older entries if the cache is too large.
@@ -182,10 +182,10 @@ class LogIndex:
         """
         if self.cached_bytes <= bytes_max:
             return
-        safe = bisect_left(self._places, flushed, key=_segment_and_position)
+        safe = bisect_left(self._locations, flushed, key=_segment_and_position)
         if safe:
             middle = self.cached_from + len(self._cache) // 2
-            self._drop_cached(min(middle, self.valid_until(self._places[safe - 1])))
+            self._drop_cached(min(middle, self.valid_until(self._locations[safe - 1])))
 
     def _drop_cached(self, index: Index) -> None:
         count = index + 1 - self.cached_from

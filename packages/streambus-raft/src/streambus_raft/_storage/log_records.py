@@ -127,21 +127,21 @@ def decode_log_record(body: bytes) -> LogRecord:
         raise RecordError("the content is not an array")
     kind = body[0]
     if kind == ENTRIES:
-        return EntriesRecord(_entries(fields))
+        return EntriesRecord(_decode_entries(fields))
     if kind == HARD_STATE:
-        return HardStateRecord(_hard_state(fields))
+        return HardStateRecord(_decode_hard_state(fields))
     if kind in (RESET, COMPACT):
-        index, term = _numbers(fields, 2)
-        place = (index, Term(term))
-        return ResetRecord(*place) if kind == RESET else CompactRecord(*place)
+        index, term = _check_numbers(fields, 2)
+        position = (index, Term(term))
+        return ResetRecord(*position) if kind == RESET else CompactRecord(*position)
     if kind == CHECKPOINT and len(fields) == 5:
-        start_index, start_term, last_index, last_term = _numbers(fields[1:], 4)
-        state = _hard_state(fields[0])
+        start_index, start_term, last_index, last_term = _check_numbers(fields[1:], 4)
+        state = _decode_hard_state(fields[0])
         return CheckpointRecord(state, start_index, Term(start_term), last_index, Term(last_term))
     raise RecordError(f"record type {kind} is unknown, or cannot have {len(fields)} fields")
 
 
-def _entries(fields: tuple[object, ...]) -> list[Entry]:
+def _decode_entries(fields: tuple[object, ...]) -> list[Entry]:
     if len(fields) != 4:
         raise RecordError(f"a record of entries has {len(fields)} fields; expected 4")
     first, terms, kinds, payloads = fields
@@ -150,30 +150,30 @@ def _entries(fields: tuple[object, ...]) -> list[Entry]:
     count = len(payloads)
     if type(first) is not int or not 0 < first <= NUMBER_MAX - count:
         raise RecordError("the entries' first index is out of range")
-    term_column = _column(terms, count)
-    kind_column = _column(kinds, count)
+    term_column = _decode_column(terms, count)
+    kind_column = _decode_column(kinds, count)
     if not set(kind_column) <= _KINDS:
         raise RecordError("an entry is of an unknown kind")
     rows = zip(range(first, first + count), term_column, kind_column, payloads, strict=True)
     return list(map(tuple.__new__, repeat(Entry), rows))
 
 
-def _column(values: object, count: int) -> tuple[int, ...]:
+def _decode_column(values: object, count: int) -> tuple[int, ...]:
     if type(values) is int:
-        return _numbers((values,), 1) * count
+        return _check_numbers((values,), 1) * count
     if not isinstance(values, tuple):
         raise RecordError("a column is not an array")
-    return _numbers(values, count)
+    return _check_numbers(values, count)
 
 
-def _hard_state(fields: object) -> HardState:
+def _decode_hard_state(fields: object) -> HardState:
     if not isinstance(fields, tuple):
         raise RecordError("a hard state is not an array")
-    term, vote, commit = _numbers(fields, 3)
+    term, vote, commit = _check_numbers(fields, 3)
     return HardState(Term(term), NodeId(vote), commit)
 
 
-def _numbers(values: tuple[object, ...], count: int) -> tuple[int, ...]:
+def _check_numbers(values: tuple[object, ...], count: int) -> tuple[int, ...]:
     if len(values) != count:
         raise RecordError(f"expected {count} numbers, found {len(values)}")
     for value in values:

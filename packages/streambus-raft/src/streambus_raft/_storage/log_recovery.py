@@ -14,7 +14,7 @@ import re
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from streambus_raft._model.hard_state import HardState
-from streambus_raft._storage.log_index import LogIndex, Place
+from streambus_raft._storage.log_index import LogIndex, RecordLocation
 from streambus_raft._storage.log_records import (
     CheckpointRecord,
     CompactRecord,
@@ -43,7 +43,7 @@ class TornTail(NamedTuple):
     problem: str
 
 
-class Recovered(NamedTuple):
+class RecoveredLog(NamedTuple):
     """The content of the segments.
 
     Attributes:
@@ -68,7 +68,7 @@ def segment_name(number: int) -> str:
     return f"log-{number:020}.seg"
 
 
-def recover_log(files: FileSystem, directory: str) -> Recovered:
+def recover_log(files: FileSystem, directory: str) -> RecoveredLog:
     """Read all segments. Cost: linear in the bytes of the log.
 
     The only changes on disk are truncating a torn tail, and removing a last segment that has no
@@ -80,7 +80,7 @@ def recover_log(files: FileSystem, directory: str) -> Recovered:
     """
     matches = map(_SEGMENT_NAME.fullmatch, files.list_directory(directory))
     numbers = sorted(int(match[1]) for match in matches if match)
-    leftovers = _before_gap(numbers)
+    leftovers = _segments_before_gap(numbers)
     numbers = numbers[len(leftovers) :]
     replay = _Replay(directory)
     torn: TornTail | None = None
@@ -106,13 +106,13 @@ def recover_log(files: FileSystem, directory: str) -> Recovered:
             raise LogDamagedError(before, predecessor_bytes, lost)
         if torn is not None:
             files.truncate(path, scan.end)
-        replay.segment(number, scan.records)
+        replay.apply_segment(number, scan.records)
         position = predecessor_bytes = scan.end
     index = replay.finish()
-    return Recovered(replay.hard_state, index, numbers, position, torn, leftovers)
+    return RecoveredLog(replay.hard_state, index, numbers, position, torn, leftovers)
 
 
-def _before_gap(numbers: list[int]) -> list[int]:
+def _segments_before_gap(numbers: list[int]) -> list[int]:
     """Return the segments before the last gap in the numbering."""
     for at in range(len(numbers) - 1, 0, -1):
         if numbers[at - 1] != numbers[at] - 1:
@@ -128,56 +128,58 @@ class _Replay:
         self._path = ""
         self.hard_state = HardState()
         self._index: LogIndex | None = None
-        self._absent_until = 0
+        self._last_missing_index = 0
         """The last index that was in deleted segments; a later compaction record must cover it."""
 
-    def segment(self, number: int, records: list[Record]) -> None:
+    def apply_segment(self, number: int, records: list[Record]) -> None:
         self._path = f"{self._directory}/{segment_name(number)}"
         for position, body in records:
             try:
                 record = decode_log_record(body)
                 if self._index is None and not isinstance(record, CheckpointRecord):
                     raise RecordError("the segment does not begin with a checkpoint")
-                self._apply(record, Place(0, number, position, framed_bytes(len(body))))
+                self._apply(record, RecordLocation(0, number, position, framed_bytes(len(body))))
             except (RecordError, StorageError) as exc:
                 raise LogDamagedError(self._path, position, str(exc)) from exc
 
-    def _apply(self, record: object, place: Place) -> None:
+    def _apply(self, record: object, location: RecordLocation) -> None:
         if isinstance(record, CheckpointRecord):
-            self._checkpoint(record)
+            self._apply_checkpoint(record)
             return
         assert self._index is not None
         if isinstance(record, EntriesRecord):
             first = record.entries[0].index
-            self._absent_until = min(self._absent_until, first - 1)
-            self._index.append(record.entries, place._replace(first=first))
+            self._last_missing_index = min(self._last_missing_index, first - 1)
+            self._index.append(record.entries, location._replace(first=first))
         elif isinstance(record, HardStateRecord):
             self.hard_state = record.state
         elif isinstance(record, ResetRecord):
             self._index = LogIndex(record.index, record.term)
-            self._absent_until = 0
+            self._last_missing_index = 0
         elif isinstance(record, CompactRecord):
             if record.index > self._index.last_index:
                 raise RecordError(f"the log is compacted to {record.index}, after its end")
             self._index.compact(max(record.index, self._index.start_index))
-            if self._index.start_term != record.term and record.index > self._absent_until:
+            if self._index.start_term != record.term and record.index > self._last_missing_index:
                 raise RecordError(f"the term at {record.index} is not {record.term}")
             self._index.start_term = record.term
 
-    def _checkpoint(self, record: CheckpointRecord) -> None:
+    def _apply_checkpoint(self, record: CheckpointRecord) -> None:
         if self._index is None:
             self.hard_state = record.state
             self._index = LogIndex(record.start_index, record.start_term)
             if record.last_index > record.start_index:
                 self._index.skip(record.last_index, record.last_term)
-                self._absent_until = record.last_index
+                self._last_missing_index = record.last_index
         found = (self.hard_state, self._index.last_index, self._index.last_term)
         if found != (record.state, record.last_index, record.last_term):
             raise RecordError(f"the segment does not continue the previous segment: {found}")
 
     def finish(self) -> LogIndex:
         index = self._index or LogIndex(0, Term(0))
-        if self._absent_until > index.start_index:
-            missing = f"the entries {index.start_index + 1} to {self._absent_until} are missing"
+        if self._last_missing_index > index.start_index:
+            missing = (
+                f"the entries {index.start_index + 1} to {self._last_missing_index} are missing"
+            )
             raise LogDamagedError(self._directory, 0, missing)
         return index

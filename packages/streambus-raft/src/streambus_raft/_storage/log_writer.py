@@ -17,7 +17,7 @@ from collections import deque
 from typing import TYPE_CHECKING, NamedTuple
 
 from streambus_raft._model.storage import SnapshotMeta, SnapshotPiece
-from streambus_raft._storage.log_creation import encode_opening
+from streambus_raft._storage.log_creation import encode_segment_start
 from streambus_raft._storage.log_recovery import segment_name
 from streambus_raft._storage.segment import SEGMENT_BYTES_LIMIT, encode_record, framed_bytes
 from streambus_raft.errors import StorageError
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from streambus_raft._storage.snapshot_files import SnapshotFiles
 
 
-class _Rotate(NamedTuple):
+class _RotateStep(NamedTuple):
     """Begin a new segment."""
 
     number: int
@@ -91,7 +91,7 @@ class LogWriter:
         self._checkpoint = checkpoint
         self._position = 0
         """The position of the next record in segment ``number``."""
-        self._queue: deque[bytes | SnapshotPiece | _Rotate | InstallStep | DropStep] = deque()
+        self._queue: deque[bytes | SnapshotPiece | _RotateStep | InstallStep | DropStep] = deque()
         # The state of the files after the latest :meth:`flush`:
         self._file: AppendFile | None = None
         self._file_number = 0
@@ -127,11 +127,13 @@ class LogWriter:
         """
         size = framed_bytes(len(body))
         if self._position + size > self._segment_bytes:
-            opening = encode_opening(self.number + 1, self._position, self._checkpoint())
-            if self._position > len(opening):  # otherwise the record alone is larger than a segment
+            preamble = encode_segment_start(self.number + 1, self._position, self._checkpoint())
+            if self._position > len(
+                preamble
+            ):  # otherwise the record alone is larger than a segment
                 self.number += 1
-                self._position = len(opening)
-                self._queue.append(_Rotate(self.number, opening))
+                self._position = len(preamble)
+                self._queue.append(_RotateStep(self.number, preamble))
         position = self._position
         if position + size > SEGMENT_BYTES_LIMIT:
             raise StorageError(f"a record of {size} bytes does not fit into any segment")
@@ -160,26 +162,26 @@ class LogWriter:
             if isinstance(step, bytes):
                 parts.append(step)
                 continue
-            self._put(parts)
+            self._write(parts)
             parts = []
-            if isinstance(step, _Rotate):
+            if isinstance(step, _RotateStep):
                 self._rotate(step)
                 continue
             self._sync()  # persist the leader's term before its snapshot chunks
             if isinstance(step, SnapshotPiece):
                 with self._snapshot_lock:
-                    self._snapshots.add_piece(step)
+                    self._snapshots.add_chunk(step)
                 if not queue or not isinstance(queue[0], SnapshotPiece):
-                    self._snapshots.sync_pieces()
+                    self._snapshots.sync_chunks()
             elif isinstance(step, InstallStep):
                 with self._snapshot_lock:
                     self._snapshots.complete(step.meta)
             else:
                 self._drop_below(step.segment)
-        self._put(parts)
+        self._write(parts)
         self._sync()
 
-    def _put(self, parts: list[bytes]) -> None:
+    def _write(self, parts: list[bytes]) -> None:
         if parts:
             assert self._file is not None
             data = parts[0] if len(parts) == 1 else b"".join(parts)
@@ -196,14 +198,14 @@ class LogWriter:
             self.sync_count += 1
             self.synced = (self._file_number, self._file_position)
 
-    def _rotate(self, step: _Rotate) -> None:
+    def _rotate(self, step: _RotateStep) -> None:
         """Sync and close the full segment, and make the next one durable before its use."""
         self._sync()
         assert self._file is not None
         self._file.close()
         self._file = self._files.open_append(self._path(segment_name(step.number)))
         self._file_number, self._file_position = step.number, 0
-        self._put([step.opening])
+        self._write([step.opening])
         self._sync()
         self._files.sync_directory(self._directory)
 

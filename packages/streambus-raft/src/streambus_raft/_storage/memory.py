@@ -9,7 +9,7 @@ from xxhash import xxh3_64_intdigest
 from streambus_raft._arguments import check_setting
 from streambus_raft._model.hard_state import HardState
 from streambus_raft._model.storage import EMPTY_SNAPSHOT, SnapshotMeta, StorageState, Write
-from streambus_raft._storage.log_index import LogIndex, Place
+from streambus_raft._storage.log_index import LogIndex, RecordLocation
 from streambus_raft._types import NUMBER_MAX, Index, Term
 from streambus_raft.errors import SnapshotGoneError, SnapshotMismatchError, StorageError
 
@@ -39,8 +39,8 @@ class MemoryLogStorage:
         self._storage_id = storage_id
         self._hard_state = HardState()
         self._index = LogIndex(0, Term(0))
-        self._stored = (EMPTY_SNAPSHOT, b"")
-        self._loss: str | None = None
+        self._snapshot = (EMPTY_SNAPSHOT, b"")
+        self._data_loss: str | None = None
         self._partial: SnapshotMeta | None = None
         self._partial_data = bytearray()
 
@@ -49,10 +49,10 @@ class MemoryLogStorage:
         return StorageState(
             self._storage_id,
             self._hard_state,
-            self._stored[0],
+            self._snapshot[0],
             self._partial,
             len(self._partial_data),
-            self._loss,
+            self._data_loss,
         )
 
     def first_index(self) -> Index:
@@ -69,17 +69,17 @@ class MemoryLogStorage:
 
     def entries(self, start: Index, stop: Index, bytes_max: int) -> list[Entry]:
         """See ``LogReader``."""
-        found = self._index.cached(start, stop, bytes_max)
-        assert not isinstance(found, Place)  # this index never evicts entries
+        found = self._index.lookup(start, stop, bytes_max)
+        assert not isinstance(found, RecordLocation)  # this index never evicts entries
         return found
 
     def snapshot(self) -> SnapshotMeta:
         """See ``LogReader``."""
-        return self._stored[0]
+        return self._snapshot[0]
 
     def read_snapshot(self, meta: SnapshotMeta, offset: int, bytes_max: int) -> bytes:
         """See ``LogReader``."""
-        stored, data = self._stored
+        stored, data = self._snapshot
         if meta != stored:
             raise SnapshotGoneError(f"the snapshot at {meta.index} no longer exists")
         return data[offset : offset + bytes_max]
@@ -88,15 +88,15 @@ class MemoryLogStorage:
         """See ``LogStorage``."""
         if write.hard_state is not None:
             self._hard_state = write.hard_state
-        for piece in write.pieces:
-            if piece.offset == 0:
-                self._partial = piece.meta
+        for chunk in write.pieces:
+            if chunk.offset == 0:
+                self._partial = chunk.meta
                 self._partial_data.clear()
-            if self._partial != piece.meta or len(self._partial_data) != piece.offset:
+            if self._partial != chunk.meta or len(self._partial_data) != chunk.offset:
                 raise SnapshotMismatchError(
-                    piece.meta.index, f"the chunk at byte {piece.offset} is out of sequence"
+                    chunk.meta.index, f"the chunk at byte {chunk.offset} is out of sequence"
                 )
-            self._partial_data += piece.data
+            self._partial_data += chunk.data
         if write.snapshot is not None:
             self._install(write.snapshot)
         if write.entries:
@@ -106,7 +106,7 @@ class MemoryLogStorage:
         data = bytes(self._partial_data) if self._partial == meta else b""
         if len(data) != meta.size_bytes or (data and _checksum(data) != meta.checksum):
             raise SnapshotMismatchError(meta.index, "size or checksum is wrong")
-        self._stored = (meta, data)
+        self._snapshot = (meta, data)
         self._partial = None
         self._partial_data = bytearray()
         self._index = LogIndex(meta.index, meta.term)
@@ -121,19 +121,19 @@ class MemoryLogStorage:
         term = self._index.term(index)
         data = b"".join(chunks)
         meta = SnapshotMeta(index, term, membership, len(data), _checksum(data))
-        self._stored = (meta, data)
+        self._snapshot = (meta, data)
         return meta
 
     def compact(self, index: Index) -> None:
         """See ``LogStorage``."""
-        if index > self._stored[0].index:
+        if index > self._snapshot[0].index:
             raise StorageError(f"no snapshot covers the log up to {index}")
         if index > self._index.start_index:
             self._index.compact(index)
 
     def condemn(self, reason: str) -> None:
         """See ``LogStorage``."""
-        self._loss = reason
+        self._data_loss = reason
 
     def sync_soon(self, done: Callable[[StorageError | None], None]) -> None:
         """See ``SelfSyncing``."""

@@ -91,7 +91,7 @@ def decode_record(data: bytes, number: int, position: int) -> bytes | None:
     length, _, _ = _RECORD.unpack_from(data)
     if length > BODY_BYTES_MAX or len(data) < framed_bytes(length):
         return None
-    found = _intact(memoryview(data), 0, number, position)
+    found = _read_valid_body(memoryview(data), 0, number, position)
     return None if found is None else bytes(found)
 
 
@@ -112,10 +112,10 @@ def scan_segment(data: bytes, number: int) -> SegmentScan:
     records: list[Record] = []
     position = HEADER_BYTES
     while position < size:
-        body = _intact(view, position, number, position)
+        body = _read_valid_body(view, position, number, position)
         if body is None:
             damaged = _synced_beyond(data, number, position)
-            problem = _describe(data, position)
+            problem = _describe_bad_record(data, position)
             return SegmentScan(
                 predecessor_bytes, records, position, size, problem, damaged, version
             )
@@ -142,7 +142,9 @@ def _seed(lengths: bytes, number: int, position: int) -> int:
     return xxh3_64_intdigest(lengths, (number << 32 | position) & 0xFFFF_FFFF_FFFF_FFFF)
 
 
-def _intact(view: memoryview, offset: int, number: int, position: int) -> memoryview | None:
+def _read_valid_body(
+    view: memoryview, offset: int, number: int, position: int
+) -> memoryview | None:
     """Return the body of the record at ``offset`` of ``view`` if it is valid."""
     if offset + RECORD_BYTES > len(view):
         return None
@@ -166,12 +168,12 @@ def _synced_beyond(data: bytes, number: int, bad: int) -> bool:
         length, synced = _LENGTHS.unpack_from(data, position)
         if not bad < synced <= position or not 0 < length <= len(data) - position:
             continue
-        if _intact(view, position, number, position) is not None:
+        if _read_valid_body(view, position, number, position) is not None:
             return True
     return False
 
 
-def _describe(data: bytes, position: int) -> str:
+def _describe_bad_record(data: bytes, position: int) -> str:
     left = len(data) - position
     if left < RECORD_BYTES:
         return f"a record header is cut off after {left} of {RECORD_BYTES} bytes"

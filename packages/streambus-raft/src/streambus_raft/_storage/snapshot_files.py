@@ -22,8 +22,8 @@ from streambus_raft._model.membership import Membership, membership_from_fields
 from streambus_raft._model.storage import SnapshotMeta, SnapshotPiece
 from streambus_raft._storage.checksummed_file import (
     CheckedFileError,
-    decode_checked,
-    encode_checked,
+    decode_checksummed,
+    encode_checksummed,
     write_durably,
 )
 from streambus_raft._storage.segment import HEADER_BYTES, encode_header, encode_record, scan_segment
@@ -43,22 +43,22 @@ if TYPE_CHECKING:
 BLOCK_BYTES: Final = 64 * 1024
 MAGIC: Final = b"SBRAFTSN"
 VERSION: Final = 1
-KEEP: Final = 2
+RETAINED_SNAPSHOTS: Final = 2
 """Number of retained snapshots: the newest, and an older one that a follower may be receiving."""
 CHECKSUM_MASK: Final = NUMBER_MAX
 _META_NAME: Final = re.compile(r"snapshot-(\d{20})-(\d{20})\.meta")
 _DATA_NAME: Final = re.compile(r"snapshot-(\d{20})-(\d{20})\.data")
-_PIECES: Final = "incoming.pieces"
+_CHUNK_LOG: Final = "incoming.pieces"
 _INCOMING: Final = "incoming.data"
-_PIECES_SEGMENT: Final = 0  # the segment number in the records of incoming.pieces
+_CHUNK_LOG_SEGMENT: Final = 0  # the segment number in the records of incoming.pieces
 
 
-class _Stored(NamedTuple):
+class _StoredSnapshot(NamedTuple):
     meta: SnapshotMeta
     blocks: tuple[int, ...]
 
 
-class Partial(NamedTuple):
+class PartialSnapshot(NamedTuple):
     """A partially received snapshot, of which ``size_bytes`` have arrived."""
 
     meta: SnapshotMeta
@@ -76,12 +76,12 @@ class SnapshotFiles:
     def __init__(self, files: FileSystem, directory: str) -> None:
         self._files = files
         self._directory = directory
-        self._stored: dict[tuple[Index, Term], _Stored] = {}
+        self._stored: dict[tuple[Index, Term], _StoredSnapshot] = {}
         self._data: AppendFile | None = None
-        self._pieces: AppendFile | None = None
-        self._pieces_position = 0
+        self._chunk_log: AppendFile | None = None
+        self._chunk_log_position = 0
         self.newest: SnapshotMeta | None = None
-        self.partial: Partial | None = None
+        self.partial: PartialSnapshot | None = None
 
     def recover(self) -> None:
         """Find the complete snapshots, and remove files left by a crash.
@@ -93,7 +93,7 @@ class SnapshotFiles:
         names = self._files.list_directory(self._directory)
         for name in names:
             if match := _META_NAME.fullmatch(name):
-                self._remember(self._read_meta(name, (int(match[1]), int(match[2]))))
+                self._register(self._read_meta(name, (int(match[1]), int(match[2]))))
         for name in names:
             match = _DATA_NAME.fullmatch(name)
             leftover = match and (int(match[1]), int(match[2])) not in self._stored
@@ -101,10 +101,10 @@ class SnapshotFiles:
                 self._files.unlink(self._path(name))
         self._recover_partial(names)
 
-    def _read_meta(self, name: str, key: tuple[Index, int]) -> _Stored:
+    def _read_meta(self, name: str, key: tuple[Index, int]) -> _StoredSnapshot:
         path = self._path(name)
         try:
-            fields = decode_checked(MAGIC, VERSION, self._files.read(path))
+            fields = decode_checksummed(MAGIC, VERSION, self._files.read(path))
             stored = stored_from_fields(fields)
         except (CheckedFileError, MessageMalformedError) as exc:
             raise LogDamagedError(path, 0, str(exc)) from exc
@@ -122,7 +122,7 @@ class SnapshotFiles:
             raise LogDamagedError(data, max(size, 0), problem)
         return stored
 
-    def _remember(self, stored: _Stored) -> None:
+    def _register(self, stored: _StoredSnapshot) -> None:
         self._stored[stored.meta.index, stored.meta.term] = stored
         if self.newest is None or stored.meta.index >= self.newest.index:
             self.newest = stored.meta
@@ -130,10 +130,10 @@ class SnapshotFiles:
     # --- snapshots from a leader ---
 
     def _recover_partial(self, names: list[str]) -> None:
-        if _PIECES not in names or _INCOMING not in names:
+        if _CHUNK_LOG not in names or _INCOMING not in names:
             self._drop_partial(names)
             return
-        scan = scan_segment(self._files.read(self._path(_PIECES)), _PIECES_SEGMENT)
+        scan = scan_segment(self._files.read(self._path(_CHUNK_LOG)), _CHUNK_LOG_SEGMENT)
         data = memoryview(self._files.read(self._path(_INCOMING)))
         meta: SnapshotMeta | None = None
         received = 0
@@ -152,58 +152,58 @@ class SnapshotFiles:
             self._drop_partial(names)
             return
         self._files.truncate(self._path(_INCOMING), received)
-        self._files.truncate(self._path(_PIECES), end)
-        self.partial = Partial(meta, received)
-        self._pieces_position = end
+        self._files.truncate(self._path(_CHUNK_LOG), end)
+        self.partial = PartialSnapshot(meta, received)
+        self._chunk_log_position = end
 
     def _drop_partial(self, names: Iterable[str]) -> None:
         self._close_incoming()
         self.partial = None
-        for name in (_PIECES, _INCOMING):
+        for name in (_CHUNK_LOG, _INCOMING):
             if name in names:
                 self._files.unlink(self._path(name))
 
-    def add_piece(self, piece: SnapshotPiece) -> None:
-        """Append a chunk of an arriving snapshot; :meth:`sync_pieces` makes it durable.
+    def add_chunk(self, chunk: SnapshotPiece) -> None:
+        """Append a chunk of an arriving snapshot; :meth:`sync_chunks` makes it durable.
 
         Raises:
             SnapshotMismatchError: the chunk does not continue the previous chunk.
             OSError: the disk failed.
         """
-        if piece.offset == 0:
-            self._drop_partial((_PIECES, _INCOMING))
+        if chunk.offset == 0:
+            self._drop_partial((_CHUNK_LOG, _INCOMING))
             self._data = self._files.open_append(self._path(_INCOMING))
-            self._pieces = self._files.open_append(self._path(_PIECES))
-            self._pieces.write(encode_header(_PIECES_SEGMENT, 0))
-            self._pieces_position = HEADER_BYTES
-            self.partial = Partial(piece.meta, 0)
-            self._record_piece(msgpack.packb(piece.meta))
+            self._chunk_log = self._files.open_append(self._path(_CHUNK_LOG))
+            self._chunk_log.write(encode_header(_CHUNK_LOG_SEGMENT, 0))
+            self._chunk_log_position = HEADER_BYTES
+            self.partial = PartialSnapshot(chunk.meta, 0)
+            self._record_chunk(msgpack.packb(chunk.meta))
             self._files.sync_directory(self._directory)
         partial = self.partial
-        if partial is None or partial.meta != piece.meta or partial.size_bytes != piece.offset:
+        if partial is None or partial.meta != chunk.meta or partial.size_bytes != chunk.offset:
             raise SnapshotMismatchError(
-                piece.meta.index, f"the chunk at byte {piece.offset} is out of sequence"
+                chunk.meta.index, f"the chunk at byte {chunk.offset} is out of sequence"
             )
         if self._data is None:
             self._data = self._files.open_append(self._path(_INCOMING))
-        if piece.data:
-            self._data.write(piece.data)
-            self._record_piece(msgpack.packb((len(piece.data), xxh3_64_intdigest(piece.data))))
-            self.partial = Partial(piece.meta, partial.size_bytes + len(piece.data))
+        if chunk.data:
+            self._data.write(chunk.data)
+            self._record_chunk(msgpack.packb((len(chunk.data), xxh3_64_intdigest(chunk.data))))
+            self.partial = PartialSnapshot(chunk.meta, partial.size_bytes + len(chunk.data))
 
-    def _record_piece(self, body: bytes) -> None:
-        if self._pieces is None:
-            self._pieces = self._files.open_append(self._path(_PIECES))
-        framed = encode_record(body, _PIECES_SEGMENT, self._pieces_position, 0)
-        self._pieces.write(framed)
-        self._pieces_position += len(framed)
+    def _record_chunk(self, body: bytes) -> None:
+        if self._chunk_log is None:
+            self._chunk_log = self._files.open_append(self._path(_CHUNK_LOG))
+        framed = encode_record(body, _CHUNK_LOG_SEGMENT, self._chunk_log_position, 0)
+        self._chunk_log.write(framed)
+        self._chunk_log_position += len(framed)
 
-    def sync_pieces(self) -> None:
+    def sync_chunks(self) -> None:
         """Make the added chunks durable."""
         if self._data is not None:
             self._data.sync()
-        if self._pieces is not None:
-            self._pieces.sync()
+        if self._chunk_log is not None:
+            self._chunk_log.sync()
 
     def complete(self, meta: SnapshotMeta) -> None:
         """Verify the fully received snapshot, and install it as the newest snapshot.
@@ -213,27 +213,31 @@ class SnapshotFiles:
             OSError: the disk failed.
         """
         if meta.size_bytes == 0 and meta.index == 0:  # the first snapshot of a new cluster
-            self._drop_partial((_PIECES, _INCOMING))
-            self._commit(_Stored(meta, ()))
+            self._drop_partial((_CHUNK_LOG, _INCOMING))
+            self._commit(_StoredSnapshot(meta, ()))
             return
-        self.sync_pieces()
+        self.sync_chunks()
         self._close_incoming()
         total, blocks = xxh3_64(), []
         path, offset = self._path(_INCOMING), 0
-        arrived = self.partial.size_bytes if self.partial and self.partial.meta == meta else -1
-        while arrived == meta.size_bytes and offset < meta.size_bytes:
+        received_bytes = (
+            self.partial.size_bytes if self.partial and self.partial.meta == meta else -1
+        )
+        while received_bytes == meta.size_bytes and offset < meta.size_bytes:
             block = self._files.read(path, offset, BLOCK_BYTES)
             total.update(block)
             blocks.append(xxh3_64_intdigest(block))
             offset += len(block)
-        if arrived != meta.size_bytes or total.intdigest() & CHECKSUM_MASK != meta.checksum:
-            self._drop_partial((_PIECES, _INCOMING))
-            problem = f"wrong size or checksum (received {arrived} of {meta.size_bytes} bytes)"
+        if received_bytes != meta.size_bytes or total.intdigest() & CHECKSUM_MASK != meta.checksum:
+            self._drop_partial((_CHUNK_LOG, _INCOMING))
+            problem = (
+                f"wrong size or checksum (received {received_bytes} of {meta.size_bytes} bytes)"
+            )
             raise SnapshotMismatchError(meta.index, problem)
         self._files.rename(path, self._path(_data_name(meta)))
         self._files.sync_directory(self._directory)
-        self._commit(_Stored(meta, tuple(blocks)))
-        self._drop_partial((_PIECES,))
+        self._commit(_StoredSnapshot(meta, tuple(blocks)))
+        self._drop_partial((_CHUNK_LOG,))
 
     # --- this node's own snapshots ---
 
@@ -252,7 +256,7 @@ class SnapshotFiles:
         file = self._files.open_append(path)
         total, blocks, size = xxh3_64(), [], 0
         try:
-            for block in _blocks(chunks):
+            for block in _split_into_blocks(chunks):
                 file.write(block)
                 total.update(block)
                 blocks.append(xxh3_64_intdigest(block))
@@ -262,18 +266,18 @@ class SnapshotFiles:
             file.close()
         self._files.sync_directory(self._directory)
         meta = draft._replace(size_bytes=size, checksum=total.intdigest() & CHECKSUM_MASK)
-        self._commit(_Stored(meta, tuple(blocks)))
+        self._commit(_StoredSnapshot(meta, tuple(blocks)))
         return meta
 
-    def _commit(self, stored: _Stored) -> None:
+    def _commit(self, stored: _StoredSnapshot) -> None:
         fields = (*stored.meta, BLOCK_BYTES, stored.blocks)
-        data = encode_checked(MAGIC, VERSION, fields)
+        data = encode_checksummed(MAGIC, VERSION, fields)
         write_durably(self._files, self._directory, _meta_name(stored.meta), data)
-        self._remember(stored)
+        self._register(stored)
 
     def remove_older(self, index: Index) -> None:
-        """Remove the snapshots before ``index``, except the newest ``KEEP``."""
-        for key in sorted(self._stored)[:-KEEP]:
+        """Remove the snapshots before ``index``, except the newest ``RETAINED_SNAPSHOTS``."""
+        for key in sorted(self._stored)[:-RETAINED_SNAPSHOTS]:
             if key[0] < index:
                 meta = self._stored.pop(key).meta
                 self._files.unlink(self._path(_meta_name(meta)))
@@ -314,10 +318,10 @@ class SnapshotFiles:
         self._close_incoming()
 
     def _close_incoming(self) -> None:
-        for file in (self._data, self._pieces):
+        for file in (self._data, self._chunk_log):
             if file is not None:
                 file.close()
-        self._data = self._pieces = None
+        self._data = self._chunk_log = None
 
     def _path(self, name: str) -> str:
         return f"{self._directory}/{name}"
@@ -331,7 +335,7 @@ def _meta_name(meta: SnapshotMeta) -> str:
     return f"snapshot-{meta.index:020}-{meta.term:020}.meta"
 
 
-def _blocks(chunks: Iterable[bytes]) -> Iterator[bytes]:
+def _split_into_blocks(chunks: Iterable[bytes]) -> Iterator[bytes]:
     """Split a stream of bytes into blocks of ``BLOCK_BYTES``; the last block may be shorter."""
     rest = bytearray()
     for chunk in chunks:
@@ -361,11 +365,11 @@ def meta_from_fields(fields: object) -> SnapshotMeta:
     return SnapshotMeta(index, Term(term), membership_from_fields(membership), size, checksum)
 
 
-def stored_from_fields(fields: tuple[object, ...]) -> _Stored:
+def stored_from_fields(fields: tuple[object, ...]) -> _StoredSnapshot:
     if len(fields) != 7 or fields[5] != BLOCK_BYTES or not isinstance(fields[6], tuple):
         raise MessageMalformedError("a snapshot's metadata is malformed")
     meta = meta_from_fields(fields[:5])
     blocks = fields[6]
     if set(map(type, blocks)) - {int} or len(blocks) != -(-meta.size_bytes // BLOCK_BYTES):
         raise MessageMalformedError("a snapshot's block checksums do not match its size")
-    return _Stored(meta, blocks)
+    return _StoredSnapshot(meta, blocks)

@@ -21,8 +21,8 @@ from streambus_raft.errors import MessageMalformedError, MessageTooLargeError
 MAGIC: Final = "streambus-raft"
 VERSION: Final = 1
 HANDSHAKE_BYTES_MAX: Final = 8 * 1024
-_HEAD: Final = struct.Struct("<IBQ")  # payload length, kind, checksum
-HEAD_BYTES: Final = _HEAD.size
+_HEADER: Final = struct.Struct("<IBQ")  # payload length, kind, checksum
+FRAME_HEADER_BYTES: Final = _HEADER.size
 
 
 class FrameKind(IntEnum):
@@ -62,7 +62,7 @@ class Hello(NamedTuple):
 
 def encode_frame(kind: FrameKind, payload: bytes) -> bytes:
     """Frame a payload. Cost: one copy."""
-    return _HEAD.pack(len(payload), kind, xxh3_64_intdigest(payload, kind)) + payload
+    return _HEADER.pack(len(payload), kind, xxh3_64_intdigest(payload, kind)) + payload
 
 
 def encode_hello(hello: Hello) -> bytes:
@@ -134,13 +134,13 @@ class FrameReader:
         buffer += data
         frames: list[tuple[int, bytes]] = []
         position, size = 0, len(buffer)
-        while size - position >= HEAD_BYTES:
-            length, kind, checksum = _HEAD.unpack_from(buffer, position)
+        while size - position >= FRAME_HEADER_BYTES:
+            length, kind, checksum = _HEADER.unpack_from(buffer, position)
             if length > self.bytes_max:
                 raise MessageTooLargeError(length, self.bytes_max)
             if length == 0:
                 raise MessageMalformedError("an empty frame")
-            start = position + HEAD_BYTES
+            start = position + FRAME_HEADER_BYTES
             end = start + length
             if end > size:
                 break

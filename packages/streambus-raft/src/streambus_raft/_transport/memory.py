@@ -25,7 +25,7 @@ class MemoryNetwork:
 
     def __init__(self) -> None:
         self._receivers: dict[int, Receiver] = {}
-        self._cut: set[tuple[int, int]] = set()
+        self._blocked_links: set[tuple[int, int]] = set()
 
     def transport(self, node_id: int) -> MemoryTransport:
         """Make the transport of a node.
@@ -38,7 +38,7 @@ class MemoryNetwork:
 
     def cut(self, sender: int, receiver: int) -> None:
         """Drop all messages from ``sender`` to ``receiver``; the other direction still works."""
-        self._cut.add((sender, receiver))
+        self._blocked_links.add((sender, receiver))
 
     def isolate(self, node_id: int) -> None:
         """Cut a node off from all running nodes, in both directions."""
@@ -48,7 +48,7 @@ class MemoryNetwork:
 
     def heal(self) -> None:
         """Restore all links that :meth:`cut` or :meth:`isolate` disconnected."""
-        self._cut.clear()
+        self._blocked_links.clear()
 
 
 class MemoryTransport:
@@ -78,7 +78,7 @@ class MemoryTransport:
     def send(self, to: NodeId, messages: Sequence[PeerMessage]) -> None:
         """See ``Transport``."""
         receiver = self._network._receivers.get(to)
-        if receiver is None or (self._node_id, to) in self._network._cut:
+        if receiver is None or (self._node_id, to) in self._network._blocked_links:
             self.metrics.messages_dropped += len(messages)
             return
         self.metrics.messages_sent += len(messages)

@@ -23,7 +23,7 @@ import anyio
 from anyio.abc import SocketAttribute
 from anyio.streams.tls import TLSStream
 
-from streambus_raft._arguments import check_setting, take_address
+from streambus_raft._arguments import check_setting, validate_address
 from streambus_raft._event_loop import Signal, running_event_loop
 from streambus_raft._model.codec import Codec
 from streambus_raft._model.forwarding import Forward, ForwardRefused, decode_forward, encode_forward
@@ -61,7 +61,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger("streambus_raft.transport")
 
 _RECEIVE_BYTES = 256 * 1024
-_CLOSED = (
+_CONNECTION_ERRORS = (
     anyio.EndOfStream,
     anyio.ClosedResourceError,
     anyio.BrokenResourceError,
@@ -157,8 +157,8 @@ class TcpTransport:
         self.port = 0
         self._node_id = node_id
         self._cluster = cluster
-        self._listen = take_address(listen)
-        addresses = {peer: take_address(address) for peer, address in (peers or {}).items()}
+        self._listen = validate_address(listen)
+        addresses = {peer: validate_address(address) for peer, address in (peers or {}).items()}
         for peer in addresses:
             check_setting("a peer's node id", peer, 1)
         self._addresses = {peer: at for peer, at in addresses.items() if peer != node_id}
@@ -179,7 +179,7 @@ class TcpTransport:
             ConfigError: the node id or the address is malformed. Nothing was changed.
         """
         check_setting("node_id", node_id, 1)
-        address = take_address(address)
+        address = validate_address(address)
         if node_id == self._node_id or self._addresses.get(node_id) == address:
             return
         self._addresses[node_id] = address
@@ -208,7 +208,7 @@ class TcpTransport:
         self._receiver = receiver
         async with listener, anyio.create_task_group() as group:
             self._group = group
-            group.start_soon(self._listen_on, listener)
+            group.start_soon(self._accept_loop, listener)
             for node_id, address in self._addresses.items():
                 self._dial(node_id, address)
             try:
@@ -237,8 +237,8 @@ class TcpTransport:
 
     def _dial(self, node_id: int, address: tuple[str, int]) -> None:
         assert self._group is not None
-        if (former := self._peers.pop(node_id, None)) is not None:
-            former.scope.cancel()
+        if (previous := self._peers.pop(node_id, None)) is not None:
+            previous.scope.cancel()
         peer = _Peer(node_id, address, Signal(running_event_loop()))
         self._peers[node_id] = peer
         self._group.start_soon(self._keep_connected, peer)
@@ -246,13 +246,13 @@ class TcpTransport:
     async def _keep_connected(self, peer: _Peer) -> None:
         """Connect to a peer and send messages; reconnect with backoff until the peer is removed."""
         options = self.options
-        pause = options.backoff_seconds_min
+        backoff = options.backoff_seconds_min
         with peer.scope:
             while True:
                 try:
-                    if await self._carry(peer):
-                        pause = options.backoff_seconds_min
-                except _CLOSED as exc:
+                    if await self._run_connection(peer):
+                        backoff = options.backoff_seconds_min
+                except _CONNECTION_ERRORS as exc:
                     logger.debug("connection to node %d at %s: %r", peer.node_id, peer.address, exc)
                 except MessageError as exc:
                     self.metrics.garbage += 1
@@ -261,10 +261,10 @@ class TcpTransport:
                     peer.connected = False
                     peer.queue.clear()
                     peer.queued_bytes = 0
-                await anyio.sleep(pause * self._random.uniform(0.5, 1.0))
-                pause = min(2 * pause, options.backoff_seconds_max)
+                await anyio.sleep(backoff * self._random.uniform(0.5, 1.0))
+                backoff = min(2 * backoff, options.backoff_seconds_max)
 
-    async def _carry(self, peer: _Peer) -> bool:
+    async def _run_connection(self, peer: _Peer) -> bool:
         """Use one connection until it breaks; return whether the peer accepted it."""
         host, port = peer.address
         with anyio.fail_after(self.options.greeting_seconds_max):
@@ -281,10 +281,10 @@ class TcpTransport:
             self.metrics.connects += 1
             peer.connected = True
             async with anyio.create_task_group() as group:
-                group.start_soon(self._watch_for_end, stream, group.cancel_scope)
+                group.start_soon(self._watch_for_close, stream, group.cancel_scope)
                 try:
                     await self._send_queued(peer, stream)
-                except _CLOSED as exc:
+                except _CONNECTION_ERRORS as exc:
                     logger.debug("connection to node %d broke: %r", peer.node_id, exc)
                 group.cancel_scope.cancel()
         return True
@@ -309,11 +309,11 @@ class TcpTransport:
         logger.warning("node %d refused the connection (%d): %s", peer.node_id, code, text)
         return False
 
-    async def _watch_for_end(self, stream: ByteStream, scope: anyio.CancelScope) -> None:
+    async def _watch_for_close(self, stream: ByteStream, scope: anyio.CancelScope) -> None:
         """Cancel ``scope`` when the peer closes an outgoing connection or sends data on it."""
         try:
             await stream.receive(1)
-        except _CLOSED:
+        except _CONNECTION_ERRORS:
             pass
         else:
             self.metrics.garbage += 1
@@ -349,7 +349,7 @@ class TcpTransport:
 
     # --- receiving ---
 
-    async def _listen_on(self, listener: Any) -> None:
+    async def _accept_loop(self, listener: Any) -> None:
         """Accept connections; retry with a delay after errors such as too many open files."""
         while True:
             try:
@@ -368,7 +368,7 @@ class TcpTransport:
                 await self._serve(stream)
         except ssl.SSLError as exc:
             logger.warning("TLS failed on an accepted connection: %s", exc)
-        except _CLOSED as exc:
+        except _CONNECTION_ERRORS as exc:
             logger.debug("an accepted connection broke: %r", exc)
         except MessageError as exc:
             self.metrics.garbage += 1
@@ -397,17 +397,17 @@ class TcpTransport:
                 if kind != FrameKind.HELLO:
                     raise MessageMalformedError(f"a frame of kind {kind} instead of a handshake")
                 hello = decode_hello(payload)
-                refused = self._validate(hello)
-                if refused is not None:
+                refusal = self._validate(hello)
+                if refusal is not None:
                     self.metrics.refusals += 1
-                    await stream.send(encode_refused(*refused))
+                    await stream.send(encode_refused(*refusal))
                     return
                 await stream.send(encode_frame(FrameKind.WELCOME, b"\x91\x01"))
         finally:
             self._handshaking -= 1
         reader.bytes_max = self.options.message_bytes_max
-        if (former := self._accepted.pop(hello.sender, None)) is not None:
-            former.cancel()  # the node has connected again: the older connection is dead
+        if (previous := self._accepted.pop(hello.sender, None)) is not None:
+            previous.cancel()  # the node has connected again: the older connection is dead
         with anyio.CancelScope() as scope:
             self._accepted[hello.sender] = scope
             try:

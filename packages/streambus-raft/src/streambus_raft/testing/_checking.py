@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from streambus_raft._arguments import check_part
+from streambus_raft._arguments import check_implements
 from streambus_raft._model.entry import EntryKind
 from streambus_raft._server.state_machine import StateMachine
 from streambus_raft.testing._plan import plan_of
@@ -68,7 +68,7 @@ def check_state_machine(
         StateMachineFaultError: a rule was broken.
         ConfigError: the state machine lacks a method of ``StateMachine``.
     """
-    check_part("the result of make_machine", make_machine(), StateMachine)
+    check_implements("the result of make_machine", make_machine(), StateMachine)
     subject = Subject(make_machine, make_command, invariant, state)
     committed = 0
     for seed in seeds:

@@ -68,12 +68,12 @@ class Client:
         self._count = 0
         self._current = 0
         """The number of the operation in progress. A result of an earlier one is ignored."""
-        self._under_way: Operation | None = None
+        self._in_flight: Operation | None = None
 
     @property
     def operations(self) -> list[Operation]:
         """All operations, including one in progress, whose outcome is unknown."""
-        return self.history if self._under_way is None else [*self.history, self._under_way]
+        return self.history if self._in_flight is None else [*self.history, self._in_flight]
 
     def think(self) -> None:
         """Begin the next operation after a pause."""
@@ -102,13 +102,13 @@ class Client:
     def _begin(self, node: SimulatedNode, operation: Operation) -> None:
         simulation = self.simulation
         number = self._current = self._count
-        operation = self._under_way = operation._replace(begin=simulation.kernel.now)
+        operation = self._in_flight = operation._replace(begin=simulation.kernel.now)
         data = b""
 
         def outcome(result: object, certain: bool) -> None:
             self._finish(number, operation, data, result, certain=certain)
 
-        simulation.kernel.after(TIMEOUT_SECONDS, self._give_up, number, operation)
+        simulation.kernel.after(TIMEOUT_SECONDS, self._record_unknown_outcome, number, operation)
         simulation.trace("invoke", self.number, (node.id, operation))
         try:
             if operation.kind == "read":
@@ -128,7 +128,7 @@ class Client:
 
     def _end(self) -> None:
         self._current = 0
-        self._under_way = None
+        self._in_flight = None
 
     def _finish(
         self, number: int, operation: Operation, data: bytes, result: object, *, certain: bool
@@ -136,7 +136,7 @@ class Client:
         if self._current != number:
             return
         if not certain:
-            self._give_up(number, operation)
+            self._record_unknown_outcome(number, operation)
             return
         self._end()
         if operation.kind != "read" and result is None:
@@ -149,7 +149,7 @@ class Client:
         self.simulation.trace("answer", self.number, (operation, result))
         self.think()
 
-    def _give_up(self, number: int, operation: Operation) -> None:
+    def _record_unknown_outcome(self, number: int, operation: Operation) -> None:
         if self._current != number:
             return
         self._end()

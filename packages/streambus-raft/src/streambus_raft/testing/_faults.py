@@ -33,14 +33,14 @@ class Faults:
     def begin(self) -> None:
         """Start injecting faults."""
         if self._names:
-            self._plan_next()
+            self._schedule_next()
         self.simulation.kernel.after(1.0, self._readmit)
 
-    def _plan_next(self) -> None:
+    def _schedule_next(self) -> None:
         delay = self.random.expovariate(1 / self.simulation.plan.fault_mean)
-        self.simulation.kernel.after(delay, self._strike)
+        self.simulation.kernel.after(delay, self._inject)
 
-    def _strike(self) -> None:
+    def _inject(self) -> None:
         if self.simulation.healing:
             return
         name = self.random.choices(self._names, self._weights)[0]
@@ -48,7 +48,7 @@ class Faults:
             self.counts[name] += 1
             if self.simulation.tracing:
                 self.simulation.trace("fault", 0, name)
-        self._plan_next()
+        self._schedule_next()
 
     def _running(self) -> list[SimulatedNode]:
         return [node for node in self.simulation.nodes.values() if node.up]
@@ -137,15 +137,15 @@ class Faults:
             self.simulation.blocked.add((self.random.choice(nodes), self.random.choice(nodes)))
 
     def _heal(self) -> bool:
-        was = bool(self.simulation.blocked)
+        was_partitioned = bool(self.simulation.blocked)
         self.simulation.blocked.clear()
-        return was
+        return was_partitioned
 
     def _lossy(self) -> None:
         self.simulation.loss = self.random.choice((0.3, 0.6))
-        self.simulation.kernel.after(self.random.uniform(0.5, 3.0), self._calm)
+        self.simulation.kernel.after(self.random.uniform(0.5, 3.0), self._restore_loss_rate)
 
-    def _calm(self) -> None:
+    def _restore_loss_rate(self) -> None:
         if not self.simulation.healing:
             self.simulation.loss = self.simulation.plan.loss
 
@@ -207,7 +207,7 @@ class Faults:
         node = self.simulation.nodes[self.random.choice(voters)]
         if status.membership_pending or status.commit != status.last or len(voters) < 3:
             return False
-        if not self._is_newest(leader) or not self._is_known(node, voters):
+        if not self._has_highest_term(leader) or not self._is_storage_id_recorded(node, voters):
             return False
         node.crash()
         self._wiped = node.id
@@ -217,7 +217,7 @@ class Faults:
         node.start()
         return True
 
-    def _is_newest(self, leader: SimulatedNode) -> bool:
+    def _has_highest_term(self, leader: SimulatedNode) -> bool:
         """Whether no node knows a later term than the leader's.
 
         A deposed leader's list of voters may be stale. The cluster may have only two voters by now,
@@ -226,16 +226,16 @@ class Faults:
         nodes = self.simulation.nodes.values()
         return leader.core._node.term == max(node.core._node.term for node in nodes)
 
-    def _is_known(self, node: SimulatedNode, voters: tuple[NodeId, ...]) -> bool:
+    def _is_storage_id_recorded(self, node: SimulatedNode, voters: tuple[NodeId, ...]) -> bool:
         """Whether every voter has recorded the node's storage id, and so can detect a wipe."""
         for voter in voters:
             other = self.simulation.nodes[voter]
             inner = other.core._node
-            known = inner.track.current.storage_of(node.id)
+            known = inner.conf_history.current.storage_of(node.id)
             if (
                 not other.up
                 or known != node.disk.storage_id
-                or inner.log.stable < inner.track.index
+                or inner.log.stable < inner.conf_history.index
             ):
                 return False
         return True

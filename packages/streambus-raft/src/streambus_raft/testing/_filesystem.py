@@ -43,7 +43,7 @@ class SimulatedFileSystem:
         self._directories: set[str] = set()
         self._locks: set[str] = set()
         self._open_files: list[_SimulatedAppendFile] = []
-        self._off = False
+        self._powered_off = False
         self.calls = 0
         self.cut_at: int | None = None
         self.fail_at: int | None = None
@@ -66,14 +66,14 @@ class SimulatedFileSystem:
             else:
                 del survivors[name]
         for inode in {id(inode): inode for inode in survivors.values()}.values():
-            inode.forget_unsynced(self._random)
+            inode.drop_unsynced(self._random)
         self._names = survivors
         self._durable_names = dict(survivors)
         for file in self._open_files:
             file.dead = True
         self._open_files.clear()
         self._locks.clear()
-        self._off = False
+        self._powered_off = False
         self.cut_at = None
 
     def process_crash(self) -> None:
@@ -153,14 +153,14 @@ class SimulatedFileSystem:
         return self._names[path]
 
     def _check(self) -> None:
-        if self._off:
+        if self._powered_off:
             raise PowerCut
 
     def _mutate(self, *, sync: bool = False) -> None:
         self._check()
         self.calls += 1
         if self.calls == self.cut_at:
-            self._off = True
+            self._powered_off = True
             raise PowerCut
         if self.calls == self.fail_at or (sync and self.fail_syncs):
             raise OSError(errno.EIO, "simulated failure of the disk")
@@ -177,7 +177,7 @@ class SimulatedFileSystem:
         try:
             self._mutate(sync=True)
         except OSError:
-            inode.forget_unsynced(self._random)  # the kernel marks the pages clean and drops them
+            inode.drop_unsynced(self._random)  # the kernel marks the pages clean and drops them
             raise
         self.sync_count += 1
         inode.synced = bytes(inode.data)
@@ -190,7 +190,7 @@ class _Inode:
         self.data = bytearray()
         self.synced = b""
 
-    def forget_unsynced(self, random: Random) -> None:
+    def drop_unsynced(self, random: Random) -> None:
         start = len(self.synced)
         tail = bytearray(self.data[start : random.randint(start, max(start, len(self.data)))])
         if random.random() < 0.5:
@@ -212,17 +212,17 @@ class _SimulatedAppendFile:
         self.dead = False
 
     def write(self, data: bytes) -> None:
-        self._alive()
+        self._check_open()
         self._system._write(self._inode, data)
 
     def sync(self) -> None:
-        self._alive()
+        self._check_open()
         self._system._sync(self._inode)
 
     def close(self) -> None:
         self.dead = True
 
-    def _alive(self) -> None:
+    def _check_open(self) -> None:
         if self.dead:
             raise OSError(errno.EBADF, "the file is closed")
 

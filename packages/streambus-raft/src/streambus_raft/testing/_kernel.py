@@ -26,12 +26,12 @@ class Kernel:
         self.events = 0
         """How many events have run."""
         self._heap: list[tuple[float, int, Callable[..., None], tuple[Any, ...]]] = []
-        self._planned = 0
+        self._scheduled_count = 0
 
     def after(self, delay: float, action: Callable[..., None], *arguments: Any) -> None:
         """Call ``action`` in ``delay`` seconds, 0 or more."""
-        self._planned += 1
-        heappush(self._heap, (self.now + delay, self._planned, action, arguments))
+        self._scheduled_count += 1
+        heappush(self._heap, (self.now + delay, self._scheduled_count, action, arguments))
 
     def run_until(self, time: float) -> None:
         """Run all events up to ``time``, and advance the clock to it."""

@@ -60,13 +60,13 @@ def find_violation(operations: Iterable[Operation]) -> list[Operation] | None:
     for operation in operations:
         by_key.setdefault(operation.key, []).append(operation)
     for history in by_key.values():
-        relevant = _without_unseen(history)
+        relevant = _drop_unobserved(history)
         if not _is_linearizable(relevant):
             return relevant
     return None
 
 
-def _without_unseen(history: list[Operation]) -> list[Operation]:
+def _drop_unobserved(history: list[Operation]) -> list[Operation]:
     """Drop operations of unknown outcome that cannot affect the verdict, to shorten the search.
 
     Reads of unknown outcome never matter. A write of unknown outcome does not matter if no
@@ -111,8 +111,8 @@ def _possible_next(history: list[Operation], done: int) -> list[int]:
     """Return the positions of the operations that may be linearized next."""
     first = (~done & (done + 1)).bit_length() - 1
     horizon = FOREVER
-    undone = []
-    nothing_seen = False
+    candidates = []
+    has_unobserved_write = False
     for position in range(first, len(history)):
         each = history[position]
         # The operation that ends first must precede all that begin after its end.
@@ -123,8 +123,8 @@ def _possible_next(history: list[Operation], done: int) -> list[int]:
         horizon = min(horizon, each.end)
         if each.value is UNSEEN and each.kind == "write":
             # Unobserved writes are interchangeable, so only the first is tried.
-            if nothing_seen:
+            if has_unobserved_write:
                 continue
-            nothing_seen = True
-        undone.append(position)
-    return [position for position in undone if history[position].begin <= horizon]
+            has_unobserved_write = True
+        candidates.append(position)
+    return [position for position in candidates if history[position].begin <= horizon]

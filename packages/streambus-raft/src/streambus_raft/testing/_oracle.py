@@ -126,7 +126,7 @@ class Oracle:
         """Check a node's state after an event."""
         inner = node.core._node
         # A leader steps down at the moment that it commits a configuration without itself.
-        leads = Role.LEADER in (inner.role, node.seen_role) and inner.term == node.seen_term
+        is_leader = Role.LEADER in (inner.role, node.seen_role) and inner.term == node.seen_term
         if inner.term != node.seen_term:
             if inner.term < node.seen_term:
                 raise BreachError(
@@ -135,7 +135,7 @@ class Oracle:
             node.seen_term = inner.term
         if inner.role != node.seen_role:
             if inner.role == Role.LEADER:
-                self._new_leader(node)
+                self._check_new_leader(node)
             node.seen_role = inner.role
         if inner.commit != node.seen_commit:
             if inner.commit < node.seen_commit:
@@ -143,10 +143,10 @@ class Oracle:
                     f"monotony: node {node.id} falls from commit {node.seen_commit} to"
                     f" {inner.commit}"
                 )
-            self._new_commit(node, disks, leads=leads or inner.role == Role.LEADER)
+            self._check_new_commit(node, disks, leads=is_leader or inner.role == Role.LEADER)
             node.seen_commit = inner.commit
 
-    def _new_leader(self, node: ObservedNode) -> None:
+    def _check_new_leader(self, node: ObservedNode) -> None:
         inner = node.core._node
         earlier = self.leaders.setdefault(inner.term, node.id)
         if earlier != node.id:
@@ -161,7 +161,7 @@ class Oracle:
                     f"leader completeness: node {node.id} leads term {inner.term} without {entry}"
                 )
 
-    def _new_commit(
+    def _check_new_commit(
         self, node: ObservedNode, nodes: Mapping[NodeId, ObservedNode], *, leads: bool
     ) -> None:
         inner = node.core._node
@@ -179,7 +179,7 @@ class Oracle:
                     f"commit on a quorum: node {node.id} of term {inner.term} commits {index},"
                     f" an entry of term {log.term(index)}, by counting replicas"
                 )
-            self._check_quorum(node, inner.track.current, index, inner.term, nodes)
+            self._check_quorum(node, inner.conf_history.current, index, inner.term, nodes)
         elif log.term(index) != self.committed[index - 1].term:
             raise BreachError(
                 f"state-machine safety: node {node.id} commits {index} of term {log.term(index)},"

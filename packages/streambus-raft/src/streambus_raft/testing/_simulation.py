@@ -102,13 +102,13 @@ class Simulation(World):
         """
         deadline = self.kernel.now + HEAL_SECONDS
         goal = max(node.core._node.log.last for node in self.nodes.values())
-        caught_up = self._caught_up(goal)
+        caught_up = self._count_applied(goal)
         marker = self.subject.make_command(self.random)
-        marked = 0
+        marker_index = 0
         while self.kernel.now < deadline:
             self.kernel.run_until(self.kernel.now + 0.5)
-            if self._caught_up(goal) > caught_up:
-                caught_up = self._caught_up(goal)
+            if self._count_applied(goal) > caught_up:
+                caught_up = self._count_applied(goal)
                 deadline = self.kernel.now + HEAL_SECONDS
             leader = self.faults.leader()
             if leader is None or self.oracle.wiped:
@@ -116,19 +116,19 @@ class Simulation(World):
             status = leader.core.status()
             if status.membership_pending or status.transfer_target:
                 continue
-            if not marked or marked > status.last:
+            if not marker_index or marker_index > status.last:
                 try:
                     leader.propose_many([marker])
-                    marked = leader.core.status().last
+                    marker_index = leader.core.status().last
                 except RaftError:
                     pass
                 continue
-            if status.commit >= marked and self._all_agree(leader):
+            if status.commit >= marker_index and self._all_agree(leader):
                 return
-        facts = "\n".join(f"  {node.core.status()}" for node in self.nodes.values() if node.up)
-        raise StuckError(f"not converged, and no progress for {HEAL_SECONDS} s:\n{facts}")
+        statuses = "\n".join(f"  {node.core.status()}" for node in self.nodes.values() if node.up)
+        raise StuckError(f"not converged, and no progress for {HEAL_SECONDS} s:\n{statuses}")
 
-    def _caught_up(self, goal: Index) -> int:
+    def _count_applied(self, goal: Index) -> int:
         """Count the entries up to ``goal`` that are applied, summed over all nodes."""
         return sum(min(node.machine.index, goal) for node in self.nodes.values())
 

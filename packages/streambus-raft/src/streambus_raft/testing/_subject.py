@@ -58,8 +58,8 @@ class HostedMachine:
         """
         if data:
             third = len(data) // 3 + 1  # chunked differently, as over a network
-            pieces = [data[at : at + third] for at in range(0, len(data), third)]
-            self._guard("restore", self.machine.restore, iter(pieces))
+            chunks = [data[at : at + third] for at in range(0, len(data), third)]
+            self._guard("restore", self.machine.restore, iter(chunks))
 
     def apply(self, index: Index, command: bytes) -> object:
         """Apply one command and return its result.
@@ -87,20 +87,20 @@ class HostedMachine:
         """Return the value that must be equal on all nodes."""
         return self.subject.state(self.machine)
 
-    def _compare_captured(self, at_once: bytes, chunks: Any) -> None:
+    def _compare_captured(self, original: bytes, chunks: Any) -> None:
         later = self._guard("snapshot", b"".join, chunks)
-        if later == at_once:
+        if later == original:
             return
-        first, second = (HostedMachine(self.subject, 0, data) for data in (at_once, later))
+        first, second = (HostedMachine(self.subject, 0, data) for data in (original, later))
         if first.state() != second.state():
             raise BreachError(
                 f"captured snapshots: the command at {self.index} changed the snapshot that was"
                 " taken before it; let snapshot() return a copy"
             )
 
-    def _guard(self, doing: str, call: Callable[..., Any], *arguments: Any) -> Any:
+    def _guard(self, operation: str, call: Callable[..., Any], *arguments: Any) -> Any:
         try:
             return call(*arguments)
         except Exception as exc:
-            problem = f"the state machine failed to {doing} at {self.index}: {exc!r}"
+            problem = f"the state machine failed to {operation} at {self.index}: {exc!r}"
             raise BreachError(problem) from exc

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from streambus_raft.testing._plan import Plan
     from streambus_raft.testing._subject import Subject
 
-    Answer = Callable[[object, bool], None]
+    ResultCallback = Callable[[object, bool], None]
     """A callback for a result and whether the outcome is certain; see ``SimulatedNode.propose``."""
 
 
@@ -54,12 +54,12 @@ class World:
         self.healing = False
         self.messages = 0
         self._codec = Codec(f"simulation {plan.seed}") if plan.encoded else None
-        self._storages = 1000
+        self._last_storage_id = 1000
         voters = range(1, plan.voters + 1)
         membership = new_membership(voters, range(plan.voters + 1, plan.voters + plan.learners + 1))
         if plan.registered:
             membership = membership.with_storages(
-                {node: 1001 + place for place, node in enumerate(membership.members())}
+                {node: 1001 + position for position, node in enumerate(membership.members())}
             )
         self.first_snapshot = bootstrap_snapshot(membership)
         self.nodes: dict[NodeId, SimulatedNode] = {}
@@ -69,8 +69,8 @@ class World:
 
     def next_storage_id(self) -> int:
         """Return the identity of a new disk."""
-        self._storages += 1
-        return self._storages
+        self._last_storage_id += 1
+        return self._last_storage_id
 
     def ensure_node(self, node_id: NodeId) -> None:
         """Start a node in join mode, unless a node with this id already exists."""
@@ -157,10 +157,10 @@ class SimulatedNode:
         self.seen_commit = 0
         self.seen_role = Role.FOLLOWER
         self.core: RaftCore
-        self.proposals: dict[tuple[Index, Term], Answer] = {}
-        self.reads: dict[int, tuple[Index, Answer, str]] = {}
+        self.proposals: dict[tuple[Index, Term], ResultCallback] = {}
+        self.reads: dict[int, tuple[Index, ResultCallback, str]] = {}
         """Maps each pending read's ticket to (index acknowledged at its start, callback, key)."""
-        self.due_reads: list[tuple[Index, Answer, str]] = []
+        self.due_reads: list[tuple[Index, ResultCallback, str]] = []
         self._last_sync = 0.0
 
     # Start and crash
@@ -182,7 +182,7 @@ class SimulatedNode:
         self.seen_commit = self.core._node.commit
         self._last_sync = self.simulation.kernel.now
         self.simulation.trace("start", self.id, self.core.status())
-        self._pump()
+        self._drain_ready()
         self._schedule_tick()
 
     def crash(self) -> None:
@@ -229,7 +229,7 @@ class SimulatedNode:
             self.simulation.kernel.after(self.paused_until - now, self._tick, incarnation)
             return
         self.core.tick(self.clock())
-        self._pump()
+        self._drain_ready()
         self._schedule_tick()
 
     def deliver(self, message: Message) -> None:
@@ -241,15 +241,15 @@ class SimulatedNode:
             kernel.after(self.paused_until - kernel.now, self.deliver, message)
             return
         self.core.step(message)
-        self._pump()
+        self._drain_ready()
 
-    def _synced(self, incarnation: int, sequence: int) -> None:
+    def _on_synced(self, incarnation: int, sequence: int) -> None:
         if incarnation != self.life or not self.up:
             return
         kernel = self.simulation.kernel
         if self.hung or kernel.now < self.paused_until:
             wait = 0.1 if self.hung else self.paused_until - kernel.now
-            kernel.after(wait, self._synced, incarnation, sequence)
+            kernel.after(wait, self._on_synced, incarnation, sequence)
             return
         unsynced = self.disk.unsynced
         count = 0
@@ -257,11 +257,11 @@ class SimulatedNode:
             count += 1
         self.disk.sync_first(count)
         self.core.persisted(sequence)
-        self._pump()
+        self._drain_ready()
 
     # For clients. The node must be up and not paused.
 
-    def propose(self, data: bytes, answer: Answer) -> None:
+    def propose(self, data: bytes, answer: ResultCallback) -> None:
         """Propose a command. Errors from ``RaftCore`` propagate.
 
         ``answer(result, True)`` means that this node has applied it. ``answer(None, True)`` means
@@ -269,21 +269,21 @@ class SimulatedNode:
         """
         proposal = self.core.propose(data)
         self.proposals[proposal] = answer
-        self._pump()
+        self._drain_ready()
 
     def propose_many(self, payloads: list[bytes]) -> None:
         """Propose commands without waiting for results. Errors from ``RaftCore`` propagate."""
         self.core.propose_many(payloads)
-        self._pump()
+        self._drain_ready()
 
-    def read(self, key: str, answer: Answer) -> None:
+    def read(self, key: str, answer: ResultCallback) -> None:
         """Begin a linearizable read. Errors from ``RaftCore`` propagate."""
         acknowledged = self.simulation.oracle.acknowledged
         ticket = self.core.read_index()
         self.reads[ticket] = (acknowledged, answer, key)
-        self._pump()
+        self._drain_ready()
 
-    def read_by_lease(self, key: str, answer: Answer) -> bool:
+    def read_by_lease(self, key: str, answer: ResultCallback) -> bool:
         """Read under the leader's lease; return False if this node has no valid lease."""
         acknowledged = self.simulation.oracle.acknowledged
         index = self.core.read_lease(self.clock())
@@ -297,16 +297,16 @@ class SimulatedNode:
     def act(self, action: Callable[[RaftCore], object]) -> None:
         """Call ``action`` with this node's ``RaftCore``; any error propagates."""
         action(self.core)
-        self._pump()
+        self._drain_ready()
 
     # Processing of each Ready
 
-    def _pump(self) -> None:
+    def _drain_ready(self) -> None:
         core, simulation = self.core, self.simulation
         simulation.oracle.observe(self, simulation.nodes)
         rounds = 0
         while core.has_ready():
-            self._carry_out(core.ready())
+            self._process_ready(core.ready())
             simulation.oracle.observe(self, simulation.nodes)
             rounds += 1
             if rounds > READIES_MAX:
@@ -314,7 +314,7 @@ class SimulatedNode:
                     f"endless work: node {self.id} never stops producing Ready batches"
                 )
 
-    def _carry_out(self, ready: Ready) -> None:
+    def _process_ready(self, ready: Ready) -> None:
         simulation = self.simulation
         write = ready.write
         if write is not None:
@@ -324,7 +324,9 @@ class SimulatedNode:
             now = simulation.kernel.now
             duration = self.random.random() * self.sync_max if write.must_sync else 0.0
             self._last_sync = max(self._last_sync, now + duration)
-            simulation.kernel.after(self._last_sync - now, self._synced, self.life, write.sequence)
+            simulation.kernel.after(
+                self._last_sync - now, self._on_synced, self.life, write.sequence
+            )
             if simulation.tracing:
                 simulation.trace("write", self.id, write)
         if ready.standing is not None and simulation.tracing:
@@ -338,7 +340,7 @@ class SimulatedNode:
             meta = ready.restore
             data = self.disk.contents[meta]
             self.machine = HostedMachine(simulation.subject, meta.index, data)
-            self._settle_skipped()
+            self._resolve_skipped_proposals()
             self.core.applied(ready.restore.index)
         if ready.committed:
             self._apply(ready.committed)
@@ -367,7 +369,7 @@ class SimulatedNode:
                 outcome(result, True)
         if simulation.tracing:
             simulation.trace("apply", self.id, (entries[0].index, machine.index))
-        self._settle_skipped()
+        self._resolve_skipped_proposals()
         self.core.applied(machine.index)
         plan = simulation.plan
         if machine.index - self.disk.memory.snapshot.index >= plan.snapshot_entries:
@@ -375,7 +377,7 @@ class SimulatedNode:
         if plan.durable_machine and self.random.random() < 0.3:
             self.saved_machine = (self.disk.storage_id, machine.index, machine.save())
 
-    def _settle_skipped(self) -> None:
+    def _resolve_skipped_proposals(self) -> None:
         """Resolve the proposals whose log index was taken by another entry."""
         applied = self.machine.index
         for key in [each for each in self.proposals if each[0] <= applied]:

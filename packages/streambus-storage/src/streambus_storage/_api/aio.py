@@ -29,10 +29,10 @@ if TYPE_CHECKING:
 
     T = TypeVar("T")
 
-ENTRIES_AT_ONCE = 256
+SCAN_BATCH_ENTRIES = 256
 """Number of scan entries fetched per call to a worker thread."""
 
-WRITES_AT_ONCE = 100
+WRITES_PER_YIELD = 100
 """Number of writes between yields to other tasks: about a third of a millisecond."""
 
 PAUSE_SECONDS, PAUSE_SECONDS_MAX = 0.001, 0.05
@@ -65,18 +65,18 @@ class AsyncLSMTree:
         read_only: bool = False,
     ) -> AsyncLSMTree:
         """Open the tree in a directory; see `LSMTree.open`."""
-        given = options or Options()
-        refusing = replace(given, stall_seconds_max=0)
-        tree = await in_thread(
+        user_options = options or Options()
+        nonblocking_options = replace(user_options, stall_seconds_max=0)
+        tree = await run_in_thread(
             lambda: LSMTree.open(
                 path,
-                refusing,
+                nonblocking_options,
                 create=create,
                 error_if_exists=error_if_exists,
                 read_only=read_only,
             )
         )
-        return cls(tree, given.stall_seconds_max)
+        return cls(tree, user_options.stall_seconds_max)
 
     async def __aenter__(self) -> AsyncLSMTree:
         return self
@@ -86,7 +86,7 @@ class AsyncLSMTree:
 
     async def close(self) -> None:
         """Close the tree, even if the task is cancelled; see `LSMTree.close`."""
-        await in_thread_shielded(self.tree.close)
+        await run_in_thread_shielded(self.tree.close)
 
     async def run(self, work: Callable[[LSMTree], T]) -> T:
         """Call ``work(tree)`` in a worker thread, and return its result.
@@ -94,7 +94,7 @@ class AsyncLSMTree:
         For example, ``await tree.run(LSMTree.compact)``, or pass a function that calls
         `LSMTree.transact`. A write inside ``work`` raises `WriteStallError` instead of stalling.
         """
-        return await in_thread(lambda: work(self.tree))
+        return await run_in_thread(lambda: work(self.tree))
 
     # -- writing -----------------------------------------------------------------------------
 
@@ -125,7 +125,7 @@ class AsyncLSMTree:
 
     async def _write(self, write: Callable[[], int], *, sync: bool) -> int:
         """Call ``write``, retrying while it is stalled by a flush or compaction backlog."""
-        pause, waited = PAUSE_SECONDS, 0.0
+        backoff, waited = PAUSE_SECONDS, 0.0
         while True:
             try:
                 sequence = write()
@@ -133,14 +133,14 @@ class AsyncLSMTree:
             except WriteStallError as exc:
                 if waited >= self._stall_seconds_max:
                     raise WriteStallError(waited, exc.reason) from exc
-            await sleep(pause)
-            waited += pause
-            pause = min(2 * pause, PAUSE_SECONDS_MAX)
+            await sleep(backoff)
+            waited += backoff
+            backoff = min(2 * backoff, PAUSE_SECONDS_MAX)
         if sync:
             await self.wait_durable(sequence)
         else:
             self._writes += 1
-            if self._writes % WRITES_AT_ONCE == 0:
+            if self._writes % WRITES_PER_YIELD == 0:
                 await sleep(0)
         return sequence
 
@@ -151,7 +151,7 @@ class AsyncLSMTree:
 
         def settle(error: StorageError | None) -> None:
             outcome.append(error)
-            wakeup.ring()
+            wakeup.set()
 
         self.tree.on_durable(sequence, settle)
         await wakeup.wait()
@@ -162,11 +162,11 @@ class AsyncLSMTree:
 
     async def get(self, key: Buffer, default: bytes | None = None) -> bytes | None:
         """Return the value of ``key``, or ``default``; see `LSMTree.get`."""
-        return await in_thread(lambda: self.tree.get(key, default))
+        return await run_in_thread(lambda: self.tree.get(key, default))
 
     async def multi_get(self, keys: Iterable[Buffer]) -> list[bytes | None]:
         """Return the values of ``keys`` from one snapshot, with None for each missing key."""
-        return await in_thread(lambda: self.tree.multi_get(keys))
+        return await run_in_thread(lambda: self.tree.multi_get(keys))
 
     def scan(
         self,
@@ -201,9 +201,9 @@ async def _entries(scan: Scan[Entry], limit: int | None) -> AsyncIterator[Entry]
     The scan itself must have no limit: a short scan reads eagerly, which would block the loop.
     """
     with scan:
-        wanted = islice(scan, limit)
-        while some := await in_thread(lambda: list(islice(wanted, ENTRIES_AT_ONCE))):
-            for entry in some:
+        limited = islice(scan, limit)
+        while batch := await run_in_thread(lambda: list(islice(limited, SCAN_BATCH_ENTRIES))):
+            for entry in batch:
                 yield entry
 
 
@@ -218,7 +218,7 @@ def _asyncio() -> Any:
     return sys.modules["asyncio"]  # a program that runs asyncio has imported it
 
 
-async def in_thread(function: Callable[[], T]) -> T:
+async def run_in_thread(function: Callable[[], T]) -> T:
     """Call a function in a worker thread, and wait for it.
 
     If the wait is cancelled, the function continues, and its result is lost.
@@ -230,7 +230,7 @@ async def in_thread(function: Callable[[], T]) -> T:
     return other
 
 
-async def in_thread_shielded(function: Callable[[], None]) -> None:
+async def run_in_thread_shielded(function: Callable[[], None]) -> None:
     """Run a clean-up function in a worker thread, even if the calling task is cancelled."""
     if trio := _trio():
         with trio.CancelScope(shield=True):
@@ -253,19 +253,19 @@ class ThreadSafeEvent:
     def __init__(self) -> None:
         trio = _trio()
         self._event = trio.Event() if trio else _asyncio().Event()
-        self._soon = (
+        self._call_soon = (
             trio.lowlevel.current_trio_token().run_sync_soon
             if trio
             else _asyncio().get_running_loop().call_soon_threadsafe
         )
 
-    def ring(self) -> None:
+    def set(self) -> None:
         """Wake the waiting task. Does nothing if the event loop has stopped."""
         try:
-            self._soon(self._event.set)
+            self._call_soon(self._event.set)
         except RuntimeError:  # the loop has stopped; includes trio's RunFinishedError
             return
 
     async def wait(self) -> None:
-        """Wait until `ring` is called."""
+        """Wait until `set` is called."""
         await self._event.wait()

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from streambus_storage._read.interface import Readable
 from streambus_storage._read.prefixes import Prefixable, prefixed_key
-from streambus_storage._read.scan import Capture
+from streambus_storage._read.scan import PinnedView
 from streambus_storage.errors import ClosedError
 
 if TYPE_CHECKING:
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
     from streambus_storage._engine.store import Store
     from streambus_storage._env.filesystem import Buffer
-    from streambus_storage._read.scan import Release
+    from streambus_storage._read.scan import ReleaseHandle
     from streambus_storage._read.view import View
 
 
@@ -28,12 +28,12 @@ class Snapshot(Readable, Prefixable["Snapshot"]):
         sequence: Sequence number of the last visible write.
     """
 
-    __slots__ = ("_check", "_prefix", "_release", "_store", "_view", "sequence")
+    __slots__ = ("_check_open", "_prefix", "_release", "_store", "_view", "sequence")
 
     def __init__(
         self,
         view: View,
-        release: Release,
+        release: ReleaseHandle,
         store: Store,
         check: Callable[[], None],
         prefix: bytes = b"",
@@ -47,7 +47,7 @@ class Snapshot(Readable, Prefixable["Snapshot"]):
         self._view: View | None = view
         self._release = release
         self._store = store
-        self._check = check
+        self._check_open = check
         self._prefix = prefix
 
     def __enter__(self) -> Snapshot:
@@ -60,27 +60,27 @@ class Snapshot(Readable, Prefixable["Snapshot"]):
         """Release the snapshot. Its open scans continue. Closing twice does nothing."""
         self._view = None
         self._release.now()
-        self._store.remove_unwanted()
+        self._store.delete_obsolete_files()
         self._store.deferred_free.drop()
 
     def prefixed(self, prefix: Buffer) -> Snapshot:
         """Return an independent snapshot of the keys under ``prefix``, with the prefix removed."""
         view = self._open_view()
-        release = self._store.retain(self.sequence)
-        whole = prefixed_key(self._prefix, prefix)
-        return Snapshot(view, release, self._store, self._check, whole)
+        release = self._store.pin_snapshot(self.sequence)
+        full_prefix = prefixed_key(self._prefix, prefix)
+        return Snapshot(view, release, self._store, self._check_open, full_prefix)
 
     def _open_view(self) -> View:
-        self._check()
+        self._check_open()
         view = self._view
         if view is None:
             raise ClosedError("the snapshot is closed")
         return view
 
-    def _capture(self, low: bytes, high: bytes) -> Capture:
+    def _capture(self, low: bytes, high: bytes) -> PinnedView:
         del low, high
-        release = self._store.retain(self.sequence)  # a scan outlives its snapshot
-        return Capture(self._open_view(), release, self._check)
+        release = self._store.pin_snapshot(self.sequence)  # a scan outlives its snapshot
+        return PinnedView(self._open_view(), release, self._check_open)
 
     def _find(self, key: bytes) -> Any:
         found = self._open_view().find(key)

@@ -13,10 +13,10 @@ from typing import TYPE_CHECKING, Any
 from streambus_storage._api.mapping import Mapping
 from streambus_storage._batch import WriteBatch
 from streambus_storage._keys import as_value
-from streambus_storage._memtable.range_tombstones import Range, inside, union, visible
+from streambus_storage._memtable.range_tombstones import Range, contains_key, subtract_ranges, union
 from streambus_storage._merge import Source
 from streambus_storage._read.prefixes import Prefixable, prefixed_bounds, prefixed_key
-from streambus_storage._read.scan import Capture
+from streambus_storage._read.scan import PinnedView
 from streambus_storage.errors import ClosedError
 
 if TYPE_CHECKING:
@@ -25,11 +25,11 @@ if TYPE_CHECKING:
     from streambus_storage._engine.store import Store
     from streambus_storage._engine.write_path import Writer
     from streambus_storage._env.filesystem import Buffer
-    from streambus_storage._read.scan import Sources
+    from streambus_storage._read.scan import Scannable
     from streambus_storage._read.view import Estimate
 
 
-class Changes:
+class WriteSet:
     """A transaction's uncommitted puts, deletes and range deletes.
 
     Attributes:
@@ -60,7 +60,7 @@ class Changes:
         """Return whether this transaction changed ``key``, and the new value (None if deleted)."""
         if key in self.values:
             return True, self.values[key]
-        return inside(self.deleted, key), None
+        return contains_key(self.deleted, key), None
 
     def write_to(self, batch: WriteBatch) -> None:
         """Add all changes to a batch."""
@@ -69,7 +69,7 @@ class Changes:
         batch.keys += self.values.keys()
         batch.values += self.values.values()
 
-    def between(self, start: bytes, stop: bytes) -> tuple[list[bytes], list[bytes | None]]:
+    def entries_in_range(self, start: bytes, stop: bytes) -> tuple[list[bytes], list[bytes | None]]:
         """Return keys and values in [start, stop), in order."""
         if self._order is None:
             self._order = sorted(self.values)
@@ -82,20 +82,20 @@ class Overlay:
 
     __slots__ = ("_base", "_deleted", "_keys", "_values")
 
-    def __init__(self, base: Sources, changes: Changes, low: bytes, high: bytes) -> None:
+    def __init__(self, base: Scannable, changes: WriteSet, low: bytes, high: bytes) -> None:
         """Capture the changes in [low, high)."""
         self._base = base
         self._deleted = changes.deleted
-        self._keys, self._values = changes.between(low, high)
+        self._keys, self._values = changes.entries_in_range(low, high)
 
     def sources(self, start: bytes, stop: bytes, few: int, *, reverse: bool) -> list[Source]:
-        """See `Sources`."""
+        """See `Scannable`."""
         found: list[Source] = []
         low, high = bisect_left(self._keys, start), bisect_left(self._keys, stop)
         if low < high:
             part = self._keys[low:high], self._values[low:high]
             found.append(Source(start, stop, lambda: iter([part])))
-        for begin, end in visible(start, stop, self._deleted):
+        for begin, end in subtract_ranges(start, stop, self._deleted):
             found += self._base.sources(begin, end, few, reverse=reverse)
         return found
 
@@ -110,33 +110,33 @@ class TransactionState:
     Attributes:
         changes: The uncommitted writes.
         keys: The keys of point reads, including missing keys.
-        ranges: The ranges that were scanned, as far as each scan got.
+        read_ranges: The ranges that were scanned, as far as each scan got.
         ended: Whether the transaction has been committed or aborted.
     """
 
     def __init__(self, store: Store, check: Callable[[], None]) -> None:
         self.store = store
-        self.check = check
+        self.check_open = check
         with store.write_lock:  # start tracking before taking the view, so no write is missed
-            self.watch = store.history.begin(store.last_sequence)
+            self.conflict_tracking = store.conflicts.begin(store.last_sequence)
         self.view, self.release = store.view()
-        self.changes = Changes()
+        self.changes = WriteSet()
         self.keys: set[bytes] = set()
-        self.ranges: list[Range] = []
+        self.read_ranges: list[Range] = []
         self.ended = False
 
-    def note(self, low: bytes, high: bytes) -> None:
+    def record_range_read(self, low: bytes, high: bytes) -> None:
         """Add [low, high) to the read set. A scan calls this repeatedly as its range grows."""
-        if self.ranges:
-            before = self.ranges[-1]
+        if self.read_ranges:
+            before = self.read_ranges[-1]
             if low <= before[0] and before[1] <= high:
-                del self.ranges[-1]
-        self.ranges.append((low, high))
+                del self.read_ranges[-1]
+        self.read_ranges.append((low, high))
 
     def end(self) -> None:
         """Release the transaction's resources."""
         self.ended = True
-        self.watch.now()
+        self.conflict_tracking.now()
         self.release.now()
 
 
@@ -149,29 +149,29 @@ class Transaction(Mapping, Prefixable["Transaction"]):
     often.
     """
 
-    __slots__ = ("_prefix", "_sync", "_work", "_writer")
+    __slots__ = ("_prefix", "_state", "_sync", "_writer")
 
     def __init__(self, work: TransactionState, writer: Writer, prefix: bytes, sync: bool) -> None:
         """Not for direct use; call `LSMTree.transaction` instead."""
-        self._work = work
+        self._state = work
         self._writer = writer
         self._prefix = prefix
         self._sync = sync
 
     def __enter__(self) -> Transaction:
-        self._open_work()
+        self._active_state()
         return self
 
     def __exit__(self, kind: object, error: object, trace: object) -> None:
-        if error is None and not self._work.ended:
+        if error is None and not self._state.ended:
             self.commit()
         else:
             self.abort()
 
     def prefixed(self, prefix: Buffer) -> Transaction:
         """Return a view of this transaction, restricted to the keys under ``prefix``."""
-        whole = prefixed_key(self._prefix, prefix)
-        return Transaction(self._work, self._writer, whole, self._sync)
+        full_prefix = prefixed_key(self._prefix, prefix)
+        return Transaction(self._state, self._writer, full_prefix, self._sync)
 
     def commit(self) -> int:
         """Write the changes atomically and return the last sequence number.
@@ -184,22 +184,22 @@ class Transaction(Mapping, Prefixable["Transaction"]):
             ClosedError: The transaction has already ended, or the tree is closed.
             StorageError: See `LSMTree.write`.
         """
-        work = self._open_work()
+        state = self._active_state()
         batch = WriteBatch()
-        work.changes.write_to(batch)
+        state.changes.write_to(batch)
         try:
             if not batch:
-                return work.view.sequence
+                return state.view.sequence
             sequence = self._writer.write(batch, self._validate)
         finally:
-            work.end()
+            state.end()
         if self._sync:
-            work.store.commit.wait(sequence)
+            state.store.commit.wait(sequence)
         return sequence
 
     def abort(self) -> None:
         """Discard the changes. Does nothing if the transaction has already ended."""
-        self._work.end()
+        self._state.end()
 
     def put(self, key: Buffer, value: Buffer) -> None:
         """Store ``value`` under ``key`` when the transaction is committed.
@@ -209,15 +209,15 @@ class Transaction(Mapping, Prefixable["Transaction"]):
             InvalidArgumentError: The key or the value is too long.
             ClosedError: The transaction has ended.
         """
-        self._open_work().changes.put(prefixed_key(self._prefix, key), as_value(value))
+        self._active_state().changes.put(prefixed_key(self._prefix, key), as_value(value))
 
     def delete(self, key: Buffer) -> None:
         """Remove ``key`` if it exists; otherwise like `put`."""
-        self._open_work().changes.put(prefixed_key(self._prefix, key), None)
+        self._active_state().changes.put(prefixed_key(self._prefix, key), None)
 
     def delete_range(self, start: Buffer | None, stop: Buffer | None) -> None:
         """Remove keys with start <= key < stop; a None bound is unbounded. Raises as `put`."""
-        self._open_work().changes.delete_range(*prefixed_bounds(self._prefix, start, stop, None))
+        self._active_state().changes.delete_range(*prefixed_bounds(self._prefix, start, stop, None))
 
     def _set(self, key: Buffer, value: Buffer | None) -> None:
         if value is None:
@@ -225,29 +225,34 @@ class Transaction(Mapping, Prefixable["Transaction"]):
         else:
             self.put(key, value)
 
-    def _open_work(self) -> TransactionState:
+    def _active_state(self) -> TransactionState:
         """Return the transaction's state; raise `ClosedError` if it ended or the tree is closed."""
-        work = self._work
-        work.check()
-        if work.ended:
+        state = self._state
+        state.check_open()
+        if state.ended:
             raise ClosedError("the transaction has ended")
-        return work
+        return state
 
     def _validate(self) -> None:
         """Raise `ConflictError` if the read set was modified. Requires the write lock."""
-        work, store = self._work, self._work.store
-        memtables, begun = store.present().memtables, work.view.sequence
-        store.history.check(memtables, begun, work.keys, work.ranges)
+        state, store = self._state, self._state.store
+        memtables, start_sequence = store.current_state().memtables, state.view.sequence
+        store.conflicts.check(memtables, start_sequence, state.keys, state.read_ranges)
 
     def _find(self, key: bytes) -> Any:
-        work = self._open_work()
-        known, value = work.changes.find(key)
+        state = self._active_state()
+        known, value = state.changes.find(key)
         if known:
             return value
-        work.keys.add(key)
-        return work.view.find(key)
+        state.keys.add(key)
+        return state.view.find(key)
 
-    def _capture(self, low: bytes, high: bytes) -> Capture:
-        work = self._open_work()
-        view = Overlay(work.view, work.changes, low, high)
-        return Capture(view, work.store.retain(work.view.sequence), work.check, work.note)
+    def _capture(self, low: bytes, high: bytes) -> PinnedView:
+        state = self._active_state()
+        view = Overlay(state.view, state.changes, low, high)
+        return PinnedView(
+            view,
+            state.store.pin_snapshot(state.view.sequence),
+            state.check_open,
+            state.record_range_read,
+        )

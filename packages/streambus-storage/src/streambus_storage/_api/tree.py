@@ -20,15 +20,15 @@ from streambus_storage._api.snapshot import Snapshot
 from streambus_storage._api.transaction import Transaction, TransactionState
 from streambus_storage._batch import WriteBatch
 from streambus_storage._compat import TreeAliases
-from streambus_storage._engine.durable import Durable
+from streambus_storage._engine.durable import DurabilityMixin
 from streambus_storage._engine.engine import Engine, release_files
 from streambus_storage._engine.recovery import open_store
 from streambus_storage._engine.short_scan import (
     SHORT_SCAN_ENTRIES_MAX,
     NeedsFullScan,
-    edges_of_memtables,
-    edges_of_tables,
-    nearest,
+    pick_nearest,
+    seek_memtables,
+    seek_tables,
     short_scan,
 )
 from streambus_storage._env import finalizers
@@ -38,8 +38,8 @@ from streambus_storage._keys import UNCHECKED_BYTES_MAX, as_key, as_range, as_va
 from streambus_storage._maintenance.scrub import Damage, Scrubbed, locate_damage, scrub_store
 from streambus_storage._options import KEY_BYTES_MAX, Options
 from streambus_storage._read.prefixes import Prefixable, prefixed_key
-from streambus_storage._read.scan import Capture, Scan, ShortScan
-from streambus_storage._sstable.reader import Pending, ValueLocation
+from streambus_storage._read.scan import PinnedView, Scan, ShortScan
+from streambus_storage._sstable.reader import LazyValue, ValueLocation
 from streambus_storage.errors import ClosedError, ConflictError, InvalidTypeError, StorageError
 
 if TYPE_CHECKING:
@@ -51,7 +51,7 @@ if TYPE_CHECKING:
     from streambus_storage._env.filesystem import Buffer
     from streambus_storage._maintenance.stats import TreeStats
     from streambus_storage._maintenance.verify import VerifyReport
-    from streambus_storage._read.scan import Pair, Shape
+    from streambus_storage._read.scan import Pair, ScanOptions
     from streambus_storage._sstable.data_block import RawValue
     from streambus_storage._sstable.reader import Table
     from streambus_storage._wal.reader import RecoveryReport
@@ -60,7 +60,7 @@ if TYPE_CHECKING:
     T = TypeVar("T")
 
 
-class LSMTree(Mapping, Prefixable["TreeView"], Durable, TreeAliases):
+class LSMTree(Mapping, Prefixable["TreeView"], DurabilityMixin, TreeAliases):
     """An ordered map from bytes to bytes on disk. Open it with `LSMTree.open`.
 
     Thread-safe: all methods may be called from any thread. After a fork, the child's copy is
@@ -83,8 +83,8 @@ class LSMTree(Mapping, Prefixable["TreeView"], Durable, TreeAliases):
         self._flusher = engine.flusher
         self._compactor = engine.compactor
         if engine.has_threads:
-            self._end = weakref.finalize(self, finalizers.drop, engine)
-            self._end.atexit = False  # `_env.finalizers` closes open trees at exit
+            self._finalizer = weakref.finalize(self, finalizers.close_unreferenced, engine)
+            self._finalizer.atexit = False  # `_env.finalizers` closes open trees at exit
 
     @classmethod
     def open(
@@ -346,8 +346,8 @@ class LSMTree(Mapping, Prefixable["TreeView"], Durable, TreeAliases):
         if state is None:
             raise ClosedError("the tree is closed")
         for memtable in state.memtables:
-            if memtable.intervals.starts:
-                known, value = memtable.newest(key)
+            if memtable.range_tombstones.starts:
+                known, value = memtable.get_latest(key)
                 if known:
                     return default if value is None else value
             else:
@@ -364,9 +364,9 @@ class LSMTree(Mapping, Prefixable["TreeView"], Durable, TreeAliases):
         return table.read_raw(found)  # type: ignore[arg-type]  # neither bytes nor None
 
     def _locate(self, key: bytes) -> tuple[Table | None, bytes | RawValue | None]:
-        state = self._store.present()
+        state = self._store.current_state()
         for memtable in state.memtables:
-            known, value = memtable.newest(key)
+            known, value = memtable.get_latest(key)
             if known:
                 return None, value
         return state.tables.find(key)
@@ -375,7 +375,7 @@ class LSMTree(Mapping, Prefixable["TreeView"], Durable, TreeAliases):
         table, found = self._locate(key)
         if table is None or found is None or type(found) is bytes:
             return found
-        return Pending(table, found)  # type: ignore[arg-type]  # not bytes
+        return LazyValue(table, found)  # type: ignore[arg-type]  # not bytes
 
     def get_view(self, key: Buffer) -> memoryview | None:
         """Return the value of ``key`` as a memoryview without copying it, or None.
@@ -401,8 +401,8 @@ class LSMTree(Mapping, Prefixable["TreeView"], Durable, TreeAliases):
 
     def multi_get(self, keys: Iterable[Buffer]) -> list[bytes | None]:
         """Return the values of ``keys`` from one snapshot, with None for each missing key."""
-        with self.snapshot() as moment:
-            return moment.multi_get(keys)
+        with self.snapshot() as snapshot:
+            return snapshot.multi_get(keys)
 
     def prefixed(self, prefix: Buffer) -> TreeView:
         """Return a view of the keys under ``prefix``, with the prefix removed.
@@ -418,12 +418,12 @@ class LSMTree(Mapping, Prefixable["TreeView"], Durable, TreeAliases):
         view, release = self._store.view()
         return Snapshot(view, release, self._store, self._check_open)
 
-    def _capture(self, low: bytes, high: bytes) -> Capture:
+    def _capture(self, low: bytes, high: bytes) -> PinnedView:
         del low, high
         view, release = self._store.view()
-        return Capture(view, release, self._check_open)
+        return PinnedView(view, release, self._check_open)
 
-    def _scan(self, low: bytes, high: bytes, shape: Shape) -> Scan[Any]:
+    def _scan(self, low: bytes, high: bytes, shape: ScanOptions) -> Scan[Any]:
         reverse, limit, values, _ = shape
         if limit is not None and 0 < limit <= SHORT_SCAN_ENTRIES_MAX and low < high:
             try:
@@ -441,16 +441,16 @@ class LSMTree(Mapping, Prefixable["TreeView"], Durable, TreeAliases):
         """
         self._store.check_open()
 
-    def _edge(self, low: bytes, high: bytes, *, last: bool) -> Pair | None:
+    def _first_or_last(self, low: bytes, high: bytes, *, last: bool) -> Pair | None:
         try:
             with self._store.write_lock:
-                state = self._store.present()
-                found = edges_of_memtables(state.memtables, low, high, last=last)
-            return nearest(
-                [*found, *edges_of_tables(state.tables, low, high, last=last)], last=last
+                state = self._store.current_state()
+                found = seek_memtables(state.memtables, low, high, last=last)
+            return pick_nearest(
+                [*found, *seek_tables(state.tables, low, high, last=last)], last=last
             )
         except NeedsFullScan:
-            return super()._edge(low, high, last=last)
+            return super()._first_or_last(low, high, last=last)
 
     def catch_up(self) -> int:
         """Load another process's newer writes; return the last write's sequence number.
@@ -568,9 +568,9 @@ class LSMTree(Mapping, Prefixable["TreeView"], Durable, TreeAliases):
 
     def stats(self) -> TreeStats:
         """Return the current counters and sizes."""
-        from streambus_storage._maintenance.stats import collect
+        from streambus_storage._maintenance.stats import collect_stats
 
-        return collect(self._store)
+        return collect_stats(self._store)
 
     def close(self) -> None:
         """Make all writes durable, stop background work, and release the lock and files.
@@ -631,8 +631,8 @@ class TreeView(Mapping, Prefixable["TreeView"]):
 
     def snapshot(self) -> Snapshot:
         """Return a snapshot of this view; see `LSMTree.snapshot`."""
-        with self.tree.snapshot() as whole:
-            return whole.prefixed(self._prefix)
+        with self.tree.snapshot() as unprefixed:
+            return unprefixed.prefixed(self._prefix)
 
     def transaction(self, *, sync: bool = False) -> Transaction:
         """Begin a transaction on this view; see `LSMTree.transaction`."""
@@ -655,8 +655,8 @@ class TreeView(Mapping, Prefixable["TreeView"]):
     def _find(self, key: bytes) -> Any:
         return self.tree._find(key)
 
-    def _scan(self, low: bytes, high: bytes, shape: Shape) -> Scan[Any]:
+    def _scan(self, low: bytes, high: bytes, shape: ScanOptions) -> Scan[Any]:
         return self.tree._scan(low, high, shape)
 
-    def _capture(self, low: bytes, high: bytes) -> Capture:
+    def _capture(self, low: bytes, high: bytes) -> PinnedView:
         return self.tree._capture(low, high)

@@ -37,10 +37,10 @@ ENTRIES, DEADLINES = b"e", b"t"
 _DEADLINE = struct.Struct(">Q")
 """Milliseconds since the epoch, big-endian so that deadlines sort as bytes; 0 means no expiry."""
 
-SWEPT_BY_A_WRITE = 10
+SWEEP_ENTRIES_PER_WRITE = 10
 """Maximum number of expired entries that one write removes, so removal outpaces insertion."""
 
-SWEPT_AT_ONCE = 1_000
+SWEEP_BATCH_ENTRIES = 1_000
 
 TTL_SECONDS_MAX = 1e15
 """The maximum TTL, chosen so that the expiry time in milliseconds fits into 63 bits."""
@@ -59,7 +59,9 @@ class Expiring:
         self._view = view
         self._entries = view.prefixed(ENTRIES)
         self._clock = clock
-        self._due = 0.0  # nothing expires before this, in milliseconds; guarded by `_lock`
+        self._next_expiry_ms = (
+            0.0  # nothing expires before this, in milliseconds; guarded by `_lock`
+        )
         self._lock = threading.Lock()
 
     def put(
@@ -87,12 +89,12 @@ class Expiring:
                 batch.put(DEADLINES + _DEADLINE.pack(deadline) + name, b"")
         if deadline:
             with self._lock:
-                self._due = min(self._due, deadline)
-        if now >= self._due:
+                self._next_expiry_ms = min(self._next_expiry_ms, deadline)
+        if now >= self._next_expiry_ms:
             # Raising these errors would wrongly imply that nothing was written. A later write
             # repeats the sweep.
             with contextlib.suppress(DiskFullError, WriteStallError):
-                self._sweep_some(now, SWEPT_BY_A_WRITE)
+                self._sweep_batch(now, SWEEP_ENTRIES_PER_WRITE)
 
     def get(self, key: Buffer, default: bytes | None = None) -> bytes | None:
         """Return the value of ``key``, or ``default``; raises as `LSMTree.get`."""
@@ -137,7 +139,7 @@ class Expiring:
         """Remove all expired entries and return their count. Each write also removes a few."""
         removed = 0
         while True:
-            count, more = self._sweep_some(self._now(), SWEPT_AT_ONCE)
+            count, more = self._sweep_batch(self._now(), SWEEP_BATCH_ENTRIES)
             removed += count
             if not more:
                 return removed
@@ -151,25 +153,25 @@ class Expiring:
         deadline = _DEADLINE.unpack_from(stored)[0]
         return not deadline or deadline > now
 
-    def _sweep_some(self, now: int, count_max: int) -> tuple[int, bool]:
+    def _sweep_batch(self, now: int, count_max: int) -> tuple[int, bool]:
         """Remove the oldest expired entries; return their count and whether more may remain."""
         with self._lock:
-            self._due = math.inf  # concurrent writes may lower it again
-        removed, following = 0, float(now)
+            self._next_expiry_ms = math.inf  # concurrent writes may lower it again
+        removed, next_expiry_ms = 0, float(now)
         try:
-            with self._view.snapshot() as moment:
-                due = list(moment.keys(DEADLINES, DEADLINES + b"\xff", limit=count_max + 1))
+            with self._view.snapshot() as snapshot:
+                due = list(snapshot.keys(DEADLINES, DEADLINES + b"\xff", limit=count_max + 1))
             deadlines = [_DEADLINE.unpack_from(key, len(DEADLINES))[0] for key in due]
             expired = due[: min(count_max, bisect_right(deadlines, now))]
             if expired:
                 removed = self._remove(expired[-1] + b"\0")
-            following = deadlines[len(expired)] if len(expired) < len(due) else math.inf
+            next_expiry_ms = deadlines[len(expired)] if len(expired) < len(due) else math.inf
         except ConflictError:  # an entry was overwritten; a later write retries the sweep
             removed = 0
         finally:
             with self._lock:
-                self._due = min(self._due, following)
-        return removed, following <= now
+                self._next_expiry_ms = min(self._next_expiry_ms, next_expiry_ms)
+        return removed, next_expiry_ms <= now
 
     def _remove(self, stop: bytes) -> int:
         """Remove entries whose expiry index key is below ``stop``; return how many existed.
@@ -178,15 +180,15 @@ class Expiring:
             ConflictError: An entry was overwritten concurrently, or a deadline was added in that
                 range.
         """
-        removed, place = 0, len(DEADLINES)
-        with self._view.transaction() as own:
-            for key in list(own.keys(DEADLINES, stop)):
-                name = ENTRIES + key[place + _DEADLINE.size :]
-                stored = own.get(name)
-                if stored is not None and stored.startswith(key[place : place + _DEADLINE.size]):
-                    own.delete(name)
+        removed, offset = 0, len(DEADLINES)
+        with self._view.transaction() as transaction:
+            for key in list(transaction.keys(DEADLINES, stop)):
+                name = ENTRIES + key[offset + _DEADLINE.size :]
+                stored = transaction.get(name)
+                if stored is not None and stored.startswith(key[offset : offset + _DEADLINE.size]):
+                    transaction.delete(name)
                     removed += 1
-            own.delete_range(DEADLINES, stop)
+            transaction.delete_range(DEADLINES, stop)
         return removed
 
 

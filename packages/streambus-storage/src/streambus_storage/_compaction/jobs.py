@@ -18,13 +18,13 @@ from streambus_storage._keys import END_OF_KEYS
 from streambus_storage._memtable.memtable import MemTable, values_of
 from streambus_storage._merge import Source, merge
 from streambus_storage._options import LEVELS, FilterVerdict
-from streambus_storage._read.view import Tables, resolve
-from streambus_storage._sstable.builder import bytes_of
+from streambus_storage._read.view import Tables, load_value
+from streambus_storage._sstable.builder import entries_size
 from streambus_storage._sstable.cache import BlockCache
-from streambus_storage._sstable.reader import Pending, Table
-from streambus_storage._value_log import InLog, ValueLogSegment
+from streambus_storage._sstable.reader import LazyValue, Table
+from streambus_storage._value_log import ValueLogRef, ValueLogSegment
 from streambus_storage._wal.format import WalRecord, check_wal_header
-from streambus_storage._wal.reader import fill, scan_segment
+from streambus_storage._wal.reader import apply_record, scan_segment
 from streambus_storage.errors import CorruptionError, StorageError
 
 if TYPE_CHECKING:
@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from streambus_storage._merge import Slice
     from streambus_storage._options import CompactionFilter, Options
     from streambus_storage._sstable.builder import Builder, TableBuilder
-    from streambus_storage._value_log import LogPart
+    from streambus_storage._value_log import ValueLogMeta
 
 SLICE_KEYS = 1024
 """Number of keys merged and sorted per step, which takes well under a millisecond."""
@@ -50,17 +50,17 @@ class CompactionFilterError(StorageError):
 
 def write_memtable(
     memtable: MemTable,
-    moment: OrderSnapshot,
+    order_snapshot: OrderSnapshot,
     builder: Builder,
     tick: Callable[[int], None],
     deleted: tuple[Range, ...] = (),
-    part: LogPart | None = None,
+    part: ValueLogMeta | None = None,
 ) -> None:
     """Pass the newest version of each memtable key, including tombstones, to a table builder.
 
     Args:
         memtable: The memtable to write. Older snapshots keep reading the memtable.
-        moment: A snapshot of the key order, taken after the memtable was frozen.
+        order_snapshot: A snapshot of the key order, taken after the memtable was frozen.
         builder: The table builder that receives the entries.
         tick: Called between slices of keys, so that the caller can pause or cancel the job.
         deleted: Key ranges that newer, durable range deletes cover; their keys are left out.
@@ -70,50 +70,52 @@ def write_memtable(
         OSError: Writing failed.
     """
     entries = memtable.entries
-    intervals = memtable.intervals.overlay(list(deleted), memtable.last_sequence + 1)
-    for keys in memtable.order.slices(moment, b"", END_OF_KEYS, SLICE_KEYS):
+    tombstones = memtable.range_tombstones.add_ranges(list(deleted), memtable.last_sequence + 1)
+    for keys in memtable.order.slices(order_snapshot, b"", END_OF_KEYS, SLICE_KEYS):
         tick(0)
         found = list(map(entries.__getitem__, keys))
-        if intervals:
-            numbered = zip(keys, map(memtable.numbered, found), strict=True)
-            alive = [entry[0] > intervals.at(key) for key, entry in numbered]
-            found = [entry for entry, lives in zip(found, alive, strict=True) if lives]
-            keys = [key for key, lives in zip(keys, alive, strict=True) if lives]
+        if tombstones:
+            numbered = zip(keys, map(memtable.to_entry, found), strict=True)
+            alive = [entry[0] > tombstones.at(key) for key, entry in numbered]
+            found = [entry for entry, is_live in zip(found, alive, strict=True) if is_live]
+            keys = [key for key, is_live in zip(keys, alive, strict=True) if is_live]
         if keys:
             values = values_of(found)
             if part is not None:
                 for at, key in enumerate(keys):
-                    sequence, offset = memtable.places.get(key, (-1, 0))
-                    if sequence == memtable.numbered(found[at])[0]:
-                        values[at] = InLog(values[at], offset, part)
+                    sequence, offset = memtable.value_offsets.get(key, (-1, 0))
+                    if sequence == memtable.to_entry(found[at])[0]:
+                        values[at] = ValueLogRef(values[at], offset, part)
             builder.add(keys, values)
 
 
-def single_table(
+def open_standalone_table(
     file_system: FileSystem, directory: str, meta: TableMeta, cache: BlockCache, files: OpenFiles
 ) -> Table:
     """Open a standalone table reader, which never deletes files."""
-    unwanted: deque[str] = deque()
-    kept = None
+    obsolete_files: deque[str] = deque()
+    value_log = None
     if meta.log is not None:
         path = segment_path(directory, meta.log.segment)
-        kept = ValueLogSegment(file_system, path, meta.log, unwanted, files)
+        value_log = ValueLogSegment(file_system, path, meta.log, obsolete_files, files)
     path = table_path(directory, meta.number)
-    return Table(file_system, path, meta, cache, unwanted, files, kept)
+    return Table(file_system, path, meta, cache, obsolete_files, files, value_log)
 
 
-class Merging:
+class TableMerger:
     """Merges the input tables of one compaction.
 
     Attributes:
         filtered: Entries that the compaction filter removed.
     """
 
-    def __init__(self, plan: Merge, tables: Tables, decide: CompactionFilter | None) -> None:
+    def __init__(
+        self, plan: Merge, tables: Tables, compaction_filter: CompactionFilter | None
+    ) -> None:
         self.filtered = 0
         self._plan = plan
         self._tables = tables
-        self._decide = decide
+        self._compaction_filter = compaction_filter
 
     def write(self, builder: Builder, tick: Callable[[int], None]) -> None:
         """Hand the merged entries to a builder.
@@ -124,8 +126,8 @@ class Merging:
             OSError: Writing failed.
         """
         for keys, values in merge(self._inputs()):
-            kept = self._keep(keys, values)
-            tick(bytes_of(*kept))
+            kept = self._filter_entries(keys, values)
+            tick(entries_size(*kept))
             if kept[0]:
                 builder.add(*kept)
 
@@ -150,14 +152,14 @@ class Merging:
             for chain in chains
         ]
 
-    def _keep(self, keys: list[bytes], values: list[Any]) -> Slice:
+    def _filter_entries(self, keys: list[bytes], values: list[Any]) -> Slice:
         """Apply the compaction filter, and drop tombstones that hide no older data."""
         kinds = set(map(type, values))
-        if Pending in kinds:
-            values = [resolve(value) for value in values]
-        if self._decide is not None:
+        if LazyValue in kinds:
+            values = [load_value(value) for value in values]
+        if self._compaction_filter is not None:
             deletes = values.count(None)
-            values = apply_filter(self._decide, keys, values)
+            values = apply_filter(self._compaction_filter, keys, values)
             self.filtered += values.count(None) - deletes
             kinds.add(type(None))
         if type(None) not in kinds:
@@ -169,7 +171,9 @@ class Merging:
         return [pair[0] for pair in alive], [pair[1] for pair in alive]
 
 
-def apply_filter(decide: CompactionFilter, keys: list[bytes], values: list[Any]) -> list[Any]:
+def apply_filter(
+    compaction_filter: CompactionFilter, keys: list[bytes], values: list[Any]
+) -> list[Any]:
     """Turn filtered entries into tombstones, so that no older version reappears."""
     kept: list[Any] = []
     for key, value in zip(keys, values, strict=True):
@@ -177,7 +181,7 @@ def apply_filter(decide: CompactionFilter, keys: list[bytes], values: list[Any])
             kept.append(None)
             continue
         try:
-            verdict = decide(key, value)
+            verdict = compaction_filter(key, value)
         except Exception as exc:
             raise CompactionFilterError(
                 f"the compaction filter raised at key {key!r}: {exc!r}"
@@ -235,8 +239,8 @@ class FlushJob:
             return
         memtable = MemTable(self.segment, self.first_sequence)
         for record in self._records(tick):
-            fill(memtable, record)
-        write_memtable(memtable, memtable.order.moment(), builder, tick, self.deleted)
+            apply_record(memtable, record)
+        write_memtable(memtable, memtable.order.snapshot(), builder, tick, self.deleted)
 
     def _records(self, tick: Callable[[int], None]) -> Iterator[WalRecord]:
         """Yield the segment's writes; raises as `write`."""
@@ -249,7 +253,7 @@ class FlushJob:
         seed = check_wal_header(data, self.segment, path)
         last = self.first_sequence - 1
         for item in scan_segment(data, seed, self.first_sequence):
-            if isinstance(item, WalRecord) and not item.is_mark:
+            if isinstance(item, WalRecord) and not item.is_sync_marker:
                 yield item
                 last = item.last_sequence
                 tick(0)
@@ -258,7 +262,7 @@ class FlushJob:
             raise CorruptionError(path, self.length, reason)
 
     @property
-    def clean(self) -> int:
+    def applied_sequence(self) -> int:
         """The sequence number up to which range deletes are already applied to the output."""
         return self.last_sequence
 
@@ -280,7 +284,7 @@ class MergeJob:
     version: Version
 
     @classmethod
-    def of(cls, directory: str, options: Options, plan: Merge, version: Version) -> MergeJob:
+    def from_plan(cls, directory: str, options: Options, plan: Merge, version: Version) -> MergeJob:
         """Build a job that includes only the tables the plan needs; a tree may have thousands."""
         levels: list[list[TableMeta]] = [[] for _ in range(LEVELS)]
         for level, table in plan.inputs:
@@ -292,17 +296,17 @@ class MergeJob:
         return cls(directory, options, plan, needed)
 
     def write(self, builder: TableBuilder, tick: Callable[[int], None]) -> None:
-        """Open the inputs and hand the merged entries to a builder; raises as `Merging.write`."""
+        """Open the inputs and hand the merged entries to a builder; raises as `TableMerger.write`."""
         cache, files = BlockCache(0), OpenFiles(self.options.open_files_max)
         file_system = self.options.file_system
 
         def make(meta: TableMeta) -> Table:
-            return single_table(file_system, self.directory, meta, cache, files)
+            return open_standalone_table(file_system, self.directory, meta, cache, files)
 
-        Merging(self.plan, Tables(self.version, None, make), None).write(builder, tick)
+        TableMerger(self.plan, Tables(self.version, None, make), None).write(builder, tick)
 
     @property
-    def clean(self) -> int:
+    def applied_sequence(self) -> int:
         """The sequence number up to which range deletes are already applied to the output."""
         return self.version.sequence
 

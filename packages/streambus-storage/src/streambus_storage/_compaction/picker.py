@@ -31,12 +31,12 @@ if TYPE_CHECKING:
     from streambus_storage._manifest.version import TableMeta, Version
     from streambus_storage._options import Options
 
-DEEPEST = LEVELS - 1
+BOTTOM_LEVEL = LEVELS - 1
 
-WASTED = "a log segment is wasted"
+VALUE_LOG_GC_REASON = "a log segment is wasted"
 """The `Merge.reason` of a value log garbage collection, which frees more space than it uses."""
 
-USED_SHARE = 0.45
+VALUE_LOG_GC_RATIO = 0.45
 """A value log segment is rewritten when its live fraction falls below this value.
 
 The value is below `KEPT_SHARE`, so that a newly flushed segment never qualifies.
@@ -86,7 +86,7 @@ class Merge(NamedTuple):
 Plan = Drop | Move | Merge
 
 
-class Targets(NamedTuple):
+class LevelTargets(NamedTuple):
     """The target level sizes of a tree.
 
     Attributes:
@@ -99,139 +99,141 @@ class Targets(NamedTuple):
     bytes: tuple[int, ...]
 
 
-def targets(version: Version, options: Options) -> Targets:
+def level_targets(version: Version, options: Options) -> LevelTargets:
     """Return the base level and each level's target size."""
     sizes = [0] * LEVELS
-    base = DEEPEST
-    sizes[DEEPEST] = -1
-    bytes_left = version.level_bytes(DEEPEST)
+    base = BOTTOM_LEVEL
+    sizes[BOTTOM_LEVEL] = -1
+    bytes_left = version.level_bytes(BOTTOM_LEVEL)
     while base > 1 and bytes_left > options.level1_bytes:
         base -= 1
         bytes_left //= options.level_multiplier
         sizes[base] = max(bytes_left, options.level1_bytes // options.level_multiplier)
     # Levels above the base level may hold tables written under different options. Those levels are
     # drained first.
-    occupied = next((lv for lv in range(1, LEVELS) if version.levels[lv]), DEEPEST)
-    return Targets(min(base, occupied), tuple(sizes))
+    occupied = next((lv for lv in range(1, LEVELS) if version.levels[lv]), BOTTOM_LEVEL)
+    return LevelTargets(min(base, occupied), tuple(sizes))
 
 
-def depth(tables: Sequence[TableMeta]) -> tuple[int, bytes]:
+def max_overlap(tables: Sequence[TableMeta]) -> tuple[int, bytes]:
     """Return the maximum overlap depth of the tables, and the first key at that depth."""
     edges = sorted(
         [(table.lower, 1) for table in tables] + [(table.upper, 0) for table in tables]
     )  # at one key, ends come before beginnings: bounds are half-open
-    deepest, where, now = 0, b"", 0
+    deepest, overlap_key, overlap = 0, b"", 0
     for key, begins in edges:
-        now += 1 if begins else -1
-        if now > deepest:
-            deepest, where = now, key
-    return deepest, where
+        overlap += 1 if begins else -1
+        if overlap > deepest:
+            deepest, overlap_key = overlap, key
+    return deepest, overlap_key
 
 
-def place(version: Version, table: TableMeta, busy: tuple[bytes, bytes] | None) -> int:
+def pick_flush_level(
+    version: Version, table: TableMeta, compacting_range: tuple[bytes, bytes] | None
+) -> int:
     """Choose the level of a freshly flushed table: the deepest if it overlaps nothing, else 0.
 
     Args:
         version: The current version.
         table: The flushed table.
-        busy: The key range of the running compaction, which may write tables anywhere in that
-            range.
+        compacting_range: The key range of the running compaction, which may write tables anywhere
+            in that range.
     """
-    if busy is not None and table.overlaps(*busy):
+    if compacting_range is not None and table.overlaps(*compacting_range):
         return 0
     if version.is_empty_between(table.lower, table.upper, range(LEVELS)):
-        return DEEPEST
+        return BOTTOM_LEVEL
     return 0
 
 
-def choose(version: Version, options: Options) -> Plan | None:
+def pick_compaction(version: Version, options: Options) -> Plan | None:
     """Return the next compaction, or None."""
-    covered = version.covered()
+    covered = version.covered_tables()
     if covered:
         return Drop(tuple(covered))
-    shape = targets(version, options)
-    deepest, where = depth(version.levels[0])
+    target_sizes = level_targets(version, options)
+    deepest, overlap_key = max_overlap(version.levels[0])
     if deepest >= options.level0_trigger:
-        return _from_level0(version, shape.base, where)
+        return _pick_level0(version, target_sizes.base, overlap_key)
     candidates = [
-        (version.level_bytes(level) / max(1, shape.bytes[level]), level)
-        for level in range(1, DEEPEST)
+        (version.level_bytes(level) / max(1, target_sizes.bytes[level]), level)
+        for level in range(1, BOTTOM_LEVEL)
         if version.levels[level]
     ]
     score, level = max(candidates, default=(0.0, 0))
     if score > 1.0:
-        return _from_level(version, level)
+        return _pick_level(version, level)
     if len(version.levels[0]) >= options.level0_slow:
-        apart = isolated(version)
-        if apart:
-            return Move(tuple(apart), DEEPEST)
+        movable = isolated_tables(version)
+        if movable:
+            return Move(tuple(movable), BOTTOM_LEVEL)
     if version.holes:
         for at, table in version.tables():
-            if len(version.holes_in(table)) > options.holes_max and at:
-                return _merge([(at, table)], at, "too many holes")
-    return _from_wasted_segment(version, shape.base)
+            if len(version.deleted_ranges(table)) > options.holes_max and at:
+                return _make_merge([(at, table)], at, "too many holes")
+    return _pick_value_log_gc(version, target_sizes.base)
 
 
-def _from_wasted_segment(version: Version, base: int) -> Plan | None:
+def _pick_value_log_gc(version: Version, base: int) -> Plan | None:
     """Pick a table that refers to a mostly obsolete value log segment."""
     used: dict[int, int] = {}
     rows = [(level, table, table.log) for level, table in version.tables() if table.log is not None]
     for _, _, log in rows:
         used[log.segment] = used.get(log.segment, 0) + log.bytes
-    wasted = [row for row in rows if used[row[2].segment] < row[2].length * USED_SHARE]
+    wasted = [row for row in rows if used[row[2].segment] < row[2].length * VALUE_LOG_GC_RATIO]
     if not wasted:
         return None
     # Start with the segment that has the least live data, in case the disk is nearly full.
     level, table, _ = min(wasted, key=lambda row: (used[row[2].segment], row[2].segment))
     if level == 0:
-        return _from_level0(version, base, table.lower)
-    return _merge([(level, table)], level, WASTED)
+        return _pick_level0(version, base, table.lower)
+    return _make_merge([(level, table)], level, VALUE_LOG_GC_REASON)
 
 
-def isolated(version: Version) -> list[TableMeta]:
+def isolated_tables(version: Version) -> list[TableMeta]:
     """Return the tables of level 0 that share no key range with any other table."""
     ordered = sorted(version.levels[0], key=lambda table: table.lower)
     found: list[TableMeta] = []
-    reach = b""  # the largest upper bound of the preceding tables
+    max_upper = b""  # the largest upper bound of the preceding tables
     for at, table in enumerate(ordered):
-        following = ordered[at + 1] if at + 1 < len(ordered) else None
+        next_table = ordered[at + 1] if at + 1 < len(ordered) else None
         if (
-            (at == 0 or reach <= table.lower)
-            and (following is None or table.upper <= following.lower)
+            (at == 0 or max_upper <= table.lower)
+            and (next_table is None or table.upper <= next_table.lower)
             and version.is_empty_between(table.lower, table.upper, range(1, LEVELS))
         ):
             found.append(table)
-        reach = max(reach, table.upper)
+        max_upper = max(max_upper, table.upper)
     return found
 
 
-def _from_level0(version: Version, base: int, where: bytes) -> Plan:
-    """Merge the level 0 tables that overlap at key ``where`` into the base level."""
-    lower, upper = where, where + b"\x00"
-    inputs = closure(version, lower, upper, range(1))
-    lower, upper = _hull(inputs)
+def _pick_level0(version: Version, base: int, overlap_key: bytes) -> Plan:
+    """Merge the level 0 tables that overlap at key ``overlap_key`` into the base level."""
+    lower, upper = overlap_key, overlap_key + b"\x00"
+    inputs = expand_inputs(version, lower, upper, range(1))
+    lower, upper = _key_range(inputs)
     below = [(base, table) for table in version.overlapping(base, lower, upper)]
     if len(inputs) == 1 and not below:
         return Move((inputs[0][1],), base)
-    return _merge([*inputs, *below], base, "level 0 is deep")
+    return _make_merge([*inputs, *below], base, "level 0 is deep")
 
 
-def _from_level(version: Version, level: int) -> Plan:
+def _pick_level(version: Version, level: int) -> Plan:
     """Move or merge the table that has the least overlap with the next level."""
     below = level + 1
 
     def cost(table: TableMeta) -> tuple[float, bytes]:
         overlap = version.overlapping(below, table.lower, table.upper)
-        return sum(other.weight for other in overlap) / max(1, table.weight), table.lower
+        return sum(other.total_bytes for other in overlap) / max(1, table.total_bytes), table.lower
 
     table = min(version.levels[level], key=cost)
     overlap = version.overlapping(below, table.lower, table.upper)
     if not overlap:
         return Move((table,), below)
-    return _merge([(level, table), *((below, t) for t in overlap)], below, "a level is full")
+    return _make_merge([(level, table), *((below, t) for t in overlap)], below, "a level is full")
 
 
-def closure(
+def expand_inputs(
     version: Version, lower: bytes, upper: bytes, levels: Collection[int]
 ) -> list[tuple[int, TableMeta]]:
     """Return all tables of ``levels`` that overlap [lower, upper), directly or transitively.
@@ -240,36 +242,40 @@ def closure(
     """
     found: list[tuple[int, TableMeta]] = []
     while True:
-        following = [
+        expanded = [
             (level, table) for level in levels for table in version.overlapping(level, lower, upper)
         ]
-        if len(following) == len(found):
+        if len(expanded) == len(found):
             return found
-        found = following
-        low, high = _hull(found)
+        found = expanded
+        low, high = _key_range(found)
         lower, upper = min(lower, low), max(upper, high)
 
 
-def whole_range(version: Version, start: bytes, stop: bytes, *, force: bool) -> Merge | None:
+def pick_manual_compaction(
+    version: Version, start: bytes, stop: bytes, *, force: bool
+) -> Merge | None:
     """Return a plan that compacts [start, stop) into one level.
 
     Return None if the range is already in one level and has no point or range tombstones. ``force``
     merges anyway, so that a compaction filter sees the entries.
     """
-    inputs = closure(version, start, stop, range(LEVELS))
+    inputs = expand_inputs(version, start, stop, range(LEVELS))
     if not inputs:
         return None
-    level = max(at for at, _ in inputs) or DEEPEST
-    clean = all(at == level and not t.tombstones and not version.holes_in(t) for at, t in inputs)
+    level = max(at for at, _ in inputs) or BOTTOM_LEVEL
+    clean = all(
+        at == level and not t.tombstones and not version.deleted_ranges(t) for at, t in inputs
+    )
     if clean and not force:
         return None
-    return _merge(inputs, level, "asked for")
+    return _make_merge(inputs, level, "asked for")
 
 
-def _hull(inputs: Sequence[tuple[int, TableMeta]]) -> tuple[bytes, bytes]:
+def _key_range(inputs: Sequence[tuple[int, TableMeta]]) -> tuple[bytes, bytes]:
     return min(t.lower for _, t in inputs), max(t.upper for _, t in inputs)
 
 
-def _merge(inputs: Sequence[tuple[int, TableMeta]], level: int, reason: str) -> Merge:
-    lower, upper = _hull(inputs)
+def _make_merge(inputs: Sequence[tuple[int, TableMeta]], level: int, reason: str) -> Merge:
+    lower, upper = _key_range(inputs)
     return Merge(tuple(inputs), level, lower, upper, reason)

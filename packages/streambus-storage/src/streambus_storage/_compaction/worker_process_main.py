@@ -18,14 +18,14 @@ from typing import TYPE_CHECKING, Any
 from streambus_storage._env.filenames import table_path
 from streambus_storage._env.pacer import YIELD_SECONDS, Pacer
 from streambus_storage._env.scheduler import ThreadScheduler
-from streambus_storage._env.writeback import EagerFileSystem
+from streambus_storage._env.writeback import WritebackFileSystem
 from streambus_storage._sstable.builder import TableBuilder
 
 if TYPE_CHECKING:
     from streambus_storage._compaction.jobs import Job
     from streambus_storage._manifest.version import TableMeta
 
-_HEAD = struct.Struct("<4sI")
+_HEADER = struct.Struct("<4sI")
 _MAGIC = b"SBW1"
 
 NICENESS = 5
@@ -63,7 +63,7 @@ def send(fd: int, data: bytes) -> None:
     Raises:
         OSError: The peer closed the pipe.
     """
-    rest = memoryview(_HEAD.pack(_MAGIC, len(data)) + data)
+    rest = memoryview(_HEADER.pack(_MAGIC, len(data)) + data)
     while rest:
         rest = rest[os.write(fd, rest) :]
 
@@ -74,13 +74,13 @@ def receive(fd: int) -> bytes:
     Raises:
         EOFError: The peer closed the pipe, or the bytes are not a message, such as a stray print.
     """
-    magic, length = _HEAD.unpack(_exactly(fd, _HEAD.size))
+    magic, length = _HEADER.unpack(_read_exactly(fd, _HEADER.size))
     if magic != _MAGIC:
         raise EOFError(f"invalid message magic {magic!r}")
-    return _exactly(fd, length)
+    return _read_exactly(fd, length)
 
 
-def _exactly(fd: int, size: int) -> bytes:
+def _read_exactly(fd: int, size: int) -> bytes:
     parts = bytearray()
     while len(parts) < size:
         part = os.read(fd, size - len(parts))
@@ -105,7 +105,9 @@ def run_job(job: Job, requests: int, responses: int) -> list[TableMeta]:
         number: int = pickle.loads(receive(requests))  # noqa: S301 - from our own parent
         return number, table_path(job.directory, number)
 
-    builder = TableBuilder(EagerFileSystem(), job.options, new_path, job.clean, pacer.tick)
+    builder = TableBuilder(
+        WritebackFileSystem(), job.options, new_path, job.applied_sequence, pacer.tick
+    )
     job.write(builder, pacer.tick)
     return builder.finish()
 
@@ -116,10 +118,10 @@ def take_over() -> tuple[int, int]:  # pragma: no cover - in a process of its ow
     Stdin and stdout are redirected to /dev/null, because user modules imported by a job may print.
     """
     requests, responses = os.dup(0), os.dup(1)
-    nowhere = os.open(os.devnull, os.O_RDWR)
-    os.dup2(nowhere, 0)
-    os.dup2(nowhere, 1)
-    os.close(nowhere)
+    devnull = os.open(os.devnull, os.O_RDWR)
+    os.dup2(devnull, 0)
+    os.dup2(devnull, 1)
+    os.close(devnull)
     return requests, responses
 
 

@@ -15,7 +15,7 @@ import math
 from enum import IntEnum
 from typing import TYPE_CHECKING, NamedTuple
 
-from streambus_storage._compaction.picker import depth
+from streambus_storage._compaction.picker import max_overlap
 from streambus_storage._options import TIERED
 from streambus_storage._tiered.picker import backlog
 
@@ -36,7 +36,7 @@ SLEEP_SECONDS_MIN = 0.001
 WAIT_SECONDS_MAX = 1.0
 """The maximum delay of a throttled write, regardless of the previous write's size."""
 
-WRITE_BYTES = 64
+WRITE_OVERHEAD_BYTES = 64
 """Per-write overhead in the block, index and filter, in addition to the key and value."""
 
 
@@ -48,7 +48,7 @@ class Pressure(IntEnum):
     STOP = 2
 
 
-class Pace(NamedTuple):
+class WriteLimit(NamedTuple):
     """The limit that currently applies to writers.
 
     Attributes:
@@ -60,8 +60,8 @@ class Pace(NamedTuple):
     bytes_per_second: float
 
 
-FREE = Pace(Pressure.NONE, math.inf)
-STOPPED = Pace(Pressure.STOP, math.inf)
+UNLIMITED = WriteLimit(Pressure.NONE, math.inf)
+STOPPED = WriteLimit(Pressure.STOP, math.inf)
 
 
 def is_overfull(state: TreeState | None, options: Options) -> bool:
@@ -69,7 +69,7 @@ def is_overfull(state: TreeState | None, options: Options) -> bool:
     return state is not None and state.active.bytes >= 2 * options.memtable_bytes
 
 
-def measure(state: TreeState | None, options: Options, *, prepared: bool) -> Pace:
+def compute_write_limit(state: TreeState | None, options: Options, *, prepared: bool) -> WriteLimit:
     """Compute the write limit from the flush and compaction backlog.
 
     Args:
@@ -78,7 +78,7 @@ def measure(state: TreeState | None, options: Options, *, prepared: bool) -> Pac
         prepared: Whether the next WAL segment is ready.
     """
     if state is None:
-        return FREE
+        return UNLIMITED
     if len(state.frozen) > options.memtables_max:
         return STOPPED
     if not prepared and is_overfull(state, options):
@@ -91,8 +91,8 @@ def measure(state: TreeState | None, options: Options, *, prepared: bool) -> Pac
             # Each frozen memtable will add a table on top of level 0.
             above = deepest + len(state.frozen) - options.level0_slow
             share = min(1.0, above / (options.level0_stop - options.level0_slow))
-            return Pace(Pressure.SLOW, BYTES_PER_SECOND_MAX / 2 ** (HALVINGS * share))
-    return FREE
+            return WriteLimit(Pressure.SLOW, BYTES_PER_SECOND_MAX / 2 ** (HALVINGS * share))
+    return UNLIMITED
 
 
 def _backlog(version: Version, options: Options) -> int:
@@ -102,23 +102,23 @@ def _backlog(version: Version, options: Options) -> int:
     """
     if options.compaction_style == TIERED:
         return backlog(version, options)
-    return depth(version.levels[0])[0] if len(version.levels[0]) >= options.level0_slow else 0
+    return max_overlap(version.levels[0])[0] if len(version.levels[0]) >= options.level0_slow else 0
 
 
 class WriteThrottle:
     """Tracks the delay owed by recent writes. Lock-free, so a concurrent write may go uncounted."""
 
-    __slots__ = ("_paid",)
+    __slots__ = ("_next_write_at",)
 
     def __init__(self) -> None:
-        self._paid = 0.0  # when the accumulated delay ends
+        self._next_write_at = 0.0  # when the accumulated delay ends
 
     def seconds(self, now: float) -> float:
         """Return the delay before the next write, or 0 if the write may proceed."""
-        left = self._paid - now
+        left = self._next_write_at - now
         return min(left, WAIT_SECONDS_MAX) if left >= SLEEP_SECONDS_MIN else 0.0
 
-    def add(self, size: int, pace: Pace, now: float) -> None:
+    def add(self, size: int, limit: WriteLimit, now: float) -> None:
         """Charge a write of ``size`` bytes, admitted at time ``now``, against the rate limit."""
-        seconds = (size + WRITE_BYTES) / pace.bytes_per_second
-        self._paid = min(max(self._paid, now) + seconds, now + WAIT_SECONDS_MAX)
+        seconds = (size + WRITE_OVERHEAD_BYTES) / limit.bytes_per_second
+        self._next_write_at = min(max(self._next_write_at, now) + seconds, now + WAIT_SECONDS_MAX)

@@ -6,13 +6,20 @@ import contextlib
 import logging
 from typing import TYPE_CHECKING, Any
 
-from streambus_storage._compaction.jobs import MergeJob, Merging
-from streambus_storage._compaction.picker import WASTED, Drop, Merge, Move, choose, whole_range
+from streambus_storage._compaction.jobs import MergeJob, TableMerger
+from streambus_storage._compaction.picker import (
+    VALUE_LOG_GC_REASON,
+    Drop,
+    Merge,
+    Move,
+    pick_compaction,
+    pick_manual_compaction,
+)
 from streambus_storage._engine.new_tables import leveled_builder, new_tables
-from streambus_storage._engine.store import Compacting
+from streambus_storage._engine.store import RunningCompaction
 from streambus_storage._engine.tiered_compaction import TieredCompactor
-from streambus_storage._engine.worker_process import Helper, portable
-from streambus_storage._env.os_errors import again, frameless
+from streambus_storage._engine.worker_process import HelperProcess, picklable_options
+from streambus_storage._env.os_errors import clear_tracebacks, copy_error
 from streambus_storage._env.pacer import Cancelled, Pacer
 from streambus_storage._manifest.version import VersionEdit
 from streambus_storage.errors import BackgroundError, DiskFullError, StorageError
@@ -45,8 +52,8 @@ class Compactor:
         self.paused = False
         self._retry_seconds = RETRY_SECONDS
         self._error: StorageError | None = None  # from the last compaction
-        self._requested: list[tuple[bytes, bytes, list[StorageError | None]]] = []
-        self._helper = Helper(store)
+        self._manual_requests: list[tuple[bytes, bytes, list[StorageError | None]]] = []
+        self._helper = HelperProcess(store)
         self.worker = store.scheduler.worker("streambus-storage-compaction", self._step)
         self._tiered = TieredCompactor(store, self.worker, self._pacer) if store.is_tiered else None
 
@@ -68,11 +75,11 @@ class Compactor:
         store = self._store
         outcome: list[StorageError | None] = []
         with store.manifest_lock:
-            self._requested.append((start, stop, outcome))
+            self._manual_requests.append((start, stop, outcome))
         self.worker.wake()
         store.scheduler.wait(lambda: bool(outcome) or store.closing or store.failure is not None)
         if outcome and outcome[0] is not None:
-            raise again(outcome[0])
+            raise copy_error(outcome[0])
         if not outcome:
             store.check_writable()
 
@@ -87,14 +94,14 @@ class Compactor:
         if store.state is None or store.closing or store.failure is not None:
             return False
         with store.manifest_lock:
-            requested = self._requested.pop(0) if self._requested else None
+            requested = self._manual_requests.pop(0) if self._manual_requests else None
         if requested is None and (self.paused or not store.options.automatic_compaction):
             return False
         error: StorageError | None = None
         worked = False
         plan: Plan | None = None
         try:
-            with _guarded():
+            with _wrap_errors():
                 if self._tiered is not None:
                     worked = self._tiered.step(requested[:2] if requested else None)
                 else:
@@ -105,9 +112,9 @@ class Compactor:
         except Cancelled:  # `compact` detects a close or failure itself
             return False
         except StorageError as exc:
-            error = store.background_error = self._error = frameless(exc)
-            frees = isinstance(plan, Merge) and plan.reason == WASTED
-            if frees and isinstance(exc, DiskFullError) and store.spend_reserve():
+            error = store.background_error = self._error = clear_tracebacks(exc)
+            frees_space = isinstance(plan, Merge) and plan.reason == VALUE_LOG_GC_REASON
+            if frees_space and isinstance(exc, DiskFullError) and store.release_reserve():
                 self.worker.wake()
             elif requested is None and store.failure is None:
                 logger.warning("compaction failed, its inputs are kept: %s", exc)
@@ -115,15 +122,15 @@ class Compactor:
                 self._retry_seconds = min(2 * self._retry_seconds, RETRY_SECONDS_MAX)
         else:
             self._retry_seconds = RETRY_SECONDS
-            if self._tiered is None or not self._tiered.damaged:
-                store.recovered(self._error)
+            if self._tiered is None or not self._tiered.excluded_until:
+                store.clear_background_error(self._error)
         if requested is not None:
             requested[2].append(error)
             worked = True
         del requested
         store.scheduler.notify()
         tables = None
-        store.remove_unwanted()
+        store.delete_obsolete_files()
         with contextlib.suppress(Cancelled):  # the rest is freed with the tree
             store.deferred_free.clear(self._pacer().tick)
         if not worked:
@@ -138,25 +145,27 @@ class Compactor:
         """Pick a plan and, for a merge, reserve its input tables."""
         store = self._store
         with store.manifest_lock:
-            tables = store.present().tables
+            tables = store.current_state().tables
             plan: Plan | None
             if requested is not None:
                 force = store.options.compaction_filter is not None
-                plan = whole_range(tables.version, requested[0], requested[1], force=force)
+                plan = pick_manual_compaction(
+                    tables.version, requested[0], requested[1], force=force
+                )
             else:
-                plan = choose(tables.version, store.options)
+                plan = pick_compaction(tables.version, store.options)
             if isinstance(plan, Merge):
                 numbers = frozenset(table.number for _, table in plan.inputs)
-                store.compacting = Compacting(plan.lower, plan.upper, numbers)
+                store.compacting = RunningCompaction(plan.lower, plan.upper, numbers)
         return plan, tables
 
     def _execute(self, plan: Plan, tables: Tables | None) -> None:
         store = self._store
         if isinstance(plan, Drop):
-            store.install(lambda version: _drop(plan, version))
+            store.install(lambda version: _drop_edit(plan, version))
             store.counters.dropped_tables += len(plan.tables)
         elif isinstance(plan, Move):
-            store.install(lambda version: _move(plan, version))
+            store.install(lambda version: _move_edit(plan, version))
             store.counters.moves += len(plan.tables)
         else:
             assert tables is not None
@@ -173,7 +182,7 @@ class Compactor:
             store.options.slice_seconds,
             store.options.compaction_bytes_per_second,
             lambda: store.closing or store.failure is not None,
-            store.is_urgent,
+            store.is_write_stopped,
         )
 
     def _merge(self, plan: Merge, tables: Tables) -> None:
@@ -186,18 +195,20 @@ class Compactor:
         """
         store = self._store
         options = store.options
-        merging = Merging(plan, tables, options.compaction_filter)
+        merger = TableMerger(plan, tables, options.compaction_filter)
         entries = sum(table.entries for _, table in plan.inputs)
         job: MergeJob | None = None
         if options.compaction_filter is None and self._helper.takes(entries):
-            job = MergeJob.of(store.directory, portable(options), plan, tables.version)
+            job = MergeJob.from_plan(
+                store.directory, picklable_options(options), plan, tables.version
+            )
         pacer = self._pacer()
         with new_tables(
             store,
             "compaction",
             pacer=pacer,
             builder=leveled_builder(store, pacer, tables.version.sequence),
-            write=merging.write,
+            write=merger.write,
             helper=self._helper,
             job=job,
         ) as outputs:
@@ -208,13 +219,13 @@ class Compactor:
             store.install(lambda _: edit, release_compacting=True)
         counters = store.counters
         counters.merges += 1
-        counters.filtered_entries += merging.filtered
+        counters.filtered_entries += merger.filtered
         counters.compaction_bytes += sum(table.size for table in outputs)
-        counters.compaction_read_bytes += sum(table.weight for _, table in plan.inputs)
+        counters.compaction_read_bytes += sum(table.total_bytes for _, table in plan.inputs)
 
 
 @contextlib.contextmanager
-def _guarded() -> Iterator[None]:
+def _wrap_errors() -> Iterator[None]:
     """Wrap unexpected exceptions, so that the worker survives them."""
     try:
         yield
@@ -224,16 +235,16 @@ def _guarded() -> Iterator[None]:
         raise BackgroundError(f"compaction failed: {exc!r}") from exc
 
 
-def _drop(plan: Drop, version: Version) -> VersionEdit:
+def _drop_edit(plan: Drop, version: Version) -> VersionEdit:
     """Return the manifest edit that drops the plan's tables, skipping any already dropped."""
-    there = {table.number for _, table in version.tables()}
-    return VersionEdit(removed=[t.number for t in plan.tables if t.number in there])
+    existing = {table.number for _, table in version.tables()}
+    return VersionEdit(removed=[t.number for t in plan.tables if t.number in existing])
 
 
-def _move(plan: Move, version: Version) -> VersionEdit:
+def _move_edit(plan: Move, version: Version) -> VersionEdit:
     """Return the manifest edit that moves the plan's tables, skipping any that a flush dropped."""
-    there = {table.number for _, table in version.tables()}
-    tables = [table for table in plan.tables if table.number in there]
+    existing = {table.number for _, table in version.tables()}
+    tables = [table for table in plan.tables if table.number in existing]
     return VersionEdit(
         added=[(plan.level, table) for table in tables],
         removed=[table.number for table in tables],

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import deque
 from typing import TYPE_CHECKING
 
-from streambus_storage._read.scan import Release
+from streambus_storage._read.scan import ReleaseHandle
 from streambus_storage.errors import ConflictError
 
 if TYPE_CHECKING:
@@ -28,48 +28,50 @@ FIRST_KEYS = 16
 """Number of keys first fetched when checking a range for conflicts; most scans are short."""
 
 
-class History:
+class ConflictTracker:
     """The writes that open transactions may conflict with.
 
     Guarded by the tree's write lock, except for the end of a transaction.
     """
 
     def __init__(self) -> None:
-        self._begun: list[int] = []  # sequence numbers at which open transactions began
+        self._start_sequences: list[int] = []  # sequence numbers at which open transactions began
         self._ended: deque[int] = deque()  # start sequences of ended transactions
         self._flushed: list[MemTable] = []
-        self._forgotten = -1  # writes up to this sequence number are no longer tracked
+        self._untracked_through = -1  # writes up to this sequence number are no longer tracked
 
-    def begin(self, sequence: int) -> Release:
+    def begin(self, sequence: int) -> ReleaseHandle:
         """Register a transaction that starts at ``sequence``, so that later writes are tracked.
 
         Tracking ends when the returned handle is released or garbage-collected.
         """
-        self._forget_ended()
-        self._begun.append(sequence)
+        self._remove_ended()
+        self._start_sequences.append(sequence)
         ended = self._ended
-        return Release(lambda: ended.append(sequence))  # may run in a destructor, so takes no lock
+        return ReleaseHandle(
+            lambda: ended.append(sequence)
+        )  # may run in a destructor, so takes no lock
 
     def keep(self, memtable: MemTable) -> None:
         """Retain a flushed memtable if open transactions need it."""
-        self._forget_ended()
-        if self._begun:
+        self._remove_ended()
+        if self._start_sequences:
             self._flushed.append(memtable)
-        oldest = min(self._begun, default=memtable.last_sequence)
+        oldest = min(self._start_sequences, default=memtable.last_sequence)
         self._flushed = [each for each in self._flushed if each.last_sequence > oldest]
         while len(self._flushed) > FLUSHED_MAX:
-            self._forgotten = self._flushed.pop(0).last_sequence
+            self._untracked_through = self._flushed.pop(0).last_sequence
 
-    def _forget_ended(self) -> None:
+    def _remove_ended(self) -> None:
         while self._ended:
-            self._begun.remove(self._ended.popleft())
+            self._start_sequences.remove(self._ended.popleft())
 
-    def forget(self, sequence: int) -> None:
+    def mark_untracked(self, sequence: int) -> None:
         """Record that writes up to ``sequence`` can no longer be checked for conflicts.
 
         Called after a bulk load, which bypasses the memtables.
         """
-        self._forgotten = sequence
+        self._untracked_through = sequence
 
     def check(
         self, memtables: Iterable[MemTable], begun: int, keys: set[bytes], ranges: list[Range]
@@ -84,35 +86,35 @@ class History:
         """
         if not (keys or ranges):  # a write-only transaction cannot conflict
             return
-        if begun < self._forgotten:
+        if begun < self._untracked_through:
             raise ConflictError(None)
         for memtable in (*memtables, *self._flushed):
             if memtable.last_sequence > begun:
-                found = _newer_key(memtable, begun, keys)
+                found = _find_key_conflict(memtable, begun, keys)
                 if found is None:
-                    found = _newer_in_ranges(memtable, begun, ranges)
+                    found = _find_range_conflict(memtable, begun, ranges)
                 if found is not None:
                     raise ConflictError(found)
 
 
-def _newer_key(memtable: MemTable, begun: int, keys: set[bytes]) -> bytes | None:
-    intervals = memtable.intervals
+def _find_key_conflict(memtable: MemTable, begun: int, keys: set[bytes]) -> bytes | None:
+    tombstones = memtable.range_tombstones
     for key in keys:
         entry = memtable.entry(key)
-        if (entry is not None and entry[0] > begun) or (intervals and intervals.at(key) > begun):
+        if (entry is not None and entry[0] > begun) or (tombstones and tombstones.at(key) > begun):
             return key
     return None
 
 
-def _newer_in_ranges(memtable: MemTable, begun: int, ranges: list[Range]) -> bytes | None:
+def _find_range_conflict(memtable: MemTable, begun: int, ranges: list[Range]) -> bytes | None:
     entries = memtable.entries
     for low, high in ranges:
-        deleted = memtable.intervals.above(begun, low, high)
+        deleted = memtable.range_tombstones.deleted_after(begun, low, high)
         if deleted:
             return deleted[0][0]
         order = memtable.order
-        for keys in order.slices(order.moment(), low, high, FIRST_KEYS):
+        for keys in order.slices(order.snapshot(), low, high, FIRST_KEYS):
             for key in keys:
-                if memtable.numbered(entries[key])[0] > begun:
+                if memtable.to_entry(entries[key])[0] > begun:
                     return key
     return None

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from streambus_storage.errors import StorageError
 
 
-class Durable:
+class DurabilityMixin:
     """The durability calls of `LSMTree`. Concurrent waiters share one sync."""
 
     _store: Store

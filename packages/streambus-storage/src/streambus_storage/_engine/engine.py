@@ -21,7 +21,7 @@ from streambus_storage._manifest.format import ManifestEdit, Segment
 from streambus_storage.errors import StorageError
 
 if TYPE_CHECKING:
-    from streambus_storage._engine.recovery import Opened
+    from streambus_storage._engine.recovery import OpenedStore
     from streambus_storage._engine.store import Store
     from streambus_storage._env.filesystem import FileLock
 
@@ -40,7 +40,7 @@ class Engine:
         secondary: Follows another process's writes; None if the tree is open for writing.
     """
 
-    def __init__(self, opened: Opened) -> None:
+    def __init__(self, opened: OpenedStore) -> None:
         """Create the components of an opened tree."""
         self.store = store = opened.store
         self.directory = store.directory
@@ -48,18 +48,18 @@ class Engine:
         self.ended = threading.Event()
         self.secondary = opened.secondary
         self._lock = opened.lock
-        self._closes = False  # a thread is closing the tree; guarded by the rotation lock
+        self._is_closing = False  # a thread is closing the tree; guarded by the rotation lock
         self.compactor = Compactor(store)
         self.flusher = Flusher(store, self.compactor.worker.wake)
         self._housekeeper = Housekeeper(store, self.compactor.worker.wake, self._rotate)
         self.writer = Writer(store, self.flusher, self.compactor.worker, self._housekeeper)
-        finalizers.watch(self)
+        finalizers.register(self)
 
     def start(self) -> None:
         """Start background work; recovery may have left memtables to flush or levels to compact."""
         store = self.store
         if self._lock is not None:
-            store.refresh_gate()
+            store.refresh_write_stall()
             self._housekeeper.wake()
             self.flusher.wake()
             self.compactor.worker.wake()
@@ -74,7 +74,7 @@ class Engine:
         newest = self.writer.rotate(force=True)
         if newest is not None:
             self.flusher.wait(newest)
-        store.remove_unwanted()
+        store.delete_obsolete_files()
 
     def close(self) -> None:
         """See `LSMTree.close`. Does nothing if another thread is closing the tree.
@@ -84,35 +84,35 @@ class Engine:
         if self.ended.is_set():
             return
         store = self.store
-        if self._lock is not None and store.log_is_long():
+        if self._lock is not None and store.needs_flush_on_close():
             with contextlib.suppress(StorageError):  # then the next open reads the log
                 self.flush()
-        mine = False
+        owns_close = False
         try:
             with store.rotate_lock:
-                if self._closes or self.ended.is_set():
+                if self._is_closing or self.ended.is_set():
                     return
-                self._closes = mine = store.closing = True
+                self._is_closing = owns_close = store.closing = True
             if self._lock is not None:
-                store.refresh_gate()
+                store.refresh_write_stall()
                 self._housekeeper.stop()
                 self.flusher.stop()
                 self.compactor.stop()
                 if not store.commit.closed:  # True: an earlier attempt was interrupted
-                    seal(store)
+                    seal_wal(store)
         finally:
-            if mine:
+            if owns_close:
                 try:
                     self._release()
                 finally:  # not in `_release`, which a signal may interrupt before its first line
-                    self._closes = False
+                    self._is_closing = False
 
     def _release(self) -> None:
         try:
             self.store.commit.close(self.store.failure)
         finally:
             release_files(self.store, self._lock)
-            finalizers.forget(self)
+            finalizers.unregister(self)
             self.ended.set()
 
     def abandon_in_child(self) -> None:  # pragma: no cover - in a forked child: not measured
@@ -121,15 +121,15 @@ class Engine:
         A tree that is open read-only continues in both processes.
         """
         if self._lock is None:
-            self.store.renew_in_child()
+            self.store.reset_after_fork()
             return
         self.flusher.abandon_in_child()
         self.compactor.abandon_in_child()
-        abandon(self.store, self._lock)
+        close_in_child(self.store, self._lock)
         self.ended.set()
 
 
-def seal(store: Store) -> None:
+def seal_wal(store: Store) -> None:
     """Sync the WAL and record its length in the manifest, so recovery can detect truncation.
 
     A failed tree is skipped; the next recovery determines what its files contain.
@@ -151,7 +151,7 @@ def seal(store: Store) -> None:
         try:
             manifest.append(ManifestEdit(segments=sealed))
         except OSError:
-            if not store.spend_reserve():
+            if not store.release_reserve():
                 raise
             manifest.append(ManifestEdit(segments=sealed))
         manifest.sync()
@@ -162,9 +162,9 @@ def release_files(store: Store, lock: FileLock | None) -> None:
     with store.write_lock:
         store.closing = True
         store.state = None
-        store.gate = True
-        writers = [*store.unsynced, store.segment, store.prepared]
-        store.unsynced, store.segment, store.prepared = [], None, None
+        store.needs_slow_path = True
+        writers = [*store.unsynced, store.segment, store.prepared_segment]
+        store.unsynced, store.segment, store.prepared_segment = [], None, None
     for writer in writers:
         if writer is not None:
             with contextlib.suppress(OSError):  # deleting the segment frees the space later
@@ -172,19 +172,19 @@ def release_files(store: Store, lock: FileLock | None) -> None:
             writer.file.close()
     if store.manifest is not None:
         store.manifest.close()
-    store.remove_unwanted()
+    store.delete_obsolete_files()
     if lock is not None:
         lock.release()
     store.scheduler.notify()
 
 
-def abandon(store: Store, lock: FileLock) -> None:  # pragma: no cover - in a forked child
+def close_in_child(store: Store, lock: FileLock) -> None:  # pragma: no cover - in a forked child
     """Close every handle in a forked child: no lock is taken, nothing is written."""
     store.abandon_in_child()
     store.closing = True
     store.state = None
-    store.gate = True
-    for writer in filter(None, [*store.unsynced, store.segment, store.prepared]):
+    store.needs_slow_path = True
+    for writer in filter(None, [*store.unsynced, store.segment, store.prepared_segment]):
         writer.file.close()
     store.segment = None
     assert store.manifest is not None, "only trees that are open for writing are watched"

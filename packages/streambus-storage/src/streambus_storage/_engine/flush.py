@@ -11,15 +11,15 @@ import logging
 from typing import TYPE_CHECKING
 
 from streambus_storage._compaction.jobs import FlushJob, write_memtable
-from streambus_storage._compaction.picker import place
+from streambus_storage._compaction.picker import pick_flush_level
 from streambus_storage._engine.new_tables import leveled_builder, new_tables
-from streambus_storage._engine.worker_process import Helper, portable
-from streambus_storage._env.os_errors import again, frameless
+from streambus_storage._engine.worker_process import HelperProcess, picklable_options
+from streambus_storage._env.os_errors import clear_tracebacks, copy_error
 from streambus_storage._env.pacer import Cancelled, Pacer
 from streambus_storage._manifest.version import VersionEdit
 from streambus_storage._memtable.range_tombstones import flatten, union
 from streambus_storage._tiered.builder import Layout, TieredBuilder, memtable_sizes
-from streambus_storage._value_log import LogPart
+from streambus_storage._value_log import ValueLogMeta
 from streambus_storage.errors import BackgroundError, StorageError
 
 if TYPE_CHECKING:
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("streambus_storage")
 
-KEPT_SHARE = 0.5
+VALUE_LOG_RATIO_MIN = 0.5
 """A WAL segment is kept as a value log only if values fill this fraction of it."""
 
 SMALL_ENTRY_BYTES = 512
@@ -52,30 +52,32 @@ class Flusher:
     def __init__(self, store: Store, after: Callable[[], None]) -> None:
         """Create the worker; ``after`` is called when a flush has changed the set of tables."""
         self._store = store
-        self._after = after
+        self._on_flushed = after
         self._failures = 0
         self._error: StorageError | None = None  # from the last flush
-        self._helper = Helper(store, self._free_deferred)
-        self._announced = -1  # WAL segment of the last memtable that triggered a helper warm-up
-        self._is_expecting = False
+        self._helper = HelperProcess(store, self._free_deferred)
+        self._warmed_segment = (
+            -1
+        )  # WAL segment of the last memtable that triggered a helper warm-up
+        self._needs_warm_up = False
         self.worker = store.scheduler.worker("streambus-storage-flush", self._step)
 
     def wake(self) -> None:
         """Ask for a flush, if there is something to flush."""
         self.worker.wake()
 
-    def expect(self, memtable: MemTable) -> None:
+    def warm_up_helper(self, memtable: MemTable) -> None:
         """Start the helper process early, once per memtable that large batches are filling.
 
         Does nothing while the WAL is short: closing the tree would not flush the memtable, so the
         helper process might never be needed.
         """
         if (
-            memtable.segment != self._announced
+            memtable.segment != self._warmed_segment
             and self._helper.takes(len(memtable.entries))
-            and self._store.log_is_long()
+            and self._store.needs_flush_on_close()
         ):
-            self._announced, self._is_expecting = memtable.segment, True
+            self._warmed_segment, self._needs_warm_up = memtable.segment, True
             self.worker.wake()
 
     def stop(self) -> None:
@@ -94,8 +96,8 @@ class Flusher:
         try:
             if not self._flush_oldest():
                 self._free_deferred()
-                if self._is_expecting:
-                    self._is_expecting = False
+                if self._needs_warm_up:
+                    self._needs_warm_up = False
                     self._helper.warm_up()
                 idle_seconds = self._helper.stop_if_idle()
                 if idle_seconds is not None:
@@ -104,16 +106,16 @@ class Flusher:
         except Cancelled:
             return False
         except StorageError as exc:
-            store.background_error = self._error = frameless(exc)
+            store.background_error = self._error = clear_tracebacks(exc)
             self._failures += 1
             store.scheduler.notify()
-            store.remove_unwanted()  # tables that were still being read when they were dropped
+            store.delete_obsolete_files()  # tables that were still being read when they were dropped
             if store.failure is None:
                 self.worker.wake(RETRY_SECONDS)
             return False
-        store.recovered(self._error)
-        store.remove_unwanted()
-        self._after()
+        store.clear_background_error(self._error)
+        store.delete_obsolete_files()
+        self._on_flushed()
         return True
 
     def _free_deferred(self) -> None:
@@ -123,7 +125,7 @@ class Flusher:
 
     def _flush_oldest(self) -> bool:
         """Flush the oldest frozen memtable; False if there is none."""
-        frozen = self._store.present().frozen
+        frozen = self._store.current_state().frozen
         if frozen:
             try:
                 self._flush(frozen[-1])
@@ -157,9 +159,9 @@ class Flusher:
         self.worker.wake()
         store.scheduler.wait(is_settled)
         store.check_writable()
-        if memtable in store.present().frozen:
+        if memtable in store.current_state().frozen:
             assert self._error is not None  # otherwise the wait would not have ended
-            raise again(self._error)
+            raise copy_error(self._error)
 
     def _flush(self, memtable: MemTable) -> None:
         """Write one memtable to tables and install them.
@@ -176,8 +178,8 @@ class Flusher:
         def write(builder: Builder, tick: Callable[[int], None]) -> None:
             self._free_deferred()
             with store.write_lock:
-                moment = memtable.order.moment(is_last=True)
-            write_memtable(memtable, moment, builder, tick, deleted, part)
+                order_snapshot = memtable.order.snapshot(is_last=True)
+            write_memtable(memtable, order_snapshot, builder, tick, deleted, part)
 
         with (
             store.order_lock,
@@ -185,57 +187,63 @@ class Flusher:
                 store,
                 "flush",
                 pacer=pacer,
-                builder=self._builder(memtable, pacer),
+                builder=self._make_builder(memtable, pacer),
                 write=write,
                 helper=self._helper,
-                job=self._job(memtable, deleted) if part is None else None,
+                job=self._make_job(memtable, deleted) if part is None else None,
             ) as tables,
         ):
-            self._begin_next()
-            store.install(lambda version: self._edit(version, memtable, tables), flushed=memtable)
+            self._submit_next_job()
+            store.install(
+                lambda version: self._make_edit(version, memtable, tables), flushed=memtable
+            )
         store.counters.flushes += 1
         store.counters.flush_bytes += sum(table.size for table in tables)
 
-    def _builder(self, memtable: MemTable, pacer: Pacer) -> Builder:
+    def _make_builder(self, memtable: MemTable, pacer: Pacer) -> Builder:
         store = self._store
         if not store.is_tiered:
             return leveled_builder(store, pacer, memtable.last_sequence)
         with store.write_lock:
-            moment = memtable.order.moment(is_last=True)
-        sizes = memtable_sizes(memtable, moment, store.options, pacer.tick)
-        layout = Layout(store.present().tables.version.indexed(), sizes, memtable.last_sequence)
+            order_snapshot = memtable.order.snapshot(is_last=True)
+        sizes = memtable_sizes(memtable, order_snapshot, store.options, pacer.tick)
+        layout = Layout(
+            store.current_state().tables.version.extent_index(), sizes, memtable.last_sequence
+        )
         return TieredBuilder(store.options, layout, store.new_table_path, pacer.tick)
 
-    def _begin_next(self) -> None:
+    def _submit_next_job(self) -> None:
         """Start the helper process on the next memtable while the previous flush is installed.
 
         Skipped if range tombstones or value log entries affect the job, as both need a sync first.
         """
-        state = self._store.present()
-        if len(state.frozen) < 2 or any(m.intervals or m.places for m in state.memtables):
+        state = self._store.current_state()
+        if len(state.frozen) < 2 or any(
+            m.range_tombstones or m.value_offsets for m in state.memtables
+        ):
             return
-        if (job := self._job(state.frozen[-2])) is not None:
+        if (job := self._make_job(state.frozen[-2])) is not None:
             self._helper.begin(job)
 
-    def _value_log_part(self, memtable: MemTable) -> LogPart | None:
+    def _value_log_part(self, memtable: MemTable) -> ValueLogMeta | None:
         """Sync and return the memtable's segment if it should become a value log, else None.
 
         Raises:
             StorageError: The log could not be synced.
         """
-        entries, places = memtable.entries, memtable.places
-        if not places:
+        entries, value_offsets = memtable.entries, memtable.value_offsets
+        if not value_offsets:
             return None
         length = self._store.segment_length(memtable.segment)
         size = 0
-        for key, (sequence, _) in places.items():
-            entry = memtable.numbered(entries[key])
+        for key, (sequence, _) in value_offsets.items():
+            entry = memtable.to_entry(entries[key])
             if entry[0] == sequence:
                 size += len(entry[1])
-        if length is None or size < length * KEPT_SHARE:
+        if length is None or size < length * VALUE_LOG_RATIO_MIN:
             return None
         self._store.commit.wait(memtable.last_sequence)
-        return LogPart(memtable.segment, length, 0)
+        return ValueLogMeta(memtable.segment, length, 0)
 
     def _deleted_since(self, memtable: MemTable) -> tuple[Range, ...]:
         """Return the ranges deleted by newer memtables, after making those deletes durable.
@@ -248,11 +256,11 @@ class Flusher:
         """
         deleted: list[Range] = []
         newest = 0
-        for each in self._store.present().memtables:
-            if each.last_sequence > memtable.last_sequence and each.intervals:
-                intervals = each.intervals
-                deleted = union(deleted, flatten(intervals))
-                newest = max(newest, *intervals.sequences)
+        for each in self._store.current_state().memtables:
+            if each.last_sequence > memtable.last_sequence and each.range_tombstones:
+                tombstones = each.range_tombstones
+                deleted = union(deleted, flatten(tombstones))
+                newest = max(newest, *tombstones.sequences)
         if newest:
             self._store.commit.wait(newest)  # power loss must not undo a delete we rely on
         return tuple(deleted)
@@ -260,9 +268,11 @@ class Flusher:
     def _pacer(self) -> Pacer:
         store = self._store
         slice_seconds = store.options.slice_seconds
-        return Pacer(store.scheduler, slice_seconds, None, lambda: store.closing, store.is_urgent)
+        return Pacer(
+            store.scheduler, slice_seconds, None, lambda: store.closing, store.is_write_stopped
+        )
 
-    def _job(self, memtable: MemTable, deleted: tuple[Range, ...] = ()) -> FlushJob | None:
+    def _make_job(self, memtable: MemTable, deleted: tuple[Range, ...] = ()) -> FlushJob | None:
         """Return the flush as a helper job, or None if it is too small or there is no helper."""
         store = self._store
         if not self._helper.takes(len(memtable.entries)):
@@ -273,27 +283,32 @@ class Flusher:
         is_small = length <= SMALL_ENTRY_BYTES * len(memtable.entries)
         return FlushJob(
             store.directory,
-            portable(store.options),
+            picklable_options(store.options),
             memtable.segment,
             length,
             memtable.first_sequence,
             memtable.last_sequence,
             deleted,
-            is_plain=is_small and not (deleted or memtable.intervals),
+            is_plain=is_small and not (deleted or memtable.range_tombstones),
         )
 
-    def _edit(self, version: Version, memtable: MemTable, tables: list[TableMeta]) -> VersionEdit:
+    def _make_edit(
+        self, version: Version, memtable: MemTable, tables: list[TableMeta]
+    ) -> VersionEdit:
         """Return the manifest edit that adds the flushed tables. Requires the manifest lock."""
         compacting = self._store.compacting
-        busy = (compacting.lower, compacting.upper) if compacting is not None else None
+        compacting_range = (compacting.lower, compacting.upper) if compacting is not None else None
         edit = VersionEdit(
-            added=[(0 if t.extents else place(version, t, busy), t) for t in tables],
-            deleted=flatten(memtable.intervals),
+            added=[
+                (0 if t.extents else pick_flush_level(version, t, compacting_range), t)
+                for t in tables
+            ],
+            deleted=flatten(memtable.range_tombstones),
             sequence=memtable.last_sequence,
         )
         if edit.deleted:
             inputs = compacting.inputs if compacting is not None else frozenset()
-            covered = version.apply(edit).covered()
+            covered = version.apply(edit).covered_tables()
             edit.removed = [t.number for t in covered if t.number not in inputs]
             self._store.counters.dropped_tables += len(edit.removed)
         return edit

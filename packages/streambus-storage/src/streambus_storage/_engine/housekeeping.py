@@ -13,7 +13,7 @@ from __future__ import annotations
 import contextlib
 from typing import TYPE_CHECKING
 
-from streambus_storage._env.os_errors import frameless
+from streambus_storage._env.os_errors import clear_tracebacks
 from streambus_storage._manifest.version import VersionEdit, is_covered
 from streambus_storage._memtable.range_tombstones import RangeTombstones, covers, flatten, union
 from streambus_storage._options import LEVELS
@@ -43,22 +43,22 @@ class Housekeeper:
     def __init__(self, store: Store, after: Callable[[], None], rotate: Callable[[], None]) -> None:
         """``after`` is called when a sweep has dropped tables; ``rotate`` freezes the memtable."""
         self._rotate = rotate
-        self._purges = store.is_tiered and store.options.automatic_compaction
+        self._purge_enabled = store.is_tiered and store.options.automatic_compaction
         self._deadline = -1, 0.0  # the active memtable's segment, and when it must be flushed
         self._store = store
-        self._after = after
+        self._on_tables_dropped = after
         self._error: StorageError | None = None  # from the last step
-        self._cold = True  # nothing was read ahead yet
-        self._swept = 0  # range deletes up to this sequence number were swept
+        self._needs_prefetch = True  # nothing was read ahead yet
+        self._swept_sequence = 0  # range deletes up to this sequence number were swept
         self.worker = store.scheduler.worker("streambus-storage-housekeeping", self._step)
 
     def wake(self) -> None:
         """Wake the worker so that it prepares the next WAL segment, if necessary."""
         self.worker.wake()
 
-    def sweep_soon(self) -> None:
+    def schedule_sweep(self) -> None:
         """Schedule dropping the tables under a range delete, immediately if the disk was full."""
-        self.worker.wake(0.0 if self._store.reserve.spent else SWEEP_SECONDS)
+        self.worker.wake(0.0 if self._store.reserve.is_released else SWEEP_SECONDS)
 
     def stop(self) -> None:
         """Stop the worker and wait for it to finish."""
@@ -68,28 +68,28 @@ class Housekeeper:
         store = self._store
         if store.state is None or store.closing or store.failure is not None:
             return False
-        if self._cold:
-            self._cold = False
+        if self._needs_prefetch:
+            self._needs_prefetch = False
             self._read_ahead()
-        store.remove_unwanted()  # tables that were still being read when they were dropped
+        store.delete_obsolete_files()  # tables that were still being read when they were dropped
         try:
             self._sweep()
-            store.take_reserve()
-            self._prepare()
-            if self._purges:
+            store.allocate_reserve()
+            self._prepare_segment()
+            if self._purge_enabled:
                 self._flush_within(store.options.purge_seconds / 2)
                 self._flush_if_due()
         except StorageError as exc:
-            store.background_error = self._error = frameless(exc)
+            store.background_error = self._error = clear_tracebacks(exc)
             store.scheduler.notify()
             if store.failure is None:
                 self.worker.wake(RETRY_SECONDS)
             return False
-        store.recovered(self._error)
-        store.refresh_gate()
+        store.clear_background_error(self._error)
+        store.refresh_write_stall()
         return False
 
-    def _prepare(self) -> None:
+    def _prepare_segment(self) -> None:
         """Create the next log segment, unless there is one.
 
         Raises:
@@ -98,12 +98,15 @@ class Housekeeper:
         store = self._store
         # Under the rotation lock: segments must be used in the order of their numbers.
         with store.rotate_lock:
-            if store.prepared is None and not store.closing:
-                store.prepared = store.create_segment()
+            if store.prepared_segment is None and not store.closing:
+                store.prepared_segment = store.create_segment()
 
     def _flush_within(self, seconds: float) -> None:
         """Schedule a flush of the active memtable in ``seconds``, unless a flush is due sooner."""
-        segment, due = self._store.present().active.segment, self._store.scheduler.now() + seconds
+        segment, due = (
+            self._store.current_state().active.segment,
+            self._store.scheduler.now() + seconds,
+        )
         if segment != self._deadline[0] or due < self._deadline[1]:
             self._deadline = segment, due
 
@@ -115,7 +118,7 @@ class Housekeeper:
         self.worker.wake(max(seconds, RETRY_SECONDS))
 
     def _is_flush_worthwhile(self) -> bool:
-        state = self._store.present()
+        state = self._store.current_state()
         return frees_space(state.active, state.tables.version, self._store.options)
 
     def _read_ahead(self) -> None:
@@ -125,7 +128,7 @@ class Housekeeper:
         single blocks, and for a scan the system reads ahead by itself.
         """
         store = self._store
-        tables = store.present().tables.by_number.values()
+        tables = store.current_state().tables.by_number.values()
         if sum(table.meta.size for table in tables) > store.options.cache_bytes:
             return
         for table in tables:
@@ -147,55 +150,57 @@ class Housekeeper:
         """
         store = self._store
         newest = self._newest_range_delete()
-        if newest <= self._swept:
+        if newest <= self._swept_sequence:
             return
-        if self._covered(store.present().tables.version, newest):
+        if self._covered_tables(store.current_state().tables.version, newest):
             store.commit.wait(newest)  # the delete must be durable before tables are dropped
             try:
-                store.install(lambda version: self._edit(version, newest))
+                store.install(lambda version: self._make_edit(version, newest))
             except DiskFullError:
-                if not store.spend_reserve():
+                if not store.release_reserve():
                     raise
-                store.install(lambda version: self._edit(version, newest))
-            store.remove_unwanted()
-            self._after()
-        self._swept = newest
-        if self._purges and self._is_flush_worthwhile():
+                store.install(lambda version: self._make_edit(version, newest))
+            store.delete_obsolete_files()
+            self._on_tables_dropped()
+        self._swept_sequence = newest
+        if self._purge_enabled and self._is_flush_worthwhile():
             self._flush_within(SWEEP_SECONDS)
 
     def _newest_range_delete(self) -> int:
         """Return the sequence number of the newest range delete in a memtable, or 0."""
         found = 0
-        for memtable in self._store.present().memtables:
-            found = max(found, *memtable.intervals.sequences, 0)
+        for memtable in self._store.current_state().memtables:
+            found = max(found, *memtable.range_tombstones.sequences, 0)
         return found
 
-    def _covered(self, version: Version, newest: int) -> list[TableMeta]:
+    def _covered_tables(self, version: Version, newest: int) -> list[TableMeta]:
         """Return the tables that are fully covered by range deletes, those of memtables included.
 
         Every table is older than every memtable, so a range delete in a memtable applies to every
         table entry in its range. The result is exact only under the manifest lock.
         """
         deleted: list[Range] = []
-        for memtable in self._store.present().memtables:
-            rows = [row for row in memtable.intervals if row[2] <= newest]
+        for memtable in self._store.current_state().memtables:
+            rows = [row for row in memtable.range_tombstones if row[2] <= newest]
             deleted = union(deleted, flatten(RangeTombstones(rows)))
         if version.sublevels is not None:
-            holes = version.holes.overlay(deleted, version.sequence + 1)
+            holes = version.holes.add_ranges(deleted, version.sequence + 1)
             return [table for _, table in version.tables() if is_covered(table, holes)]
         found = [
             table
             for start, stop in deleted
             for level in range(LEVELS)
             for table in version.overlapping(level, start, stop)
-            if covers(union(version.holes_in(table), deleted), table.lower, table.upper)
+            if covers(union(version.deleted_ranges(table), deleted), table.lower, table.upper)
         ]
         return list(dict.fromkeys(found))
 
-    def _edit(self, version: Version, newest: int) -> VersionEdit:
+    def _make_edit(self, version: Version, newest: int) -> VersionEdit:
         """Return the manifest edit that drops fully deleted tables. Requires the manifest lock."""
         store = self._store
         inputs = store.compacting.inputs if store.compacting is not None else frozenset()
-        gone = [t.number for t in self._covered(version, newest) if t.number not in inputs]
-        store.counters.dropped_tables += len(gone)
-        return VersionEdit(removed=gone)
+        dropped = [
+            t.number for t in self._covered_tables(version, newest) if t.number not in inputs
+        ]
+        store.counters.dropped_tables += len(dropped)
+        return VersionEdit(removed=dropped)

@@ -6,7 +6,7 @@ import contextlib
 from typing import TYPE_CHECKING
 
 from streambus_storage._env.filenames import table_path
-from streambus_storage._env.os_errors import translated
+from streambus_storage._env.os_errors import to_storage_error
 from streambus_storage._sstable.builder import Builder, TableBuilder
 
 if TYPE_CHECKING:
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
     from streambus_storage._compaction.jobs import Job
     from streambus_storage._engine.store import Store
-    from streambus_storage._engine.worker_process import Helper
+    from streambus_storage._engine.worker_process import HelperProcess
     from streambus_storage._env.pacer import Pacer
     from streambus_storage._manifest.version import TableMeta
 
@@ -27,7 +27,7 @@ def new_tables(
     pacer: Pacer,
     builder: Builder,
     write: Callable[[Builder, Callable[[int], None]], None],
-    helper: Helper | None = None,
+    helper: HelperProcess | None = None,
     job: Job | None = None,
 ) -> Iterator[list[TableMeta]]:
     """Build tables and yield them; the caller installs them within the block.
@@ -49,11 +49,11 @@ def new_tables(
     try:
         try:
             found = helper.run(job, pacer.cancelled) if helper and job else None
-            tables = _make_here(builder, pacer, write) if found is None else found
+            tables = _build_in_process(builder, pacer, write) if found is None else found
             if tables:
                 store.file_system.sync_directory(store.directory)
         except OSError as exc:
-            raise translated(exc.filename or store.directory, operation, exc) from exc
+            raise to_storage_error(exc.filename or store.directory, operation, exc) from exc
         yield tables
     except BaseException:
         # After a failed manifest sync the edit may be on the disk: keep the tables then.
@@ -69,7 +69,7 @@ def leveled_builder(store: Store, pacer: Pacer, clean: int) -> TableBuilder:
     return TableBuilder(store.file_system, store.options, store.new_table_path, clean, pacer.tick)
 
 
-def _make_here(
+def _build_in_process(
     builder: Builder, pacer: Pacer, write: Callable[[Builder, Callable[[int], None]], None]
 ) -> list[TableMeta]:
     try:

@@ -20,24 +20,24 @@ import contextlib
 import os
 from typing import TYPE_CHECKING, NamedTuple
 
-from streambus_storage._engine.reserve import Reserve, reserve_bytes_of
+from streambus_storage._engine.reserve import DiskReserve, reserve_bytes_of
 from streambus_storage._engine.store import Store
-from streambus_storage._env.directories import make_durable_directory, sync_names_above
+from streambus_storage._env.directories import make_durable_directory, sync_ancestors
 from streambus_storage._env.filenames import (
     Listing,
+    classify_files,
     manifest_path,
     segment_path,
-    sort_names,
     table_path,
 )
 from streambus_storage._env.locking import lock_directory
 from streambus_storage._env.os_errors import translate
 from streambus_storage._manifest.format import ManifestState, Segment
-from streambus_storage._manifest.manifest import Manifest, load, read_whole
+from streambus_storage._manifest.manifest import Manifest, load_manifest, read_file
 from streambus_storage._value_log import MISSING_SEGMENT
 from streambus_storage._wal.format import WAL_HEADER_BYTES, WalRecord, decode_record, wal_seed
 from streambus_storage._wal.log_files import LogFiles
-from streambus_storage._wal.reader import RecoveryReport, Replayed, replay
+from streambus_storage._wal.reader import RecoveryReport, ReplayResult, replay
 from streambus_storage._wal.writer import SegmentWriter
 from streambus_storage.errors import (
     CorruptionError,
@@ -52,7 +52,7 @@ if TYPE_CHECKING:
     from streambus_storage._options import Options
 
 
-class Opened(NamedTuple):
+class OpenedStore(NamedTuple):
     """A tree that was opened.
 
     Attributes:
@@ -70,7 +70,7 @@ class Opened(NamedTuple):
 
 def open_store(
     path: str, options: Options, *, create: bool, error_if_exists: bool, read_only: bool
-) -> Opened:
+) -> OpenedStore:
     """Open the tree in a directory.
 
     Raises:
@@ -86,29 +86,29 @@ def open_store(
         from streambus_storage._engine.secondary import Secondary
 
         secondary = Secondary(path, options)
-        return Opened(secondary.store, secondary.report, None, secondary)
-    is_made = not fs.exists(path)
-    if is_made:
+        return OpenedStore(secondary.store, secondary.report, None, secondary)
+    is_new = not fs.exists(path)
+    if is_new:
         if not create:
             raise NotATreeError(path, "there is no such directory")
         with translate(path, "create"):
             make_durable_directory(fs, path)
     with translate(path, "list"):
-        listing = sort_names(fs.list_directory(path))
+        listing = classify_files(fs.list_directory(path))
     if not listing.has_current:
-        _check_fresh(fs, path, listing, create=create)
-        if not is_made:
+        _check_can_create(fs, path, listing, create=create)
+        if not is_new:
             with translate(path, "sync"):
-                sync_names_above(fs, path)
+                sync_ancestors(fs, path)
     elif error_if_exists:
         raise TreeExistsError(path)
     lock = lock_directory(fs, path)
     try:
-        reserve = Reserve(fs, path, reserve_bytes_of(options), held=listing.has_reserve)
+        reserve = DiskReserve(fs, path, reserve_bytes_of(options), held=listing.has_reserve)
         try:
             return _open_locked(path, options, lock, reserve, create=create)
         except DiskFullError:
-            if not reserve.spend():
+            if not reserve.release():
                 raise
             return _open_locked(path, options, lock, reserve, create=create)
     except BaseException:
@@ -116,7 +116,7 @@ def open_store(
         raise
 
 
-def _check_fresh(fs: FileSystem, path: str, listing: Listing, *, create: bool) -> None:
+def _check_can_create(fs: FileSystem, path: str, listing: Listing, *, create: bool) -> None:
     """Decide whether a directory without CURRENT may become a tree.
 
     Leftovers of an interrupted creation are allowed. Tables or WAL records without CURRENT indicate
@@ -139,28 +139,30 @@ def _check_fresh(fs: FileSystem, path: str, listing: Listing, *, create: bool) -
 
 
 def _has_records(fs: FileSystem, path: str, number: int) -> bool:
-    data = read_whole(fs, segment_path(path, number))
+    data = read_file(fs, segment_path(path, number))
     if len(data) < WAL_HEADER_BYTES:
         return False
     return isinstance(decode_record(data, WAL_HEADER_BYTES, wal_seed(data)), WalRecord)
 
 
-def _replay(fs: FileSystem, path: str, state: ManifestState, report: RecoveryReport) -> Replayed:
+def _replay(
+    fs: FileSystem, path: str, state: ManifestState, report: RecoveryReport
+) -> ReplayResult:
     segments = [state.segments[number] for number in sorted(state.segments)]
     return replay(LogFiles(fs, path), segments, state.version.sequence, report)
 
 
 def _open_locked(
-    path: str, options: Options, lock: FileLock, reserve: Reserve, *, create: bool
-) -> Opened:
+    path: str, options: Options, lock: FileLock, reserve: DiskReserve, *, create: bool
+) -> OpenedStore:
     fs = options.file_system
     with translate(path, "list"):
-        listing = sort_names(fs.list_directory(path))
+        listing = classify_files(fs.list_directory(path))
     if not listing.has_current:
-        _check_fresh(fs, path, listing, create=create)
+        _check_can_create(fs, path, listing, create=create)
         state, number = ManifestState(), 0
     else:
-        state, number = load(fs, path)
+        state, number = load_manifest(fs, path)
     state.next_segment = max(state.next_segment, 1)
     _check_unknown_segments(fs, path, listing, state)
     report = RecoveryReport()
@@ -168,9 +170,9 @@ def _open_locked(
     missing = sorted({table.number for _, table in state.version.tables()} - set(listing.tables))
     if missing:
         raise CorruptionError(table_path(path, missing[0]), 0, "a table is missing")
-    kept = state.version.value_log_segments()
-    if not kept <= set(listing.segments):
-        lost = segment_path(path, min(kept - set(listing.segments)))
+    value_logs = state.version.value_log_segments()
+    if not value_logs <= set(listing.segments):
+        lost = segment_path(path, min(value_logs - set(listing.segments)))
         raise CorruptionError(lost, 0, MISSING_SEGMENT)
     with translate(path, "recover"):
         state.segments = {m.segment: state.segments[m.segment] for m in replayed.memtables}
@@ -196,9 +198,9 @@ def _open_locked(
             raise
     remove_orphans(fs, path, listing, state, manifest.number, report)
     if not reserve.bytes:
-        reserve.spend()
+        reserve.release()
     store = Store(path, options, state, replayed, manifest, active, reserve)
-    return Opened(store, report, lock, None)
+    return OpenedStore(store, report, lock, None)
 
 
 def _check_unknown_segments(

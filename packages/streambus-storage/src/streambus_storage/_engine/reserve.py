@@ -29,21 +29,21 @@ def reserve_bytes_of(options: Options) -> int:
     return max(size, options.memtable_bytes // 2) if size and options.raw_values_in_log else size
 
 
-class Reserve:
+class DiskReserve:
     """The disk space reserve. Guarded by the store's reserve lock once the tree is open.
 
     Attributes:
         path: The path of the reserve file.
         bytes: The reserve's size, or 0 if disabled.
-        held: Whether the reserve is allocated.
-        spent: Whether the reserve was released because the disk was full.
+        is_allocated: Whether the reserve is allocated.
+        is_released: Whether the reserve was released because the disk was full.
     """
 
     def __init__(self, file_system: FileSystem, directory: str, size: int, *, held: bool) -> None:
         self.path = os.path.join(directory, RESERVE)
         self.bytes = size
-        self.held = held
-        self.spent = False
+        self.is_allocated = held
+        self.is_released = False
         self._file_system = file_system
 
     def take(self) -> bool:
@@ -51,7 +51,7 @@ class Reserve:
 
         The file is not synced: after power loss the next open reserves the space again.
         """
-        if self.held or not self.bytes:
+        if self.is_allocated or not self.bytes:
             return True
         fs = self._file_system
         try:
@@ -66,14 +66,14 @@ class Reserve:
             with contextlib.suppress(OSError):
                 fs.unlink(self.path)
             return False
-        self.held, self.spent = True, False
+        self.is_allocated, self.is_released = True, False
         return True
 
-    def spend(self) -> bool:
+    def release(self) -> bool:
         """Release the reserve; return whether it was allocated."""
-        if not self.held:
+        if not self.is_allocated:
             return False
-        self.held, self.spent = False, bool(self.bytes)
+        self.is_allocated, self.is_released = False, bool(self.bytes)
         with contextlib.suppress(OSError):
             self._file_system.unlink(self.path)
         return True

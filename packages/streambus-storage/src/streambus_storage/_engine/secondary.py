@@ -15,16 +15,22 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
-from streambus_storage._engine.reserve import Reserve
+from streambus_storage._engine.reserve import DiskReserve
 from streambus_storage._engine.store import Store
-from streambus_storage._env.filenames import sort_names
+from streambus_storage._env.filenames import classify_files
 from streambus_storage._env.os_errors import translate
 from streambus_storage._env.scheduler import ThreadScheduler
 from streambus_storage._manifest.manifest import ManifestReader
 from streambus_storage._read.view import Tables, TreeState
 from streambus_storage._wal.format import WAL_HEADER_BYTES, WalRecord, check_wal_header
 from streambus_storage._wal.log_files import LogFiles
-from streambus_storage._wal.reader import RecoveryReport, Replayed, fill, replay, scan_segment
+from streambus_storage._wal.reader import (
+    RecoveryReport,
+    ReplayResult,
+    apply_record,
+    replay,
+    scan_segment,
+)
 from streambus_storage.errors import (
     ClosedError,
     CorruptionError,
@@ -47,7 +53,7 @@ ATTEMPT_SECONDS_MAX = 10.0
 
 PAUSE_SECONDS = 0.001
 
-UNDISTURBED_ATTEMPTS = 3
+FAILURES_MAX = 3
 """Number of failed reads, with no concurrent write, after which a read-only tree gives up."""
 
 
@@ -64,7 +70,7 @@ class Fingerprint(NamedTuple):
 
 
 @dataclass(slots=True)
-class Tail:
+class WalTail:
     """How far a WAL segment was read.
 
     Attributes:
@@ -101,15 +107,15 @@ class Secondary:
         with translate(directory, "list"):
             if not fs.exists(directory):
                 raise NotATreeError(directory, "there is no such directory")
-            if not sort_names(fs.list_directory(directory)).has_current:
+            if not classify_files(fs.list_directory(directory)).has_current:
                 raise NotATreeError(directory, "there is no CURRENT file")
         self._file_system = fs
         self._directory = directory
         self._options = options
         self._manifest = ManifestReader(fs, directory)
-        self._tails: dict[int, Tail] = {}
+        self._tails: dict[int, WalTail] = {}
         self.report = RecoveryReport()
-        self.store = self._retry(self._begin)
+        self.store = self._retry(self._load)
 
     def _retry(self, attempt: Callable[[], Result]) -> Result:
         """Retry ``attempt`` until it completes without interference from the writer.
@@ -126,18 +132,18 @@ class Secondary:
             try:
                 return attempt()
             except (CorruptionError, StorageIOError) as exc:
-                now = self._fingerprint()
-                same = now == before
-                if now and before and not exc.path.endswith(".wal"):
-                    same = now.manifest == before.manifest
+                fingerprint = self._fingerprint()
+                same = fingerprint == before
+                if fingerprint and before and not exc.path.endswith(".wal"):
+                    same = fingerprint.manifest == before.manifest
                 failures = failures + 1 if same else 1
-                if failures >= UNDISTURBED_ATTEMPTS:
+                if failures >= FAILURES_MAX:
                     raise
                 if scheduler.now() > deadline:
                     raise WaitTimeoutError(
                         f"{self._directory}: the writer modified the tree during every read attempt"
                     ) from exc
-                before = now
+                before = fingerprint
             scheduler.pause(PAUSE_SECONDS)
 
     def _fingerprint(self) -> Fingerprint | None:
@@ -152,17 +158,17 @@ class Secondary:
             except StorageIOError:  # a segment is missing; compare the manifest only
                 return Fingerprint(self._manifest.place, [])
 
-    def _begin(self) -> Store:
+    def _load(self) -> Store:
         """Load a consistent initial state."""
         directory, options, fs = self._directory, self._options, self._file_system
         state = self._manifest.read()
         segments = _segments(state)
         with LogFiles(fs, directory) as files:
             files.hold(segments)
-            nothing = Replayed([], {}, [], state.version.sequence)
-            reserve = Reserve(fs, directory, 0, held=False)
-            store = Store(directory, options, state, nothing, None, None, reserve)
-            tables = store.present().tables
+            empty_replay = ReplayResult([], {}, [], state.version.sequence)
+            reserve = DiskReserve(fs, directory, 0, held=False)
+            store = Store(directory, options, state, empty_replay, None, None, reserve)
+            tables = store.current_state().tables
             for table in tables.by_number.values():
                 table.hold()
             self.report = RecoveryReport()
@@ -176,9 +182,9 @@ class Secondary:
                 if segment.number in read:
                     tail.memtable = read[segment.number]
                     tail.memtable.deferred_free = store.deferred_free
-                    following = tail.memtable.last_sequence + 1
-                    tail.place = replayed.ends[segment.number], following
-        self._show(store, tables, replayed.last_sequence)
+                    next_sequence = tail.memtable.last_sequence + 1
+                    tail.place = replayed.ends[segment.number], next_sequence
+        self._publish(store, tables, replayed.last_sequence)
         store.commit.durable = replayed.last_sequence
         return store
 
@@ -200,56 +206,56 @@ class Secondary:
         store, fs = self.store, self._file_system
         state = self._manifest.read()
         segments = _segments(state)
-        before = store.present().tables
+        before = store.current_state().tables
         with LogFiles(fs, self._directory) as files:
             files.hold(segments)
-            tails: dict[int, Tail] = {}
+            tails: dict[int, WalTail] = {}
             for segment in segments:
                 fresh = _new_tail(files, segment, store)
                 tails[segment.number] = self._tails.get(segment.number, fresh)
                 if tails[segment.number].seed != fresh.seed:
                     raise ClosedError(f"{self._directory}: the tree was replaced by another tree")
-            tables = _following_tables(state, before, store)
+            tables = _open_new_tables(state, before, store)
             self._tails = tails
-            self._show(store, tables, state.version.sequence)
+            self._publish(store, tables, state.version.sequence)
             for segment in segments:
                 self._replay_tail(files, segment, tails[segment.number])
 
-    def _show(self, store: Store, tables: Tables, sequence: int) -> None:
+    def _publish(self, store: Store, tables: Tables, sequence: int) -> None:
         """Make the replayed memtables and the given tables visible to readers."""
         memtables = [tail.memtable for _, tail in sorted(self._tails.items(), reverse=True)]
         with store.write_lock:
-            active = memtables[0] if memtables else store.present().active
+            active = memtables[0] if memtables else store.current_state().active
             store.state = TreeState(active, tuple(memtables[1:]), tables)
             store.last_sequence = max(store.last_sequence, sequence)
 
-    def _replay_tail(self, files: LogFiles, segment: Segment, tail: Tail) -> None:
+    def _replay_tail(self, files: LogFiles, segment: Segment, tail: WalTail) -> None:
         """Replay a segment's new records, stopping at the first incomplete record.
 
         A record after a gap does not have the next sequence number, and is left for later.
         """
         store = self.store
-        begin, following = tail.place or (WAL_HEADER_BYTES, store.last_sequence + 1)
+        begin, next_sequence = tail.place or (WAL_HEADER_BYTES, store.last_sequence + 1)
         shift = begin - WAL_HEADER_BYTES
         data = bytes(WAL_HEADER_BYTES) + files.read(segment, begin)
-        for item in scan_segment(data, tail.seed, following):
-            if not isinstance(item, WalRecord) or item.is_mark:
+        for item in scan_segment(data, tail.seed, next_sequence):
+            if not isinstance(item, WalRecord) or item.is_sync_marker:
                 continue
             with store.write_lock:
-                fill(tail.memtable, item, store.newest_snapshot)
-                last, place = item.last_sequence, (item.end + shift, item.last_sequence + 1)
+                apply_record(tail.memtable, item, store.newest_snapshot)
+                last, position = item.last_sequence, (item.end + shift, item.last_sequence + 1)
                 store.last_sequence = last
-                tail.place = place
+                tail.place = position
 
 
-def _new_tail(files: LogFiles, segment: Segment, store: Store) -> Tail:
-    """Return a `Tail` for replaying a WAL segment from its start."""
+def _new_tail(files: LogFiles, segment: Segment, store: Store) -> WalTail:
+    """Return a `WalTail` for replaying a WAL segment from its start."""
     header = files.read(segment, 0, WAL_HEADER_BYTES)
     seed = check_wal_header(header, segment.number, files.path(segment))
-    return Tail(seed, store.new_memtable(segment.number, 0), None)
+    return WalTail(seed, store.new_memtable(segment.number, 0), None)
 
 
-def _following_tables(state: ManifestState, before: Tables, store: Store) -> Tables:
+def _open_new_tables(state: ManifestState, before: Tables, store: Store) -> Tables:
     """Open and return the tables of a newer version.
 
     Raises:

@@ -15,9 +15,9 @@ from bisect import bisect_left, bisect_right
 from typing import TYPE_CHECKING, Any
 
 from streambus_storage._merge import PlainSlice
-from streambus_storage._read.view import resolve
+from streambus_storage._read.view import load_value
 from streambus_storage._sstable.data_block import RawValue
-from streambus_storage._sstable.reader import Pending
+from streambus_storage._sstable.reader import LazyValue
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -33,8 +33,8 @@ SHORT_SCAN_ENTRIES_MAX = 128
 
 _PLAIN = frozenset([bytes])
 
-Found = tuple[bytes, Any]
-"""A key with its stored value: bytes, a `Pending` value, or None for a tombstone."""
+StoredEntry = tuple[bytes, Any]
+"""A key with its stored value: bytes, a `LazyValue` value, or None for a tombstone."""
 
 
 def short_scan(
@@ -51,7 +51,7 @@ def short_scan(
         CorruptionError, StorageIOError: A table cannot be read.
     """
     for requested in (count, 2 * count):  # the second attempt makes up for deleted keys
-        keys, found = entries = _nearest(store, low, high, requested, reverse)
+        keys, found = entries = _read_first_entries(store, low, high, requested, reverse)
         if requested == count and (
             type(entries) is PlainSlice or _PLAIN.issuperset(map(type, found))
         ):
@@ -65,19 +65,19 @@ def short_scan(
     raise NeedsFullScan
 
 
-def _nearest(store: Store, low: bytes, high: bytes, count: int, reverse: bool) -> Slice:
+def _read_first_entries(store: Store, low: bytes, high: bytes, count: int, reverse: bool) -> Slice:
     """Return the first (or last) ``count`` entries of [low, high), including tombstones.
 
     Raises the same errors as `short_scan`.
 
     The memtables are read last, to minimize access to their entries, which are scattered in memory.
     """
-    state = store.present()
+    state = store.current_state()
     active = state.active
-    if active.intervals.starts or state.tables.sublevels is not None:
+    if active.range_tombstones.starts or state.tables.sublevels is not None:
         raise NeedsFullScan
-    parts = _of_tables(state.tables, low, high, count, reverse)
-    if len(parts) == 1 and not (active.entries or active.intervals.starts or state.frozen):
+    parts = _read_tables(state.tables, low, high, count, reverse)
+    if len(parts) == 1 and not (active.entries or active.range_tombstones.starts or state.frozen):
         return parts[0]
     keys, values = parts.pop() if parts else ([], [])
     for more, found in reversed(parts):
@@ -85,17 +85,17 @@ def _nearest(store: Store, low: bytes, high: bytes, count: int, reverse: bool) -
     # If the active memtable was frozen concurrently, the scan sees its state at the freeze.
     with store.write_lock:
         for memtable in reversed(state.memtables):
-            if memtable.intervals.starts:
+            if memtable.range_tombstones.starts:
                 raise NeedsFullScan
             if entries := memtable.entries:
                 order = memtable.order
-                newer = None if reverse else order.following(low, count)
+                newer = None if reverse else order.cached_keys_from(low, count)
                 if newer is None:
-                    moment = order.moment(is_last=memtable is not active)
-                    begin, end = _narrowed(keys, low, high, count, reverse)
-                    newer = order.some(moment, begin, end, count, reverse=reverse)
+                    order_snapshot = order.snapshot(is_last=memtable is not active)
+                    begin, end = _narrow_range(keys, low, high, count, reverse)
+                    newer = order.keys_in_range(order_snapshot, begin, end, count, reverse=reverse)
                 _overlay(keys, values, newer, [entries] * len(newer), count, reverse)
-        if keys and keys[-1] >= high:  # `following` has no upper bound
+        if keys and keys[-1] >= high:  # `cached_keys_from` has no upper bound
             inside = bisect_left(keys, high)
             del keys[inside:], values[inside:]
         for at, value in enumerate(values):
@@ -105,7 +105,7 @@ def _nearest(store: Store, low: bytes, high: bytes, count: int, reverse: bool) -
     return keys, values
 
 
-def _narrowed(
+def _narrow_range(
     keys: list[bytes], low: bytes, high: bytes, count: int, reverse: bool
 ) -> tuple[bytes, bytes]:
     """Narrow [low, high) to the keys that could still be among the first (or last) ``count``."""
@@ -143,15 +143,15 @@ def _overlay(
         del keys[count:], values[count:]
 
 
-def _of_tables(tables: Tables, low: bytes, high: bytes, count: int, reverse: bool) -> list[Slice]:
+def _read_tables(tables: Tables, low: bytes, high: bytes, count: int, reverse: bool) -> list[Slice]:
     """Return the first (or last) entries of each level 0 table and deeper level, newest first."""
     parts = []
-    holes = tables.holes
+    holes = tables.deleted_by_table
     for table in tables.level0:
         if table.lower < high and low < table.upper:
             if table.number in holes:
                 raise NeedsFullScan
-            parts.append(table.some(low, high, count, reverse=reverse))
+            parts.append(table.entries_in_range(low, high, count, reverse=reverse))
     for uppers, row in tables.levels:
         left = count
         chain = row[bisect_right(uppers, low) : bisect_left(uppers, high) + 1]
@@ -159,7 +159,7 @@ def _of_tables(tables: Tables, low: bytes, high: bytes, count: int, reverse: boo
             if table.lower < high:
                 if table.number in holes:
                     raise NeedsFullScan
-                parts.append(part := table.some(low, high, left, reverse=reverse))
+                parts.append(part := table.entries_in_range(low, high, left, reverse=reverse))
                 left -= len(part[0])
                 if not left:
                     break
@@ -170,9 +170,9 @@ class NeedsFullScan(Exception):  # noqa: N818 - not an error: the caller scans t
     """The fast path does not apply; the caller must use the general scan."""
 
 
-def edges_of_memtables(
+def seek_memtables(
     memtables: Sequence[MemTable], low: bytes, high: bytes, *, last: bool
-) -> list[Found]:
+) -> list[StoredEntry]:
     """Return the first (or last) entry in [low, high) of each memtable, in their order.
 
     Call under the write lock.
@@ -180,20 +180,20 @@ def edges_of_memtables(
     Raises:
         NeedsFullScan: There are range deletes.
     """
-    found: list[Found] = []
+    found: list[StoredEntry] = []
     for memtable in memtables:
-        if memtable.intervals:
+        if memtable.range_tombstones:
             raise NeedsFullScan
         if not memtable.entries:
             continue
         order = memtable.order
-        keys = order.some(order.moment(), low, high, 1, reverse=last)
+        keys = order.keys_in_range(order.snapshot(), low, high, 1, reverse=last)
         if keys:
-            found.append((keys[0], memtable.newest(keys[0])[1]))
+            found.append((keys[0], memtable.get_latest(keys[0])[1]))
     return found
 
 
-def edges_of_tables(tables: Tables, low: bytes, high: bytes, *, last: bool) -> Iterator[Found]:
+def seek_tables(tables: Tables, low: bytes, high: bytes, *, last: bool) -> Iterator[StoredEntry]:
     """Yield the first (or last) entry in [low, high) of each sorted sequence, newest first.
 
     Raises:
@@ -201,49 +201,49 @@ def edges_of_tables(tables: Tables, low: bytes, high: bytes, *, last: bool) -> I
         CorruptionError, StorageIOError: A table cannot be read.
     """
     if tables.sublevels is not None:
-        for walk in tables.sublevels.walks(low, high, reverse=last):
+        for walk in tables.sublevels.iter_sublevels(low, high, reverse=last):
             for meta, start, stop in walk:
-                if tables.version.holes.above(meta.clean, start, stop):
+                if tables.version.holes.deleted_after(meta.clean, start, stop):
                     raise NeedsFullScan
                 table = tables.by_number[meta.number]
-                if found := next(_edge_of_table(tables, table, start, stop, last=last), None):
+                if found := next(_seek_table(tables, table, start, stop, last=last), None):
                     yield found
                     break
     for table in tables.level0:
         if table.lower < high and low < table.upper:
-            yield from _edge_of_table(tables, table, low, high, last=last)
+            yield from _seek_table(tables, table, low, high, last=last)
     for uppers, row in tables.levels:
         # The first key is the table's lower bound; the last key is just below its upper bound.
         at = bisect_right(uppers, low)
         if last:
             at = max(at, bisect_left(row, high, at, key=_lower) - 1)
         if at < len(row) and row[at].lower < high:
-            yield from _edge_of_table(tables, row[at], low, high, last=last)
+            yield from _seek_table(tables, row[at], low, high, last=last)
 
 
 def _lower(table: Table) -> bytes:
     return table.lower
 
 
-def _edge_of_table(
+def _seek_table(
     tables: Tables, table: Table, low: bytes, high: bytes, *, last: bool
-) -> Iterator[Found]:
-    if table.number in tables.holes:
+) -> Iterator[StoredEntry]:
+    if table.number in tables.deleted_by_table:
         raise NeedsFullScan
-    found = table.edge(low, high, last=last)
+    found = table.first_or_last(low, high, last=last)
     if found is not None:
         key, value = found
-        yield key, Pending(table, value) if type(value) is RawValue else value
+        yield key, LazyValue(table, value) if type(value) is RawValue else value
 
 
-def nearest(found: list[Found], *, last: bool) -> tuple[bytes, bytes] | None:
+def pick_nearest(found: list[StoredEntry], *, last: bool) -> tuple[bytes, bytes] | None:
     """Return the entry with the smallest (or largest) key; on a tie the first, newest entry wins.
 
     Raises:
         NeedsFullScan: That entry is a tombstone.
         CorruptionError, StorageIOError: Its value cannot be read.
     """
-    best: Found | None = None
+    best: StoredEntry | None = None
     for entry in found:
         if best is None or (entry[0] > best[0] if last else entry[0] < best[0]):
             best = entry
@@ -251,4 +251,4 @@ def nearest(found: list[Found], *, last: bool) -> tuple[bytes, bytes] | None:
         return best
     if best[1] is None:
         raise NeedsFullScan
-    return best[0], resolve(best[1])
+    return best[0], load_value(best[1])

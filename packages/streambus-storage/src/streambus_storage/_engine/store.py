@@ -2,7 +2,7 @@
 
 Locks, in the order in which they may be taken:
 
-0. ``hold_lock``: one ingest at a time. Then ``order_lock``: held by a flush or an ingest from
+0. ``ingest_lock``: one ingest at a time. Then ``order_lock``: held by a flush or an ingest from
    numbering its tables to installing them, so that a tiered merge reserves its file numbers only
    while neither is in progress.
 1. ``rotate_lock``: one rotation of memtable and log at a time.
@@ -26,29 +26,29 @@ from typing import TYPE_CHECKING
 from weakref import WeakValueDictionary
 
 from streambus_storage._compaction.write_stall import (
-    FREE,
+    UNLIMITED,
     Pressure,
     WriteThrottle,
+    compute_write_limit,
     is_overfull,
-    measure,
 )
-from streambus_storage._engine.conflicts import History
+from streambus_storage._engine.conflicts import ConflictTracker
 from streambus_storage._env.deferred_free import DeferredFree
 from streambus_storage._env.filenames import CURRENT, manifest_path, segment_path, table_path
 from streambus_storage._env.filesystem import RealAppendFile
 from streambus_storage._env.open_files import OpenFiles
-from streambus_storage._env.os_errors import translated
+from streambus_storage._env.os_errors import to_storage_error
 from streambus_storage._env.scheduler import ThreadScheduler
 from streambus_storage._manifest.format import ManifestEdit, Segment
 from streambus_storage._memtable.memtable import MemTable
 from streambus_storage._options import TIERED
-from streambus_storage._read.scan import Release
+from streambus_storage._read.scan import ReleaseHandle
 from streambus_storage._read.view import Tables, TreeState, View
 from streambus_storage._sstable.cache import BlockCache
 from streambus_storage._sstable.log_table import LogTable
 from streambus_storage._sstable.reader import Table
 from streambus_storage._value_log import ValueLogSegment
-from streambus_storage._wal.format import encode_mark
+from streambus_storage._wal.format import encode_sync_marker
 from streambus_storage._wal.group_commit import GroupCommit
 from streambus_storage._wal.writer import SegmentWriter
 from streambus_storage.errors import (
@@ -62,20 +62,22 @@ from streambus_storage.errors import (
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-    from streambus_storage._compaction.write_stall import Pace
-    from streambus_storage._engine.reserve import Reserve
+    from streambus_storage._compaction.write_stall import WriteLimit
+    from streambus_storage._engine.reserve import DiskReserve
     from streambus_storage._manifest.format import ManifestState
     from streambus_storage._manifest.manifest import Manifest
     from streambus_storage._manifest.version import TableMeta, Version, VersionEdit
     from streambus_storage._options import Options
-    from streambus_storage._value_log import LogPart
-    from streambus_storage._wal.reader import Replayed
+    from streambus_storage._value_log import ValueLogMeta
+    from streambus_storage._wal.reader import ReplayResult
 
 
-UNFINISHED = StorageError("a write that is in the log was interrupted, and could not be finished")
+INTERRUPTED_WRITE = StorageError(
+    "a write that is in the log was interrupted, and could not be finished"
+)
 """Marks a tree whose memtable is missing a write from the WAL; see `_engine.write_path`."""
 
-CLOSING_SHARE = 8
+CLOSE_FLUSH_DIVISOR = 8
 """Closing flushes the tree if unflushed data is at least `memtable_bytes` / this value."""
 
 
@@ -101,7 +103,7 @@ class Counters:
 
 
 @dataclass(frozen=True, slots=True)
-class Compacting:
+class RunningCompaction:
     """The running merge. No other work may change its inputs or place tables in its key range.
 
     Attributes:
@@ -119,21 +121,21 @@ class Store:
     """The shared, mutable state of an open tree.
 
     Attributes:
-        target: The WAL segment and the active memtable that receive writes.
+        write_target: The WAL segment and the active memtable that receive writes.
             Guarded by the write lock.
     """
 
-    target: tuple[SegmentWriter, MemTable]
+    write_target: tuple[SegmentWriter, MemTable]
 
     def __init__(
         self,
         directory: str,
         options: Options,
         manifest_state: ManifestState,
-        replayed: Replayed,
+        replayed: ReplayResult,
         manifest: Manifest | None,
         segment: SegmentWriter | None,
-        reserve: Reserve,
+        reserve: DiskReserve,
     ) -> None:
         """Start from the recovered state. ``manifest`` and ``segment`` are None if read-only."""
         self.directory = directory
@@ -150,29 +152,31 @@ class Store:
         self.manifest_lock = threading.Lock()
         self.write_lock = threading.Lock()
         self.manifest = manifest
-        self.compacting: Compacting | None = None
+        self.compacting: RunningCompaction | None = None
         self.closing = False
         self.is_child = False
-        self.hold_lock = threading.Lock()
-        self.held = False  # True while a bulk load blocks writes
+        self.ingest_lock = threading.Lock()
+        self.writes_blocked = False  # True while a bulk load blocks writes
         self.failure: StorageError | None = None
         self.background_error: StorageError | None = None
-        self.pace = FREE
+        self.write_limit = UNLIMITED
         self.throttle = WriteThrottle()
-        self.gate = manifest is None  # True: writers must take the slow path
+        self.needs_slow_path = manifest is None  # True: writers must take the slow path
         self.last_sequence = replayed.last_sequence
         self.unsynced: list[SegmentWriter] = []  # earlier WAL segments, oldest first
         self.segment = segment
-        self.prepared: SegmentWriter | None = None
+        self.prepared_segment: SegmentWriter | None = None
         self.reserve = reserve
         self._reserve_lock = threading.Lock()  # guards `reserve`; always the innermost lock
         self.rotations = 0
         self.snapshots: list[int] = []  # ascending sequence numbers
-        self.released: deque[int] = deque()  # released snapshots; drained under the write lock
+        self.released_snapshots: deque[int] = (
+            deque()
+        )  # released snapshots; drained under the write lock
         self.newest_snapshot = -1
-        self.history = History()  # guarded by the write lock
-        self._unwanted: deque[str] = deque()  # obsolete table and value log files
-        self._kept: WeakValueDictionary[int, ValueLogSegment] = WeakValueDictionary()
+        self.conflicts = ConflictTracker()  # guarded by the write lock
+        self._obsolete_files: deque[str] = deque()  # obsolete table and value log files
+        self._value_logs: WeakValueDictionary[int, ValueLogSegment] = WeakValueDictionary()
         active = self.new_memtable(segment.number if segment else 0, replayed.last_sequence + 1)
         tables = Tables(manifest_state.version, None, self.make_table)
         frozen = tuple(reversed(replayed.memtables))
@@ -180,26 +184,40 @@ class Store:
             memtable.deferred_free = self.deferred_free
         self.state: TreeState | None = TreeState(active, frozen, tables)
         if segment is not None:
-            self.target = segment, active
+            self.write_target = segment, active
         self.commit = GroupCommit(
-            self.scheduler, replayed.last_sequence, self._position, self._mark, self.fail
+            self.scheduler,
+            replayed.last_sequence,
+            self._sync_targets,
+            self._append_sync_marker,
+            self.fail,
         )
 
     def make_table(self, meta: TableMeta) -> Table:
         """Return a table of this tree; its file is opened when it is first read."""
-        kept = self._value_log_segment(meta.log) if meta.log is not None else None
+        value_log = self._value_log_segment(meta.log) if meta.log is not None else None
         path = table_path(self.directory, meta.number)
         kind = LogTable if self.is_tiered else Table
-        return kind(self.file_system, path, meta, self.cache, self._unwanted, self.open_files, kept)
+        return kind(
+            self.file_system,
+            path,
+            meta,
+            self.cache,
+            self._obsolete_files,
+            self.open_files,
+            value_log,
+        )
 
-    def _value_log_segment(self, part: LogPart) -> ValueLogSegment:
+    def _value_log_segment(self, part: ValueLogMeta) -> ValueLogSegment:
         """Return a table's value log segment, shared by all tables that refer to the segment."""
-        kept = self._kept.get(part.segment)
-        if kept is None:
+        value_log = self._value_logs.get(part.segment)
+        if value_log is None:
             path = segment_path(self.directory, part.segment)
-            kept = ValueLogSegment(self.file_system, path, part, self._unwanted, self.open_files)
-            self._kept[part.segment] = kept
-        return kept
+            value_log = ValueLogSegment(
+                self.file_system, path, part, self._obsolete_files, self.open_files
+            )
+            self._value_logs[part.segment] = value_log
+        return value_log
 
     def new_memtable(self, segment: int, first_sequence: int) -> MemTable:
         """Return an empty memtable whose memory will be freed incrementally in the background."""
@@ -213,20 +231,20 @@ class Store:
         The child also stops deleting files, which belong to the parent.
         """
         self.is_child = True
-        self._renew_locks()
+        self._reset_locks()
 
-    def renew_in_child(self) -> None:  # pragma: no cover - in a forked child: not measured
+    def reset_after_fork(self) -> None:  # pragma: no cover - in a forked child: not measured
         """Let a tree that is open read-only continue in a forked child."""
-        self._renew_locks()
-        self.commit.renew_lock()
+        self._reset_locks()
+        self.commit.reset_after_fork()
         self.cache = BlockCache(self.options.cache_bytes, self.deferred_free)
         self.open_files = OpenFiles(self.options.open_files_max)
         if self.state is not None:
             for table in self.state.tables.by_number.values():
-                table.renew_in_child(self.cache, self.open_files)
+                table.reset_after_fork(self.cache, self.open_files)
 
-    def _renew_locks(self) -> None:  # pragma: no cover - in a forked child: not measured
-        self.hold_lock = threading.Lock()
+    def _reset_locks(self) -> None:  # pragma: no cover - in a forked child: not measured
+        self.ingest_lock = threading.Lock()
         self.order_lock = threading.Lock()
         self.rotate_lock = threading.Lock()
         self.manifest_lock = threading.Lock()
@@ -234,7 +252,7 @@ class Store:
 
     # -- queries for writers and readers ---------------------------------------------------
 
-    def present(self) -> TreeState:
+    def current_state(self) -> TreeState:
         """Return the current state.
 
         Raises:
@@ -260,47 +278,47 @@ class Store:
         if self.failure is not None:
             raise TreeFailedError(self.failure) from self.failure
 
-    def view(self) -> tuple[View, Release]:
+    def view(self) -> tuple[View, ReleaseHandle]:
         """Return a snapshot view, and the function that releases it.
 
         Raises:
             ClosedError: The tree is closed.
         """
         with self.write_lock:
-            self.forget_released()
+            self.prune_snapshots()
             sequence = self.last_sequence
-            view = View(self.present(), sequence)
+            view = View(self.current_state(), sequence)
             self.snapshots.append(sequence)
             self.newest_snapshot = sequence
         return view, self._release(sequence)
 
-    def retain(self, sequence: int) -> Release:
+    def pin_snapshot(self, sequence: int) -> ReleaseHandle:
         """Keep the data visible at ``sequence`` readable even after its open snapshot is closed."""
         with self.write_lock:
-            self.forget_released()
+            self.prune_snapshots()
             insort(self.snapshots, sequence)
             self.newest_snapshot = self.snapshots[-1]
         return self._release(sequence)
 
-    def _release(self, sequence: int) -> Release:
+    def _release(self, sequence: int) -> ReleaseHandle:
         # A release may run in a destructor, so it must not take a lock.
-        released = self.released
-        return Release(lambda: released.append(sequence))
+        released = self.released_snapshots
+        return ReleaseHandle(lambda: released.append(sequence))
 
-    def forget_released(self) -> None:
+    def prune_snapshots(self) -> None:
         """Remove the released snapshots from the list. Needs the write lock."""
         snapshots = self.snapshots
-        while self.released:
-            del snapshots[bisect_left(snapshots, self.released.popleft())]
+        while self.released_snapshots:
+            del snapshots[bisect_left(snapshots, self.released_snapshots.popleft())]
         self.newest_snapshot = snapshots[-1] if snapshots else -1
 
-    def _position(self) -> tuple[int, list[SegmentWriter]]:
+    def _sync_targets(self) -> tuple[int, list[SegmentWriter]]:
         """Return the last sequence and the segments that may hold unsynced bytes."""
         with self.write_lock:
             writers = [*self.unsynced, self.segment] if self.segment else list(self.unsynced)
             return self.last_sequence, writers
 
-    def _mark(self, durable: int) -> None:
+    def _append_sync_marker(self, durable: int) -> None:
         """Append a WAL record that stores the durable sequence number. Requires the sync lock.
 
         Skipped if newer writes exist, because every WAL record carries that number.
@@ -309,41 +327,41 @@ class Store:
             # Without a later record that stores the durable sequence number, recovery could not
             # distinguish corruption of the last record from a torn write.
             if self.segment is not None and self.last_sequence == durable:
-                record = encode_mark(self.segment.seed, durable + 1, durable)
+                record = encode_sync_marker(self.segment.seed, durable + 1, durable)
                 try:  # noqa: SIM105 - every durable write waits for this, and `suppress` is slow
                     self.segment.file.append(record)
                 except OSError:  # only the sync marker is lost, no data
                     pass
 
     @contextlib.contextmanager
-    def hold_writers(self) -> Iterator[None]:
+    def block_writes(self) -> Iterator[None]:
         """Block new writes within the block, while flushes continue. One holder at a time.
 
         Raises:
             ClosedError, TreeFailedError: The tree does not accept writes.
         """
-        with self.hold_lock:
+        with self.ingest_lock:
             self.check_writable()
-            self.held = True
-            self.gate = True
+            self.writes_blocked = True
+            self.needs_slow_path = True
             try:
                 with self.write_lock:  # wait for the current writer
                     pass
                 yield
             finally:
-                self.held = False
-                self.refresh_gate()
+                self.writes_blocked = False
+                self.refresh_write_stall()
 
     # -- failure and pressure --------------------------------------------------------------
 
     def fail(self, error: StorageError) -> None:
         """Refuse writes from now on."""
-        if self.failure is None or self.failure is UNFINISHED:
+        if self.failure is None or self.failure is INTERRUPTED_WRITE:
             self.failure = error
-        self.gate = True
+        self.needs_slow_path = True
         self.scheduler.notify()
 
-    def recovered(self, error: StorageError | None) -> None:
+    def clear_background_error(self, error: StorageError | None) -> None:
         """Clear a worker's error after a success, leaving other workers' errors in place."""
         if self.background_error is error:
             self.background_error = None
@@ -351,39 +369,41 @@ class Store:
     @property
     def pressure(self) -> Pressure:
         """The most recently computed write stall state."""
-        return self.pace.pressure
+        return self.write_limit.pressure
 
-    def is_urgent(self) -> bool:
+    def is_write_stopped(self) -> bool:
         """Report whether writes are stopped until flush or compaction catches up."""
-        return self.pace.pressure is Pressure.STOP
+        return self.write_limit.pressure is Pressure.STOP
 
     def is_overfull(self) -> bool:
         """See `write_stall.is_overfull`."""
         return is_overfull(self.state, self.options)
 
-    def log_is_long(self) -> bool:
+    def needs_flush_on_close(self) -> bool:
         """Report whether replaying the WAL at the next open would be slow."""
         state = self.state
         if state is None or self.closing or self.failure is not None:
             return False
-        waiting = sum(memtable.bytes for memtable in state.memtables)
-        return waiting * CLOSING_SHARE >= self.options.memtable_bytes
+        unflushed_bytes = sum(memtable.bytes for memtable in state.memtables)
+        return unflushed_bytes * CLOSE_FLUSH_DIVISOR >= self.options.memtable_bytes
 
-    def measure_pace(self) -> Pace:
+    def current_write_limit(self) -> WriteLimit:
         """Compute the current write limit, without side effects."""
-        return measure(self.state, self.options, prepared=self.prepared is not None)
+        return compute_write_limit(
+            self.state, self.options, prepared=self.prepared_segment is not None
+        )
 
-    def refresh_gate(self) -> None:
+    def refresh_write_stall(self) -> None:
         """Recompute the write limit and the slow-path flag. Call after every state change."""
-        pace = self.pace = self.measure_pace()
-        self.gate = (
-            pace.pressure is not Pressure.NONE
+        limit = self.write_limit = self.current_write_limit()
+        self.needs_slow_path = (
+            limit.pressure is not Pressure.NONE
             or self.failure is not None
             or self.manifest is None
             or self.closing
-            or self.held
+            or self.writes_blocked
             or self.state is None
-            or self.reserve.spent
+            or self.reserve.is_released
         )
         self.scheduler.notify()
 
@@ -407,7 +427,7 @@ class Store:
             return file.path if isinstance(file, RealAppendFile) and file.is_unlinked() else None
 
     def _paths_in_use(self) -> set[str]:
-        paths = {table.path for table in self.present().tables.by_number.values()}
+        paths = {table.path for table in self.current_state().tables.by_number.values()}
         paths.add(os.path.join(self.directory, CURRENT))
         if (segment := self.segment) is not None:
             paths.add(segment.file.path)
@@ -415,16 +435,16 @@ class Store:
 
     # -- the reserve -------------------------------------------------------------------------
 
-    def take_reserve(self) -> bool:
+    def allocate_reserve(self) -> bool:
         """Allocate the reserve if necessary; return whether it is now allocated."""
         with self._reserve_lock:
             return self.reserve.take()
 
-    def spend_reserve(self) -> bool:
+    def release_reserve(self) -> bool:
         """Release the reserve because the disk is full; return whether it was allocated."""
         with self._reserve_lock:
-            spent = self.reserve.spend()
-        self.gate = True  # refuse puts: the freed space is for writes that free more
+            spent = self.reserve.release()
+        self.needs_slow_path = True  # refuse puts: the freed space is for writes that free more
         return spent
 
     # -- the log ---------------------------------------------------------------------------
@@ -446,18 +466,20 @@ class Store:
             assert manifest is not None
             number = manifest.state.next_segment
             manifest.state.next_segment += 1  # never reuse a number, even of a failed attempt
-            wants_room = self.rotations and not self.options.raw_values_in_log
-            room = self.options.memtable_bytes if wants_room else 0
+            should_preallocate = self.rotations and not self.options.raw_values_in_log
+            preallocate_bytes = self.options.memtable_bytes if should_preallocate else 0
             with contextlib.ExitStack() as on_failure:
                 try:
-                    writer = SegmentWriter.create(self.options, self.directory, number, room)
+                    writer = SegmentWriter.create(
+                        self.options, self.directory, number, preallocate_bytes
+                    )
                     on_failure.callback(writer.file.close)
                     self.file_system.sync_directory(self.directory)
                 except OSError as exc:
                     path = segment_path(self.directory, number)
                     with contextlib.suppress(OSError):
                         self.file_system.unlink(path)
-                    raise translated(path, "create", exc) from exc
+                    raise to_storage_error(path, "create", exc) from exc
                 self._write_edit(ManifestEdit(segments=[Segment(number)]))
                 on_failure.pop_all()
             return writer
@@ -497,7 +519,7 @@ class Store:
         try:
             manifest.append(edit)
         except OSError as exc:
-            error = translated(path, "append", exc)
+            error = to_storage_error(path, "append", exc)
             if isinstance(error, DiskFullError):
                 raise error from exc
             # The complete edit may be on disk, so keep the files of both the old and new version.
@@ -505,13 +527,13 @@ class Store:
             raise TreeFailedError(error) from exc
         try:
             manifest.sync()
-            if manifest.wants_roll():
+            if manifest.should_roll():
                 old = manifest.roll()
                 with contextlib.suppress(OSError):  # the next open removes it
                     self.file_system.unlink(manifest_path(self.directory, old))
         except OSError as exc:
             # Both the old and the new state may be on the disk: keep the files of both.
-            error = translated(path, "sync", exc)
+            error = to_storage_error(path, "sync", exc)
             self.fail(error)
             raise TreeFailedError(error) from exc
 
@@ -542,46 +564,46 @@ class Store:
             if release_compacting:
                 self.compacting = None
             version = manifest.state.version
-            before = self.present().tables
+            before = self.current_state().tables
             tables = Tables(version, before, self.make_table)
             with self.write_lock:
-                state = self.present()
+                state = self.current_state()
                 frozen = tuple(table for table in state.frozen if table is not flushed)
                 if flushed is not None:
-                    self.history.keep(flushed)
+                    self.conflicts.keep(flushed)
                 self.state = TreeState(state.active, frozen, tables)
                 retired = [
                     writer
                     for writer in self.unsynced
                     if flushed is not None and writer.number == flushed.segment
                 ]
-            kept = version.value_log_segments()
+            value_logs = version.value_log_segments()
             moved = {meta.number for _, meta in edit.added}
             for number in edit.removed:
                 if number not in moved:
                     table = before.by_number[number]
                     table.mark_obsolete()
-                    if table.kept is not None and table.kept.number not in kept:
+                    if table.kept is not None and table.kept.number not in value_logs:
                         table.kept.mark_obsolete()
         if flushed is not None:
-            self.commit.advance(flushed.last_sequence, lambda: self._retire(retired))
-            if flushed.segment not in kept:
+            self.commit.advance(flushed.last_sequence, lambda: self._close_segments(retired))
+            if flushed.segment not in value_logs:
                 with contextlib.suppress(OSError):  # the next open removes it
                     self.file_system.unlink(segment_path(self.directory, flushed.segment))
-        self.refresh_gate()
+        self.refresh_write_stall()
 
-    def _retire(self, writers: list[SegmentWriter]) -> None:
+    def _close_segments(self, writers: list[SegmentWriter]) -> None:
         """Close segments whose content is in tables. Needs the sync lock."""
         with self.write_lock:
             self.unsynced = [writer for writer in self.unsynced if writer not in writers]
         for writer in writers:
             writer.file.close()
 
-    def remove_unwanted(self) -> None:
+    def delete_obsolete_files(self) -> None:
         """Delete obsolete files that have no remaining readers."""
         while not self.is_child:  # pragma: no branch - true only in a forked child: not measured
             try:
-                path = self._unwanted.popleft()
+                path = self._obsolete_files.popleft()
             except IndexError:
                 return
             with contextlib.suppress(OSError):  # the next open removes it

@@ -17,19 +17,24 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from streambus_storage._compaction.jobs import apply_filter, single_table
+from streambus_storage._compaction.jobs import apply_filter, open_standalone_table
 from streambus_storage._engine.new_tables import new_tables
-from streambus_storage._engine.store import Compacting
+from streambus_storage._engine.store import RunningCompaction
 from streambus_storage._env.filenames import segment_path, table_path
 from streambus_storage._env.open_files import OpenFiles
 from streambus_storage._keys import END_OF_KEYS
 from streambus_storage._manifest.version import VersionEdit
-from streambus_storage._sstable.builder import bytes_of
+from streambus_storage._sstable.builder import entries_size
 from streambus_storage._sstable.cache import BlockCache
 from streambus_storage._tiered.builder import STREAMS, Layout, TieredBuilder
 from streambus_storage._tiered.garbage import PurgeSchedule
-from streambus_storage._tiered.inputs import live_entries, partition_sizes, survey
-from streambus_storage._tiered.picker import INPUTS_MAX, MERGE_TABLES, choose, whole_range
+from streambus_storage._tiered.inputs import compute_extents, live_entries, partition_sizes
+from streambus_storage._tiered.picker import (
+    INPUTS_MAX,
+    MERGE_TABLES,
+    pick_manual_merge,
+    pick_merges,
+)
 from streambus_storage.errors import CorruptionError, DiskFullError, StorageIOError
 
 if TYPE_CHECKING:
@@ -44,7 +49,7 @@ if TYPE_CHECKING:
     from streambus_storage._sstable.reader import Table
     from streambus_storage._tiered.picker import TieredMerge
 
-DAMAGED_SECONDS = 60.0
+EXCLUDE_SECONDS = 60.0
 """How long a corrupt or unreadable table is left out of merges."""
 
 WAKE_SECONDS_MIN = 0.01
@@ -55,14 +60,14 @@ class TieredCompactor:
     """The compaction steps of a tiered tree.
 
     Attributes:
-        damaged: The next retry time of each corrupt or unreadable table, by file number.
+        excluded_until: The next retry time of each corrupt or unreadable table, by file number.
         is_purge_requested: Set by any thread to request that all deleted and overwritten entries be
             removed now.
     """
 
     def __init__(self, store: Store, worker: Worker, new_pacer: Callable[[], Pacer]) -> None:
         assert store.options.key_partitioner is not None
-        self.damaged: dict[int, float] = {}
+        self.excluded_until: dict[int, float] = {}
         self.is_purge_requested = False
         self._store = store
         self._worker = worker
@@ -81,32 +86,34 @@ class TieredCompactor:
         store = self._store
         self._drop_covered()
         now = store.scheduler.now()
-        present = self._version().indexed().tables
-        self.damaged = {
-            n: until for n, until in self.damaged.items() if until > now and n in present
+        existing = self._version().extent_index().tables
+        self.excluded_until = {
+            n: until for n, until in self.excluded_until.items() if until > now and n in existing
         }
         self._record_extents(reports=requested is None)
         if requested is not None:
-            return self._run(lambda each: whole_range(each.indexed(), store.options, *requested))
+            return self._run(
+                lambda each: pick_manual_merge(each.extent_index(), store.options, *requested)
+            )
         if self._run_next():
             return True
-        times = [*self._schedule.deadlines.values(), *self.damaged.values()]
+        times = [*self._schedule.deadlines.values(), *self.excluded_until.values()]
         if later := [time for time in times if time > now]:
             self._worker.wake(max(WAKE_SECONDS_MIN, min(later) - now))
         return False
 
     def _version(self) -> Version:
-        return self._store.present().tables.version
+        return self._store.current_state().tables.version
 
     def _drop_covered(self) -> None:
         def edit(version: Version) -> VersionEdit:
-            gone = [table.number for table in version.covered()]
-            self._store.counters.dropped_tables += len(gone)
-            return VersionEdit(removed=gone)
+            dropped = [table.number for table in version.covered_tables()]
+            self._store.counters.dropped_tables += len(dropped)
+            return VersionEdit(removed=dropped)
 
-        if self._version().covered():
+        if self._version().covered_tables():
             self._store.install(edit)
-            self._store.remove_unwanted()
+            self._store.delete_obsolete_files()
 
     def _record_extents(self, *, reports: bool) -> None:
         """Record the occupied key ranges of tables from leveled compaction, ingest or repair.
@@ -118,11 +125,11 @@ class TieredCompactor:
         tick = self._new_pacer().tick
         found: dict[int, TableMeta] = {}
         for _, meta in self._version().tables():
-            if meta.extents is None and meta.number not in self.damaged:
+            if meta.extents is None and meta.number not in self.excluded_until:
                 try:
-                    extents = survey(self._open([meta])[0], self._partitioner, tick)
+                    extents = compute_extents(self._open([meta])[0], self._partitioner, tick)
                 except CorruptionError:  # reads and scrubbing report it
-                    extents = meta.occupied
+                    extents = meta.key_ranges
                 except StorageIOError as error:  # may be transient, so nothing is recorded
                     self._exclude([meta], error.path)
                     failure = error
@@ -145,7 +152,7 @@ class TieredCompactor:
         for table in tables:
             log = None if table.log is None else segment_path(store.directory, table.log.segment)
             if path in (table_path(store.directory, table.number), log):
-                self.damaged[table.number] = store.scheduler.now() + DAMAGED_SECONDS
+                self.excluded_until[table.number] = store.scheduler.now() + EXCLUDE_SECONDS
                 self._worker.wake()
 
     def _open(self, tables: Iterable[TableMeta]) -> list[Table]:
@@ -156,7 +163,10 @@ class TieredCompactor:
         """
         store = self._store
         cache, files = BlockCache(0), OpenFiles(min(INPUTS_MAX, store.options.open_files_max))
-        return [single_table(store.file_system, store.directory, t, cache, files) for t in tables]
+        return [
+            open_standalone_table(store.file_system, store.directory, t, cache, files)
+            for t in tables
+        ]
 
     def _run_next(self) -> bool:
         if is_requested := self.is_purge_requested:  # read before the version, to see all deletes
@@ -175,9 +185,9 @@ class TieredCompactor:
         store = self._store
         now, running = store.scheduler.now(), store.compacting
         due = {number for number, time in self._schedule.deadlines.items() if time <= now}
-        busy = self.damaged.keys() | (running.inputs if running else ())
-        plans: Iterable[TieredMerge] = choose(
-            version.indexed(), store.options, due, busy, self._limit
+        busy = self.excluded_until.keys() | (running.inputs if running else ())
+        plans: Iterable[TieredMerge] = pick_merges(
+            version.extent_index(), store.options, due, busy, self._limit
         )
         if self._limit < self._limit_max:
             live = self._schedule.live_bytes
@@ -205,13 +215,13 @@ class TieredCompactor:
             numbers = range(state.next_table, state.next_table + count)
             state.next_table = numbers.stop
             inputs = frozenset(table.number for table in plan.inputs)
-            store.compacting = Compacting(
+            store.compacting = RunningCompaction(
                 b"", END_OF_KEYS, inputs.union(outer.inputs if outer else ())
             )
         try:
             self._merge(plan, version, numbers)
         except DiskFullError:
-            if self._limit > 1 or (plan.is_purge and store.spend_reserve()):
+            if self._limit > 1 or (plan.is_purge and store.release_reserve()):
                 self._worker.wake()
             self._limit = 1
             raise
@@ -228,7 +238,7 @@ class TieredCompactor:
         store, pacer = self._store, self._new_pacer()
         removed = [table.number for table in plan.inputs]
         sizes = partition_sizes(plan.inputs, self._partitioner, pacer.tick)
-        others = version.indexed().changed(removed)
+        others = version.extent_index().with_edit(removed)
         layout = Layout(others, sizes, version.sequence, plan.tier, len(numbers))
         paths = ((number, table_path(store.directory, number)) for number in numbers)
         with new_tables(
@@ -241,7 +251,7 @@ class TieredCompactor:
             store.install(lambda _: VersionEdit([(0, table) for table in outputs], removed))
         store.counters.merges += 1
         store.counters.compaction_bytes += sum(table.size for table in outputs)
-        store.counters.compaction_read_bytes += sum(table.weight for table in plan.inputs)
+        store.counters.compaction_read_bytes += sum(table.total_bytes for table in plan.inputs)
 
     def _write(
         self, plan: TieredMerge, version: Version, builder: Builder, tick: Callable[[int], None]
@@ -250,7 +260,7 @@ class TieredCompactor:
         options, flushes = store.options, store.counters.flushes
         interleaves = options.automatic_compaction and plan.data_bytes > options.table_bytes
         for keys, values in live_entries(self._open(plan.inputs), version):
-            tick(bytes_of(keys, values))
+            tick(entries_size(keys, values))
             if options.compaction_filter is not None:
                 deletes = values.count(None)
                 values = apply_filter(options.compaction_filter, keys, values)
@@ -259,4 +269,4 @@ class TieredCompactor:
             if interleaves and flushes != store.counters.flushes:
                 flushes = store.counters.flushes
                 while self._run_next():
-                    store.remove_unwanted()
+                    store.delete_obsolete_files()

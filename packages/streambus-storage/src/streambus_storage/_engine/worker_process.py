@@ -77,7 +77,7 @@ main(*take_over())
 logger = logging.getLogger("streambus_storage")
 
 
-def portable(options: Options) -> Options:
+def picklable_options(options: Options) -> Options:
     """Return the options without the scheduler, RNG and filter, which stay in this process."""
     return replace(options, scheduler=None, randomness=Random(0), compaction_filter=None)  # noqa: S311 - not used
 
@@ -90,15 +90,15 @@ def _absolute(import_path: list[str]) -> list[str]:
         return [entry for entry in import_path if os.path.isabs(entry)]
 
 
-class Helper:
+class HelperProcess:
     """The helper process of one worker. Not thread-safe, except for `abandon`."""
 
-    def __init__(self, store: Store, meanwhile: Callable[[], None] = lambda: None) -> None:
-        """Set up without starting the process; ``meanwhile`` is called while a job is running."""
+    def __init__(self, store: Store, on_job_sent: Callable[[], None] = lambda: None) -> None:
+        """Set up without starting the process; ``on_job_sent`` is called while a job is running."""
         self._store = store
-        self._meanwhile = meanwhile
+        self._on_job_sent = on_job_sent
         self._process: subprocess.Popen[bytes] | None = None
-        self._unable = not (
+        self._disabled = not (
             store.options.helper_processes
             and not store.is_tiered
             and type(store.file_system) is RealFileSystem
@@ -106,37 +106,37 @@ class Helper:
             and sys.executable
             and not getattr(sys, "frozen", False)
         )
-        self._begun: Job | None = None  # sent, and waiting for its `run`
-        self._used = 0.0  # when the last job ended
+        self._submitted: Job | None = None  # sent, and waiting for its `run`
+        self._last_used_at = 0.0  # when the last job ended
         self._import_path = _absolute(sys.path)  # the program may change its directory
 
     def takes(self, entries: int) -> bool:
         """Report whether a job with this many entries should run in the helper."""
-        return not self._unable and entries >= LEAST_ENTRIES
+        return not self._disabled and entries >= LEAST_ENTRIES
 
     def warm_up(self) -> None:
         """Start the helper before its first job, because its imports take 0.1 s."""
         with contextlib.suppress(OSError):  # the job handles the failure
             self._start()
-        self._used = self._store.scheduler.now()
+        self._last_used_at = self._store.scheduler.now()
 
     def begin(self, job: Job) -> None:
         """Send a job to the helper early. The job is discarded if another is run first."""
-        if job == self._begun:
+        if job == self._submitted:
             return
-        if self._begun is not None:
+        if self._submitted is not None:
             self._kill()
         try:
             request = pickle.dumps(job)
         except Exception as exc:  # noqa: BLE001 - a key partitioner that is a lambda, say
-            self._give_up(f"its job cannot be sent: {exc!r}")
+            self._disable(f"its job cannot be sent: {exc!r}")
             return
         try:
             send(self._start()[0], request)
         except OSError as exc:
-            self._lose(exc)
+            self._handle_crash(exc)
         else:
-            self._begun = job
+            self._submitted = job
 
     def run(self, job: Job, cancelled: Callable[[], bool]) -> list[TableMeta] | None:
         """Run a job in the helper process.
@@ -156,7 +156,7 @@ class Helper:
             raise
         if built is None:
             self._remove(paths)
-        self._used = self._store.scheduler.now()
+        self._last_used_at = self._store.scheduler.now()
         return built
 
     def _exchange(
@@ -164,12 +164,12 @@ class Helper:
     ) -> list[TableMeta] | None:
         """Send the job, allocate table numbers on request, and wait for the result."""
         self.begin(job)
-        if self._begun is None:
+        if self._submitted is None:
             return None
-        self._begun = None
+        self._submitted = None
         try:
             requests, responses = self._start()
-            self._meanwhile()
+            self._on_job_sent()
             ready = select.poll()
             ready.register(responses, select.POLLIN)
             while True:
@@ -184,11 +184,11 @@ class Helper:
                 paths.append(path)
                 send(requests, pickle.dumps(number))
         except (OSError, EOFError) as exc:
-            self._lose(exc)
+            self._handle_crash(exc)
             return None
-        return self._outcome(kind, content)
+        return self._handle_response(kind, content)
 
-    def _outcome(self, kind: str, content: Any) -> list[TableMeta] | None:
+    def _handle_response(self, kind: str, content: Any) -> list[TableMeta] | None:
         if kind == "done":
             tables: list[TableMeta] = content
             return tables
@@ -196,18 +196,18 @@ class Helper:
             number, reason, filename = content
             raise OSError(number, reason, filename)
         if kind == "unable":
-            self._give_up(f"it cannot read its job: {content}")
+            self._disable(f"it cannot read its job: {content}")
             return None
         logger.info("a helper process failed; running the job in-process: %s", content)
         return None
 
-    def _lose(self, error: Exception) -> None:
+    def _handle_crash(self, error: Exception) -> None:
         self._kill()
-        self._give_up(f"it failed to start or died: {error!r}")
+        self._disable(f"it failed to start or died: {error!r}")
 
-    def _give_up(self, reason: str) -> None:
+    def _disable(self, reason: str) -> None:
         """Permanently disable the helper process after a failure that would recur."""
-        self._unable = True
+        self._disabled = True
         self.stop()
         logger.info("the helper process is disabled because %s", reason)
 
@@ -237,7 +237,7 @@ class Helper:
         """Stop the helper if it is idle. Return the seconds until the next check, or None."""
         if self._process is None:
             return None
-        left = self._used + IDLE_SECONDS - self._store.scheduler.now()
+        left = self._last_used_at + IDLE_SECONDS - self._store.scheduler.now()
         if left > 0:
             return left
         self.stop()
@@ -245,7 +245,7 @@ class Helper:
 
     def stop(self) -> None:
         """Stop the helper process, if any. Must not be called during `run`."""
-        if self._begun is not None:
+        if self._submitted is not None:
             self._kill()
         process = self._process
         if process is None:
@@ -264,7 +264,7 @@ class Helper:
             self._reap()
 
     def _reap(self) -> None:
-        process, self._process, self._begun = self._process, None, None
+        process, self._process, self._submitted = self._process, None, None
         assert process is not None
         process.wait()
         for pipe in (process.stdin, process.stdout):
@@ -274,7 +274,7 @@ class Helper:
     def abandon(self) -> None:  # pragma: no cover - in a forked child: not measured
         """Close the helper's pipes in a forked child, leaving the process to the parent."""
         process, self._process = self._process, None
-        self._unable = True
+        self._disabled = True
         if process is not None:
             for pipe in (process.stdin, process.stdout):
                 if pipe is not None:

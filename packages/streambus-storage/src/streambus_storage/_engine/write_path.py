@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING
 
 from streambus_storage._batch import bounds_bytes
 from streambus_storage._compaction.write_stall import Pressure
-from streambus_storage._engine.store import UNFINISHED
-from streambus_storage._env.os_errors import again, translated
+from streambus_storage._engine.store import INTERRUPTED_WRITE
+from streambus_storage._env.os_errors import copy_error, to_storage_error
 from streambus_storage._options import VALUE_BYTES_MAX
 from streambus_storage._read.view import TreeState
 from streambus_storage._wal.format import (
@@ -22,8 +22,8 @@ from streambus_storage._wal.format import (
     encode_batch_payload,
     encode_delete,
     encode_put,
-    places_in_batch,
-    put_parts,
+    encode_put_parts,
+    value_offsets_in_batch,
 )
 from streambus_storage._wal.reader import apply_batch
 from streambus_storage.errors import (
@@ -47,7 +47,7 @@ if TYPE_CHECKING:
     from streambus_storage._wal.format import RangeOperation
     from streambus_storage._wal.writer import SegmentWriter
 
-PARTS_BYTES = 8192
+VECTORED_WRITE_BYTES = 8192
 """Values of at least this length use a vectored write, which avoids copying them."""
 
 FREEING_BYTES_MAX = 16_384
@@ -82,23 +82,23 @@ class Writer:
         options = store.options
         self._memtable_bytes = options.memtable_bytes
         # Record the WAL offsets of values at least this long, for use by the value log.
-        self._placed_bytes = VALUE_BYTES_MAX + 1
+        self._value_log_bytes_min = VALUE_BYTES_MAX + 1
         if options.raw_values_in_log:
-            self._placed_bytes = options.raw_value_bytes
-        self._parts_bytes = min(PARTS_BYTES, self._placed_bytes)
+            self._value_log_bytes_min = options.raw_value_bytes
+        self._vectored_bytes_min = min(VECTORED_WRITE_BYTES, self._value_log_bytes_min)
 
-    def _admit(self) -> None:
-        """Recheck that the tree accepts writes. Called under the write lock if `Store.gate` is set.
+    def _recheck_writable(self) -> None:
+        """Recheck that the tree accepts writes. Called under the write lock if `Store.needs_slow_path` is set.
 
         Raises:
             ClosedError, ReadOnlyError, TreeFailedError: The tree does not accept writes.
         """
         store = self._store
-        while store.held:  # an ingest began: wait outside of the lock
-            self._refuse_to_wait()
+        while store.writes_blocked:  # an ingest began: wait outside of the lock
+            self._check_can_block()
             store.write_lock.release()
             try:
-                store.scheduler.wait(lambda: not store.held or store.closing)
+                store.scheduler.wait(lambda: not store.writes_blocked or store.closing)
             finally:
                 store.write_lock.acquire()
         store.check_writable()
@@ -106,12 +106,12 @@ class Writer:
     def put(self, key: bytes, value: bytes | None) -> int:
         """Write one put, or a delete (None); return its sequence number. See `LSMTree.put`."""
         store = self._store
-        if store.gate:
-            self._pass_gate(len(key) + (len(value) if value is not None else 0))
+        if store.needs_slow_path:
+            self._wait_for_admission(len(key) + (len(value) if value is not None else 0))
         with store.write_lock:
-            if store.gate:
-                self._admit()
-            segment, active = store.target
+            if store.needs_slow_path:
+                self._recheck_writable()
+            segment, active = store.write_target
             sequence = store.last_sequence + 1
             durable = store.commit.durable
             file = segment.file
@@ -119,20 +119,20 @@ class Writer:
             try:
                 if value is None:
                     file.append(encode_delete(segment.seed, sequence, durable, key))
-                elif len(value) < self._parts_bytes:
+                elif len(value) < self._vectored_bytes_min:
                     file.append(encode_put(segment.seed, sequence, durable, key, value))
                 else:
-                    file.append_parts(put_parts(segment.seed, sequence, durable, key, value))
-                    if len(value) >= self._placed_bytes:
-                        active.is_numbered = True
-                        active.places[key] = sequence, file.size - len(value)
+                    file.append_parts(encode_put_parts(segment.seed, sequence, durable, key, value))
+                    if len(value) >= self._value_log_bytes_min:
+                        active.tracks_sequences = True
+                        active.value_offsets[key] = sequence, file.size - len(value)
                 active.put(sequence, key, value, store.newest_snapshot)
             except OSError as exc:
-                raise self._append_failed(exc) from exc
+                raise self._handle_append_error(exc) from exc
             except BaseException:
                 if file.size != size:
-                    store.failure, store.gate = store.failure or UNFINISHED, True
-                    self._finish(sequence, [key], [value], [])
+                    store.failure, store.needs_slow_path = store.failure or INTERRUPTED_WRITE, True
+                    self._finish_interrupted(sequence, [key], [value], [])
                 raise
             store.last_sequence = sequence
         if active.bytes >= self._memtable_bytes:
@@ -150,56 +150,59 @@ class Writer:
             raise InvalidArgumentError("a key of the batch has no value: adding it was interrupted")
         operations = len(keys) + len(ranges)
         if not operations:
-            if store.gate:
-                self._pass_gate(0)
+            if store.needs_slow_path:
+                self._wait_for_admission(0)
             return store.last_sequence
         payload = encode_batch_payload(keys, values, ranges)
         size = len(payload)
-        placed = places_in_batch(keys, values, self._placed_bytes) if not ranges else []
-        frees = bool(ranges) and size - bounds_bytes(ranges) <= FREEING_BYTES_MAX
-        if store.gate:
-            self._pass_gate(size, frees=frees)
+        value_offsets = (
+            value_offsets_in_batch(keys, values, self._value_log_bytes_min) if not ranges else []
+        )
+        frees_space = bool(ranges) and size - bounds_bytes(ranges) <= FREEING_BYTES_MAX
+        if store.needs_slow_path:
+            self._wait_for_admission(size, frees=frees_space)
         if size > VALUE_BYTES_MAX:  # pragma: no cover - a test would need gigabytes of memory
             raise InvalidArgumentError(
                 f"a batch of {size} bytes exceeds the maximum of {VALUE_BYTES_MAX}"
             )
         with store.write_lock:
-            if store.gate:
-                self._admit()
+            if store.needs_slow_path:
+                self._recheck_writable()
             if validate is not None:
                 validate()
-            segment, active = store.target
+            segment, active = store.write_target
             sequence = store.last_sequence + 1
             record = encode_batch(segment.seed, sequence, store.commit.durable, payload)
             begin = segment.file.size
             try:
-                self._append(segment, record, frees=frees)
+                self._append(segment, record, frees=frees_space)
                 snapshot = store.newest_snapshot
                 if ranges:
                     apply_batch(active, sequence, keys, values, ranges, snapshot)
                 else:
-                    active.is_numbered |= bool(placed)
-                    active.put_columns(sequence, keys, values, size, snapshot)
-                    if placed:
+                    active.tracks_sequences |= bool(value_offsets)
+                    active.put_batch(sequence, keys, values, size, snapshot)
+                    if value_offsets:
                         begin += RECORD_HEADER_BYTES
-                        active.places |= {
-                            keys[at]: (sequence + at, begin + offset) for at, offset in placed
+                        active.value_offsets |= {
+                            keys[at]: (sequence + at, begin + offset)
+                            for at, offset in value_offsets
                         }
             except BaseException:
                 if segment.file.size != begin:
-                    store.failure, store.gate = store.failure or UNFINISHED, True
-                    self._finish(sequence, keys, values, ranges)
+                    store.failure, store.needs_slow_path = store.failure or INTERRUPTED_WRITE, True
+                    self._finish_interrupted(sequence, keys, values, ranges)
                 raise
             last = store.last_sequence = sequence + operations - 1
         if ranges:
-            self._housekeeper.sweep_soon()
+            self._housekeeper.schedule_sweep()
         if operations >= BULK_OPERATIONS:
-            self._flusher.expect(active)
+            self._flusher.warm_up_helper(active)
         if active.bytes >= self._memtable_bytes:
             self._rotate_if_full()
         return last
 
-    def _finish(
+    def _finish_interrupted(
         self,
         sequence: int,
         keys: list[bytes],
@@ -215,9 +218,11 @@ class Writer:
         store = self._store
         for _ in range(FINISH_ATTEMPTS):
             try:
-                apply_batch(store.target[1], sequence, keys, values, ranges, store.newest_snapshot)
+                apply_batch(
+                    store.write_target[1], sequence, keys, values, ranges, store.newest_snapshot
+                )
                 store.last_sequence = sequence + len(keys) + len(ranges) - 1
-                if store.failure is UNFINISHED:
+                if store.failure is INTERRUPTED_WRITE:
                     store.failure = None
             except BaseException:  # noqa: BLE001,S112 - the first error is raised later
                 continue
@@ -233,15 +238,15 @@ class Writer:
             try:
                 segment.file.append(record)
             except OSError as exc:
-                full = isinstance(translated(segment.file.path, "append", exc), DiskFullError)
-                may_spend = frees or self._store.options.reserve_for_all_writes
-                if not (may_spend and full and self._store.spend_reserve()):
+                full = isinstance(to_storage_error(segment.file.path, "append", exc), DiskFullError)
+                may_use_reserve = frees or self._store.options.reserve_for_all_writes
+                if not (may_use_reserve and full and self._store.release_reserve()):
                     raise
                 segment.file.append(record)
         except OSError as exc:
-            raise self._append_failed(exc) from exc
+            raise self._handle_append_error(exc) from exc
 
-    def _append_failed(self, exc: OSError) -> StorageError:
+    def _handle_append_error(self, exc: OSError) -> StorageError:
         """Classify a failed append. Needs the write lock; nothing was written.
 
         A full disk is survivable: the next record overwrites the partly written record at the end
@@ -250,11 +255,11 @@ class Writer:
         store = self._store
         segment = store.segment
         assert segment is not None
-        error = translated(segment.file.path, "append", exc)
+        error = to_storage_error(segment.file.path, "append", exc)
         if isinstance(error, DiskFullError):
             return error
         store.failure = store.failure or error
-        store.gate = True
+        store.needs_slow_path = True
         return TreeFailedError(error)
 
     # -- rotation --------------------------------------------------------------------------
@@ -265,10 +270,10 @@ class Writer:
         Until that segment is ready, the memtable may grow to twice its size limit.
         """
         store = self._store
-        if store.prepared is None:
+        if store.prepared_segment is None:
             self._housekeeper.wake()
-            if store.prepared is None:
-                store.gate = store.gate or store.is_overfull()
+            if store.prepared_segment is None:
+                store.needs_slow_path = store.needs_slow_path or store.is_overfull()
                 return
         # The triggering write has succeeded, and must not fail now if a segment cannot be created
         # or another thread closes the tree.
@@ -289,10 +294,10 @@ class Writer:
             StorageError: The next segment could not be created; everything is as before.
             ClosedError: The tree is being closed.
         """
-        newest, fresh = self._freeze(force=force, create=create)
-        if fresh:
+        newest, rotated = self._freeze(force=force, create=create)
+        if rotated:
             # Hold no `TreeState` here, so that the woken workers can delete obsolete files.
-            self._store.refresh_gate()
+            self._store.refresh_write_stall()
             self._housekeeper.wake()
             self._flusher.wake()
         return newest
@@ -303,33 +308,35 @@ class Writer:
         with store.rotate_lock:  # this lock guards `closing`
             if store.closing:
                 raise ClosedError("the tree is being closed")
-            least = 1 if force else self._memtable_bytes
-            if store.present().active.bytes < least or not (create or store.prepared):
-                frozen = store.present().frozen
+            bytes_min = 1 if force else self._memtable_bytes
+            if store.current_state().active.bytes < bytes_min or not (
+                create or store.prepared_segment
+            ):
+                frozen = store.current_state().frozen
                 return (frozen[0] if frozen else None), False
             # Hold no `TreeState` during this slow call, so that obsolete files can be deleted.
-            following = store.prepared or store.create_segment()
+            next_segment = store.prepared_segment or store.create_segment()
             with store.write_lock:
-                state = store.present()
+                state = store.current_state()
                 old, active = store.segment, state.active
                 assert old is not None
                 user_bytes = active.user_bytes
-                fresh = store.new_memtable(following.number, store.last_sequence + 1)
+                fresh = store.new_memtable(next_segment.number, store.last_sequence + 1)
                 rotated = TreeState(fresh, (active, *state.frozen), state.tables)
                 # No calls from here on: a signal handler could raise in the middle of the update.
                 store.counters.log_bytes += old.file.size
                 store.counters.user_bytes += user_bytes
                 store.rotations += 1
                 store.unsynced = [*store.unsynced, old]
-                store.prepared = None
-                store.segment = following
+                store.prepared_segment = None
+                store.segment = next_segment
                 store.state = rotated
-                store.target = following, fresh
+                store.write_target = next_segment, fresh
         return active, True
 
     # -- write stalls and throttling -------------------------------------------------------
 
-    def _pass_gate(self, size: int, *, frees: bool = False) -> None:
+    def _wait_for_admission(self, size: int, *, frees: bool = False) -> None:
         """The slow path: reject, throttle or stall a write, and return when it may proceed.
 
         Args:
@@ -343,25 +350,25 @@ class Writer:
         """
         store = self._store
         store.check_writable()
-        if store.held:
-            self._refuse_to_wait()
-            store.scheduler.wait(lambda: not store.held or store.closing)
+        if store.writes_blocked:
+            self._check_can_block()
+            store.scheduler.wait(lambda: not store.writes_blocked or store.closing)
             store.check_writable()
-        if (store.reserve.spent or self._lacks_room()) and self._may_grow(frees):
+        if (store.reserve.is_released or self._is_disk_full()) and self._may_write_when_full(frees):
             return
         if store.options.reserve_for_all_writes:
-            if self._lacks_room():
-                store.spend_reserve()
-        elif store.reserve.spent and not frees and not store.take_reserve():
+            if self._is_disk_full():
+                store.release_reserve()
+        elif store.reserve.is_released and not frees and not store.allocate_reserve():
             path = store.reserve.path
             raise DiskFullError(path, "append", OSError(errno.ENOSPC, "the reserve is exhausted"))
         if store.pressure is Pressure.SLOW and not store.throttle.seconds(store.scheduler.now()):
             # No delay is owed, so admit the write.
-            store.throttle.add(size, store.pace, store.scheduler.now())
+            store.throttle.add(size, store.write_limit, store.scheduler.now())
             return
-        if store.is_overfull() and (store.prepared is not None or self._lacks_room()):
+        if store.is_overfull() and (store.prepared_segment is not None or self._is_disk_full()):
             self.rotate(force=False, create=not frees)
-        store.refresh_gate()
+        store.refresh_write_stall()
         if store.pressure is Pressure.STOP:
             self._housekeeper.wake()
             self._flusher.wake()
@@ -369,33 +376,36 @@ class Writer:
             if store.pressure is Pressure.STOP:
                 self._stall(frees)
         elif store.pressure is Pressure.SLOW:
-            self._slow_down()
-            store.throttle.add(size, store.pace, store.scheduler.now())
+            self._throttle()
+            store.throttle.add(size, store.write_limit, store.scheduler.now())
         store.check_writable()
 
-    def _refuse_to_wait(self) -> None:
+    def _check_can_block(self) -> None:
         """Raise `WriteStallError` rather than wait for a bulk load if `stall_seconds_max` is 0."""
         if not self._store.options.stall_seconds_max:
             raise WriteStallError(0.0, "a bulk load is being installed")
 
-    def _lacks_room(self) -> bool:
+    def _is_disk_full(self) -> bool:
         """Report whether background work is blocked by a full disk."""
         return isinstance(self._store.background_error, DiskFullError)
 
-    def _may_grow(self, frees: bool) -> bool:
+    def _may_write_when_full(self, frees: bool) -> bool:
         """Whether a write is allowed on a full disk.
 
         The write must free space, and the memtable must be below `FREEING_FACTOR` times its limit.
         """
-        return frees and self._store.present().active.bytes < FREEING_FACTOR * self._memtable_bytes
+        return (
+            frees
+            and self._store.current_state().active.bytes < FREEING_FACTOR * self._memtable_bytes
+        )
 
-    def _check_room(self, frees: bool) -> None:
+    def _check_disk_space(self, frees: bool) -> None:
         """Raise `DiskFullError` rather than wait for background work blocked by a full disk."""
         error = self._store.background_error
-        if isinstance(error, DiskFullError) and not self._may_grow(frees):
-            raise again(error)
+        if isinstance(error, DiskFullError) and not self._may_write_when_full(frees):
+            raise copy_error(error)
 
-    def _slow_down(self) -> None:
+    def _throttle(self) -> None:
         """Delay a throttled write as long as the rate limit requires.
 
         Raises:
@@ -411,27 +421,28 @@ class Writer:
         if not seconds:
             raise WriteStallError(0.0, "writers are slowed down until compaction catches up")
         store.scheduler.wait(
-            lambda: store.pressure is not Pressure.SLOW or store.closing or store.held, seconds
+            lambda: store.pressure is not Pressure.SLOW or store.closing or store.writes_blocked,
+            seconds,
         )
         store.counters.slowdown_seconds += store.scheduler.now() - begin
 
     def _stall(self, frees: bool) -> None:
         """Block until the write stall ends, for at most `stall_seconds_max`.
 
-        Raises the same errors as `_pass_gate`.
+        Raises the same errors as `_wait_for_admission`.
         """
         store = self._store
-        self._check_room(frees)
+        self._check_disk_space(frees)
         begin = store.scheduler.now()
         timeout = store.options.stall_seconds_max
         passed = store.scheduler.wait(
             lambda: (
                 # Measure again: when two threads refresh the pressure, the slower one may store a
                 # stale value.
-                store.measure_pace().pressure is not Pressure.STOP
+                store.current_write_limit().pressure is not Pressure.STOP
                 or store.closing
                 or store.failure is not None
-                or self._lacks_room()
+                or self._is_disk_full()
             ),
             timeout,
         )
@@ -441,9 +452,9 @@ class Writer:
         counters.stall_seconds += waited
         counters.stall_seconds_longest = max(counters.stall_seconds_longest, waited)
         store.check_writable()
-        self._check_room(frees)
+        self._check_disk_space(frees)
         if not passed:
-            state = store.present()
+            state = store.current_state()
             raise WriteStallError(
                 waited,
                 f"{len(state.frozen)} memtables are waiting to be flushed, "

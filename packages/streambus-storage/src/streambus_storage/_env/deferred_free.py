@@ -13,25 +13,25 @@ from typing import TYPE_CHECKING, Any
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-ENTRIES_AT_ONCE = 32
+ENTRIES_PER_STEP = 32
 """Entries freed per step. Freeing a value of 64 KiB takes about 7 µs, and a small one 0.1 µs."""
 
-BLOCKS_AT_ONCE = 4
+BLOCKS_PER_STEP = 4
 """Blocks freed per step. A decoded block has about a hundred entries."""
 
 
 class DeferredFree:
     """A queue of containers to free. Thread-safe, because deque operations are atomic."""
 
-    __slots__ = ("_left",)
+    __slots__ = ("_queue",)
 
     def __init__(self) -> None:
-        self._left: deque[dict[Any, Any] | list[Any]] = deque()
+        self._queue: deque[dict[Any, Any] | list[Any]] = deque()
 
     def leave(self, container: dict[Any, Any] | list[Any]) -> None:
         """Queue a container. Called from its owner's destructor."""
         if container:
-            self._left.append(container)
+            self._queue.append(container)
 
     def clear(self, tick: Callable[[int], None]) -> None:
         """Free all queued containers in small steps, calling ``tick`` after each step.
@@ -40,24 +40,24 @@ class DeferredFree:
         """
         while True:
             try:
-                container = self._left.popleft()
+                container = self._queue.popleft()
             except IndexError:
                 return
             try:
-                self._take_apart(container, tick)
+                self._free_in_steps(container, tick)
             finally:
                 self.leave(container)
 
     @staticmethod
-    def _take_apart(container: dict[Any, Any] | list[Any], tick: Callable[[int], None]) -> None:
+    def _free_in_steps(container: dict[Any, Any] | list[Any], tick: Callable[[int], None]) -> None:
         while container:
             if isinstance(container, dict):
-                for _ in range(min(ENTRIES_AT_ONCE, len(container))):
+                for _ in range(min(ENTRIES_PER_STEP, len(container))):
                     container.popitem()
             else:
-                del container[-BLOCKS_AT_ONCE:]
+                del container[-BLOCKS_PER_STEP:]
             tick(0)
 
     def drop(self) -> None:
         """Free everything at once."""
-        self._left.clear()
+        self._queue.clear()

@@ -30,7 +30,7 @@ def make_durable_directory(file_system: FileSystem, path: str) -> None:
         file_system.sync_directory(os.path.dirname(directory))
 
 
-def sync_names_above(file_system: FileSystem, path: str) -> None:
+def sync_ancestors(file_system: FileSystem, path: str) -> None:
     """Sync all ancestors of a directory, in case the process that created it crashed first.
 
     Ancestors without read permission are skipped, because they predate the tree.

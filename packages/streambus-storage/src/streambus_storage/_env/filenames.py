@@ -8,9 +8,9 @@ from typing import NamedTuple
 
 LOCK = "LOCK"
 CURRENT = "CURRENT"
-TEMPORARY = ".tmp"
+TEMPORARY_SUFFIX = ".tmp"
 RESERVE = "RESERVE"
-DAMAGED = ".damaged"
+DAMAGED_SUFFIX = ".damaged"
 """The suffix that a repair adds to the names of corrupt files."""
 
 _SEGMENT = re.compile(r"(\d{6,})\.wal")
@@ -55,7 +55,7 @@ class Listing(NamedTuple):
     foreign: list[str]
 
 
-def sort_names(names: list[str]) -> Listing:
+def classify_files(names: list[str]) -> Listing:
     """Group a directory's file names by file type."""
     listing = Listing([], [], [], [], CURRENT in names, RESERVE in names, [])
     for name in sorted(names):
@@ -65,7 +65,7 @@ def sort_names(names: list[str]) -> Listing:
             listing.tables.append(int(table[1]))
         elif manifest := _MANIFEST.fullmatch(name):
             listing.manifests.append(int(manifest[1]))
-        elif name.endswith(TEMPORARY):
+        elif name.endswith(TEMPORARY_SUFFIX):
             listing.temporary.append(name)
         elif name not in (LOCK, CURRENT, RESERVE):
             listing.foreign.append(name)

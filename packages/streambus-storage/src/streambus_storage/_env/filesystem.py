@@ -183,11 +183,11 @@ class RealAppendFile:
         """See `AppendFile.append_parts`."""
         end = self.size
         for first in range(0, len(parts), _PARTS_MAX):
-            some = parts[first : first + _PARTS_MAX]
-            wanted = sum(map(len, some))
-            written = os.pwritev(self._fd, some, end)
-            if written != wanted:
-                rest = memoryview(b"".join(some))[written:]
+            buffers = parts[first : first + _PARTS_MAX]
+            expected = sum(map(len, buffers))
+            written = os.pwritev(self._fd, buffers, end)
+            if written != expected:
+                rest = memoryview(b"".join(buffers))[written:]
                 written += self._write_remainder(rest, end + written)
             end += written
         self.size = end
@@ -282,7 +282,7 @@ class RealFileLock:
         self._fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o644)
         deadline = time.monotonic() + _ORPHANED_LOCK_SECONDS
         try:
-            while not self._try():
+            while not self._try_lock():
                 if _is_running(os.pread(self._fd, 20, 0)) or time.monotonic() > deadline:
                     raise BlockingIOError(errno.EAGAIN, os.strerror(errno.EAGAIN), path)
                 time.sleep(0.01)
@@ -293,7 +293,7 @@ class RealFileLock:
             self.abandon()
             raise
 
-    def _try(self) -> bool:
+    def _try_lock(self) -> bool:
         try:
             fcntl.flock(self._fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:

@@ -52,18 +52,18 @@ class OpenTree(Protocol):
 
 
 _open: set[weakref.ref[OpenTree]] = set()  # not a WeakSet: another thread may add during iteration
-_dropped: set[OpenTree] = set()  # unreferenced trees that are being closed
+_closing: set[OpenTree] = set()  # unreferenced trees that are being closed
 
 
-def watch(tree: OpenTree) -> None:
+def register(tree: OpenTree) -> None:
     """Register an open tree for clean-up at exit and after a fork."""
     _open.add(weakref.ref(tree, _open.discard))
 
 
-def forget(tree: OpenTree) -> None:
+def unregister(tree: OpenTree) -> None:
     """Unregister a closed tree from clean-up at exit and after a fork."""
     _open.discard(weakref.ref(tree))
-    _dropped.discard(tree)
+    _closing.discard(tree)
 
 
 def _open_trees() -> list[OpenTree]:
@@ -71,25 +71,25 @@ def _open_trees() -> list[OpenTree]:
     return [tree for tree in (reference() for reference in list(_open)) if tree is not None]
 
 
-def drop(tree: OpenTree) -> None:
+def close_unreferenced(tree: OpenTree) -> None:
     """Close an unreferenced tree. Called by the garbage collector, so it takes no lock."""
     if tree.ended.is_set():
         return
-    _dropped.add(tree)
+    _closing.add(tree)
     with contextlib.suppress(RuntimeError):  # no new threads: the next open closes the tree
         _thread.start_new_thread(_close, (tree,))
     warnings.warn(f"{tree.directory}: a tree was dropped, not closed", ResourceWarning, 2)
 
 
-def await_dropped(directory: str) -> None:
+def wait_for_close(directory: str) -> None:
     """Wait until any garbage-collected tree in this directory has finished closing."""
-    for tree in list(_dropped):
+    for tree in list(_closing):
         if tree.directory == directory:
             _close(tree)
             tree.ended.wait()
 
 
-def collect_dropped(directory: str) -> bool:
+def collect_unreferenced(directory: str) -> bool:
     """Garbage-collect an unreferenced, unclosed tree; return whether one may exist.
 
     A tree held only by a cycle, such as a traceback, is not finalized until the garbage collector
@@ -115,13 +115,13 @@ def _at_exit() -> None:
             tree.ended.wait(EXIT_SECONDS_MAX)
 
 
-def _after_in_child() -> None:  # pragma: no cover - runs in a forked child, which is not measured
+def _after_fork() -> None:  # pragma: no cover - runs in a forked child, which is not measured
     for tree in _open_trees():
         tree.abandon_in_child()
     _open.clear()
-    _dropped.clear()
+    _closing.clear()
 
 
 atexit.register(_at_exit)
 if hasattr(os, "register_at_fork"):  # pragma: no branch - missing where nothing can fork
-    os.register_at_fork(after_in_child=_after_in_child)
+    os.register_at_fork(after_in_child=_after_fork)

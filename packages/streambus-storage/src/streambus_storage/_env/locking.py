@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from streambus_storage._env.filenames import LOCK
 from streambus_storage._env.filesystem import RealFileSystem, check_platform, is_flocked
-from streambus_storage._env.finalizers import await_dropped, collect_dropped
+from streambus_storage._env.finalizers import collect_unreferenced, wait_for_close
 from streambus_storage._env.os_errors import translate
 from streambus_storage.errors import LockedError, StorageIOError
 
@@ -26,7 +26,7 @@ def lock_directory(file_system: FileSystem, directory: str) -> FileLock:
     try:
         return _lock(file_system, directory, path)
     except LockedError:
-        if not collect_dropped(directory):
+        if not collect_unreferenced(directory):
             raise
     return _lock(file_system, directory, path)
 
@@ -58,7 +58,7 @@ def is_locked(directory: str | os.PathLike[str], file_system: FileSystem | None 
 
 
 def _lock(file_system: FileSystem, directory: str, path: str) -> FileLock:
-    await_dropped(directory)
+    wait_for_close(directory)
     try:
         with translate(path, "lock"):
             return file_system.lock(path)

@@ -12,7 +12,7 @@ from collections import deque
 from typing import Any, Protocol
 
 
-class Opened(Protocol):
+class Evictable(Protocol):
     """A table or value log segment whose file handle can be evicted."""
 
     def evict_handle(self) -> None:
@@ -30,7 +30,7 @@ class OpenFiles:
         self._lock = threading.Lock()
         self._queue: deque[weakref.ref[Any]] = deque()
 
-    def add(self, table: Opened) -> None:
+    def add(self, table: Evictable) -> None:
         """Note that ``table`` was opened, and evict the oldest handle if there are too many."""
         with self._lock:
             self._queue.append(weakref.ref(table))

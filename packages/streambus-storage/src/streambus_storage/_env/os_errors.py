@@ -13,16 +13,16 @@ if TYPE_CHECKING:
 
     SomeError = TypeVar("SomeError", bound=StorageError)
 
-_FULL = frozenset((errno.ENOSPC, errno.EDQUOT))
+_DISK_FULL_ERRNOS = frozenset((errno.ENOSPC, errno.EDQUOT))
 
 
-def translated(path: str, operation: str, cause: OSError) -> StorageError:
+def to_storage_error(path: str, operation: str, cause: OSError) -> StorageError:
     """Translate ``cause`` into this package's error."""
-    kind = DiskFullError if cause.errno in _FULL else StorageIOError
+    kind = DiskFullError if cause.errno in _DISK_FULL_ERRNOS else StorageIOError
     return kind(path, operation, cause)
 
 
-def frameless(error: SomeError) -> SomeError:
+def clear_tracebacks(error: SomeError) -> SomeError:
     """Clear the tracebacks of a stored error and its causes, and return the error.
 
     The frames of a failed merge refer to its tables, which would prevent their deletion.
@@ -34,7 +34,7 @@ def frameless(error: SomeError) -> SomeError:
     return error
 
 
-def again(error: SomeError) -> SomeError:
+def copy_error(error: SomeError) -> SomeError:
     """Return a copy of a stored error, for raising.
 
     Raising the same exception object repeatedly would pile up the frames of every caller.
@@ -58,4 +58,4 @@ class translate:  # noqa: N801 - reads as a statement: ``with translate(path, "r
 
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
         if isinstance(error, OSError) and not isinstance(error, StorageError):
-            raise translated(self._path, self._operation, error) from error
+            raise to_storage_error(self._path, self._operation, error) from error

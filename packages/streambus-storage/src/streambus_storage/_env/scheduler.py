@@ -92,8 +92,10 @@ class ThreadWorker:
             if self._stopped or (self._due is not None and self._due <= due):
                 return
             if self._thread is not None:
-                self._ring()
-                self._due = due  # set last: if a signal handler raised before `_ring`, later calls
+                self._signal()
+                self._due = (
+                    due  # set last: if a signal handler raised before `_signal`, later calls
+                )
                 return  # would see the worker as scheduled and never wake the thread
             self._due = due
             if self._inline or self._start():
@@ -105,7 +107,7 @@ class ThreadWorker:
             self._inline = False
             raise
 
-    def _ring(self) -> None:
+    def _signal(self) -> None:
         """Interrupt the thread's current or next sleep. Requires the lock."""
         if self._wakeup.locked():
             self._wakeup.release()
@@ -130,13 +132,13 @@ class ThreadWorker:
                 if self._stopped or due is None or due > 0.0:  # delayed wakes cannot run inline
                     self._inline = False
                     return
-            self._work()
+            self._run_step()
 
     def stop(self) -> None:
         """See `Worker.stop`."""
         with self._lock:
             self._stopped = True
-            self._ring()
+            self._signal()
             thread = self._thread
         if thread is not None and thread is not threading.current_thread():
             thread.join()
@@ -153,9 +155,9 @@ class ThreadWorker:
             if sleep_s:
                 self._wakeup.acquire(timeout=sleep_s)
             else:
-                self._work()
+                self._run_step()
 
-    def _work(self) -> None:
+    def _run_step(self) -> None:
         """Run one step, and schedule another if the step reports more work."""
         try:
             more = self._step()

@@ -42,7 +42,7 @@ def _system_call() -> Callable[[int, int, int, int], int] | None:
     return call
 
 
-class _EagerFile(RealAppendFile):
+class _WritebackFile(RealAppendFile):
     __slots__ = ()
 
     def append_parts(self, parts: Sequence[Buffer]) -> None:
@@ -54,11 +54,11 @@ class _EagerFile(RealAppendFile):
             call(self._fd, begin, end - begin, _START_WRITING)
 
 
-class EagerFileSystem(RealFileSystem):
+class WritebackFileSystem(RealFileSystem):
     """A real file system that starts writeback early. Helper processes use it to write tables."""
 
     __slots__ = ()
 
     def create(self, path: str) -> AppendFile:
         """See `FileSystem.create`."""
-        return _EagerFile(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC)
+        return _WritebackFile(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC)

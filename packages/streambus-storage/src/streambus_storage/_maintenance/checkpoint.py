@@ -16,9 +16,9 @@ from streambus_storage._env.directories import make_durable_directory
 from streambus_storage._env.filenames import (
     CURRENT,
     LOCK,
-    TEMPORARY,
+    TEMPORARY_SUFFIX,
+    classify_files,
     segment_path,
-    sort_names,
     table_path,
 )
 from streambus_storage._env.os_errors import translate
@@ -47,8 +47,8 @@ def write_checkpoint(tree: Flushable, store: Store, directory: str) -> None:
     if fs.exists(directory):
         raise InvalidArgumentError(f"{directory}: already exists")
     tree.flush()
-    tables = store.present().tables  # this reference pins the table files
-    temporary = directory + TEMPORARY
+    tables = store.current_state().tables  # this reference pins the table files
+    temporary = directory + TEMPORARY_SUFFIX
     parent = os.path.dirname(os.path.abspath(directory))
     with translate(directory, "checkpoint"):
         if fs.exists(temporary):
@@ -60,14 +60,15 @@ def write_checkpoint(tree: Flushable, store: Store, directory: str) -> None:
         try:
             for number, table in tables.by_number.items():
                 _link_or_copy(fs, table.path, table_path(temporary, number))
-            kept = tables.version.value_log_segments()
-            for number in kept:
+            value_logs = tables.version.value_log_segments()
+            for number in value_logs:
                 source = segment_path(store.directory, number)
                 _link_or_copy(fs, source, segment_path(temporary, number))
             state = ManifestState(
                 version=tables.version,
                 next_table=max(tables.by_number, default=0) + 1,
-                next_segment=max(kept, default=0) + 2,  # the gap tells repair that all is flushed
+                next_segment=max(value_logs, default=0)
+                + 2,  # the gap tells repair that all is flushed
             )
             Manifest(fs, temporary, 1, state).close()
             fs.sync_directory(temporary)
@@ -84,7 +85,7 @@ def _is_unfinished_checkpoint(names: list[str]) -> bool:
 
     A LOCK file rules that out, because it shows that the directory was opened as a tree.
     """
-    listing = sort_names([name for name in names if name != CURRENT + TEMPORARY])
+    listing = classify_files([name for name in names if name != CURRENT + TEMPORARY_SUFFIX])
     return not (LOCK in names or listing.foreign or listing.temporary)
 
 

@@ -9,18 +9,18 @@ from typing import TYPE_CHECKING
 from streambus_storage._env.directories import as_path
 from streambus_storage._env.filenames import (
     CURRENT,
-    DAMAGED,
+    DAMAGED_SUFFIX,
     LOCK,
     RESERVE,
-    TEMPORARY,
+    TEMPORARY_SUFFIX,
+    classify_files,
     manifest_path,
     segment_path,
-    sort_names,
     table_path,
 )
 from streambus_storage._env.filesystem import check_platform
 from streambus_storage._env.locking import lock_directory
-from streambus_storage._env.os_errors import translate, translated
+from streambus_storage._env.os_errors import to_storage_error, translate
 from streambus_storage._manifest.format import ManifestState
 from streambus_storage._manifest.manifest import Manifest
 from streambus_storage._options import Options
@@ -53,7 +53,7 @@ def destroy(path: str | os.PathLike[str], options: Options | None = None) -> Non
     with translate(directory, "list"):
         if not fs.exists(directory):
             raise NotATreeError(directory, "there is no such directory")
-        listing = sort_names(fs.list_directory(directory))
+        listing = classify_files(fs.list_directory(directory))
     if not (listing.has_current or listing.manifests or listing.tables or listing.segments):
         raise NotATreeError(directory, "the directory contains no tree files")
     lock = lock_directory(fs, directory)
@@ -63,14 +63,14 @@ def destroy(path: str | os.PathLike[str], options: Options | None = None) -> Non
             try:
                 Manifest(fs, directory, number, ManifestState()).close()  # the tree is now empty
             except OSError as exc:
-                if not isinstance(translated(directory, "destroy", exc), DiskFullError):
+                if not isinstance(to_storage_error(directory, "destroy", exc), DiskFullError):
                     raise
                 _remove(fs, os.path.join(directory, CURRENT))  # the tree no longer opens
                 fs.sync_directory(directory)
             for name in _contents(directory, listing):
                 _remove(fs, name)
             fs.sync_directory(directory)
-            for name in (CURRENT, CURRENT + TEMPORARY):
+            for name in (CURRENT, CURRENT + TEMPORARY_SUFFIX):
                 _remove(fs, os.path.join(directory, name))
             fs.sync_directory(directory)  # CURRENT must be deleted before its manifest
             _remove(fs, manifest_path(directory, number))
@@ -96,6 +96,10 @@ def _contents(directory: str, listing: Listing) -> list[str]:
         *(segment_path(directory, number) for number in listing.segments),
         *(manifest_path(directory, number) for number in listing.manifests),
         *(os.path.join(directory, name) for name in listing.temporary),
-        *(os.path.join(directory, name) for name in listing.foreign if name.endswith(DAMAGED)),
+        *(
+            os.path.join(directory, name)
+            for name in listing.foreign
+            if name.endswith(DAMAGED_SUFFIX)
+        ),
         *([os.path.join(directory, RESERVE)] if listing.has_reserve else []),
     ]

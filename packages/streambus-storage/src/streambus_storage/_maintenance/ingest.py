@@ -12,8 +12,8 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from streambus_storage._compaction.jobs import SLICE_KEYS
-from streambus_storage._compaction.picker import place
-from streambus_storage._env.filenames import TEMPORARY
+from streambus_storage._compaction.picker import pick_flush_level
+from streambus_storage._env.filenames import TEMPORARY_SUFFIX
 from streambus_storage._env.os_errors import translate
 from streambus_storage._env.pacer import Cancelled, Pacer
 from streambus_storage._keys import as_key, as_value
@@ -49,16 +49,16 @@ def _slices(
     """
     keys: list[bytes] = []
     values: list[bytes | None] = []
-    newest: bytes | None = None
+    previous_key: bytes | None = None
     for item in items:
         try:
             raw_key, raw_value = item
         except (TypeError, ValueError) as exc:
             raise InvalidTypeError(f"an item must be a pair of key and value: {exc}") from exc
         key = as_key(raw_key)
-        if newest is not None and key <= newest:
-            raise InvalidArgumentError(f"keys must ascend: {key!r} comes after {newest!r}")
-        newest = key
+        if previous_key is not None and key <= previous_key:
+            raise InvalidArgumentError(f"keys must ascend: {key!r} comes after {previous_key!r}")
+        previous_key = key
         keys.append(key)
         values.append(as_value(raw_value))
         if len(keys) >= SLICE_KEYS:
@@ -78,11 +78,15 @@ def ingest(
 
     def temporary_path() -> tuple[int, str]:
         number, path = store.new_table_path()
-        paths[number] = path + TEMPORARY
+        paths[number] = path + TEMPORARY_SUFFIX
         return number, paths[number]
 
     pacer = Pacer(
-        store.scheduler, store.options.slice_seconds, None, lambda: store.closing, store.is_urgent
+        store.scheduler,
+        store.options.slice_seconds,
+        None,
+        lambda: store.closing,
+        store.is_write_stopped,
     )
     builder = TableBuilder(fs, store.options, temporary_path, 0, pacer.tick)
     try:
@@ -110,16 +114,16 @@ def _install(
 ) -> int:
     """Install the tables as the newest data.
 
-    Writers are blocked with `Store.hold_writers`, because the flush needs the write lock.
+    Writers are blocked with `Store.block_writes`, because the flush needs the write lock.
     """
     fs = store.file_system
     final: list[str] = []
-    with store.hold_writers():
+    with store.block_writes():
         newest = writer.rotate(force=True)
         if newest is not None:
             flusher.wait(newest)
         sequence = store.last_sequence + 1
-        may_be_named = False  # whether the manifest may list the new tables
+        may_be_in_manifest = False  # whether the manifest may list the new tables
         try:
             with store.order_lock:
                 with translate(store.directory, "ingest"):
@@ -130,10 +134,10 @@ def _install(
                         final.append(path)
                         renamed.append(replace(meta, number=number))
                     fs.sync_directory(store.directory)
-                may_be_named = True
+                may_be_in_manifest = True
                 _publish(store, renamed, sequence)
         except BaseException as exc:
-            if may_be_named and not isinstance(exc, DiskFullError):
+            if may_be_in_manifest and not isinstance(exc, DiskFullError):
                 # Memory may be behind the manifest: a write would reuse the load's sequence number.
                 store.fail(StorageError("a bulk load was interrupted at its last step"))
             if store.failure is None:
@@ -149,16 +153,19 @@ def _publish(store: Store, tables: list[TableMeta], sequence: int) -> None:
     """Add the tables to the manifest; later writes get sequence numbers above ``sequence``."""
 
     def edit(version: Version) -> VersionEdit:
-        busy = store.compacting
-        hull = (busy.lower, busy.upper) if busy is not None else None
-        added = [(place(version, m, hull), replace(m, clean=sequence)) for m in tables]
+        compaction = store.compacting
+        compacting_range = (compaction.lower, compaction.upper) if compaction is not None else None
+        added = [
+            (pick_flush_level(version, m, compacting_range), replace(m, clean=sequence))
+            for m in tables
+        ]
         return VersionEdit(added=added, sequence=sequence)
 
     store.install(edit)
     with store.write_lock:
         store.last_sequence = sequence
-        store.history.forget(sequence)
-        state = store.present()
+        store.conflicts.mark_untracked(sequence)
+        state = store.current_state()
         fresh = store.new_memtable(state.active.segment, sequence + 1)
         store.state = TreeState(fresh, state.frozen, state.tables)
-        store.target = store.target[0], fresh
+        store.write_target = store.write_target[0], fresh

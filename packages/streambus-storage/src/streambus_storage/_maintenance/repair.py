@@ -20,16 +20,16 @@ import os
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, NamedTuple
 
-from streambus_storage._compaction.jobs import single_table, write_memtable
+from streambus_storage._compaction.jobs import open_standalone_table, write_memtable
 from streambus_storage._engine.recovery import remove_orphans
 from streambus_storage._env.directories import as_path
 from streambus_storage._env.filenames import (
     CURRENT,
-    DAMAGED,
+    DAMAGED_SUFFIX,
     Listing,
+    classify_files,
     manifest_path,
     segment_path,
-    sort_names,
     table_path,
 )
 from streambus_storage._env.filesystem import check_platform
@@ -40,7 +40,7 @@ from streambus_storage._keys import successor
 from streambus_storage._maintenance.format_check import check_formats
 from streambus_storage._maintenance.verify import VerifyReport, verify_table
 from streambus_storage._manifest.format import ManifestState, Segment, decode_manifest
-from streambus_storage._manifest.manifest import Manifest, load, read_whole
+from streambus_storage._manifest.manifest import Manifest, load_manifest, read_file
 from streambus_storage._manifest.version import TableMeta, Version, VersionEdit
 from streambus_storage._memtable.range_tombstones import flatten
 from streambus_storage._options import Options
@@ -48,15 +48,15 @@ from streambus_storage._sstable.builder import TableBuilder
 from streambus_storage._sstable.cache import BlockCache
 from streambus_storage._sstable.data_block import RawValue
 from streambus_storage._sstable.format import FOOTER_BYTES, decode_footer
-from streambus_storage._sstable.reader import Pending, Table
-from streambus_storage._value_log import LogPart
+from streambus_storage._sstable.reader import LazyValue, Table
+from streambus_storage._value_log import ValueLogMeta
 from streambus_storage._wal.reader import RecoveryReport
 from streambus_storage._wal.salvage import salvage_log
 from streambus_storage.errors import CorruptionError, NotATreeError, StorageIOError
 
 if TYPE_CHECKING:
     from streambus_storage._env.filesystem import FileSystem
-    from streambus_storage._sstable.data_block import Columns
+    from streambus_storage._sstable.data_block import DecodedBlock
 
 _DAMAGE_ERRNOS = frozenset(
     (errno.ENOENT, errno.EIO, errno.EBADMSG, errno.ENODATA, getattr(errno, "EUCLEAN", errno.EIO))
@@ -134,7 +134,7 @@ def repair(path: str | os.PathLike[str], options: Options | None = None) -> Repa
     with translate(directory, "list"):
         if not fs.exists(directory):
             raise NotATreeError(directory, "there is no such directory")
-        listing = sort_names(fs.list_directory(directory))
+        listing = classify_files(fs.list_directory(directory))
     if not (listing.has_current or listing.manifests or listing.tables or listing.segments):
         raise NotATreeError(directory, "the directory contains no tree files")
     lock = lock_directory(fs, directory)
@@ -153,55 +153,55 @@ class _Repair:
         self._fs: FileSystem = options.file_system
         self._report = RepairReport()
         with translate(directory, "list"):
-            self._listing: Listing = sort_names(self._fs.list_directory(directory))
+            self._listing: Listing = classify_files(self._fs.list_directory(directory))
         self._next_table = max(self._listing.tables, default=0) + 1
-        self._made: list[str] = []
+        self._created_paths: list[str] = []
         self._damaged: dict[str, None] = {}  # paths, in the order in which they were found
 
     def run(self) -> RepairReport:
         """Read everything, write the missing files, and switch to the new manifest."""
         check_formats(self._fs, self._directory, self._listing)
-        state = self._state()
+        state = self._load_state()
         self._next_table = max(self._next_table, state.next_table)
         try:
             with translate(self._directory, "repair"):
-                version = self._sound_version(state.version)
-                version = self._with_log(version, state)
+                version = self._repair_tables(state.version)
+                version = self._salvage_wal(version, state)
                 for path in self._damaged:
-                    self._set_aside(path)
-                self._switch(version, state)
+                    self._quarantine(path)
+                self._switch_manifest(version, state)
         except BaseException:
-            for path in self._made:
+            for path in self._created_paths:
                 with contextlib.suppress(OSError):
                     self._fs.unlink(path)
             raise
         return self._report
 
-    def _state(self) -> ManifestState:
+    def _load_state(self) -> ManifestState:
         """Return the manifest's state, or reconstruct it from the files."""
         try:
-            return load(self._fs, self._directory)[0]
+            return load_manifest(self._fs, self._directory)[0]
         except (CorruptionError, StorageIOError) as exc:
             _raise_unless_damage(exc)
             unreadable = exc.path
-        self._keep(unreadable)
+        self._mark_damaged(unreadable)
         if unreadable == os.path.join(self._directory, CURRENT):
-            state = self._only_manifest()
+            state = self._load_sole_manifest()
             if state is not None:
                 return state
             for number in self._listing.manifests:
-                self._keep(manifest_path(self._directory, number))
+                self._mark_damaged(manifest_path(self._directory, number))
         self._report.guessed = True
         found: list[tuple[int, TableMeta]] = []
         for number in self._listing.tables:
             try:
-                found.append((0, self._described(number)))
+                found.append((0, self._rebuild_meta(number)))
             except (CorruptionError, StorageIOError) as exc:
-                self._lose(exc, None, None, None)
-                self._keep(table_path(self._directory, number))
+                self._record_loss(exc, None, None, None)
+                self._mark_damaged(table_path(self._directory, number))
         return ManifestState(version=Version().apply(VersionEdit(added=found)))
 
-    def _only_manifest(self) -> ManifestState | None:
+    def _load_sole_manifest(self) -> ManifestState | None:
         """Return the state of the only manifest, if it is intact and all its files exist."""
         listing = self._listing
         if len(listing.manifests) != 1:
@@ -209,7 +209,7 @@ class _Repair:
         [number] = listing.manifests
         path = manifest_path(self._directory, number)
         try:
-            state, _ = decode_manifest(read_whole(self._fs, path), number, path)
+            state, _ = decode_manifest(read_file(self._fs, path), number, path)
         except (CorruptionError, StorageIOError) as exc:
             _raise_unless_damage(exc)
             return None
@@ -217,7 +217,7 @@ class _Repair:
         is_current = tables <= set(listing.tables) and set(state.segments) <= set(listing.segments)
         return state if is_current else None
 
-    def _described(self, number: int) -> TableMeta:
+    def _rebuild_meta(self, number: int) -> TableMeta:
         """Reconstruct a table's manifest entry."""
         path = table_path(self._directory, number)
         with translate(path, "read"):
@@ -232,17 +232,17 @@ class _Repair:
         table = self._table(meta)
         upper = successor(table.index().last_keys[-1])
         try:
-            lower = table.columns(0, keep=False).keys[0]
+            lower = table.decoded_block(0, keep=False).keys[0]
         except CorruptionError:
             lower = b""
         return replace(meta, lower=lower, upper=upper, log=self._log_part(table))
 
-    def _log_part(self, table: Table) -> LogPart | None:
+    def _log_part(self, table: Table) -> ValueLogMeta | None:
         """Reconstruct a table's value log metadata from the value references in its blocks."""
         found: dict[int, int] = {}
         for number in range(len(table.index().offsets)):
             with contextlib.suppress(CorruptionError):  # `_salvage` reports the damage
-                for value in table.columns(number, keep=False).values:
+                for value in table.decoded_block(number, keep=False).values:
                     if type(value) is RawValue and value.segment:
                         found[value.segment] = found.get(value.segment, 0) + value.length
         if not found:
@@ -253,14 +253,14 @@ class _Repair:
             file = self._fs.open_read(segment_path(self._directory, segment))
             length = file.size()
             file.close()
-        return LogPart(segment, length, size)
+        return ValueLogMeta(segment, length, size)
 
     def _table(self, meta: TableMeta) -> Table:
-        return single_table(self._fs, self._directory, meta, BlockCache(0), OpenFiles(2))
+        return open_standalone_table(self._fs, self._directory, meta, BlockCache(0), OpenFiles(2))
 
     # -- tables ------------------------------------------------------------------------------
 
-    def _sound_version(self, version: Version) -> Version:
+    def _repair_tables(self, version: Version) -> Version:
         """Return the version with each corrupt table replaced by its readable entries."""
         edit = VersionEdit()
         renumber = False  # in level 0, a higher file number must mean a newer table
@@ -276,37 +276,37 @@ class _Repair:
             self._report.tables += 1
             if renumber and level == 0:
                 edit.removed.append(meta.number)
-                edit.added.append((level, self._renumbered(meta)))
+                edit.added.append((level, self._renumber(meta)))
         return version.apply(edit)
 
     def _salvage(self, meta: TableMeta) -> list[TableMeta]:
         """Copy a table's readable entries into new tables."""
         path = table_path(self._directory, meta.number)
-        self._keep(path)
+        self._mark_damaged(path)
         table = self._table(meta)
         try:
             last_keys = table.index().last_keys
         except (CorruptionError, StorageIOError) as exc:
-            self._lose(exc, meta.lower, meta.upper, meta.entries)
+            self._record_loss(exc, meta.lower, meta.upper, meta.entries)
             return []
         builder = TableBuilder(self._fs, self._options, self._new_path, meta.clean, _no_tick)
-        before: bytes | None = None
+        previous_key: bytes | None = None
         for number, last in enumerate(last_keys):
             lower = meta.lower if number == 0 else successor(last_keys[number - 1])
             try:
-                block = table.columns(number, keep=False)
+                block = table.decoded_block(number, keep=False)
             except (CorruptionError, StorageIOError) as exc:
-                self._lose(exc, lower, last, table.index().counts[number])
+                self._record_loss(exc, lower, last, table.index().counts[number])
                 continue
-            keys, values = self._readable(table, block, before)
+            keys, values = self._readable_entries(table, block, previous_key)
             if keys:
-                before = keys[-1]
+                previous_key = keys[-1]
                 builder.add(keys, values)
         self._report.rewritten += 1
         return builder.finish()
 
-    def _readable(
-        self, table: Table, block: Columns, before: bytes | None
+    def _readable_entries(
+        self, table: Table, block: DecodedBlock, before: bytes | None
     ) -> tuple[list[bytes], list[bytes | None]]:
         """Return the entries of a block whose values can be read, in ascending order."""
         keys: list[bytes] = []
@@ -316,17 +316,17 @@ class _Repair:
                 continue
             if value is not None and type(value) is not bytes:
                 try:
-                    value = Pending(table, value).read()
+                    value = LazyValue(table, value).read()
                 except (CorruptionError, StorageIOError) as exc:
-                    self._lose(exc, key, key, 1)
-                    self._keep(exc.path)
+                    self._record_loss(exc, key, key, 1)
+                    self._mark_damaged(exc.path)
                     continue
             keys.append(key)
             values.append(value)
             before = key
         return keys, values
 
-    def _renumbered(self, meta: TableMeta) -> TableMeta:
+    def _renumber(self, meta: TableMeta) -> TableMeta:
         """Give an intact table a new number, by a hard link."""
         number, path = self._new_path()
         self._fs.link(table_path(self._directory, meta.number), path)
@@ -336,36 +336,36 @@ class _Repair:
         number = self._next_table
         self._next_table += 1
         path = table_path(self._directory, number)
-        self._made.append(path)
+        self._created_paths.append(path)
         return number, path
 
     # -- WAL salvage and the new manifest ----------------------------------------------------
 
-    def _with_log(self, version: Version, state: ManifestState) -> Version:
+    def _salvage_wal(self, version: Version, state: ManifestState) -> Version:
         """Return the version with the WAL's writes added as the newest data."""
 
         def lose(exc: CorruptionError | StorageIOError) -> None:
-            self._lose(exc, None, None, None)
-            self._keep(exc.path)
+            self._record_loss(exc, None, None, None)
+            self._mark_damaged(exc.path)
 
         if self._report.guessed:
             # Memtables are flushed in order. A value log segment was therefore fully flushed if a
             # later segment is also a value log, or if the next segment was deleted. Replaying such
             # a segment would overwrite newer values.
-            kept, there = version.value_log_segments(), set(self._listing.segments)
-            flushed = {n for n in kept if n < max(kept) or n + 1 not in there}
+            value_logs, existing = version.value_log_segments(), set(self._listing.segments)
+            flushed = {n for n in value_logs if n < max(value_logs) or n + 1 not in existing}
             segments = [Segment(n) for n in self._listing.segments if n not in flushed]
         else:
             segments = [state.segments[number] for number in sorted(state.segments)]
         log = salvage_log(self._fs, self._directory, segments, version.sequence, lose)
         self._report.log_entries = log.entries
         builder = TableBuilder(self._fs, self._options, self._new_path, log.last, _no_tick)
-        write_memtable(log.memtable, log.memtable.order.moment(), builder, _no_tick)
+        write_memtable(log.memtable, log.memtable.order.snapshot(), builder, _no_tick)
         added = [(0, table) for table in builder.finish()]
-        deleted = flatten(log.memtable.intervals)
+        deleted = flatten(log.memtable.range_tombstones)
         return version.apply(VersionEdit(added=added, deleted=deleted, sequence=log.last))
 
-    def _switch(self, version: Version, state: ManifestState) -> None:
+    def _switch_manifest(self, version: Version, state: ManifestState) -> None:
         """Switch to the new manifest and delete unreferenced files."""
         listing = self._listing
         fresh = ManifestState(
@@ -374,18 +374,18 @@ class _Repair:
             next_segment=max([state.next_segment - 1, *listing.segments]) + 1,
         )
         self._fs.sync_directory(self._directory)
-        self._made = []  # keep the new tables after an error: the new manifest may list them
+        self._created_paths = []  # keep the new tables after an error: the new manifest may list them
         manifest = Manifest(self._fs, self._directory, max(listing.manifests, default=0) + 1, fresh)
         manifest.close()
         remove_orphans(self._fs, self._directory, listing, fresh, manifest.number, RecoveryReport())
 
-    def _keep(self, path: str) -> None:
+    def _mark_damaged(self, path: str) -> None:
         """Record a corrupt file, to be preserved as ``.damaged`` once all files have been read."""
         self._damaged[path] = None
 
-    def _set_aside(self, path: str) -> None:
+    def _quarantine(self, path: str) -> None:
         """Hard-link a corrupt file under its ``.damaged`` name, or create an empty marker file."""
-        name = path + DAMAGED
+        name = path + DAMAGED_SUFFIX
         try:
             self._fs.link(path, name)
         except OSError:  # the file is missing, or the link already exists
@@ -394,7 +394,7 @@ class _Repair:
         else:
             self._report.damaged.append(os.path.basename(name))
 
-    def _lose(
+    def _record_loss(
         self,
         exc: CorruptionError | StorageIOError,
         lower: bytes | None,

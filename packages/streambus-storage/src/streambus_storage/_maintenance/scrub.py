@@ -16,7 +16,7 @@ from itertools import groupby
 from typing import TYPE_CHECKING, NamedTuple
 
 from streambus_storage._keys import successor
-from streambus_storage._memtable.range_tombstones import covers, inside, union
+from streambus_storage._memtable.range_tombstones import contains_key, covers, union
 from streambus_storage._sstable.data_block import RawValue
 from streambus_storage.errors import CorruptionError
 
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
     from streambus_storage._engine.store import Store
     from streambus_storage._memtable.range_tombstones import Range
-    from streambus_storage._sstable.data_block import Columns
+    from streambus_storage._sstable.data_block import DecodedBlock
     from streambus_storage._sstable.reader import Table
 
 
@@ -61,40 +61,40 @@ class Scrubbed(NamedTuple):
 
 def scrub_store(store: Store) -> Iterator[Scrubbed]:
     """See `LSMTree.scrub`."""
-    for number in list(store.present().tables.by_number):
-        table = store.present().tables.by_number.get(number)
+    for number in list(store.current_state().tables.by_number):
+        table = store.current_state().tables.by_number.get(number)
         if table is None:  # already read and replaced by a merge
             continue
-        for is_sound, steps in groupby(_steps(store, table), _is_sound):
-            if is_sound:
+        for is_intact, steps in groupby(_scrub_table(store, table), _is_intact):
+            if is_intact:
                 yield from steps
             else:
-                yield Scrubbed(0, _joined(_damages(steps)))
+                yield Scrubbed(0, _merge_damage(_damages(steps)))
 
 
 def locate_damage(store: Store, error: CorruptionError) -> Damage | None:
     """See `LSMTree.locate_damage`."""
     first: Damage | None = None
-    for table in store.present().tables.by_number.values():
+    for table in store.current_state().tables.by_number.values():
         if table.path != error.path and not (table.kept and table.kept.path == error.path):
             continue
-        for _, steps in groupby(_steps(store, table), _is_sound):
+        for _, steps in groupby(_scrub_table(store, table), _is_intact):
             if adjacent := _damages(steps):
                 if any((each.path, each.offset) == (error.path, error.offset) for each in adjacent):
-                    return _joined(adjacent)
-                first = first or _joined(adjacent)
+                    return _merge_damage(adjacent)
+                first = first or _merge_damage(adjacent)
     return first
 
 
 def damaged_ranges(store: Store, damage: Damage) -> list[Range]:
     """See `LSMTree.damaged_ranges`."""
-    for table in store.present().tables.by_number.values():
+    for table in store.current_state().tables.by_number.values():
         if table.path == damage.path:
-            return _live(table, _hidden(store, table), damage.start, damage.stop)
+            return _live_ranges(table, _deleted_ranges(store, table), damage.start, damage.stop)
     return [(damage.start, damage.stop)]
 
 
-def _is_sound(step: Scrubbed) -> bool:
+def _is_intact(step: Scrubbed) -> bool:
     return step.damage is None
 
 
@@ -102,78 +102,78 @@ def _damages(steps: Iterable[Scrubbed]) -> list[Damage]:
     return [step.damage for step in steps if step.damage is not None]
 
 
-def _joined(adjacent: list[Damage]) -> Damage:
+def _merge_damage(adjacent: list[Damage]) -> Damage:
     return adjacent[0]._replace(stop=adjacent[-1].stop)
 
 
-def _live(table: Table, hidden: list[Range], start: bytes, stop: bytes) -> list[Range]:
+def _live_ranges(table: Table, hidden: list[Range], start: bytes, stop: bytes) -> list[Range]:
     """Return the table's occupied key ranges in [start, stop), unless ``hidden`` covers them."""
-    return [part for part in table.meta.occupied.clip(start, stop) if not covers(hidden, *part)]
+    return [part for part in table.meta.key_ranges.clip(start, stop) if not covers(hidden, *part)]
 
 
-def _steps(store: Store, table: Table) -> Iterator[Scrubbed]:
+def _scrub_table(store: Store, table: Table) -> Iterator[Scrubbed]:
     """Verify a table in key order, yielding the result of each read.
 
     A result without damage is always yielded between two non-adjacent corrupt regions.
     """
     lower, upper = table.meta.lower, table.meta.upper
     try:
-        size_bytes = table.check_frame()
+        size_bytes = table.verify_metadata()
         index = table.index()
     except CorruptionError as error:
-        if _live(table, _hidden(store, table), lower, upper):
-            yield _damaged(error, lower, upper)
+        if _live_ranges(table, _deleted_ranges(store, table), lower, upper):
+            yield _damage_result(error, lower, upper)
         return
     yield Scrubbed(size_bytes, None)
     for number, last in enumerate(index.last_keys):
         start = lower if number == 0 else successor(index.last_keys[number - 1])
         stop = successor(last)
-        hidden = _hidden(store, table, (start, stop))
-        if hidden and not _live(table, hidden, start, stop):
+        deleted = _deleted_ranges(store, table, (start, stop))
+        if deleted and not _live_ranges(table, deleted, start, stop):
             continue
         try:
             block, size_bytes = table.read_block(number)
         except CorruptionError as error:
-            yield _damaged(error, start, stop)
+            yield _damage_result(error, start, stop)
         else:
-            yield from _value_steps(table, block, size_bytes, hidden)
+            yield from _scrub_values(table, block, size_bytes, deleted)
 
 
-def _value_steps(
-    table: Table, block: Columns, size_bytes: int, hidden: list[Range]
+def _scrub_values(
+    table: Table, block: DecodedBlock, size_bytes: int, hidden: list[Range]
 ) -> Iterator[Scrubbed]:
     """Read the raw values of an intact block of ``size_bytes``, except the ``hidden`` ones."""
     if RawValue not in map(type, block.values):
         yield Scrubbed(size_bytes, None)
         return
-    has_sound = False  # whether an intact entry was read since the last yield
+    has_intact = False  # whether an intact entry was read since the last yield
     for key, value in zip(block.keys, block.values, strict=True):
-        if value is None or inside(hidden, key):
+        if value is None or contains_key(hidden, key):
             continue
         try:
             size_bytes += len(table.read_raw(value)) if type(value) is RawValue else 0
         except CorruptionError as error:
-            if has_sound:
+            if has_intact:
                 yield Scrubbed(size_bytes, None)
-            yield _damaged(error, key, successor(key))
-            size_bytes, has_sound = 0, False
+            yield _damage_result(error, key, successor(key))
+            size_bytes, has_intact = 0, False
         else:
-            has_sound = True
-    if has_sound:
+            has_intact = True
+    if has_intact:
         yield Scrubbed(size_bytes, None)
 
 
-def _damaged(error: CorruptionError, start: bytes, stop: bytes) -> Scrubbed:
+def _damage_result(error: CorruptionError, start: bytes, stop: bytes) -> Scrubbed:
     return Scrubbed(0, Damage(error.path, error.offset, start, stop, error.reason))
 
 
-def _hidden(store: Store, table: Table, within: Range | None = None) -> list[Range]:
+def _deleted_ranges(store: Store, table: Table, within: Range | None = None) -> list[Range]:
     """Return a table's ranges that are no longer read, because they were deleted or merged."""
-    state = store.present()
+    state = store.current_state()
     if table.number not in state.tables.by_number:
         return [(table.meta.lower, table.meta.upper)]
     within = within or (table.lower, table.upper)
-    hidden = state.tables.version.holes.above(table.meta.clean, *within)
+    deleted = state.tables.version.holes.deleted_after(table.meta.clean, *within)
     for memtable in state.memtables:
-        hidden = union(hidden, memtable.intervals.above(-1, *within))
-    return hidden
+        deleted = union(deleted, memtable.range_tombstones.deleted_after(-1, *within))
+    return deleted

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from streambus_storage._compaction.picker import depth
+from streambus_storage._compaction.picker import max_overlap
 
 if TYPE_CHECKING:
     from streambus_storage._engine.store import Store
@@ -108,20 +108,20 @@ class TreeStats:
     failure: str | None = field(default=None)
 
 
-def collect(store: Store) -> TreeStats:
+def collect_stats(store: Store) -> TreeStats:
     """Return a tree's current statistics.
 
     Raises:
         ClosedError: The tree is closed.
     """
-    state = store.present()
+    state = store.current_state()
     version = state.tables.version
     counters = store.counters
     levels = [
         LevelStats(
             level,
             len(tables),
-            sum(table.weight for table in tables),
+            sum(table.total_bytes for table in tables),
             sum(table.entries for table in tables),
             sum(table.tombstones for table in tables),
         )
@@ -129,7 +129,7 @@ def collect(store: Store) -> TreeStats:
         if tables
     ]
     with store.write_lock:
-        store.forget_released()
+        store.prune_snapshots()
         snapshots = len(store.snapshots)
         log_now = store.segment.file.size if store.segment is not None else 0
     user_bytes = counters.user_bytes + state.active.user_bytes
@@ -142,8 +142,10 @@ def collect(store: Store) -> TreeStats:
         memtable_bytes=state.active.bytes,
         frozen_memtables=len(state.frozen),
         log_segments=1 + len(state.frozen),
-        range_deletes=len(version.holes) + len(state.active.intervals),
-        level0_depth=version.sublevels.depth if version.sublevels else depth(version.levels[0])[0],
+        range_deletes=len(version.holes) + len(state.active.range_tombstones),
+        level0_depth=version.sublevels.depth
+        if version.sublevels
+        else max_overlap(version.levels[0])[0],
         last_sequence=store.last_sequence,
         durable_sequence=store.commit.durable,
         snapshots=snapshots,

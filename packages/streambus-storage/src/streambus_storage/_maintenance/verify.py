@@ -52,10 +52,10 @@ class VerifyReport:
 def verify_store(store: Store) -> VerifyReport:
     """See `LSMTree.verify`."""
     report = VerifyReport()
-    for table in store.present().tables.by_number.values():
+    for table in store.current_state().tables.by_number.values():
         store.check_open()
         report.tables += 1
-        report.bytes += table.meta.weight
+        report.bytes += table.meta.total_bytes
         try:
             verify_table(table, report)
         except (CorruptionError, FormatVersionError, StorageIOError) as exc:
@@ -73,10 +73,10 @@ def verify_table(table: Table, report: VerifyReport) -> None:
             manifest.
         StorageIOError: The file cannot be read.
     """
-    table.check_frame()
+    table.verify_metadata()
     index = table.index()
     bloom = table.filter()
-    before: bytes | None = None
+    previous_key: bytes | None = None
     entries = tombstones = 0
     for number, offset in enumerate(index.offsets):
         block, _ = table.read_block(number)
@@ -85,11 +85,11 @@ def verify_table(table: Table, report: VerifyReport) -> None:
         entries += len(block.keys)
         tombstones += block.values.count(None)
         for key in block.keys:
-            if before is not None and key <= before:
+            if previous_key is not None and key <= previous_key:
                 raise CorruptionError(table.path, offset, f"key {key!r} is out of order")
-            if bloom is not None and not bloom.may_hold(key):
+            if bloom is not None and not bloom.may_contain(key):
                 raise CorruptionError(table.path, offset, f"the Bloom filter is missing {key!r}")
-            before = key
+            previous_key = key
         for value in block.values:
             if type(value) is RawValue:
                 table.read_raw(value)

@@ -18,7 +18,7 @@ from streambus_storage._manifest.extents import Extents
 from streambus_storage._manifest.version import TableMeta, Version, VersionEdit, VersionError
 from streambus_storage._memtable.range_tombstones import RangeTombstones
 from streambus_storage._options import LEVELS
-from streambus_storage._value_log import LogPart
+from streambus_storage._value_log import ValueLogMeta
 from streambus_storage.errors import CorruptionError, FormatVersionError
 
 MANIFEST_MAGIC = b"SBUSMAN\n"
@@ -115,7 +115,7 @@ class ManifestState:
         self.next_table = max(self.next_table, edit.next_table)
         self.next_segment = max(self.next_segment, edit.next_segment)
 
-    def whole(self) -> ManifestEdit:
+    def to_snapshot_edit(self) -> ManifestEdit:
         """Return the edit that recreates this state from an empty state."""
         added = [(level, table) for level, table in self.version.tables()]
         return ManifestEdit(
@@ -135,10 +135,10 @@ def encode_manifest_header(number: int, version: int = MANIFEST_VERSION) -> byte
 
 def encode_edit(edit: ManifestEdit, number: int) -> bytes:
     """Return the record of an edit in manifest ``number``."""
-    return b"".join(edit_parts(edit, number))
+    return b"".join(encode_edit_parts(edit, number))
 
 
-def edit_parts(edit: ManifestEdit, number: int) -> list[bytes | memoryview]:
+def encode_edit_parts(edit: ManifestEdit, number: int) -> list[bytes | memoryview]:
     """Encode a manifest edit as several buffers, to avoid copying megabytes of extent data."""
     version, packer = edit.version, msgpack.Packer()
     extents = {table.number: table.extents for _, table in version.added if table.extents}
@@ -220,7 +220,7 @@ def apply_edits(state: ManifestState, data: bytes, begin: int, number: int, path
         CorruptionError: An edit before the last is corrupt, or an edit is inconsistent.
     """
     offset = begin
-    replay = _Replay(state)
+    replay = _VersionBuilder(state)
     while offset < len(data):
         payload = _record_at(data, offset, number)
         if payload is None:
@@ -228,7 +228,7 @@ def apply_edits(state: ManifestState, data: bytes, begin: int, number: int, path
                 raise CorruptionError(path, offset, "an edit is damaged, and others follow it")
             break
         try:
-            replay.add(_edit(msgpack.unpackb(payload, use_list=True)))
+            replay.add(_decode_edit(msgpack.unpackb(payload, use_list=True)))
         except (VersionError, ValueError, TypeError, KeyError, IndexError) as exc:
             raise CorruptionError(path, offset, f"an edit is invalid: {exc}") from exc
         offset += _RECORD.size + len(payload)
@@ -239,28 +239,28 @@ def apply_edits(state: ManifestState, data: bytes, begin: int, number: int, path
     return offset
 
 
-class _Replay:
+class _VersionBuilder:
     """Folds many edits into one, because building a version costs O(tables)."""
 
     def __init__(self, state: ManifestState) -> None:
         self._state = state
-        self._kept = {table.number for _, table in state.version.tables()}
+        self._base_tables = {table.number for _, table in state.version.tables()}
         self._removed: list[int] = []
         self._added: dict[int, tuple[int, TableMeta]] = {}
-        self._holes = RangeTombstones(state.version.holes)
+        self._range_tombstones = RangeTombstones(state.version.holes)
         self._sequence = state.version.sequence
 
     def add(self, edit: ManifestEdit) -> None:
         """Accumulate the next manifest edit; raises as `ManifestState.apply`."""
         change = edit.version
         for number in set(change.removed):
-            if number in self._kept:
-                self._kept.remove(number)
+            if number in self._base_tables:
+                self._base_tables.remove(number)
                 self._removed.append(number)
             elif self._added.pop(number, None) is None:
                 raise VersionError(f"cannot remove unknown tables {[number]}")
         for level, table in change.added:
-            if table.number in self._added or table.number in self._kept:
+            if table.number in self._added or table.number in self._base_tables:
                 raise VersionError(f"table {table.number} is added twice")
             self._added[table.number] = level, table
         sequence = self._sequence if change.sequence is None else change.sequence
@@ -268,15 +268,15 @@ class _Replay:
             raise VersionError(f"the flushed sequence number would decrease to {sequence}")
         self._sequence = sequence
         if edit.holes:
-            self._holes = RangeTombstones(edit.holes)
+            self._range_tombstones = RangeTombstones(edit.holes)
         for start, stop in change.deleted:
-            self._holes.insert(start, stop, sequence)
+            self._range_tombstones.insert(start, stop, sequence)
         self._state.apply_to_files(edit)
 
     def finish(self) -> None:
         """Apply the accumulated edits to the state's table set; raises as `Version.apply`."""
         edit = VersionEdit(list(self._added.values()), self._removed, sequence=self._sequence)
-        self._state.version = replace(self._state.version, holes=self._holes).apply(edit)
+        self._state.version = replace(self._state.version, holes=self._range_tombstones).apply(edit)
 
 
 def _record_at(data: bytes, offset: int, number: int) -> memoryview | None:
@@ -300,13 +300,13 @@ def _any_record_after(data: bytes, offset: int, number: int) -> bool:
     return False
 
 
-def _edit(fields: Any) -> ManifestEdit:
+def _decode_edit(fields: Any) -> ManifestEdit:
     """Validate decoded fields, and build an edit from them."""
     added: list[tuple[int, TableMeta]] = []
     rows = fields["add"]
-    extents = _extents(fields.get("extents", []))
+    extents = _decode_extents(fields.get("extents", []))
     for level, *rest in rows:
-        log = LogPart(*_integers(*rest[7:])) if rest[7:] else None
+        log = ValueLogMeta(*_integers(*rest[7:])) if rest[7:] else None
         number, size, entries, tombstones, lower, upper, clean = rest[:7]
         occupied = extents.get(number)
         table = TableMeta(number, size, entries, tombstones, lower, upper, clean, log, occupied)
@@ -337,7 +337,7 @@ def _edit(fields: Any) -> ManifestEdit:
     )
 
 
-def _extents(entry: Any) -> dict[int, Extents]:
+def _decode_extents(entry: Any) -> dict[int, Extents]:
     """Decode an edit's extents, by table number; an unknown version gives none."""
     if entry[:1] != [EXTENTS_VERSION]:
         return {}
@@ -370,9 +370,9 @@ def decode_current(data: bytes, path: str) -> int:
     try:
         name, checksum = data.decode("ascii").split()
         number = int(name.removeprefix("MANIFEST-"))
-        sound = int(checksum, 16) == xxh3_64_intdigest(str(number).encode())
+        is_valid = int(checksum, 16) == xxh3_64_intdigest(str(number).encode())
     except ValueError as exc:
         raise CorruptionError(path, 0, "CURRENT does not name a manifest") from exc
-    if not sound or data != encode_current(number):
+    if not is_valid or data != encode_current(number):
         raise CorruptionError(path, 0, "CURRENT is damaged")
     return number

@@ -10,7 +10,7 @@ from __future__ import annotations
 import os
 from typing import TYPE_CHECKING
 
-from streambus_storage._env.filenames import CURRENT, TEMPORARY, manifest_path
+from streambus_storage._env.filenames import CURRENT, TEMPORARY_SUFFIX, manifest_path
 from streambus_storage._env.os_errors import translate
 from streambus_storage._manifest.format import (
     MANIFEST_VERSION,
@@ -19,9 +19,9 @@ from streambus_storage._manifest.format import (
     apply_edits,
     decode_current,
     decode_manifest,
-    edit_parts,
     encode_current,
     encode_edit,
+    encode_edit_parts,
     encode_manifest_header,
 )
 from streambus_storage.errors import CorruptionError
@@ -66,7 +66,7 @@ class Manifest:
         self._directory = directory
         self._values_in_log = values_in_log
         self._file = self._write(number)
-        self._first_bytes = self._file.size
+        self._initial_bytes = self._file.size
 
     def _write(self, number: int) -> AppendFile:
         """Write a manifest with the current state and switch CURRENT to it."""
@@ -76,10 +76,10 @@ class Manifest:
             in_log = any(table.log is not None for _, table in self.state.version.tables())
             version = MANIFEST_VERSION if self._values_in_log or in_log else 1
             head = encode_manifest_header(number, version)
-            file.append_parts([head, *edit_parts(self.state.whole(), number)])
+            file.append_parts([head, *encode_edit_parts(self.state.to_snapshot_edit(), number)])
             file.sync()
             fs.sync_directory(directory)
-            temporary = os.path.join(directory, CURRENT + TEMPORARY)
+            temporary = os.path.join(directory, CURRENT + TEMPORARY_SUFFIX)
             if fs.exists(temporary):
                 fs.unlink(temporary)
             current = fs.create(temporary)
@@ -104,15 +104,15 @@ class Manifest:
         """
         edit.next_table = max(edit.next_table, self.state.next_table)
         edit.next_segment = max(edit.next_segment, self.state.next_segment)
-        following = ManifestState(
+        next_state = ManifestState(
             self.state.version,
             dict(self.state.segments),
             self.state.next_table,
             self.state.next_segment,
         )
-        following.apply(edit)
+        next_state.apply(edit)
         self._file.append(encode_edit(edit, self.number))
-        self.state = following
+        self.state = next_state
 
     def sync(self) -> None:
         """Make the appended edits durable.
@@ -122,9 +122,9 @@ class Manifest:
         """
         self._file.sync()
 
-    def wants_roll(self) -> bool:
+    def should_roll(self) -> bool:
         """Report whether the manifest has grown enough to be replaced."""
-        return self._file.size > max(ROLL_BYTES, 2 * self._first_bytes)
+        return self._file.size > max(ROLL_BYTES, 2 * self._initial_bytes)
 
     def roll(self) -> int:
         """Replace the manifest by a new one with the same state; return the old one's number.
@@ -135,7 +135,7 @@ class Manifest:
         old, old_number = self._file, self.number
         file = self._write(old_number + 1)
         old.close()
-        self._file, self.number, self._first_bytes = file, old_number + 1, file.size
+        self._file, self.number, self._initial_bytes = file, old_number + 1, file.size
         return old_number
 
     def close(self) -> None:
@@ -143,7 +143,7 @@ class Manifest:
         self._file.close()
 
 
-def read_whole(file_system: FileSystem, path: str, bytes_max: int = FILE_BYTES_MAX) -> bytes:
+def read_file(file_system: FileSystem, path: str, bytes_max: int = FILE_BYTES_MAX) -> bytes:
     """Read a file.
 
     Raises:
@@ -185,12 +185,12 @@ class ManifestReader:
         """
         fs = self._file_system
         current = os.path.join(self._directory, CURRENT)
-        number = decode_current(read_whole(fs, current, 4096), current)
+        number = decode_current(read_file(fs, current, 4096), current)
         path = manifest_path(self._directory, number)
         (known, offset), self.place = self.place, (0, 0)  # reread from the start after a failure
         if not fs.exists(path):
             raise CorruptionError(path, 0, "the manifest that CURRENT names is missing")
-        data = read_whole(fs, path)
+        data = read_file(fs, path)
         if number == known:
             offset = apply_edits(self._state, data, offset, number, path)
         else:
@@ -199,7 +199,7 @@ class ManifestReader:
         return self._state
 
 
-def load(file_system: FileSystem, directory: str) -> tuple[ManifestState, int]:
+def load_manifest(file_system: FileSystem, directory: str) -> tuple[ManifestState, int]:
     """Read the valid manifest of a directory that has a CURRENT; return (state, number).
 
     Raises:

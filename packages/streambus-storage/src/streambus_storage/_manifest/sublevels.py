@@ -76,20 +76,20 @@ class Sublevels:
     @classmethod
     def of(cls, tables: Iterable[tuple[int, TableMeta]]) -> Sublevels:
         """Index tables, given with their levels. Cost: one sort of all extents."""
-        made = cls()
-        made._register(tables)
-        made._build()
-        return made
+        index = cls()
+        index._register(tables)
+        index._build()
+        return index
 
-    def changed(
+    def with_edit(
         self, removed: Collection[int], added: Collection[tuple[int, TableMeta]] = ()
     ) -> Sublevels:
         """Return the index after an edit. Cost: a bisection for each new or overlapping extent."""
         if not (removed or added):
             return self
-        made = Sublevels()
-        made._derive(self, set(removed), added)
-        return made
+        index = Sublevels()
+        index._derive(self, set(removed), added)
+        return index
 
     @property
     def depth(self) -> int:
@@ -105,7 +105,7 @@ class Sublevels:
         """Return a sort key that orders overlapping tables from oldest to newest."""
         return -self._levels[number], number
 
-    def holding(self, key: bytes) -> Iterator[TableMeta]:
+    def tables_containing(self, key: bytes) -> Iterator[TableMeta]:
         """Yield the tables whose occupied key ranges (extents) contain ``key``, newest first."""
         for run in reversed(self._runs):
             at = self._seek(run, key)
@@ -120,7 +120,7 @@ class Sublevels:
                     break
                 yield self.tables[run[at] >> _INDEX_BITS], run[at] & INDEX_MAX
 
-    def walks(
+    def iter_sublevels(
         self, start: bytes, stop: bytes, *, reverse: bool
     ) -> Iterator[Iterator[tuple[TableMeta, bytes, bytes]]]:
         """Yield one iterator per sorted run (sublevel), newest first.
@@ -150,10 +150,10 @@ class Sublevels:
             last = self._seek(run, stop)
             if last == len(run) or self._lower(run[last]) >= stop:
                 last -= 1
-            places = range(last, -1, -1)
+            positions = range(last, -1, -1)
         else:
-            places = range(self._seek(run, start), len(run))
-        for at in places:
+            positions = range(self._seek(run, start), len(run))
+        for at in positions:
             low, high = max(start, self._lower(run[at])), min(stop, self._upper(run[at]))
             if low >= high:
                 return
@@ -183,7 +183,7 @@ class Sublevels:
     def _register(self, tables: Iterable[tuple[int, TableMeta]]) -> None:
         for level, table in tables:
             self.tables[table.number] = table
-            self._extents[table.number] = table.occupied
+            self._extents[table.number] = table.key_ranges
             self._levels[table.number] = level
 
     def _derive(
@@ -205,35 +205,35 @@ class Sublevels:
     def _build(self) -> None:
         """Build the index from scratch, placing each table above the older tables it overlaps."""
         run = _Run("Q")
-        lifted: set[int] = set()
-        reach = b""  # the largest upper bound of the preceding extents
-        unfinished: list[tuple[bytes, int]] = []  # the ends and references of earlier extents
+        upper_tables: set[int] = set()
+        max_upper = b""  # the largest upper bound of the preceding extents
+        open_extents: list[tuple[bytes, int]] = []  # the ends and references of earlier extents
         for references, lowers, uppers in _windows(self._extents):
             order = sorted(range(len(lowers)), key=lowers.__getitem__)
             run.fromlist([references[at] for at in order])
-            ends = [reach, *map(uppers.__getitem__, order)]
+            ends = [max_upper, *map(uppers.__getitem__, order)]
             if all(map(le, ends, map(lowers.__getitem__, order))):
                 del order[:-1]  # nothing overlaps, so only the last extent matters
             for at in order:
-                if reach <= lowers[at]:
-                    reach = uppers[at]
-                    unfinished = [(reach, references[at])]
+                if max_upper <= lowers[at]:
+                    max_upper = uppers[at]
+                    open_extents = [(max_upper, references[at])]
                     continue
-                reach = max(reach, uppers[at])
-                unfinished = [one for one in unfinished if one[0] > lowers[at]]
-                unfinished.append((uppers[at], references[at]))
-                numbers = [reference >> _INDEX_BITS for _, reference in unfinished]
-                lifted.update(sorted(numbers, key=self.recency)[1:])
-        self._runs, self.heights = [_without(run, lifted)], {}
-        for number in sorted(lifted, key=self.recency):
+                max_upper = max(max_upper, uppers[at])
+                open_extents = [one for one in open_extents if one[0] > lowers[at]]
+                open_extents.append((uppers[at], references[at]))
+                numbers = [reference >> _INDEX_BITS for _, reference in open_extents]
+                upper_tables.update(sorted(numbers, key=self.recency)[1:])
+        self._runs, self.heights = [_without(run, upper_tables)], {}
+        for number in sorted(upper_tables, key=self.recency):
             self._insert(number)
 
     def _insert(self, number: int) -> bool:
         """Place a table above all tables it overlaps; return False if any of those is newer."""
         ranges = self._extents[number].ranges()
-        height, places = len(self._runs), [0] * len(ranges)
-        while height and (free := self._free_places(self._runs[height - 1], ranges)):
-            height, places = height - 1, free
+        height, positions = len(self._runs), [0] * len(ranges)
+        while height and (free := self._insert_positions(self._runs[height - 1], ranges)):
+            height, positions = height - 1, free
         if height:
             below = {table.number for each in ranges for table, _ in self.overlapping(*each)}
             if max(map(self.recency, below)) > self.recency(number):
@@ -242,7 +242,7 @@ class Sublevels:
         if height == len(self._runs):
             self._runs.append(_Run("Q"))
         old, run, begin = self._runs[height], _Run("Q"), 0
-        for reference, at in enumerate(places, number << _INDEX_BITS):
+        for reference, at in enumerate(positions, number << _INDEX_BITS):
             run.extend(old[begin:at])
             run.append(reference)
             begin = at
@@ -250,15 +250,15 @@ class Sublevels:
         self._runs[height] = run
         return True
 
-    def _free_places(self, run: _Run, ranges: list[tuple[bytes, bytes]]) -> list[int] | None:
+    def _insert_positions(self, run: _Run, ranges: list[tuple[bytes, bytes]]) -> list[int] | None:
         """Return each range's insertion index in ``run``, or None if any range overlaps the run."""
-        places = []
+        positions = []
         for start, stop in ranges:
             at = self._seek(run, start)
             if at < len(run) and self._lower(run[at]) < stop:
                 return None
-            places.append(at)
-        return places
+            positions.append(at)
+        return positions
 
 
 def _windows(tables: dict[int, Extents]) -> Iterator[tuple[list[int], list[bytes], list[bytes]]]:

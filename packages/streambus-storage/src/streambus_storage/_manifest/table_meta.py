@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from streambus_storage._manifest.extents import Extents
 
 if TYPE_CHECKING:
-    from streambus_storage._value_log import LogPart
+    from streambus_storage._value_log import ValueLogMeta
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,23 +34,23 @@ class TableMeta:
     lower: bytes
     upper: bytes
     clean: int
-    log: LogPart | None = None
+    log: ValueLogMeta | None = None
     extents: Extents | None = field(default=None, compare=False, repr=False)
 
     @property
-    def occupied(self) -> Extents:
+    def key_ranges(self) -> Extents:
         """The key ranges that contain the table's keys, or its full range if none are recorded."""
         if self.extents is None:
-            return Extents.of([(self.lower, self.upper, self.weight)])
+            return Extents.of([(self.lower, self.upper, self.total_bytes)])
         return self.extents
 
     @property
     def data_bytes(self) -> int:
-        """The total size of the table's keys and values, or `weight` if that size is unknown."""
-        return self.weight if self.extents is None else self.extents.totals[-1]
+        """The total size of the table's keys and values, or `total_bytes` if that size is unknown."""
+        return self.total_bytes if self.extents is None else self.extents.totals[-1]
 
     @property
-    def weight(self) -> int:
+    def total_bytes(self) -> int:
         """The size of the file plus its value log entries: the bytes that a merge must read."""
         return self.size if self.log is None else self.size + self.log.bytes
 

@@ -21,7 +21,12 @@ from typing import TYPE_CHECKING
 
 from streambus_storage._manifest.sublevels import Sublevels
 from streambus_storage._manifest.table_meta import TableMeta
-from streambus_storage._memtable.range_tombstones import Range, RangeTombstones, covers, visible
+from streambus_storage._memtable.range_tombstones import (
+    Range,
+    RangeTombstones,
+    covers,
+    subtract_ranges,
+)
 from streambus_storage._options import LEVELS
 
 if TYPE_CHECKING:
@@ -67,7 +72,7 @@ class Version:
     sequence: int = 0
     sublevels: Sublevels | None = field(default=None, compare=False, repr=False)
 
-    def indexed(self) -> Sublevels:
+    def extent_index(self) -> Sublevels:
         """Return the index of the tables' key ranges, building it if `sublevels` is None."""
         return self.sublevels or Sublevels.of(self.tables())
 
@@ -79,7 +84,7 @@ class Version:
 
     def level_bytes(self, level: int) -> int:
         """Return the size of all tables of a level."""
-        return sum(table.weight for table in self.levels[level])
+        return sum(table.total_bytes for table in self.levels[level])
 
     def value_log_segments(self) -> set[int]:
         """Return the numbers of the log segments in which tables have values."""
@@ -98,13 +103,13 @@ class Version:
         """Report whether no table of these levels shares a key with [start, stop)."""
         return not any(self.overlapping(level, start, stop) for level in levels)
 
-    def holes_in(self, table: TableMeta) -> list[Range]:
+    def deleted_ranges(self, table: TableMeta) -> list[Range]:
         """Return the ranges of a table that range deletes hide."""
         if not self.holes:
             return []
-        return self.holes.above(table.clean, table.lower, table.upper)
+        return self.holes.deleted_after(table.clean, table.lower, table.upper)
 
-    def covered(self) -> list[TableMeta]:
+    def covered_tables(self) -> list[TableMeta]:
         """Return the tables that are fully covered by range deletes."""
         if not self.holes:
             return []
@@ -116,7 +121,7 @@ class Version:
                 found.extend(
                     table
                     for table in self.overlapping(level, start, stop)
-                    if covers(self.holes_in(table), table.lower, table.upper)
+                    if covers(self.deleted_ranges(table), table.lower, table.upper)
                 )
         return list(dict.fromkeys(found))
 
@@ -128,14 +133,14 @@ class Version:
                 level 0.
         """
         levels = list(self.levels)
-        gone = set(edit.removed)
-        missing = gone - {table.number for _, table in self.tables()} if gone else set()
+        removed = set(edit.removed)
+        missing = removed - {table.number for _, table in self.tables()} if removed else set()
         if missing:
             raise VersionError(f"cannot remove unknown tables {sorted(missing)}")
-        if gone:
-            levels = [tuple(t for t in tables if t.number not in gone) for tables in levels]
+        if removed:
+            levels = [tuple(t for t in tables if t.number not in removed) for tables in levels]
         for level in range(LEVELS):
-            added = [table for where, table in edit.added if where == level]
+            added = [table for target_level, table in edit.added if target_level == level]
             if not added:
                 continue
             if level == 0:
@@ -151,18 +156,18 @@ class Version:
         sequence = self.sequence if edit.sequence is None else edit.sequence
         if sequence < self.sequence:
             raise VersionError(f"the flushed sequence number would decrease to {sequence}")
-        holes = self.holes.overlay(edit.deleted, sequence)
-        changed = Version(tuple(levels), holes, sequence)
+        tombstones = self.holes.add_ranges(edit.deleted, sequence)
+        changed = Version(tuple(levels), tombstones, sequence)
         if self.sublevels is None:
             if any(table.extents for _, table in edit.added):
-                changed = replace(changed, sublevels=changed.indexed())
+                changed = replace(changed, sublevels=changed.extent_index())
         elif any(table.extents for _, table in changed.tables()):
-            changed = replace(changed, sublevels=self.sublevels.changed(gone, edit.added))
-        if holes and (gone or edit.deleted or not any(self.levels)):
-            return replace(changed, holes=changed.needed_holes())
+            changed = replace(changed, sublevels=self.sublevels.with_edit(removed, edit.added))
+        if tombstones and (removed or edit.deleted or not any(self.levels)):
+            return replace(changed, holes=changed.live_range_tombstones())
         return changed
 
-    def needed_holes(self) -> RangeTombstones:
+    def live_range_tombstones(self) -> RangeTombstones:
         """Return the range tombstones that still cover older tables."""
         if (sublevels := self.sublevels) is not None:
             return RangeTombstones(
@@ -185,5 +190,7 @@ def is_covered(table: TableMeta, holes: RangeTombstones) -> bool:
     """Report whether range tombstones cover every key range that a table occupies."""
     if min(holes.at(table.lower), holes.at(table.upper[:-1])) <= table.clean:
         return False
-    left = visible(table.lower, table.upper, holes.above(table.clean, table.lower, table.upper))
-    return not any(table.occupied.overlapping(start, stop) for start, stop in left)
+    left = subtract_ranges(
+        table.lower, table.upper, holes.deleted_after(table.clean, table.lower, table.upper)
+    )
+    return not any(table.key_ranges.overlapping(start, stop) for start, stop in left)

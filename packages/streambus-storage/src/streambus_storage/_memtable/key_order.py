@@ -9,8 +9,8 @@ the bounds takes 1 ms, merging a span 0.5 ms, and then reading ten keys 3 µs.
 Rules:
 
 - No key is removed from the dict.
-- Adding to the dict, `seal` and `moment` are guarded by the tree's write lock; `some` and `slices`
-  are not.
+- Adding to the dict, `seal` and `moment` are guarded by the tree's write lock; `keys_in_range` and
+  `slices` are not.
 - Runs are immutable, and only ever appended. A span is a tuple that is replaced atomically: readers
   that merge the same span concurrently get equal results, so either may be kept.
 - A reader may find keys that were added after its snapshot, and must filter them by sequence
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 RUN_KEYS = 4096
 """Number of new keys that are sorted into one run, which takes about 0.7 ms."""
 
-LATE_KEYS_MAX = 512
+TAIL_KEYS_MAX = 512
 """Maximum number of sorted keys not yet added to a run. Copying this many takes 0.5 µs."""
 
 SPAN_KEYS = 2048
@@ -49,7 +49,7 @@ SAMPLE_STEP = 64
 INSERTED_MAX = 16
 """Up to this many new keys are inserted individually; more are sorted in bulk."""
 
-KEYS_MAX = 1024
+SLICE_KEYS_MAX = 1024
 """Maximum keys per slice. Each slice is four times as large as the previous one."""
 
 
@@ -75,84 +75,85 @@ class KeyOrder:
     """Keeps a memtable's keys in order, merging them lazily.
 
     Attributes:
-        ordered: How many keys have been sorted, counted in insertion order. Later keys are pending.
+        sorted_count: How many keys have been sorted, counted in insertion order. Later keys are
+            pending.
     """
 
-    __slots__ = ("_entries", "_late", "_runs", "_spans", "ordered")
+    __slots__ = ("_entries", "_runs", "_spans", "_tail", "sorted_count")
 
     def __init__(self, entries: dict[bytes, Any]) -> None:
         self._entries = entries
-        self.ordered = 0
-        self._late: list[bytes] = []
+        self.sorted_count = 0
+        self._tail: list[bytes] = []
         self._runs: list[list[bytes]] = []
         self._spans = _Spans([b""], [([], 0)], 0)
 
     def seal(self) -> None:
         """Sort the pending keys into a run. Call when there are `RUN_KEYS` of them."""
-        ordered = len(self._entries)
+        sorted_count = len(self._entries)
         run = sorted(self._pending())  # O(n) if the keys arrived in ascending order
         self._runs += [run]
-        self.ordered = ordered
+        self.sorted_count = sorted_count
 
     def _pending(self) -> Iterator[bytes]:
         """Iterate over the pending keys, newest first."""
-        return islice(reversed(self._entries), len(self._entries) - self.ordered)
+        return islice(reversed(self._entries), len(self._entries) - self.sorted_count)
 
-    def moment(self, *, is_last: bool = False) -> OrderSnapshot:
+    def snapshot(self, *, is_last: bool = False) -> OrderSnapshot:
         """Snapshot the order of the keys added so far. Cost: O(keys added since the last call).
 
         ``is_last``: No more keys will be added, so that all of them may become runs.
         """
-        ordered, late = len(self._entries), self._late
-        pending = ordered - self.ordered
-        if not pending and not (late and is_last):
-            return len(self._runs), late
+        sorted_count, tail = len(self._entries), self._tail
+        pending = sorted_count - self.sorted_count
+        if not pending and not (tail and is_last):
+            return len(self._runs), tail
         if pending:
             if pending > INSERTED_MAX:
-                late = sorted([*late, *self._pending()])
+                tail = sorted([*tail, *self._pending()])
             else:
-                late = late.copy()  # readers keep the old list
+                tail = tail.copy()  # readers keep the old list
                 for key in self._pending():
-                    insort(late, key)
-        runs = [late] if late and (is_last or len(late) >= LATE_KEYS_MAX) else []
-        late = [] if runs else late
-        moment = len(self._runs) + len(runs), late
+                    insort(tail, key)
+        runs = [tail] if tail and (is_last or len(tail) >= TAIL_KEYS_MAX) else []
+        tail = [] if runs else tail
+        snapshot = len(self._runs) + len(runs), tail
         self._runs += runs  # no calls below: a signal handler could interrupt the update
-        self._late, self.ordered = late, ordered
-        return moment
+        self._tail, self.sorted_count = tail, sorted_count
+        return snapshot
 
-    def some(
-        self, moment: OrderSnapshot, low: bytes, high: bytes, count: int, *, reverse: bool = False
+    def keys_in_range(
+        self, snapshot: OrderSnapshot, low: bytes, high: bytes, count: int, *, reverse: bool = False
     ) -> list[bytes]:
         """Return the first (or last) ``count`` keys of [low, high), ascending.
 
         A shorter result means that the range is exhausted.
         """
-        runs, late = moment
+        runs, tail = snapshot
         keys: list[bytes] = []
         begin, end, left = low, high, count
         while left and begin < end:
             first, stop, span = self._span(runs, begin, end, reverse)
-            more = _cut(span, begin, end, left, reverse)
+            more = _slice_range(span, begin, end, left, reverse)
             if reverse:
                 keys, end = more + keys, first
             else:
                 keys, begin = keys + more, stop
             left -= len(more)
-        if late and not left:  # narrow the range to keys that could displace a result
+        if tail and not left:  # narrow the range to keys that could displace a result
             low, high = (keys[0], high) if reverse else (low, keys[-1])
-        if late and (more := _cut(late, low, high, count, reverse)):
+        if tail and (more := _slice_range(tail, low, high, count, reverse)):
             keys = [*dict.fromkeys(sorted(keys + more))]  # a key may be in both lists by now
             return keys[-count:] if reverse else keys[:count]
         return keys
 
-    def following(self, low: bytes, count: int) -> list[bytes] | None:
+    def cached_keys_from(self, low: bytes, count: int) -> list[bytes] | None:
         """Return the first ``count`` keys at or after ``low``, if no sorting or merging is needed.
 
         Returns None unless a single cached key range (span) contains all of those keys. This is a
-        fast path of `some` for the current state. Call under the write lock.
+        fast path of `keys_in_range` for the current state. Call under the write lock.
         """
-        if self._late or self.ordered < len(self._entries):
+        if self._tail or self.sorted_count < len(self._entries):
             return None
         bounds, merged, _ = self._spans
         span, runs = merged[bisect_right(bounds, low) - 1]
@@ -162,16 +163,16 @@ class KeyOrder:
         return span[start : start + count] if start + count <= len(span) else None
 
     def slices(
-        self, moment: OrderSnapshot, low: bytes, high: bytes, count: int, *, reverse: bool = False
+        self, snapshot: OrderSnapshot, low: bytes, high: bytes, count: int, *, reverse: bool = False
     ) -> Iterator[list[bytes]]:
         """Yield the keys of [low, high) in sorted lists; the first list has ``count`` keys.
 
         With ``reverse`` the lists come from the end towards the beginning.
         """
-        while keys := self.some(moment, low, high, count, reverse=reverse):
+        while keys := self.keys_in_range(snapshot, low, high, count, reverse=reverse):
             yield keys
             low, high = (low, keys[0]) if reverse else (keys[-1] + b"\0", high)
-            count = min(KEYS_MAX, count * 4)
+            count = min(SLICE_KEYS_MAX, count * 4)
 
     def _span(
         self, runs: int, low: bytes, high: bytes, reverse: bool
@@ -184,10 +185,10 @@ class KeyOrder:
             begin, end = bounds[at], bounds[at + 1] if at + 1 < len(bounds) else None
             keys, merged = spans.merged[at]
             if merged < runs:
-                merging = self._within(merged, runs, begin, end)
+                merging = self._run_ranges(merged, runs, begin, end)
                 size = len(keys) + sum(stop - start for _, start, stop in merging)
                 if size > SPAN_GROWTH * SPAN_KEYS and spans.runs < runs:
-                    self._spans = _draw(self._runs[:runs])
+                    self._spans = _split_into_spans(self._runs[:runs])
                     continue
                 if merging:
                     keys = keys.copy()
@@ -197,7 +198,7 @@ class KeyOrder:
                 spans.merged[at] = (keys, runs)
             return begin, high if end is None else end, keys
 
-    def _within(
+    def _run_ranges(
         self, first: int, last: int, low: bytes, high: bytes | None
     ) -> list[tuple[list[bytes], int, int]]:
         """Return (run, start, stop) index ranges of keys in [low, high) in ``runs[first:last]``."""
@@ -211,7 +212,9 @@ class KeyOrder:
         return found
 
 
-def _cut(keys: list[bytes], low: bytes, high: bytes, count: int, reverse: bool) -> list[bytes]:
+def _slice_range(
+    keys: list[bytes], low: bytes, high: bytes, count: int, reverse: bool
+) -> list[bytes]:
     """Return the first (or last) ``count`` of the sorted ``keys`` in [low, high)."""
     if reverse:
         stop = bisect_left(keys, high)
@@ -223,7 +226,7 @@ def _cut(keys: list[bytes], low: bytes, high: bytes, count: int, reverse: bool) 
     return keys[start:stop]
 
 
-def _draw(runs: list[list[bytes]]) -> _Spans:
+def _split_into_spans(runs: list[list[bytes]]) -> _Spans:
     """Divide the key space into ranges (spans) of similar key count, without merging the runs."""
     sample = [key for run in runs for key in run[SAMPLE_STEP // 2 :: SAMPLE_STEP]]
     sample.sort()

@@ -10,9 +10,9 @@ Rules:
 - A version that a live snapshot may see is kept in a chain behind the newer one; all others
   are dropped when they are overwritten. The caller passes the newest snapshot's sequence number.
 - Sequence numbers are needed only to order writes relative to read views, range deletes and value
-  log locations (`places`). Creating any of these sets `is_numbered`. Until then, values are stored
-  without a sequence number. Such a value counts as the memtable's first write: newer than all
-  earlier memtables, and older than every numbered write.
+  log locations (`value_offsets`). Creating any of these sets `tracks_sequences`. Until then, values
+  are stored without a sequence number. Such a value counts as the memtable's first write: newer
+  than all earlier memtables, and older than every numbered write.
 - Range deletes are an immutable `RangeTombstones`, replaced atomically **after** the point writes
   of the same batch are applied. A reader that reads the range tombstones first and the dict second
   sees each key either before or after the batch.
@@ -26,7 +26,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from streambus_storage._memtable.key_order import KEYS_MAX, RUN_KEYS, KeyOrder
+from streambus_storage._memtable.key_order import RUN_KEYS, SLICE_KEYS_MAX, KeyOrder
 from streambus_storage._memtable.range_tombstones import RangeTombstones
 
 if TYPE_CHECKING:
@@ -36,12 +36,12 @@ if TYPE_CHECKING:
     from streambus_storage._memtable.key_order import OrderSnapshot
 
 ENTRY_OVERHEAD_BYTES = 200
-"""Python's overhead for an entry: two bytes headers (66), `NUMBER_BYTES`, dict and list slots."""
+"""Python's overhead for an entry: two bytes headers (66), `SEQUENCE_OVERHEAD_BYTES`, dict and list slots."""
 
-NUMBER_BYTES = 88
+SEQUENCE_OVERHEAD_BYTES = 88
 """Memory saved by storing a value without its sequence number: a tuple (56) and an int (32)."""
 
-BARE_OVERHEAD_BYTES = ENTRY_OVERHEAD_BYTES - NUMBER_BYTES
+BARE_OVERHEAD_BYTES = ENTRY_OVERHEAD_BYTES - SEQUENCE_OVERHEAD_BYTES
 
 RANGE_OVERHEAD_BYTES = 16_384
 """The size charged for a range delete: high, so that a memtable never holds many thousands."""
@@ -52,7 +52,7 @@ Entry = tuple[Any, ...]
 Stored = Entry | bytes
 """A memtable value: an `Entry` with a sequence number, or plain bytes if no number is needed."""
 
-SPARE_KEYS = 2
+EXTRA_KEYS = 2
 """Extra keys that a scan fetches from each memtable, beyond an even share of the request."""
 
 
@@ -64,27 +64,28 @@ class MemTable:
         first_sequence: Sequence number of the memtable's first write.
         last_sequence: Sequence number of the last write, or ``first_sequence - 1`` if empty.
         bytes: Approximate memory held.
-        intervals: Range deletes.
+        range_tombstones: Range deletes.
         entries: Newest version of each key.
-        is_numbered: All further writes keep their sequence numbers; see the module's rules.
+        tracks_sequences: All further writes keep their sequence numbers; see the module's rules.
         order: The order of the keys.
-        places: By key, the sequence number and WAL offset of each candidate for the value log.
+        value_offsets: By key, the sequence number and WAL offset of each candidate for the value
+            log.
         deferred_free: The queue that frees the entries later, or None to free them immediately.
     """
 
     __slots__ = (
-        "_numbered_count",
         "_range_deletes",
+        "_sequenced_count",
         "bytes",
         "deferred_free",
         "entries",
         "first_sequence",
-        "intervals",
-        "is_numbered",
         "last_sequence",
         "order",
-        "places",
+        "range_tombstones",
         "segment",
+        "tracks_sequences",
+        "value_offsets",
     )
 
     def __init__(self, segment: int, first_sequence: int) -> None:
@@ -93,12 +94,12 @@ class MemTable:
         self.first_sequence = first_sequence
         self.last_sequence = first_sequence - 1
         self.bytes = 0
-        self.intervals = RangeTombstones()
+        self.range_tombstones = RangeTombstones()
         self.entries: dict[bytes, Stored] = {}
-        self.is_numbered = False
-        self._numbered_count = 0
+        self.tracks_sequences = False
+        self._sequenced_count = 0
         self._range_deletes = 0
-        self.places: dict[bytes, tuple[int, int]] = {}
+        self.value_offsets: dict[bytes, tuple[int, int]] = {}
         self.order = KeyOrder(self.entries)
 
     def __del__(self) -> None:
@@ -120,7 +121,7 @@ class MemTable:
         return (
             self.bytes
             - BARE_OVERHEAD_BYTES * (operations - ranges)
-            - NUMBER_BYTES * self._numbered_count
+            - SEQUENCE_OVERHEAD_BYTES * self._sequenced_count
             - RANGE_OVERHEAD_BYTES * ranges
         )
 
@@ -128,21 +129,21 @@ class MemTable:
         """Store one version; ``snapshot`` is the newest live snapshot's sequence, or -1."""
         self.last_sequence = sequence  # before the entry: see `slices`
         entries = self.entries
-        if value and not self.is_numbered:
+        if value and not self.tracks_sequences:
             size = len(key) + len(value) + BARE_OVERHEAD_BYTES
             entries[key] = value
         else:
             size = len(key) + len(value or b"") + ENTRY_OVERHEAD_BYTES
             if key in entries:
-                entries[key] = _over(self.numbered(entries[key]), sequence, value, snapshot)
+                entries[key] = _overwrite(self.to_entry(entries[key]), sequence, value, snapshot)
             else:
                 entries[key] = (sequence, value)
-            self._numbered_count += 1
+            self._sequenced_count += 1
         self.bytes += size
-        if len(entries) - self.order.ordered >= RUN_KEYS:
+        if len(entries) - self.order.sorted_count >= RUN_KEYS:
             self.order.seal()
 
-    def put_columns(
+    def put_batch(
         self, sequence: int, keys: list[bytes], values: list[bytes | None], size: int, snapshot: int
     ) -> None:
         """Store a batch of keys and values under consecutive sequence numbers.
@@ -151,7 +152,7 @@ class MemTable:
         """
         entries, count = self.entries, len(keys)
         fresh: Any
-        if not self.is_numbered and all(values):
+        if not self.tracks_sequences and all(values):
             fresh, numbered_count = zip(keys, values, strict=True), 0
         else:
             fresh, numbered_count = {}, count
@@ -165,37 +166,37 @@ class MemTable:
                 return
         self.last_sequence = sequence + count - 1  # before the entries: see `slices`
         entries |= fresh
-        self.bytes += size + BARE_OVERHEAD_BYTES * count + NUMBER_BYTES * numbered_count
-        self._numbered_count += numbered_count
-        if len(entries) - self.order.ordered >= RUN_KEYS:
+        self.bytes += size + BARE_OVERHEAD_BYTES * count + SEQUENCE_OVERHEAD_BYTES * numbered_count
+        self._sequenced_count += numbered_count
+        if len(entries) - self.order.sorted_count >= RUN_KEYS:
             self.order.seal()
 
     def delete_range(self, sequence: int, start: bytes, stop: bytes) -> None:
         """Delete the writes older than ``sequence`` in [start, stop)."""
-        self.is_numbered = True
-        self.intervals = self.intervals.add(start, stop, sequence)
+        self.tracks_sequences = True
+        self.range_tombstones = self.range_tombstones.add(start, stop, sequence)
         self.bytes += len(start) + len(stop) + RANGE_OVERHEAD_BYTES
         self._range_deletes += 1
         self.last_sequence = max(self.last_sequence, sequence)
 
-    def numbered(self, stored: Stored) -> Entry:
+    def to_entry(self, stored: Stored) -> Entry:
         """Convert a stored value to an `Entry`, adding a sequence number if it has none."""
         return (self.first_sequence, stored) if isinstance(stored, bytes) else stored
 
     def entry(self, key: bytes) -> Entry | None:
         """Return the newest version of ``key``, ignoring range tombstones, or None."""
         stored = self.entries.get(key)
-        return None if stored is None else self.numbered(stored)
+        return None if stored is None else self.to_entry(stored)
 
-    def newest(self, key: bytes) -> tuple[bool, bytes | None]:
+    def get_latest(self, key: bytes) -> tuple[bool, bytes | None]:
         """Return whether the memtable has ``key``, and its newest value (None if deleted).
 
         Lock-free: see the module's rules for the order of the two reads.
         """
-        intervals = self.intervals
+        tombstones = self.range_tombstones
         entry = self.entry(key)
-        if intervals.starts:
-            deleted = intervals.at(key)
+        if tombstones.starts:
+            deleted = tombstones.at(key)
             if deleted > (-1 if entry is None else entry[0]):
                 return True, None
         if entry is None:
@@ -203,16 +204,17 @@ class MemTable:
         return True, entry[1]
 
     def at(
-        self, key: bytes, sequence: int, intervals: RangeTombstones
+        self, key: bytes, sequence: int, tombstones: RangeTombstones
     ) -> tuple[bool, bytes | None]:
         """Return whether ``key`` had been written by ``sequence``, and its value at that point.
 
-        ``intervals`` are the range tombstones as of ``sequence``. A deleted key has the value None.
+        ``tombstones`` are the range tombstones as of ``sequence``. A deleted key has the value
+        None.
         """
         entry = self.entry(key)
         while entry is not None and entry[0] > sequence:
             entry = entry[2] if len(entry) == 3 else None
-        if intervals.starts and intervals.at(key) > (-1 if entry is None else entry[0]):
+        if tombstones.starts and tombstones.at(key) > (-1 if entry is None else entry[0]):
             return True, None
         if entry is None:
             return False, None
@@ -220,9 +222,9 @@ class MemTable:
 
     def slices(
         self,
-        moment: OrderSnapshot,
+        order_snapshot: OrderSnapshot,
         sequence: int,
-        intervals: RangeTombstones,
+        tombstones: RangeTombstones,
         start: bytes,
         stop: bytes,
         count: int,
@@ -231,26 +233,26 @@ class MemTable:
     ) -> Iterator[tuple[list[bytes], list[bytes | None]]]:
         """Yield (keys, values) of [start, stop) as of ``sequence``, in slices as `KeyOrder` does.
 
-        ``moment`` is the snapshot of ``order`` at that time. Deleted keys have the value None; keys
-        first written after ``sequence`` are skipped.
+        ``order_snapshot`` is the snapshot of ``order`` at that time. Deleted keys have the value
+        None; keys first written after ``sequence`` are skipped.
         """
-        for keys in self.order.slices(moment, start, stop, count, reverse=reverse):
+        for keys in self.order.slices(order_snapshot, start, stop, count, reverse=reverse):
             found = list(map(self.entries.__getitem__, keys))
             # Writers raise last_sequence before they store: if it is still low, nothing in
             # ``found`` is too new.
-            if self.last_sequence <= sequence and not intervals.starts:
+            if self.last_sequence <= sequence and not tombstones.starts:
                 yield keys, values_of(found)
                 continue
             values: list[bytes | None] = []
             known: list[bytes] = []
             for key, newest in zip(keys, found, strict=True):
-                entry: Entry | None = self.numbered(newest)
+                entry: Entry | None = self.to_entry(newest)
                 while entry is not None and entry[0] > sequence:
                     entry = entry[2] if len(entry) == 3 else None
                 if entry is None:
                     continue
                 known.append(key)
-                values.append(None if intervals and intervals.at(key) > entry[0] else entry[1])
+                values.append(None if tombstones and tombstones.at(key) > entry[0] else entry[1])
             if known:
                 yield known, values
 
@@ -260,7 +262,7 @@ def values_of(found: Iterable[Stored]) -> list[Any]:
     return [stored if type(stored) is bytes else stored[1] for stored in found]
 
 
-def _over(old: Entry, sequence: int, value: bytes | None, snapshot: int) -> Entry:
+def _overwrite(old: Entry, sequence: int, value: bytes | None, snapshot: int) -> Entry:
     """Return the entry that replaces ``old``, keeping versions that snapshots may still read."""
     if old[0] <= snapshot:
         return (sequence, value, old)
@@ -277,48 +279,54 @@ class MemView(NamedTuple):
     moment: OrderSnapshot
 
 
-def merged(
-    views: Sequence[MemView], sequence: int, low: bytes, high: bytes, few: int, *, reverse: bool
+def merge_memtables(
+    views: Sequence[MemView],
+    sequence: int,
+    low: bytes,
+    high: bytes,
+    first_count: int,
+    *,
+    reverse: bool,
 ) -> Iterator[tuple[list[bytes], list[bytes | None]]]:
     """Merge the slices of ``views``, which are ordered newest first and have no range tombstones.
 
     Scattered memory lookups dominate a short scan, so the keys are merged first and only the
-    returned keys are looked up. The first slice has up to ``few`` entries, and each later slice is
-    four times as large.
+    returned keys are looked up. The first slice has up to ``first_count`` entries, and each later
+    slice is four times as large.
     """
     while low < high:
-        count = min(few, SPARE_KEYS + 2 * few // len(views))
+        count = min(first_count, EXTRA_KEYS + 2 * first_count // len(views))
         owners: dict[bytes, MemTable] = {}
-        edges: list[bytes] = []  # the last key fetched from each memtable
-        for memtable, _, moment in reversed(views):  # oldest first, so that the newest wins
-            keys = memtable.order.some(moment, low, high, count, reverse=reverse)
+        last_keys: list[bytes] = []  # the last key fetched from each memtable
+        for memtable, _, order_snapshot in reversed(views):  # oldest first, so that the newest wins
+            keys = memtable.order.keys_in_range(order_snapshot, low, high, count, reverse=reverse)
             if keys:
                 owners.update(dict.fromkeys(keys, memtable))
-                edges.append(keys[0 if reverse else -1])
-        if not edges:
+                last_keys.append(keys[0 if reverse else -1])
+        if not last_keys:
             return
         keys = sorted(owners)
         if reverse:
-            keys = keys[bisect_left(keys, max(edges)) :][-few:]
+            keys = keys[bisect_left(keys, max(last_keys)) :][-first_count:]
             high = keys[0]
         else:
-            keys = keys[: bisect_right(keys, min(edges))][:few]
+            keys = keys[: bisect_right(keys, min(last_keys))][:first_count]
             low = keys[-1] + b"\0"
         found = [owners[key].entries[key] for key in keys]
         # Writers raise last_sequence before they store: if it is still low, nothing is too new.
         if views[0].memtable.last_sequence <= sequence:
             yield keys, values_of(found)
         else:
-            known = [(key, value) for key in keys for value in _as_of(views, key, sequence)]
+            known = [(key, value) for key in keys for value in _value_at(views, key, sequence)]
             if known:
                 yield [key for key, _ in known], [value for _, value in known]
-        few = min(KEYS_MAX, few * 4)
+        first_count = min(SLICE_KEYS_MAX, first_count * 4)
 
 
-def _as_of(views: Sequence[MemView], key: bytes, sequence: int) -> Iterator[bytes | None]:
+def _value_at(views: Sequence[MemView], key: bytes, sequence: int) -> Iterator[bytes | None]:
     """Yield the value of ``key`` as of ``sequence``, or nothing if no memtable had the key yet."""
-    for memtable, intervals, _ in views:
-        is_known, value = memtable.at(key, sequence, intervals)
+    for memtable, tombstones, _ in views:
+        is_known, value = memtable.at(key, sequence, tombstones)
         if is_known:
             yield value
             return

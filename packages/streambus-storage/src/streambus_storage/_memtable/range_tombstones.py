@@ -46,7 +46,7 @@ class RangeTombstones:
             return self.sequences[index]
         return -1
 
-    def _touched(self, start: bytes, stop: bytes) -> tuple[int, int]:
+    def _overlapping(self, start: bytes, stop: bytes) -> tuple[int, int]:
         """Return the index range of the intervals that share a key with [start, stop)."""
         return bisect_right(self.stops, start), bisect_left(self.starts, stop)
 
@@ -62,7 +62,7 @@ class RangeTombstones:
 
     def insert(self, start: bytes, stop: bytes, sequence: int) -> None:
         """Like `add` for a non-empty range, but in place: only for a map that no reader has yet."""
-        first, last = self._touched(start, stop)
+        first, last = self._overlapping(start, stop)
         middle: list[tuple[bytes, bytes, int]] = [(start, stop, sequence)]
         if first < last:
             if self.starts[first] < start:
@@ -72,7 +72,7 @@ class RangeTombstones:
         where = slice(first, last)
         self.starts[where], self.stops[where], self.sequences[where] = zip(*middle, strict=True)
 
-    def overlay(self, ranges: list[Range], sequence: int) -> RangeTombstones:
+    def add_ranges(self, ranges: list[Range], sequence: int) -> RangeTombstones:
         """Return the map with all ``ranges`` (sorted, disjoint) deleted at ``sequence``."""
         if not ranges:
             return self
@@ -81,13 +81,13 @@ class RangeTombstones:
         for start, stop, older in self:
             first = bisect_right(stops, start)
             last = bisect_left(ranges, (stop, b""), first)
-            left = visible(start, stop, ranges[first:last])
+            left = subtract_ranges(start, stop, ranges[first:last])
             rows.extend((low, high, older) for low, high in left)
         return RangeTombstones(sorted(rows))
 
-    def above(self, sequence: int, start: bytes, stop: bytes) -> list[Range]:
+    def deleted_after(self, sequence: int, start: bytes, stop: bytes) -> list[Range]:
         """Return the parts of [start, stop) deleted after ``sequence``, merging adjacent ranges."""
-        first, last = self._touched(start, stop)
+        first, last = self._overlapping(start, stop)
         found: list[Range] = []
         for index in range(first, last):
             if self.sequences[index] <= sequence:
@@ -100,10 +100,10 @@ class RangeTombstones:
         return found
 
 
-def flatten(intervals: RangeTombstones) -> list[Range]:
+def flatten(tombstones: RangeTombstones) -> list[Range]:
     """Return the deleted ranges without their sequence numbers, merging adjacent ranges."""
     joined: list[Range] = []
-    for start, stop, _ in intervals:
+    for start, stop, _ in tombstones:
         if joined and joined[-1][1] == start:
             joined[-1] = (joined[-1][0], stop)
         else:
@@ -125,7 +125,7 @@ def union(left: list[Range], right: list[Range]) -> list[Range]:
     return joined
 
 
-def visible(start: bytes, stop: bytes, holes: list[Range]) -> list[Range]:
+def subtract_ranges(start: bytes, stop: bytes, holes: list[Range]) -> list[Range]:
     """Return the parts of [start, stop) outside ``holes``, the sorted, disjoint deleted ranges."""
     if not holes:
         return [(start, stop)] if start < stop else []
@@ -149,7 +149,7 @@ def covers(holes: list[Range], start: bytes, stop: bytes) -> bool:
     return index >= 0 and stop <= holes[index][1]
 
 
-def inside(holes: list[Range], key: bytes) -> bool:
+def contains_key(holes: list[Range], key: bytes) -> bool:
     """Return whether one of the sorted, disjoint ranges in ``holes`` contains ``key``."""
     index = bisect_right(holes, key, key=lambda hole: hole[0]) - 1
     return index >= 0 and key < holes[index][1]

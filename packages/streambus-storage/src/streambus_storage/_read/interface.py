@@ -10,14 +10,14 @@ from typing import TYPE_CHECKING, Any, overload
 from streambus_storage._keys import prefix_stop, successor
 from streambus_storage._read.cursor import Cursor
 from streambus_storage._read.prefixes import (
-    FRAME,
+    NAME_DELIMITER,
     name_of,
     named_prefix,
     prefixed_bounds,
     prefixed_key,
 )
-from streambus_storage._read.scan import Scan, Shape, live
-from streambus_storage._sstable.reader import Pending
+from streambus_storage._read.scan import Scan, ScanOptions, live_slices
+from streambus_storage._sstable.reader import LazyValue
 from streambus_storage.errors import InvalidArgumentError, InvalidTypeError, NotFoundError
 
 if TYPE_CHECKING:
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from typing import TypeVar
 
     from streambus_storage._env.filesystem import Buffer
-    from streambus_storage._read.scan import Capture, Pair
+    from streambus_storage._read.scan import Pair, PinnedView
     from streambus_storage._read.view import Estimate
 
     T = TypeVar("T")
@@ -42,12 +42,12 @@ class Readable:
 
     _prefix = b""
 
-    def _capture(self, low: bytes, high: bytes) -> Capture:
+    def _capture(self, low: bytes, high: bytes) -> PinnedView:
         """Capture the state for a read of [low, high)."""
         raise NotImplementedError  # pragma: no cover - each subclass has its own
 
     def _find(self, key: bytes) -> Any:
-        """Return a key's value: bytes, `Pending` for an unread large value, or None if missing."""
+        """Return a key's value: bytes, `LazyValue` for an unread large value, or None if missing."""
         raise NotImplementedError  # pragma: no cover - each subclass has its own
 
     # -- one key -----------------------------------------------------------------------------
@@ -67,7 +67,7 @@ class Readable:
             StorageIOError: The file cannot be read.
         """
         value = self._find(prefixed_key(self._prefix, key))
-        if type(value) is Pending:
+        if type(value) is LazyValue:
             return value.read()
         return default if value is None else value
 
@@ -137,7 +137,7 @@ class Readable:
         low, high = prefixed_bounds(self._prefix, start, stop, prefix)
         return self._scan(low, high, (reverse, as_limit(limit), False, len(self._prefix)))
 
-    def _scan(self, low: bytes, high: bytes, shape: Shape) -> Scan[Any]:
+    def _scan(self, low: bytes, high: bytes, shape: ScanOptions) -> Scan[Any]:
         """Return a scan of [low, high). A subclass may have a fast path for short scans."""
         return Scan(self._capture(low, high), low, high, shape)
 
@@ -180,7 +180,7 @@ class Readable:
         if capture.note is not None:
             capture.note(low, high)
         try:
-            slices = live(capture, low, high, reverse=False, values=False)
+            slices = live_slices(capture, low, high, reverse=False, values=False)
             return sum(len(keys) for keys, _ in slices)
         finally:
             capture.release.now()
@@ -206,14 +206,14 @@ class Readable:
     def names(self) -> list[str]:
         """Return the sorted names of the non-empty named trees; raises as `scan`."""
         found: list[str] = []
-        following = FRAME
-        while (key := next(self.keys(following, limit=1), None)) is not None:
+        next_key = NAME_DELIMITER
+        while (key := next(self.keys(next_key, limit=1), None)) is not None:
             name = name_of(key)
             if name is None:  # an ordinary key that happens to start with 0xff
-                following = successor(key)
+                next_key = successor(key)
             else:
                 found.append(name)
-                following = prefix_stop(named_prefix(name))
+                next_key = prefix_stop(named_prefix(name))
         return found
 
     def first(self, prefix: Buffer | None = None) -> Pair | None:
@@ -221,13 +221,13 @@ class Readable:
 
         Cost: O(1) blocks, regardless of how many smaller keys range deletes have removed.
         """
-        return self._edge(*prefixed_bounds(self._prefix, None, None, prefix), last=False)
+        return self._first_or_last(*prefixed_bounds(self._prefix, None, None, prefix), last=False)
 
     def last(self, prefix: Buffer | None = None) -> Pair | None:
         """Return the entry with the largest key (that begins with ``prefix``), or None."""
-        return self._edge(*prefixed_bounds(self._prefix, None, None, prefix), last=True)
+        return self._first_or_last(*prefixed_bounds(self._prefix, None, None, prefix), last=True)
 
-    def _edge(self, low: bytes, high: bytes, *, last: bool) -> Pair | None:
+    def _first_or_last(self, low: bytes, high: bytes, *, last: bool) -> Pair | None:
         """Return the first or the last entry in [low, high)."""
         capture = self._capture(low, high)
         scan: Scan[Pair] = Scan(capture, low, high, (last, 1, True, len(self._prefix)))

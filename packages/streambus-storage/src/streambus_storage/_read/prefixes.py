@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 View = TypeVar("View", covariant=True)
 
-FRAME = b"\xff"
+NAME_DELIMITER = b"\xff"
 
 
 class Prefixable(Generic[View]):
@@ -50,15 +50,15 @@ def named_prefix(name: str) -> bytes:
     if not name:
         raise InvalidArgumentError("a tree's name must not be empty")
     try:
-        return FRAME + name.encode() + FRAME
+        return NAME_DELIMITER + name.encode() + NAME_DELIMITER
     except UnicodeEncodeError as exc:
         raise InvalidArgumentError(f"a tree's name must be valid UTF-8, got {name!r}") from exc
 
 
 def name_of(key: bytes) -> str | None:
     """Return the name of the named tree that contains ``key``, or None."""
-    name, frame, _ = key[1:].partition(FRAME)
-    if not (key.startswith(FRAME) and name and frame):
+    name, delimiter, _ = key[1:].partition(NAME_DELIMITER)
+    if not (key.startswith(NAME_DELIMITER) and name and delimiter):
         return None
     try:
         return name.decode()
@@ -72,10 +72,12 @@ def prefixed_key(prefix: bytes, key: Buffer) -> bytes:
 
 
 def prefixed_bounds(
-    own: bytes, start: Buffer | None, stop: Buffer | None, prefix: Buffer | None
+    view_prefix: bytes, start: Buffer | None, stop: Buffer | None, prefix: Buffer | None
 ) -> tuple[bytes, bytes]:
-    """Return the bounds of a range under the prefix ``own``; raises as `bounds`."""
+    """Return the bounds of a range under the prefix ``view_prefix``; raises as `bounds`."""
     low, high = bounds(start, stop, prefix)
-    if not own:
+    if not view_prefix:
         return low, high
-    return as_bound(own + low), prefix_stop(own) if high == END_OF_KEYS else as_bound(own + high)
+    return as_bound(view_prefix + low), prefix_stop(
+        view_prefix
+    ) if high == END_OF_KEYS else as_bound(view_prefix + high)

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Protocol, TypeVar
 
 from streambus_storage._keys import successor
 from streambus_storage._merge import PlainSlice, Slice, merge
-from streambus_storage._sstable.reader import Pending
+from streambus_storage._sstable.reader import LazyValue
 from streambus_storage.errors import ClosedError, StorageError
 
 if TYPE_CHECKING:
@@ -23,14 +23,14 @@ if TYPE_CHECKING:
 
 Pair = tuple[bytes, bytes]
 
-FEW_ENTRIES = 16
+FIRST_SLICE_ENTRIES = 16
 """Size of the first slice of a scan without a limit, because many callers stop early."""
 
 Entry = TypeVar("Entry")
 """The items of a scan: pairs of key and value, or keys."""
 
 
-class Release:
+class ReleaseHandle:
     """Runs a callback once, when `now` is called or this object is garbage-collected.
 
     Thread-safe: only one of several concurrent callers can pop the callback.
@@ -57,7 +57,7 @@ class Release:
     __del__ = now
 
 
-class Sources(Protocol):
+class Scannable(Protocol):
     """The input of a scan: a `View`, optionally overlaid with a transaction's changes."""
 
     def sources(self, start: bytes, stop: bytes, few: int, *, reverse: bool) -> list[Source]:
@@ -70,7 +70,7 @@ class Sources(Protocol):
         """Estimate the size of [low, high)."""
 
 
-class Capture(NamedTuple):
+class PinnedView(NamedTuple):
     """A snapshot held by one reader.
 
     Attributes:
@@ -80,13 +80,13 @@ class Capture(NamedTuple):
         note: Called with the bounds of the key range read so far, for conflict detection.
     """
 
-    view: Sources
-    release: Release
+    view: Scannable
+    release: ReleaseHandle
     check: Callable[[], None]
     note: Callable[[bytes, bytes], None] | None = None
 
 
-Shape = tuple[bool, int | None, bool, int]
+ScanOptions = tuple[bool, int | None, bool, int]
 """The options of a scan: (reverse, limit, with values, skip).
 
 The fields are: whether to scan in descending order; the maximum number of entries, or None; whether
@@ -104,29 +104,29 @@ class Scan(Generic[Entry]):
     is never mistaken for the end of the range.
     """
 
-    __slots__ = ("_iterator", "_pieces", "_release")
+    __slots__ = ("_iterator", "_release", "_slices")
 
-    def __init__(self, capture: Capture, start: bytes, stop: bytes, shape: Shape) -> None:
+    def __init__(self, capture: PinnedView, start: bytes, stop: bytes, shape: ScanOptions) -> None:
         """Not for direct use; call `LSMTree.scan` or `LSMTree.keys` instead."""
         self._release = capture.release
         reverse, limit, with_values, _ = shape
-        few = FEW_ENTRIES if limit is None else limit
-        slices = live(capture, start, stop, few, reverse=reverse, values=with_values)
+        first_count = FIRST_SLICE_ENTRIES if limit is None else limit
+        slices = live_slices(capture, start, stop, first_count, reverse=reverse, values=with_values)
         if limit is not None or capture.note is not None:
-            slices = _bounded(slices, start, stop, shape, capture.note)
-        self._pieces = _Pieces(slices, capture.release, shape)
-        self._iterator: Iterator[Entry] = chain.from_iterable(self._pieces)
+            slices = _apply_limit(slices, start, stop, shape, capture.note)
+        self._slices = _SliceIterator(slices, capture.release, shape)
+        self._iterator: Iterator[Entry] = chain.from_iterable(self._slices)
 
     def __iter__(self) -> Iterator[Entry]:
         """Return the underlying C iterator, so that a for loop runs no Python code per entry."""
-        self._pieces.check()
+        self._slices.check()
         return self._iterator
 
     def __next__(self) -> Entry:
         try:
             return next(self._iterator)
         except StopIteration:
-            self._pieces.check()  # an iterator that has raised looks exhausted
+            self._slices.check()  # an iterator that has raised looks exhausted
             raise
 
     def __enter__(self) -> Scan[Entry]:
@@ -137,17 +137,17 @@ class Scan(Generic[Entry]):
 
     def close(self) -> None:
         """Close the scan; further iteration raises `ClosedError`. Closing twice does nothing."""
-        self._pieces.end(ClosedError("the scan is closed"))
-        self._iterator = chain.from_iterable(self._pieces)
+        self._slices.end(ClosedError("the scan is closed"))
+        self._iterator = chain.from_iterable(self._slices)
         self._release.now()
 
 
-class _Pieces:
+class _SliceIterator:
     """Converts a scan's slices into entry iterators, while keeping the scan's snapshot pinned."""
 
     __slots__ = ("_error", "_release", "_shape", "_slices")
 
-    def __init__(self, slices: Iterator[Slice], release: Release, shape: Shape) -> None:
+    def __init__(self, slices: Iterator[Slice], release: ReleaseHandle, shape: ScanOptions) -> None:
         self._slices = slices
         self._release = release
         self._shape = shape
@@ -167,7 +167,7 @@ class _Pieces:
         self._error = self._error or error
         self._slices = iter(())
 
-    def __iter__(self) -> _Pieces:
+    def __iter__(self) -> _SliceIterator:
         return self
 
     def __next__(self) -> Iterator[Any]:
@@ -188,11 +188,11 @@ class _Pieces:
         return _entries(keys, values, self._shape)
 
 
-def _entries(keys: list[bytes], values: list[Any], shape: Shape) -> Iterator[Any]:
+def _entries(keys: list[bytes], values: list[Any], shape: ScanOptions) -> Iterator[Any]:
     """Return an iterator over a slice."""
-    reverse, _, with_values, skip = shape
-    if skip:
-        keys = [key[skip:] for key in keys]
+    reverse, _, with_values, prefix_length = shape
+    if prefix_length:
+        keys = [key[prefix_length:] for key in keys]
     if not with_values:
         return reversed(keys) if reverse else iter(keys)
     if reverse:
@@ -205,7 +205,7 @@ class ShortScan(Scan[Entry]):
 
     __slots__ = ("_check",)
 
-    def __init__(self, entries: Slice, shape: Shape, check: Callable[[], None]) -> None:
+    def __init__(self, entries: Slice, shape: ScanOptions, check: Callable[[], None]) -> None:
         """``check`` raises if the tree is closed; it is called before the first entry."""
         self._iterator = _entries(entries[0], entries[1], shape)
         self._check: Callable[[], None] | None = check
@@ -221,18 +221,18 @@ class ShortScan(Scan[Entry]):
 
     def close(self) -> None:
         """See `Scan.close`."""
-        self._iterator, self._check = iter(()), _refuse
+        self._iterator, self._check = iter(()), _raise_closed
 
 
-def _refuse() -> None:
+def _raise_closed() -> None:
     raise ClosedError("the scan is closed")
 
 
-def _bounded(
+def _apply_limit(
     slices: Iterator[Slice],
     start: bytes,
     stop: bytes,
-    shape: Shape,
+    shape: ScanOptions,
     note: Callable[[bytes, bytes], None] | None,
 ) -> Iterator[Slice]:
     """Yield slices until the scan's limit is reached, passing the range read so far to ``note``."""
@@ -254,11 +254,11 @@ def _bounded(
         note(start, stop)
 
 
-def live(
-    capture: Capture,
+def live_slices(
+    capture: PinnedView,
     start: bytes,
     stop: bytes,
-    few: int = FEW_ENTRIES,
+    first_count: int = FIRST_SLICE_ENTRIES,
     *,
     reverse: bool,
     values: bool = True,
@@ -268,7 +268,7 @@ def live(
     if start >= stop:
         return
     check()
-    sources = capture.view.sources(start, stop, few, reverse=reverse)
+    sources = capture.view.sources(start, stop, first_count, reverse=reverse)
     if not sources:
         return
     for part in merge(sources, reverse=reverse):
@@ -282,7 +282,7 @@ def live(
             yield keys, found
             continue
         pairs = [pair for pair in zip(keys, found, strict=True) if pair[1] is not None]
-        if not values or Pending not in kinds:
+        if not values or LazyValue not in kinds:
             if pairs:
                 yield [pair[0] for pair in pairs], [pair[1] for pair in pairs]
             continue
@@ -295,5 +295,5 @@ _PLAIN = {bytes}
 
 
 def _read(value: Any) -> bytes:
-    data: bytes = value.read() if type(value) is Pending else value
+    data: bytes = value.read() if type(value) is LazyValue else value
     return data

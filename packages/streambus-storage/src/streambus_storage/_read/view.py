@@ -11,12 +11,12 @@ from bisect import bisect_left, bisect_right
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from streambus_storage._memtable.memtable import MemView, merged
-from streambus_storage._memtable.range_tombstones import Range, inside, union, visible
+from streambus_storage._memtable.memtable import MemView, merge_memtables
+from streambus_storage._memtable.range_tombstones import Range, contains_key, subtract_ranges, union
 from streambus_storage._merge import Slice, Source
 from streambus_storage._options import LEVELS
 from streambus_storage._sstable.data_block import MISSING, Missing
-from streambus_storage._sstable.reader import Pending, Table
+from streambus_storage._sstable.reader import LazyValue, Table
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -27,13 +27,13 @@ if TYPE_CHECKING:
     from streambus_storage._memtable.memtable import MemTable
     from streambus_storage._sstable.data_block import StoredValue
 
-SPARE_ENTRIES = 2
+EXTRA_ENTRIES = 2
 """Extra entries that a scan fetches from each source, beyond an even share of the request."""
 
-KEYS_AT_ONCE = 1024
+ESTIMATE_SLICE_KEYS = 1024
 
 
-class Reading(NamedTuple):
+class ReadOptions(NamedTuple):
     """The options for reading sources.
 
     Attributes:
@@ -61,27 +61,28 @@ class Tables:
         version: The version whose tables are read.
         level0: Tables of level 0, newest first.
         levels: The non-empty levels below it, newest first.
-        holes: The key ranges hidden by range deletes, by table number, for affected tables only.
+        deleted_by_table: The key ranges hidden by range deletes, by table number, for affected
+            tables only.
         by_number: All tables.
         sublevels: The version's index of extents, if it has one. Reads then use only this index,
             and ``level0``, ``levels`` and ``holes`` are empty.
     """
 
-    __slots__ = ("by_number", "holes", "level0", "levels", "sublevels", "version")
+    __slots__ = ("by_number", "deleted_by_table", "level0", "levels", "sublevels", "version")
 
     def __init__(
-        self, version: Version, before: Tables | None, make: Callable[[TableMeta], Table]
+        self, version: Version, before: Tables | None, make_table: Callable[[TableMeta], Table]
     ) -> None:
         old = before.by_number if before is not None else {}
         self.version = version
         self.by_number: dict[int, Table] = {}
         for _, meta in version.tables():
-            table = self.by_number[meta.number] = old.get(meta.number) or make(meta)
+            table = self.by_number[meta.number] = old.get(meta.number) or make_table(meta)
             table.meta = meta  # its extents may have been recorded since
         self.sublevels = version.sublevels
         self.level0: list[Table] = []
         self.levels: list[Level] = []
-        self.holes: dict[int, list[Range]] = {}
+        self.deleted_by_table: dict[int, list[Range]] = {}
         if self.sublevels is None:
             self._arrange_levels()
 
@@ -97,17 +98,17 @@ class Tables:
         for start, stop, _ in version.holes:
             for level in range(LEVELS):
                 for meta in version.overlapping(level, start, stop):
-                    if meta.number not in self.holes:
-                        holes = version.holes_in(meta)
+                    if meta.number not in self.deleted_by_table:
+                        holes = version.deleted_ranges(meta)
                         if holes:
-                            self.holes[meta.number] = holes
+                            self.deleted_by_table[meta.number] = holes
 
     def find(self, key: bytes) -> tuple[Table | None, StoredValue]:
         """Return the newest table that contains ``key`` and its stored value, or (None, None)."""
-        holes = self.holes
+        holes = self.deleted_by_table
         for table in self.level0:
             if table.lower <= key < table.upper:
-                found = self._inspect(table, key) if holes else table.get(key)
+                found = self._get_unless_deleted(table, key) if holes else table.get(key)
                 if found is not MISSING:
                     return table, found  # type: ignore[return-value]  # MISSING is a singleton
         for uppers, tables in self.levels:
@@ -115,14 +116,14 @@ class Tables:
             if at < len(tables):
                 table = tables[at]
                 if table.lower <= key:
-                    found = self._inspect(table, key) if holes else table.get(key)
+                    found = self._get_unless_deleted(table, key) if holes else table.get(key)
                     if found is not MISSING:
                         return table, found  # type: ignore[return-value]  # as above
         return (None, None) if self.sublevels is None else self._find_in(self.sublevels, key)
 
     def _find_in(self, sublevels: Sublevels, key: bytes) -> tuple[Table | None, StoredValue]:
         deleted = self.version.holes.at(key)
-        for meta in sublevels.holding(key):
+        for meta in sublevels.tables_containing(key):
             if deleted <= meta.clean:
                 table = self.by_number[meta.number]
                 found = table.get(key)
@@ -130,47 +131,52 @@ class Tables:
                     return table, found
         return None, None
 
-    def holes_in(self, table: Table) -> list[Range]:
+    def deleted_ranges(self, table: Table) -> list[Range]:
         """Return the ranges of a table that range deletes hide."""
         if self.sublevels is None:
-            return self.holes.get(table.number, [])
-        return self.version.holes_in(table.meta)
+            return self.deleted_by_table.get(table.number, [])
+        return self.version.deleted_ranges(table.meta)
 
-    def _inspect(self, table: Table, key: bytes) -> StoredValue | Missing:
-        holes = self.holes.get(table.number)
-        if holes is not None and inside(holes, key):
+    def _get_unless_deleted(self, table: Table, key: bytes) -> StoredValue | Missing:
+        holes = self.deleted_by_table.get(table.number)
+        if holes is not None and contains_key(holes, key):
             return MISSING
         return table.get(key)
 
     def sources(
-        self, start: bytes, stop: bytes, deleted: list[Range], reading: Reading
+        self, start: bytes, stop: bytes, deleted: list[Range], options: ReadOptions
     ) -> Iterator[Source]:
         """Yield the tables as sources of [start, stop) without ``deleted``, newest first."""
         if self.sublevels is not None:
-            for walk in self.sublevels.walks(start, stop, reverse=reading.reverse):
-                yield Source(start, stop, partial(self._extents, walk, deleted, reading))
+            for walk in self.sublevels.iter_sublevels(start, stop, reverse=options.reverse):
+                yield Source(start, stop, partial(self._scan_extents, walk, deleted, options))
         for table in self.level0:
             if table.lower < stop and start < table.upper:
-                yield self._source([table], start, stop, deleted, reading)
+                yield self._source([table], start, stop, deleted, options)
         for uppers, tables in self.levels:
             first = bisect_right(uppers, start)
             last = first
             while last < len(tables) and tables[last].lower < stop:
                 last += 1
             if first < last:
-                yield self._source(tables[first:last], start, stop, deleted, reading)
+                yield self._source(tables[first:last], start, stop, deleted, options)
 
-    def _extents(
-        self, walk: Iterator[tuple[TableMeta, bytes, bytes]], deleted: list[Range], reading: Reading
+    def _scan_extents(
+        self,
+        walk: Iterator[tuple[TableMeta, bytes, bytes]],
+        deleted: list[Range],
+        options: ReadOptions,
     ) -> Iterator[Slice]:
         """Yield the slices of a sublevel's extents in order, skipping deleted ranges."""
-        few, reverse, keep = reading
+        first_count, reverse, fill_cache = options
         holes = self.version.holes
         for meta, start, stop in walk:
             table = self.by_number[meta.number]
-            ranges = visible(start, stop, union(holes.above(meta.clean, start, stop), deleted))
+            ranges = subtract_ranges(
+                start, stop, union(holes.deleted_after(meta.clean, start, stop), deleted)
+            )
             for low, high in reversed(ranges) if reverse else ranges:
-                yield from table.slices(low, high, few, reverse=reverse, keep=keep)
+                yield from table.slices(low, high, first_count, reverse=reverse, keep=fill_cache)
 
     def _source(
         self,
@@ -178,31 +184,31 @@ class Tables:
         start: bytes,
         stop: bytes,
         deleted: list[Range],
-        reading: Reading,
+        options: ReadOptions,
     ) -> Source:
         low, high = max(start, chain[0].lower), min(stop, chain[-1].upper)
-        return Source(low, high, lambda: self._chain(chain, low, high, deleted, reading))
+        return Source(low, high, lambda: self._scan_tables(chain, low, high, deleted, options))
 
     def source(self, chain: list[Table], start: bytes, stop: bytes) -> Source:
         """Return disjoint tables as one source, for compaction: blocks are not cached."""
-        return self._source(chain, start, stop, [], Reading(keep=False))
+        return self._source(chain, start, stop, [], ReadOptions(keep=False))
 
-    def _chain(
+    def _scan_tables(
         self,
         chain: list[Table],
         start: bytes,
         stop: bytes,
         deleted: list[Range],
-        reading: Reading,
+        options: ReadOptions,
     ) -> Iterator[Slice]:
         """Yield the slices of disjoint tables in order, skipping deleted ranges."""
-        few, reverse, keep = reading
+        first_count, reverse, fill_cache = options
         for table in reversed(chain) if reverse else chain:
-            holes = union(self.holes_in(table), deleted)
-            ranges = visible(max(start, table.lower), min(stop, table.upper), holes)
+            holes = union(self.deleted_ranges(table), deleted)
+            ranges = subtract_ranges(max(start, table.lower), min(stop, table.upper), holes)
             for low, high in reversed(ranges) if reverse else ranges:
-                yield from table.slices(low, high, few, reverse=reverse, keep=keep)
-                few = 0
+                yield from table.slices(low, high, first_count, reverse=reverse, keep=fill_cache)
+                first_count = 0
 
 
 class TreeState:
@@ -239,58 +245,64 @@ class View:
         self.tables = state.tables
         active = state.active
         for memtable in state.memtables:  # a secondary instance may still fill a frozen memtable
-            memtable.is_numbered = True
+            memtable.tracks_sequences = True
         self.memtables = [
             MemView(
-                memtable, memtable.intervals, memtable.order.moment(is_last=memtable is not active)
+                memtable,
+                memtable.range_tombstones,
+                memtable.order.snapshot(is_last=memtable is not active),
             )
             for memtable in state.memtables
-            if memtable.entries or memtable.intervals
+            if memtable.entries or memtable.range_tombstones
         ]
 
-    def find(self, key: bytes) -> bytes | Pending | None:
-        """Return a key's value: bytes, `Pending` for an unread large value, or None if missing."""
-        for memtable, intervals, _ in self.memtables:
-            known, value = memtable.at(key, self.sequence, intervals)
+    def find(self, key: bytes) -> bytes | LazyValue | None:
+        """Return a key's value: bytes, `LazyValue` for an unread large value, or None if missing."""
+        for memtable, tombstones, _ in self.memtables:
+            known, value = memtable.at(key, self.sequence, tombstones)
             if known:
                 return value
         table, found = self.tables.find(key)
         if found is None or type(found) is bytes:
             return found
-        return Pending(table, found)  # type: ignore[arg-type]  # a table's raw value
+        return LazyValue(table, found)  # type: ignore[arg-type]  # a table's raw value
 
     def sources(self, start: bytes, stop: bytes, few: int, *, reverse: bool) -> list[Source]:
-        """See `scan.Sources`."""
+        """See `scan.Scannable`."""
         tables = self.tables
         count = bool(self.memtables) + len(tables.level0) + len(tables.levels)
         count += tables.sublevels is not None
-        reading = Reading(few if count == 1 else SPARE_ENTRIES + 2 * few // max(1, count), reverse)
+        options = ReadOptions(
+            few if count == 1 else EXTRA_ENTRIES + 2 * few // max(1, count), reverse
+        )
         found: list[Source] = []
         deleted: list[Range] = []
         if any(view.intervals.starts for view in self.memtables):
             for view in self.memtables:
-                for low, high in visible(start, stop, deleted):
-                    found.append(self._memtable_source(view, low, high, reading))
-                deleted = union(deleted, view.intervals.above(-1, start, stop))
+                for low, high in subtract_ranges(start, stop, deleted):
+                    found.append(self._memtable_source(view, low, high, options))
+                deleted = union(deleted, view.intervals.deleted_after(-1, start, stop))
         elif self.memtables:
-            found.append(self._memtables_source(start, stop, reading))
-        found.extend(tables.sources(start, stop, deleted, reading))
+            found.append(self._memtables_source(start, stop, options))
+        found.extend(tables.sources(start, stop, deleted, options))
         return found
 
     def estimate(self, low: bytes, high: bytes) -> Estimate:
         """Estimate the size of [low, high)."""
         return estimate(self, low, high)
 
-    def _memtables_source(self, start: bytes, stop: bytes, reading: Reading) -> Source:
-        few, reverse, _ = reading
+    def _memtables_source(self, start: bytes, stop: bytes, options: ReadOptions) -> Source:
+        first_count, reverse, _ = options
         return Source(
             start,
             stop,
-            lambda: merged(self.memtables, self.sequence, start, stop, few, reverse=reverse),
+            lambda: merge_memtables(
+                self.memtables, self.sequence, start, stop, first_count, reverse=reverse
+            ),
         )
 
     def _memtable_source(
-        self, view: MemView, start: bytes, stop: bytes, reading: Reading
+        self, view: MemView, start: bytes, stop: bytes, options: ReadOptions
     ) -> Source:
         return Source(
             start,
@@ -301,15 +313,15 @@ class View:
                 view.intervals,
                 start,
                 stop,
-                reading.few,
-                reverse=reading.reverse,
+                options.few,
+                reverse=options.reverse,
             ),
         )
 
 
-def resolve(value: Any) -> Any:
-    """Return a value's bytes, reading them from disk if the value is a `Pending` reference."""
-    return value.read() if type(value) is Pending else value
+def load_value(value: Any) -> Any:
+    """Return a value's bytes, reading them from disk if the value is a `LazyValue` reference."""
+    return value.read() if type(value) is LazyValue else value
 
 
 class Estimate(NamedTuple):
@@ -332,29 +344,31 @@ def estimate(view: View, low: bytes, high: bytes) -> Estimate:
     """
     if low >= high:
         return Estimate(0, 0)
-    parts = [_in_memtable(each.memtable, each.moment, low, high) for each in view.memtables]
+    parts = [_estimate_memtable(each.memtable, each.moment, low, high) for each in view.memtables]
     parts += [
-        _in_table(table, low, high)
+        _estimate_table(table, low, high)
         for table in view.tables.by_number.values()
         if table.lower < high and low < table.upper
     ]
     return Estimate(sum(part.entries for part in parts), sum(part.bytes for part in parts))
 
 
-def _in_memtable(memtable: MemTable, moment: OrderSnapshot, low: bytes, high: bytes) -> Estimate:
-    keys = sum(map(len, memtable.order.slices(moment, low, high, KEYS_AT_ONCE)))
+def _estimate_memtable(
+    memtable: MemTable, order_snapshot: OrderSnapshot, low: bytes, high: bytes
+) -> Estimate:
+    keys = sum(map(len, memtable.order.slices(order_snapshot, low, high, ESTIMATE_SLICE_KEYS)))
     share = keys / max(1, len(memtable.entries))
     return Estimate(keys, int(memtable.user_bytes * share))
 
 
-def _in_table(table: Table, low: bytes, high: bytes) -> Estimate:
+def _estimate_table(table: Table, low: bytes, high: bytes) -> Estimate:
     meta = table.meta
     alive = meta.entries - meta.tombstones
     if low <= table.lower and table.upper <= high:
-        return Estimate(alive, meta.weight)
+        return Estimate(alive, meta.total_bytes)
     index = table.index()
     first, last = bisect_left(index.last_keys, low), bisect_left(index.last_keys, high)
     # Assume that the range covers half of its last block.
     inside = sum(index.counts[first:last]) + sum(index.counts[last : last + 1]) // 2
     share = inside / meta.entries
-    return Estimate(int(alive * share), int(meta.weight * share))
+    return Estimate(int(alive * share), int(meta.total_bytes * share))

@@ -20,7 +20,7 @@ CODECS = {None: CODEC_NONE, "lz4": CODEC_LZ4, "zstd": CODEC_ZSTD}
 _TRAILER = struct.Struct("<BQ")
 TRAILER_BYTES = _TRAILER.size
 
-INFLATED_BYTES_MAX = 1 << 31
+DECOMPRESSED_BYTES_MAX = 1 << 31
 """The maximum block size, so that a corrupt length cannot exhaust memory."""
 
 Stored = TypeVar("Stored", bytes, memoryview)
@@ -56,14 +56,14 @@ def compress(payload: bytes, codec: int) -> tuple[bytes, int]:
     return (packed, codec) if len(packed) < len(payload) else (payload, CODEC_NONE)
 
 
-def _expand(stored: bytes, codec: int, path: str, offset: int) -> bytes:
+def _decompress(stored: bytes, codec: int, path: str, offset: int) -> bytes:
     if codec not in (CODEC_LZ4, CODEC_ZSTD):
         raise CorruptionError(path, offset, f"unknown block codec {codec}")
     cramjam = _cramjam()
     try:
         if codec == CODEC_LZ4:
             (length,) = struct.unpack_from("<I", stored)
-            if length > INFLATED_BYTES_MAX:
+            if length > DECOMPRESSED_BYTES_MAX:
                 raise CorruptionError(
                     path,
                     offset,
@@ -75,14 +75,14 @@ def _expand(stored: bytes, codec: int, path: str, offset: int) -> bytes:
         raise CorruptionError(path, offset, f"a block cannot be decompressed: {exc}") from exc
 
 
-def seal(payload: bytes, offset: int, codec: int = CODEC_NONE) -> bytes:
+def encode_block(payload: bytes, offset: int, codec: int = CODEC_NONE) -> bytes:
     """Return the payload with its trailer, as it is stored at ``offset``."""
     stored, used = compress(payload, codec)
     tagged = stored + bytes((used,))
     return tagged + xxh3_64_intdigest(tagged, offset).to_bytes(8, "little")
 
 
-def opened(data: Stored, path: str, offset: int) -> tuple[Stored | bytes, int]:
+def decode_block(data: Stored, path: str, offset: int) -> tuple[Stored | bytes, int]:
     """Return the payload of a stored block, verified and decompressed, and its size.
 
     An uncompressed block is returned as it is: its trailer follows the payload.
@@ -99,13 +99,13 @@ def opened(data: Stored, path: str, offset: int) -> tuple[Stored | bytes, int]:
         raise CorruptionError(path, offset, "a block's checksum does not match")
     if codec == CODEC_NONE:
         return data, size
-    payload = _expand(bytes(data[:size]), codec, path, offset)
+    payload = _decompress(bytes(data[:size]), codec, path, offset)
     return payload, len(payload)
 
 
-def unseal(data: bytes, path: str, offset: int) -> memoryview:
-    """Return the payload of a large block, without a copy; raises as `opened`."""
-    payload, size = opened(memoryview(data), path, offset)
+def decode_block_view(data: bytes, path: str, offset: int) -> memoryview:
+    """Return the payload of a large block, without a copy; raises as `decode_block`."""
+    payload, size = decode_block(memoryview(data), path, offset)
     return memoryview(payload)[:size]
 
 

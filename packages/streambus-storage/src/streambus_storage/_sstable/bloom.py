@@ -24,7 +24,7 @@ _PAIR = [(1 << (pair & 63)) | (1 << (pair >> 6)) for pair in range(4096)]
 """Maps each 12-bit number to a 64-bit mask; each 6-bit half of the number selects one bit."""
 
 
-class Filter:
+class BloomFilter:
     """A Bloom filter, which may give false positives but never false negatives."""
 
     __slots__ = ("words",)
@@ -32,7 +32,7 @@ class Filter:
     def __init__(self, words: array[int]) -> None:
         self.words = words
 
-    def may_hold(self, key: bytes) -> bool:
+    def may_contain(self, key: bytes) -> bool:
         """Report whether ``key`` may be among the keys that the filter was built from."""
         h = hash_key(key)
         words = self.words
@@ -48,9 +48,9 @@ class Filter:
         return words.tobytes()
 
 
-def build_slices(
+def build_incrementally(
     hashes: Sequence[int], bits_per_key: int, slice_keys: int = 1024
-) -> Iterator[Filter | None]:
+) -> Iterator[BloomFilter | None]:
     """Build a filter incrementally: yield None after each slice, and finally the filter."""
     count = max(1, -(-len(hashes) * bits_per_key // 64))
     words = array("Q", bytes(8 * count))  # a fifth of a list's size, so fewer CPU cache misses
@@ -60,10 +60,10 @@ def build_slices(
             top = h >> 40
             words[h % count] |= pair[top >> 12] | pair[top & 4095]
         yield None
-    yield Filter(words)
+    yield BloomFilter(words)
 
 
-def from_bytes(data: bytes | memoryview) -> Filter | None:
+def from_bytes(data: bytes | memoryview) -> BloomFilter | None:
     """Decode a Bloom filter; return None if ``data`` is shorter than one 64-bit word."""
     if not data or len(data) % 8:
         return None
@@ -71,4 +71,4 @@ def from_bytes(data: bytes | memoryview) -> Filter | None:
     words.frombytes(data)
     if sys.byteorder == "big":  # pragma: no cover - no such machine at hand
         words.byteswap()
-    return Filter(words)
+    return BloomFilter(words)

@@ -10,7 +10,7 @@ from __future__ import annotations
 from bisect import bisect_right
 from typing import TYPE_CHECKING, Any, Protocol
 
-from streambus_storage._sstable.writer import Piece, TableWriter
+from streambus_storage._sstable.writer import EntryChunk, TableWriter
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from streambus_storage._manifest.version import TableMeta
     from streambus_storage._options import KeyPartitioner, Options
 
-PIECE_KEYS = 1024
+CHUNK_KEYS = 1024
 """Number of keys passed to a table writer per call, which takes a few hundred microseconds."""
 
 
@@ -39,7 +39,7 @@ def partitions(keys: list[bytes], partitioner: KeyPartitioner) -> Iterator[tuple
         begin = end
 
 
-def bytes_of(keys: list[bytes], values: list[Any]) -> int:
+def entries_size(keys: list[bytes], values: list[Any]) -> int:
     """Return the size of keys and values."""
     return sum(map(len, keys)) + sum(map(len, filter(None, values)))
 
@@ -85,14 +85,14 @@ class TableBuilder:
         self._file_system = file_system
         self._options = options
         self._new_path = new_path
-        self._clean = clean
+        self._applied_sequence = clean
         self._tick = tick
         self._writer: TableWriter | None = None
         self._number = 0
         self._prefix: bytes | None = None
         self._partition_bytes = 0
         self._file_bytes = 0
-        self._done: list[str] = []
+        self._finished_paths: list[str] = []
 
     def add(self, keys: list[bytes], values: list[Any]) -> None:
         """Append one or more entries that sort after all earlier keys; see `TableWriter.extend`.
@@ -102,41 +102,44 @@ class TableBuilder:
         """
         partitioner = self._options.key_partitioner
         if partitioner is None:
-            self._add_pieces(keys, values)
+            self._add_chunks(keys, values)
             return
         for begin, end in partitions(keys, partitioner):
             run_keys, run_values = keys[begin:end], values[begin:end]
             prefix = partitioner(run_keys[0])
             if prefix != self._prefix:
-                least = self._options.partition_bytes
-                if self._partition_bytes >= least or bytes_of(run_keys, run_values) >= least:
-                    self._end_file()
+                bytes_min = self._options.partition_bytes
+                if (
+                    self._partition_bytes >= bytes_min
+                    or entries_size(run_keys, run_values) >= bytes_min
+                ):
+                    self._finish_file()
                 self._prefix = prefix
                 self._partition_bytes = 0
-            self._add_pieces(run_keys, run_values)
+            self._add_chunks(run_keys, run_values)
 
-    def _add_pieces(self, keys: list[bytes], values: list[Any]) -> None:
-        for begin in range(0, len(keys), PIECE_KEYS):
-            piece = Piece(keys[begin : begin + PIECE_KEYS], values[begin : begin + PIECE_KEYS])
-            size = piece.size_bytes
-            if size > self._options.table_bytes and len(piece.keys) > 1:
-                middle = len(piece.keys) // 2
-                self._add_pieces(piece.keys[:middle], piece.values[:middle])
-                self._add_pieces(piece.keys[middle:], piece.values[middle:])
+    def _add_chunks(self, keys: list[bytes], values: list[Any]) -> None:
+        for begin in range(0, len(keys), CHUNK_KEYS):
+            chunk = EntryChunk(keys[begin : begin + CHUNK_KEYS], values[begin : begin + CHUNK_KEYS])
+            size = chunk.size_bytes
+            if size > self._options.table_bytes and len(chunk.keys) > 1:
+                middle = len(chunk.keys) // 2
+                self._add_chunks(chunk.keys[:middle], chunk.values[:middle])
+                self._add_chunks(chunk.keys[middle:], chunk.values[middle:])
                 continue
             if self._file_bytes and self._file_bytes + size > self._options.table_bytes:
-                self._end_file()
+                self._finish_file()
             if self._writer is None:
                 self._number, path = self._new_path()
                 self._writer = TableWriter(self._file_system, path, self._options, self._tick)
-            self._writer.extend(piece)
+            self._writer.extend(chunk)
             self._file_bytes += size
             self._partition_bytes += size
 
-    def _end_file(self) -> None:
+    def _finish_file(self) -> None:
         if self._writer is not None:
-            self.tables.append(self._writer.finish(self._number, self._clean))
-            self._done.append(self._writer.path)
+            self.tables.append(self._writer.finish(self._number, self._applied_sequence))
+            self._finished_paths.append(self._writer.path)
             self._writer = None
             self._file_bytes = 0
             self._partition_bytes = 0
@@ -147,7 +150,7 @@ class TableBuilder:
         Raises:
             OSError: Writing or syncing failed; call `abandon`.
         """
-        self._end_file()
+        self._finish_file()
         return self.tables
 
     def abandon(self) -> None:
@@ -155,9 +158,9 @@ class TableBuilder:
         if self._writer is not None:
             self._writer.abandon()
             self._writer = None
-        for path in self._done:
+        for path in self._finished_paths:
             try:
                 self._file_system.unlink(path)
             except OSError:
                 continue
-        self._done = []
+        self._finished_paths = []

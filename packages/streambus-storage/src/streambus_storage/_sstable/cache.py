@@ -21,14 +21,14 @@ if TYPE_CHECKING:
     from streambus_storage._env.deferred_free import DeferredFree
 
 
-MISSES_TO_ENTER = 3
+MISSES_TO_ADMIT = 3
 """Number of recent misses after which a full cache admits a block.
 
 With uniform reads over four times the cache size, a value of 2 admits 1/3 of the missed blocks, and
 a value of 3 admits 1/12.
 """
 
-History = tuple["array[int]", bytearray]
+MissHistory = tuple["array[int]", bytearray]
 """The cache miss history of a table's blocks.
 
 For each block, this stores the value of `BlockCache.misses` at the block's last miss, and the
@@ -36,12 +36,12 @@ block's number of consecutive misses.
 """
 
 
-def new_history(blocks: int) -> History:
+def new_miss_history(blocks: int) -> MissHistory:
     """Return an empty miss history for the given number of blocks."""
     return array("Q", [0]) * blocks, bytearray(blocks)
 
 
-class Cached(Protocol):
+class CacheEntry(Protocol):
     """An entry of the cache.
 
     Attributes:
@@ -91,7 +91,7 @@ class BlockCache:
         self._lock = threading.Lock()
         self._clock: deque[ClockSlot] = deque()
 
-    def admits(self, history: History, index: int, cost: int) -> bool:
+    def should_admit(self, history: MissHistory, index: int, cost: int) -> bool:
         """Record a cache miss for a block, and return whether the block should be cached.
 
         Takes no lock: a race between threads only changes how soon a block is admitted.
@@ -102,10 +102,10 @@ class BlockCache:
         times, streaks = history
         is_recent = misses - times[index] <= len(self._clock)  # this would have been a hit
         streak = streaks[index] + 1 if is_recent else 1
-        times[index], streaks[index] = misses, streak % MISSES_TO_ENTER
-        return streak == MISSES_TO_ENTER
+        times[index], streaks[index] = misses, streak % MISSES_TO_ADMIT
+        return streak == MISSES_TO_ADMIT
 
-    def put(self, owner: Owner, index: int, block: Cached, *, evict: bool = True) -> None:
+    def put(self, owner: Owner, index: int, block: CacheEntry, *, evict: bool = True) -> None:
         """Cache ``block`` at ``owner.blocks[index]``, evicting other blocks as needed.
 
         The block replaces any other cached form of itself. If ``evict`` is False and the block does
@@ -116,14 +116,14 @@ class BlockCache:
             if block.cost > (self.bytes_max if evict else self.bytes_max - self.bytes):
                 return
             if before is None:
-                place = ClockSlot(owner, index)
-                self._clock.append(place)
+                slot = ClockSlot(owner, index)
+                self._clock.append(slot)
             else:
-                place = before.place
+                slot = before.place
                 self._hits += before.used
-            self.bytes += block.cost - place.cost
-            place.cost = block.cost
-            block.place = place
+            self.bytes += block.cost - slot.cost
+            slot.cost = block.cost
+            block.place = slot
             owner.blocks[index] = block
             while self.bytes > self.bytes_max:
                 self._evict_one()
@@ -137,22 +137,22 @@ class BlockCache:
         """Return how often a block was found (approximate under threads). Cost: O(blocks)."""
         with self._lock:
             live = 0
-            for place in self._clock:
-                owner = place.owner()
-                block = owner.blocks[place.index] if owner is not None else None
+            for slot in self._clock:
+                owner = slot.owner()
+                block = owner.blocks[slot.index] if owner is not None else None
                 if block is not None:
                     live += block.used
             return self._hits + live
 
     def _evict_one(self) -> None:
-        place = self._clock.popleft()
-        owner = place.owner()
+        slot = self._clock.popleft()
+        owner = slot.owner()
         if owner is not None:
-            block = owner.blocks[place.index]
+            block = owner.blocks[slot.index]
             if block is not None and block.used:
                 self._hits += block.used
                 block.used = 0
-                self._clock.append(place)
+                self._clock.append(slot)
                 return
-            owner.blocks[place.index] = None
-        self.bytes -= place.cost
+            owner.blocks[slot.index] = None
+        self.bytes -= slot.cost

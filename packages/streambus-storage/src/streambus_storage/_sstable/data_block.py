@@ -1,9 +1,9 @@
 """The payload of a data block, and its two forms in memory.
 
-A payload is the entries, then an index of them; docs/formats/sstable.md describes it. `Packed` is
-the payload undecoded. A lookup finds its entry by the index and decodes nothing else, and a cache
-holds twice as many blocks in this form. `Columns` holds some or all entries, decoded by one C call;
-scans read this form. Both have the same interface.
+A payload is the entries, then an index of them; docs/formats/sstable.md describes it. `PackedBlock`
+is the payload undecoded. A lookup finds its entry by the index and decodes nothing else, and a
+cache holds twice as many blocks in this form. `DecodedBlock` holds some or all entries, decoded by
+one C call; scans read this form. Both have the same interface.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
     from streambus_storage._sstable.cache import ClockSlot
 
-PACKED_BYTES = 200
+PACKED_OVERHEAD_BYTES = 200
 """Python's memory overhead for a packed block."""
 
 ENTRY_BYTES = 120
@@ -45,13 +45,13 @@ _PAIR = b"\x92"
 """The first byte of a msgpack array of two."""
 
 SHORT_BYTES = 256
-"""Keys and values below this length have a two-byte msgpack header; see `short_ends`."""
+"""Keys and values below this length have a two-byte msgpack header; see `short_entry_ends`."""
 
-SHORT_HEAD = 0xC4
-SHORT_HEAD_BYTES = 2
+BIN_8 = 0xC4
+BIN_8_HEADER_BYTES = 2
 """The size of the msgpack header of a key or value under 256 bytes: a type and a length byte."""
 
-_SHORT_HEADS = [bytes((SHORT_HEAD, size)) for size in range(SHORT_BYTES)]
+_BIN_8_HEADERS = [bytes((BIN_8, size)) for size in range(SHORT_BYTES)]
 
 _LOW_BYTE = 0 if sys.byteorder == "little" else 7
 
@@ -79,7 +79,7 @@ MISSING = Missing()
 """Returned for a key that is absent from a table, as distinct from a tombstone."""
 
 
-def marks_of(hashes: array[int]) -> bytes:
+def key_fingerprints(hashes: array[int]) -> bytes:
     """Return the low byte of each key's hash, a fingerprint for finding the key in its block."""
     return hashes.tobytes()[_LOW_BYTE::8]
 
@@ -92,8 +92,8 @@ def encode_entries(
     Args:
         keys: Ascending.
         values: One per key: bytes, `RawValue`, or None for a deleted key.
-        marks: The result of `marks_of` for the keys.
-        ends: Where each entry ends, if that is known already; see `short_ends`.
+        marks: The result of `key_fingerprints` for the keys.
+        ends: Where each entry ends, if that is known already; see `short_entry_ends`.
     """
     size = len(keys)
     flat: list[Any] = [None] * (2 * size)
@@ -107,14 +107,14 @@ def encode_entries(
     return b"".join((entries, starts, marks, _COUNT.pack(size)))
 
 
-def short_ends(lengths: Sequence[int], before: int) -> Iterable[int]:
+def short_entry_ends(lengths: Sequence[int], before: int) -> Iterable[int]:
     """Return each entry's end offset in a block. Keys and values must be under `SHORT_BYTES`.
 
     Args:
         lengths: The cumulative length of keys and values up to each entry.
         before: The total length of keys and values before the block.
     """
-    heads = 2 * SHORT_HEAD_BYTES
+    heads = 2 * BIN_8_HEADER_BYTES
     if isinstance(lengths, range):  # entries of a fixed width
         width = lengths.step + heads
         return range(width, width * len(lengths) + 1, width)
@@ -126,10 +126,10 @@ def _packed_bytes(item: Any) -> int:
     if type(item) is not bytes:
         return len(msgpack.packb(item))
     size = len(item)
-    return size + (SHORT_HEAD_BYTES if size < SHORT_BYTES else 3 if size < 1 << 16 else 5)
+    return size + (BIN_8_HEADER_BYTES if size < SHORT_BYTES else 3 if size < 1 << 16 else 5)
 
 
-class Columns:
+class DecodedBlock:
     """A decoded block, or a part of one.
 
     Attributes:
@@ -173,19 +173,19 @@ class Columns:
         """Return how many keys are less than ``key``."""
         return bisect_left(self.keys, key)
 
-    def rows(self, begin: int, end: int) -> Columns:
+    def rows(self, begin: int, end: int) -> DecodedBlock:
         """Return the entries from ``begin`` to before ``end``."""
         if begin == 0 and end == len(self.keys):
             return self
         keys, values = self.keys[begin:end], self.values[begin:end]
-        return Columns(keys, values, self.is_plain, 0)
+        return DecodedBlock(keys, values, self.is_plain, 0)
 
-    def lists(self, begin: int, end: int) -> tuple[list[bytes], list[Any], bool]:
+    def read_range(self, begin: int, end: int) -> tuple[list[bytes], list[Any], bool]:
         """Like `rows`, but return a tuple of keys, values and `is_plain`."""
         return self.keys[begin:end], self.values[begin:end], self.is_plain
 
 
-class Packed:
+class PackedBlock:
     """An undecoded data block.
 
     Attributes:
@@ -196,7 +196,7 @@ class Packed:
     """
 
     __slots__ = (
-        "_marks",
+        "_fingerprints_offset",
         "_offset",
         "_pair",
         "_path",
@@ -220,15 +220,15 @@ class Packed:
         self._path = path
         self._offset = offset
         self.count: int = count
-        self._marks = marks = size - 4 - count
+        self._fingerprints_offset = fingerprints = size - 4 - count
         if size < WIDE_BYTES:
             self._pair, self._width = _NARROW, 2
         else:
             self._pair, self._width = _WIDE, 4
-        self._starts = marks - (count + 1) * self._width
+        self._starts = fingerprints - (count + 1) * self._width
         if count == 0 or self._starts <= 0:
             raise CorruptionError(path, offset, "a block is too short for its index")
-        self.cost = size + PACKED_BYTES
+        self.cost = size + PACKED_OVERHEAD_BYTES
         self.used = 0
         self.place: ClockSlot | None = None
 
@@ -248,15 +248,19 @@ class Packed:
             raise CorruptionError(self._path, self._offset, f"entry {row}: {exc}") from exc
         if type(key) is bytes and (type(value) is bytes or value is None):
             return key, value
-        return key, self._checked([key], [value])[0]
+        return key, self._validate_values([key], [value])[0]
 
     def ends_with(self, key: bytes) -> bool:
         """Report whether ``key`` is the block's last key; raises as `entry`."""
         size = len(key)
         if size >= SHORT_BYTES:
             return self.entry(self.count - 1)[0] == key
-        start, _ = self._pair.unpack_from(self._payload, self._marks - 2 * self._width)
-        return self._payload[start : start + SHORT_HEAD_BYTES + size] == _SHORT_HEADS[size] + key
+        start, _ = self._pair.unpack_from(
+            self._payload, self._fingerprints_offset - 2 * self._width
+        )
+        return (
+            self._payload[start : start + BIN_8_HEADER_BYTES + size] == _BIN_8_HEADERS[size] + key
+        )
 
     def get(self, key: bytes) -> StoredValue | Missing:
         """Return the value of ``key``, or `MISSING`.
@@ -264,15 +268,15 @@ class Packed:
         Raises:
             CorruptionError: The entries are not where the index says.
         """
-        payload, marks = self._payload, self._marks
-        end = marks + self.count
-        mark = xxh3_64_intdigest(key) & 0xFF
-        at = payload.find(mark, marks, end)
+        payload, fingerprints = self._payload, self._fingerprints_offset
+        end = fingerprints + self.count
+        fingerprint = xxh3_64_intdigest(key) & 0xFF
+        at = payload.find(fingerprint, fingerprints, end)
         while at >= 0:
-            found, value = self.entry(at - marks)
+            found, value = self.entry(at - fingerprints)
             if found == key:
                 return value
-            at = payload.find(mark, at + 1, end)
+            at = payload.find(fingerprint, at + 1, end)
         return MISSING
 
     def row(self, key: bytes) -> int:
@@ -283,8 +287,8 @@ class Packed:
         while low < high:  # a third faster than `bisect_left` with a function for the key
             row = (low + high) >> 1
             start, _ = unpack(payload, starts + row * width)
-            if payload[start] == SHORT_HEAD:
-                begin = start + SHORT_HEAD_BYTES
+            if payload[start] == BIN_8:
+                begin = start + BIN_8_HEADER_BYTES
                 found = payload[begin : begin + payload[start + 1]]
             else:
                 found = self.entry(row)[0]
@@ -294,32 +298,32 @@ class Packed:
                 high = row
         return low
 
-    def rows(self, begin: int, end: int) -> Columns:
+    def rows(self, begin: int, end: int) -> DecodedBlock:
         """Decode the entries from ``begin`` to before ``end``, at least one.
 
         Raises:
             CorruptionError: The entries are not valid keys and values.
         """
-        keys, values, is_plain = self.lists(begin, end)
-        return Columns(keys, values, is_plain, self._starts * len(keys) // self.count)
+        keys, values, is_plain = self.read_range(begin, end)
+        return DecodedBlock(keys, values, is_plain, self._starts * len(keys) // self.count)
 
-    def lists(self, begin: int, end: int) -> tuple[list[bytes], list[Any], bool]:
-        """Like `rows`, but return a tuple of keys, values and `Columns.is_plain`."""
-        unpack, whole, width = self._pair.unpack_from, self._payload, self._width
-        start, _ = unpack(whole, self._starts + begin * width)
-        _, stop = unpack(whole, self._starts + (end - 1) * width)
+    def read_range(self, begin: int, end: int) -> tuple[list[bytes], list[Any], bool]:
+        """Like `rows`, but return a tuple of keys, values and `DecodedBlock.is_plain`."""
+        unpack, payload, width = self._pair.unpack_from, self._payload, self._width
+        start, _ = unpack(payload, self._starts + begin * width)
+        _, stop = unpack(payload, self._starts + (end - 1) * width)
         try:
-            flat = msgpack.unpackb(_ARRAY.pack(ARRAY_32, 2 * (end - begin)) + whole[start:stop])
+            flat = msgpack.unpackb(_ARRAY.pack(ARRAY_32, 2 * (end - begin)) + payload[start:stop])
         except (ValueError, TypeError, msgpack.UnpackException) as exc:
             raise CorruptionError(self._path, self._offset, f"not msgpack: {exc}") from exc
         keys, values = flat[::2], flat[1::2]
         try:
             b"".join(flat)  # three times as fast as checking each type
         except TypeError:
-            return keys, self._checked(keys, values), False
+            return keys, self._validate_values(keys, values), False
         return keys, values, True
 
-    def _checked(self, keys: list[Any], values: list[Any]) -> list[StoredValue]:
+    def _validate_values(self, keys: list[Any], values: list[Any]) -> list[StoredValue]:
         """Validate the entries and return the values, with locations converted to `RawValue`.
 
         Raises:
@@ -332,9 +336,9 @@ class Packed:
         }:
             reason = "a block holds an item that is neither key nor value"
             raise CorruptionError(self._path, self._offset, reason)
-        return [self._raw(value) if type(value) is list else value for value in values]
+        return [self._decode_raw_value(value) if type(value) is list else value for value in values]
 
-    def _raw(self, row: list[Any]) -> RawValue:
+    def _decode_raw_value(self, row: list[Any]) -> RawValue:
         if len(row) not in (3, 4) or set(map(type, row)) != {int}:
             reason = "a raw value's location is not three or four numbers"
             raise CorruptionError(self._path, self._offset, reason)

@@ -14,7 +14,7 @@ from array import array
 
 from streambus_storage._sstable.block import unpack
 from streambus_storage._sstable.bloom import hash_key
-from streambus_storage._sstable.data_block import encode_entries, marks_of
+from streambus_storage._sstable.data_block import encode_entries, key_fingerprints
 from streambus_storage.errors import CorruptionError
 
 COLUMNS_HEAD = 0x92
@@ -35,4 +35,4 @@ def columns_to_rows(payload: bytes, path: str, offset: int) -> bytes:
         and set(map(type, keys)) == {bytes}
     ):
         raise CorruptionError(path, offset, "a block does not hold keys and values")
-    return encode_entries(keys, values, marks_of(array("Q", map(hash_key, keys))))
+    return encode_entries(keys, values, key_fingerprints(array("Q", map(hash_key, keys))))

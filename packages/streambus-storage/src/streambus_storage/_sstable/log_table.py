@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 from streambus_storage._sstable.reader import Table
 
 if TYPE_CHECKING:
-    from streambus_storage._sstable.data_block import Columns, Packed
+    from streambus_storage._sstable.data_block import DecodedBlock, PackedBlock
     from streambus_storage._sstable.reader import Slots, TableIndex
 
 _UNPACKED_KEYS_MAX = 128
@@ -62,7 +62,7 @@ class LogTable(Table):
         super().evict_handle()
         self._index = self._last_keys = None
 
-    def _adopt(self, index: TableIndex) -> TableIndex:
+    def _prepare_index(self, index: TableIndex) -> TableIndex:
         if len(index.last_keys) <= _UNPACKED_KEYS_MAX:
             return index
         return index._replace(last_keys=_PackedKeys(index.last_keys))
@@ -71,6 +71,6 @@ class LogTable(Table):
         del count
         return _SparseSlots()
 
-    def _missed(self, number: int) -> Packed | Columns:
+    def _load_on_miss(self, number: int) -> PackedBlock | DecodedBlock:
         """Read and cache a block on its first miss, because a scan usually follows a get."""
         return self.block(number)

@@ -18,17 +18,17 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from xxhash import xxh3_64_intdigest
 
-from streambus_storage._env.os_errors import translate, translated
+from streambus_storage._env.os_errors import to_storage_error, translate
 from streambus_storage._keys import successor
 from streambus_storage._merge import PlainSlice, Slice
-from streambus_storage._sstable.block import opened, unpack, unseal
-from streambus_storage._sstable.bloom import Filter, from_bytes
-from streambus_storage._sstable.cache import new_history
+from streambus_storage._sstable.block import decode_block, decode_block_view, unpack
+from streambus_storage._sstable.bloom import BloomFilter, from_bytes
+from streambus_storage._sstable.cache import new_miss_history
 from streambus_storage._sstable.data_block import (
     MISSING,
-    Columns,
+    DecodedBlock,
     Missing,
-    Packed,
+    PackedBlock,
     RawValue,
     StoredValue,
 )
@@ -46,7 +46,7 @@ if TYPE_CHECKING:
     from streambus_storage._sstable.cache import BlockCache
     from streambus_storage._value_log import ValueLogSegment
 
-    Slots = list[Packed | Columns | None] | dict[int, Packed | Columns | None]
+    Slots = list[PackedBlock | DecodedBlock | None] | dict[int, PackedBlock | DecodedBlock | None]
 
 
 SHORT_ROWS = 32
@@ -95,7 +95,7 @@ class Table:
         path: str,
         meta: TableMeta,
         cache: BlockCache,
-        unwanted: deque[str],
+        obsolete_files: deque[str],
         open_files: OpenFiles,
         kept: ValueLogSegment | None = None,
     ) -> None:
@@ -109,26 +109,26 @@ class Table:
         self._file_system = file_system
         self._cache = cache
         self.kept = kept
-        self._unwanted = unwanted
+        self._obsolete_files = obsolete_files
         self._is_obsolete = False
-        self._held = False  # True: keep the handle, because the file may be unlinked
+        self._pinned = False  # True: keep the handle, because the file may be unlinked
         self._open_files = open_files
         self._lock = threading.Lock()
         self._file: ReadFile | None = None
         self._footer: Footer | None = None
         self._index: TableIndex | None = None
         self._last_keys: Sequence[bytes] | None = None  # from the index: one step less for `get`
-        self._history = new_history(0)
-        self._filter: Filter | None = None
-        self._filter_known = False
+        self._miss_history = new_miss_history(0)
+        self._filter: BloomFilter | None = None
+        self._filter_loaded = False
 
-    def renew_in_child(self, cache: BlockCache, open_files: OpenFiles) -> None:
+    def reset_after_fork(self, cache: BlockCache, open_files: OpenFiles) -> None:
         """Replace the locks and caches after a fork, as a parent's thread may have held a lock."""
         self._cache, self._open_files = cache, open_files
         self._lock = threading.Lock()
         self.blocks = self._new_slots(len(self.blocks))
         if self.kept is not None:
-            self.kept.renew_in_child(open_files)
+            self.kept.reset_after_fork(open_files)
 
     def mark_obsolete(self) -> None:
         """Mark the file for deletion once the table has no readers."""
@@ -139,7 +139,7 @@ class Table:
         if file is not None:
             file.close()
         if getattr(self, "_is_obsolete", False):
-            self._unwanted.append(self.path)
+            self._obsolete_files.append(self.path)
         blocks = getattr(self, "blocks", None)
         if blocks:
             self._cache.leave(blocks)
@@ -151,14 +151,14 @@ class Table:
             CorruptionError, StorageIOError: The file cannot be opened or is invalid.
         """
         with self._lock:
-            self._held = True
+            self._pinned = True
             self._open()
         if self.kept is not None:
             self.kept.hold()
 
     def evict_handle(self) -> None:
         """Release the file handle, unless `hold` pinned it. Reads in progress still finish."""
-        if not self._held:
+        if not self._pinned:
             self._file = None
 
     def _open(self) -> ReadFile:
@@ -192,7 +192,7 @@ class Table:
             self._open_files.add(self)
         return file
 
-    def _stored(self, offset: int, length: int) -> bytes:
+    def _read_bytes(self, offset: int, length: int) -> bytes:
         """Read one block."""
         file = self._file
         if file is None:
@@ -201,14 +201,14 @@ class Table:
         try:  # `translate`, inlined to save two calls
             data = file.read(offset, length)
         except OSError as exc:
-            raise translated(self.path, "read", exc) from exc
+            raise to_storage_error(self.path, "read", exc) from exc
         if len(data) != length:
             raise CorruptionError(self.path, offset, "a block is truncated")
         return data
 
-    def _payload(self, offset: int, length: int) -> memoryview:
+    def _read_payload(self, offset: int, length: int) -> memoryview:
         """Read and verify an index or filter block, and return its payload."""
-        return unseal(self._stored(offset, length), self.path, offset)
+        return decode_block_view(self._read_bytes(offset, length), self.path, offset)
 
     def index(self) -> TableIndex:
         """Return the index, loading it the first time.
@@ -223,7 +223,7 @@ class Table:
             self._open()
             footer = self._footer
         assert footer is not None
-        payload = self._payload(footer.index_offset, footer.index_length)
+        payload = self._read_payload(footer.index_offset, footer.index_length)
         columns = unpack(payload, self.path, footer.index_offset)
         if not (
             isinstance(columns, list)
@@ -241,33 +241,35 @@ class Table:
             reason = "the index has an invalid offset, length or count"
             raise CorruptionError(self.path, footer.index_offset, reason) from exc
         with self._lock:
-            index = self._adopt(index)
+            index = self._prepare_index(index)
             self._last_keys = index.last_keys
             self._index = index
         return index
 
-    def _adopt(self, index: TableIndex) -> TableIndex:
+    def _prepare_index(self, index: TableIndex) -> TableIndex:
         """Allocate a cache slot for each block in ``index``, and return the index to store."""
         if not self.blocks:
             self.blocks = self._new_slots(len(index.offsets))
-            self._history = new_history(len(index.offsets))
+            self._miss_history = new_miss_history(len(index.offsets))
         return index
 
     def _new_slots(self, count: int) -> Slots:
         return [None] * count
 
-    def filter(self) -> Filter | None:
+    def filter(self) -> BloomFilter | None:
         """Return the bloom filter, loading it the first time; None if the table has none."""
-        if not self._filter_known:
+        if not self._filter_loaded:
             self.index()
             footer = self._footer
             assert footer is not None
             if footer.filter_length:
-                self._filter = from_bytes(self._payload(footer.filter_offset, footer.filter_length))
-            self._filter_known = True
+                self._filter = from_bytes(
+                    self._read_payload(footer.filter_offset, footer.filter_length)
+                )
+            self._filter_loaded = True
         return self._filter
 
-    def block(self, number: int, *, keep: bool = True) -> Packed | Columns:
+    def block(self, number: int, *, keep: bool = True) -> PackedBlock | DecodedBlock:
         """Return a block from the cache or from disk; ``keep`` caches a block read from disk.
 
         Raises:
@@ -281,36 +283,36 @@ class Table:
             block.used += 1
             return block
         self._cache.misses += 1
-        block = self._packed(number)
-        return self._keep(number, block) if keep else block
+        block = self._read_packed(number)
+        return self._cache_block(number, block) if keep else block
 
-    def _missed(self, number: int) -> Packed | Columns:
+    def _load_on_miss(self, number: int) -> PackedBlock | DecodedBlock:
         """Read a block for a get or a short scan, and keep it if the cache admits it."""
-        block = self._packed(number)
-        if self._cache.admits(self._history, number, block.cost):
-            return self._keep(number, block)
+        block = self._read_packed(number)
+        if self._cache.should_admit(self._miss_history, number, block.cost):
+            return self._cache_block(number, block)
         return block
 
-    def _packed(self, number: int) -> Packed:
+    def _read_packed(self, number: int) -> PackedBlock:
         """Read and check a data block; raises as `block`."""
         last_keys, offsets, lengths, _ = self._index or self.index()
         offset, path = offsets[number], self.path
-        payload, size = opened(self._stored(offset, lengths[number]), path, offset)
+        payload, size = decode_block(self._read_bytes(offset, lengths[number]), path, offset)
         if size and payload[0] == COLUMNS_HEAD:
             payload = columns_to_rows(payload[:size], path, offset)
             size = len(payload)
-        block = Packed(payload, size, path, offset)
+        block = PackedBlock(payload, size, path, offset)
         if not block.ends_with(last_keys[number]):
             raise CorruptionError(path, offset, "a block's last key does not match the index")
         return block
 
-    def _keep(self, number: int, packed: Packed) -> Packed | Columns:
+    def _cache_block(self, number: int, packed: PackedBlock) -> PackedBlock | DecodedBlock:
         """Cache a block, decoding it first if it has few entries, and return the cached form."""
         block = packed.rows(0, packed.count) if packed.count <= SHORT_ROWS else packed
         self._cache.put(self, number, block)
         return block
 
-    def check_frame(self) -> int:
+    def verify_metadata(self) -> int:
         """Read footer, index and filter from the disk once more; return their size.
 
         Raises:
@@ -320,37 +322,37 @@ class Table:
         """
         with self._lock:
             file = self._open()
-        if not self._held and not self._file_system.exists(self.path):
+        if not self._pinned and not self._file_system.exists(self.path):
             raise CorruptionError(self.path, 0, "the table is missing")
         if self.kept is not None:
-            self.kept.check_name()
+            self.kept.check_exists()
         begin = self.meta.size - FOOTER_BYTES
         with translate(self.path, "read"):
             footer = decode_footer(file.read(begin, FOOTER_BYTES), self.path, begin)
-        self._payload(footer.index_offset, footer.index_length)
+        self._read_payload(footer.index_offset, footer.index_length)
         if footer.filter_length:
-            self._payload(footer.filter_offset, footer.filter_length)
+            self._read_payload(footer.filter_offset, footer.filter_length)
         return FOOTER_BYTES + footer.index_length + footer.filter_length
 
-    def read_block(self, number: int) -> tuple[Columns, int]:
+    def read_block(self, number: int) -> tuple[DecodedBlock, int]:
         """Read a block from disk, bypassing the cache; return the block and its size.
 
         Raises as `block`.
         """
         index = self.index()
         offset, length = index.offsets[number], index.lengths[number]
-        block = self._packed(number)
+        block = self._read_packed(number)
         if len(block) != index.counts[number]:
             raise CorruptionError(self.path, offset, "a block's key count does not match the index")
         return block.rows(0, len(block)), length
 
-    def columns(self, number: int, *, keep: bool = True) -> Columns:
+    def decoded_block(self, number: int, *, keep: bool = True) -> DecodedBlock:
         """Return a block with all its entries decoded; otherwise like `block`.
 
         With ``keep``, the decoded block is cached if there is free space.
         """
         block = self.block(number, keep=keep)
-        if type(block) is Packed:
+        if type(block) is PackedBlock:
             block = block.rows(0, len(block))
             if keep:
                 self._cache.put(self, number, block, evict=False)
@@ -366,15 +368,17 @@ class Table:
             return MISSING
         block = self.blocks[number]
         if block is None:
-            bloom = self._filter if self._filter_known else self.filter()
-            if bloom is not None and not bloom.may_hold(key):
+            bloom = self._filter if self._filter_loaded else self.filter()
+            if bloom is not None and not bloom.may_contain(key):
                 return MISSING
-            block = self._missed(number)
+            block = self._load_on_miss(number)
         else:
             block.used += 1
         return block.get(key)
 
-    def edge(self, low: bytes, high: bytes, *, last: bool) -> tuple[bytes, StoredValue] | None:
+    def first_or_last(
+        self, low: bytes, high: bytes, *, last: bool
+    ) -> tuple[bytes, StoredValue] | None:
         """Return the first (or last) entry in [low, high), which must overlap the table's range.
 
         Returns None if the range contains no key.
@@ -399,8 +403,8 @@ class Table:
         key, value = block.entry(at)
         return (key, value) if low <= key < high else None
 
-    def some(self, low: bytes, high: bytes, count: int, *, reverse: bool) -> Slice:
-        """Return the first (or last) ``count`` entries of [low, high), ascending; raises as `edge`.
+    def entries_in_range(self, low: bytes, high: bytes, count: int, *, reverse: bool) -> Slice:
+        """Return the first (or last) ``count`` entries of [low, high), ascending; raises as `first_or_last`.
 
         A shorter result means that the range is exhausted. Values are as in `get`.
         """
@@ -415,19 +419,19 @@ class Table:
         for number in numbers:
             block = self.blocks[number]
             if block is None:
-                block = self._missed(number)
+                block = self._load_on_miss(number)
             else:
                 block.used += 1
             if reverse:
                 end = block.count if keys else block.row(high)
                 if not end:
                     continue
-                more, found, are_plain = block.lists(max(0, end - count + len(keys)), end)
+                more, found, are_plain = block.read_range(max(0, end - count + len(keys)), end)
                 keys, values = more + keys, found + values
             else:
                 begin = 0 if keys else block.row(low)
                 end = begin + count - len(keys)
-                more, found, are_plain = block.lists(begin, min(end, block.count))
+                more, found, are_plain = block.read_range(begin, min(end, block.count))
                 if keys:
                     keys += more
                     values += found
@@ -464,7 +468,7 @@ class Table:
     def read_adjacent(self, raws: list[RawValue]) -> list[bytes]:
         """Read consecutive raw values of the table's own file at once; raises as `read_raw`."""
         begin = raws[0].offset
-        data = self._stored(begin, raws[-1].offset + raws[-1].length - begin)
+        data = self._read_bytes(begin, raws[-1].offset + raws[-1].length - begin)
         values = [data[raw.offset - begin : raw.offset - begin + raw.length] for raw in raws]
         for raw, value in zip(raws, values, strict=True):
             if xxh3_64_intdigest(value) != raw.checksum:
@@ -487,13 +491,19 @@ class Table:
         return self.kept
 
     def slices(
-        self, start: bytes, stop: bytes, few: int = 0, *, reverse: bool = False, keep: bool = True
+        self,
+        start: bytes,
+        stop: bytes,
+        first_count: int = 0,
+        *,
+        reverse: bool = False,
+        keep: bool = True,
     ) -> Iterator[Slice]:
         """Yield (keys, values) of [start, stop) by blocks; with ``reverse`` the last block first.
 
-        With ``few``, the first slice has at most that many entries, and each further slice is four
-        times as large. So a short scan does not decode a whole block. Values are as in `get`,
-        except that raw ones come as `Pending`.
+        With ``first_count``, the first slice has at most that many entries, and each further slice
+        is four times as large. So a short scan does not decode a whole block. Values are as in
+        `get`, except that raw ones come as `LazyValue`.
         """
         last_keys = (self._index or self.index()).last_keys
         first = number = bisect_left(last_keys, stop if reverse else start)
@@ -505,16 +515,18 @@ class Table:
             and (number == len(last_keys) or successor(last_keys[number - 1]) >= stop)
         ):
             first = number = number - 1
-        few = few or ROWS_MAX
+        first_count = first_count or ROWS_MAX
         while 0 <= number < len(last_keys):
-            block = (self.block if few < ROWS_MAX else self.columns)(number, keep=keep)
+            block = (self.block if first_count < ROWS_MAX else self.decoded_block)(
+                number, keep=keep
+            )
             if number == first:
                 row = block.row(stop if reverse else start)
             else:
                 row = len(block) if reverse else 0
             while row > 0 if reverse else row < len(block):
-                end = row if reverse else min(row + few, len(block))
-                begin = max(0, row - few) if reverse else row
+                end = row if reverse else min(row + first_count, len(block))
+                begin = max(0, row - first_count) if reverse else row
                 part = block.rows(begin, end)
                 low, high = part.row(start), part.row(stop)
                 if low < high:
@@ -522,7 +534,7 @@ class Table:
                 if low > 0 if reverse else high < len(part):
                     return
                 row = begin if reverse else end
-                few = min(ROWS_MAX, few * 4)
+                first_count = min(ROWS_MAX, first_count * 4)
             if reverse:
                 if number and last_keys[number - 1] < start:
                     return
@@ -530,16 +542,16 @@ class Table:
                 return
             number += -1 if reverse else 1
 
-    def _slice(self, part: Columns) -> Slice:
-        """Return a block's keys and values, with references to large values as `Pending`."""
+    def _slice(self, part: DecodedBlock) -> Slice:
+        """Return a block's keys and values, with references to large values as `LazyValue`."""
         if part.is_plain:
             return PlainSlice((part.keys, part.values))
         return part.keys, [
-            Pending(self, value) if type(value) is RawValue else value for value in part.values
+            LazyValue(self, value) if type(value) is RawValue else value for value in part.values
         ]
 
 
-class Pending:
+class LazyValue:
     """A raw value that is read lazily, because a merge may discard it."""
 
     __slots__ = ("raw", "table")

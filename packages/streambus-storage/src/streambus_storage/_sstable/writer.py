@@ -17,18 +17,23 @@ from xxhash import xxh3_64_intdigest
 
 from streambus_storage._keys import successor
 from streambus_storage._manifest.version import TableMeta
-from streambus_storage._sstable.block import CODECS, seal
-from streambus_storage._sstable.bloom import build_slices, hash_key
-from streambus_storage._sstable.data_block import SHORT_BYTES, encode_entries, marks_of, short_ends
+from streambus_storage._sstable.block import CODECS, encode_block
+from streambus_storage._sstable.bloom import build_incrementally, hash_key
+from streambus_storage._sstable.data_block import (
+    SHORT_BYTES,
+    encode_entries,
+    key_fingerprints,
+    short_entry_ends,
+)
 from streambus_storage._sstable.format import Footer, encode_footer
-from streambus_storage._value_log import InLog
+from streambus_storage._value_log import ValueLogRef
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from streambus_storage._env.filesystem import AppendFile, Buffer, FileSystem
     from streambus_storage._options import Options
-    from streambus_storage._value_log import LogPart
+    from streambus_storage._value_log import ValueLogMeta
 
 RAW_BYTES_PER_BLOCK = 1 << 20
 """Approximate limit on the raw value bytes per block, which preserves read locality."""
@@ -41,7 +46,7 @@ which delays an event loop on the same core.
 """
 
 
-class Piece:
+class EntryChunk:
     """Ascending entries with precomputed lengths; see `TableWriter.extend`.
 
     Attributes:
@@ -69,7 +74,7 @@ class Piece:
         """Length of all keys and values."""
         return sum(self.key_sizes) + sum(self.value_sizes)
 
-    def extend(self, other: Piece) -> None:
+    def extend(self, other: EntryChunk) -> None:
         """Append entries with larger keys."""
         self.keys += other.keys
         self.values += other.values
@@ -78,7 +83,7 @@ class Piece:
         self.has_deletes |= other.has_deletes
 
 
-def longest(sizes: list[int]) -> int:
+def max_length(sizes: list[int]) -> int:
     """Return the maximum of a non-empty list of lengths."""
     return sizes[0] if _are_equal(sizes) else max(sizes)
 
@@ -123,38 +128,40 @@ class TableWriter:
         self._lengths: list[int] = []
         self._counts: list[int] = []
         self._lower = b""
-        self._left = Piece([], [])  # buffered entries that do not fill a block yet
-        self._log: LogPart | None = None
+        self._buffered = EntryChunk([], [])  # buffered entries that do not fill a block yet
+        self._log: ValueLogMeta | None = None
 
-    def extend(self, piece: Piece) -> None:
+    def extend(self, chunk: EntryChunk) -> None:
         """Append one or more entries whose keys follow all previous keys.
 
-        A value is bytes, None (a delete), or `InLog`. For an `InLog` value, only its location in
-        the value log is written.
+        A value is bytes, None (a delete), or `ValueLogRef`. For an `ValueLogRef` value, only its
+        location in the value log is written.
 
         Raises:
             OSError: Writing failed; call `abandon`.
         """
         if not self.entries:
-            self._lower = piece.keys[0]
-        self.entries += len(piece.keys)
-        self._hashes.fromlist(list(map(hash_key, piece.keys)))
-        self._left.extend(piece)
+            self._lower = chunk.keys[0]
+        self.entries += len(chunk.keys)
+        self._hashes.fromlist(list(map(hash_key, chunk.keys)))
+        self._buffered.extend(chunk)
         self._write_blocks(final=False)
 
     def _write_blocks(self, *, final: bool) -> None:
         """Write buffered entries as blocks. A partial block stays buffered unless ``final``."""
-        raw_least, left = self._options.raw_value_bytes, self._left
-        keys, values, sizes = left.keys, left.values, left.value_sizes
-        value_bytes_max = longest(sizes)
-        has_raw = value_bytes_max >= raw_least
-        inline = [size if size < raw_least else 24 for size in sizes] if has_raw else sizes
-        is_short = max(value_bytes_max, longest(left.key_sizes)) < SHORT_BYTES
-        is_short = is_short and not (has_raw or left.has_deletes)
-        ends = running_totals(left.key_sizes, inline)
-        raw_ends = list(accumulate(s if s >= raw_least else 0 for s in sizes)) if has_raw else []
+        raw_bytes_min, buffered = self._options.raw_value_bytes, self._buffered
+        keys, values, sizes = buffered.keys, buffered.values, buffered.value_sizes
+        value_bytes_max = max_length(sizes)
+        has_raw = value_bytes_max >= raw_bytes_min
+        inline = [size if size < raw_bytes_min else 24 for size in sizes] if has_raw else sizes
+        is_short = max(value_bytes_max, max_length(buffered.key_sizes)) < SHORT_BYTES
+        is_short = is_short and not (has_raw or buffered.has_deletes)
+        ends = running_totals(buffered.key_sizes, inline)
+        raw_ends = (
+            list(accumulate(s if s >= raw_bytes_min else 0 for s in sizes)) if has_raw else []
+        )
         begin, done, raw_done, count = 0, 0, 0, len(keys)
-        marks = marks_of(self._hashes[self.entries - count :])
+        fingerprints = key_fingerprints(self._hashes[self.entries - count :])
         target = self._options.block_bytes
         parts: list[Buffer] = []
         position = self._file.size
@@ -168,11 +175,13 @@ class TableWriter:
                 end = count
             block_values = values[begin:end]
             if has_raw:
-                block_values, position = self._place_raw(block_values, parts, position)
+                block_values, position = self._write_raw_values(block_values, parts, position)
                 raw_done = raw_ends[end - 1]
-            places = short_ends(ends[begin:end], done) if is_short else None
-            payload = encode_entries(keys[begin:end], block_values, marks[begin:end], places)
-            stored = seal(payload, position, self._codec)
+            entry_ends = short_entry_ends(ends[begin:end], done) if is_short else None
+            payload = encode_entries(
+                keys[begin:end], block_values, fingerprints[begin:end], entry_ends
+            )
+            stored = encode_block(payload, position, self._codec)
             parts.append(stored)
             self._last_keys.append(keys[end - 1])
             self._offsets.append(position)
@@ -185,24 +194,24 @@ class TableWriter:
                 self._file.append_parts(parts)
                 parts = []
             self._tick(len(stored))
-        if left.has_deletes:
+        if buffered.has_deletes:
             self._tombstones += values[:begin].count(None)
-        self._left = Piece(keys[begin:], values[begin:])
+        self._buffered = EntryChunk(keys[begin:], values[begin:])
         if parts:
             self._file.append_parts(parts)
 
-    def _place_raw(
+    def _write_raw_values(
         self, values: list[Any], parts: list[Buffer], position: int
     ) -> tuple[list[Any], int]:
         """Write large values before their block, replacing each with its location."""
         placed: list[Any] = []
-        least = self._options.raw_value_bytes
+        raw_bytes_min = self._options.raw_value_bytes
         for value in values:
-            if value is None or len(value) < least:
+            if value is None or len(value) < raw_bytes_min:
                 placed.append(value)
                 continue
-            if type(value) is InLog:
-                placed.append(self._place_in_log(value))
+            if type(value) is ValueLogRef:
+                placed.append(self._reference_value_log(value))
                 self._tick(0)
                 continue
             placed.append((position, len(value), xxh3_64_intdigest(value)))
@@ -211,7 +220,7 @@ class TableWriter:
             self._tick(len(value))
         return placed, position
 
-    def _place_in_log(self, value: InLog) -> tuple[int, int, int, int]:
+    def _reference_value_log(self, value: ValueLogRef) -> tuple[int, int, int, int]:
         """Record that a value stays in the log; return the block's reference to it."""
         before = self._log.bytes if self._log is not None else 0
         self._log = value.part._replace(bytes=before + len(value))
@@ -223,19 +232,19 @@ class TableWriter:
         Raises:
             OSError: Writing or syncing failed; call `abandon`.
         """
-        if self._left.keys:
+        if self._buffered.keys:
             self._write_blocks(final=True)
         filter_offset, filter_length = self._file.size, 0
         if self._options.filter_bits_per_key:
-            for built in build_slices(self._hashes, self._options.filter_bits_per_key):
+            for built in build_incrementally(self._hashes, self._options.filter_bits_per_key):
                 self._tick(0)
                 if built is not None:
-                    stored = seal(built.to_bytes(), filter_offset)
+                    stored = encode_block(built.to_bytes(), filter_offset)
                     filter_length = len(stored)
                     self._file.append(stored)
         index = msgpack.packb([self._last_keys, self._offsets, self._lengths, self._counts])
         index_offset = self._file.size
-        stored = seal(index, index_offset, self._codec)
+        stored = encode_block(index, index_offset, self._codec)
         footer = Footer(
             index_offset, len(stored), filter_offset, filter_length, self.entries, self._tombstones
         )

@@ -22,13 +22,13 @@ from itertools import accumulate
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from streambus_storage._env.filesystem import RealFileSystem
-from streambus_storage._env.writeback import EagerFileSystem
+from streambus_storage._env.writeback import WritebackFileSystem
 from streambus_storage._keys import END_OF_KEYS, successor
 from streambus_storage._manifest.extents import Extent, Extents
 from streambus_storage._manifest.sublevels import INDEX_MAX
 from streambus_storage._memtable.memtable import values_of
-from streambus_storage._sstable.builder import PIECE_KEYS, bytes_of, partitions
-from streambus_storage._sstable.writer import WRITE_BYTES, Piece, TableWriter
+from streambus_storage._sstable.builder import CHUNK_KEYS, entries_size, partitions
+from streambus_storage._sstable.writer import WRITE_BYTES, EntryChunk, TableWriter
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -68,16 +68,16 @@ class Layout(NamedTuple):
 
 
 def memtable_sizes(
-    memtable: MemTable, moment: OrderSnapshot, options: Options, tick: Callable[[int], None]
+    memtable: MemTable, order_snapshot: OrderSnapshot, options: Options, tick: Callable[[int], None]
 ) -> Counter[bytes]:
     """Return the bytes of each partition in a frozen memtable."""
     partitioner = options.key_partitioner
     assert partitioner is not None
     sizes: Counter[bytes] = Counter()
-    for keys in memtable.order.slices(moment, b"", END_OF_KEYS, PIECE_KEYS):
+    for keys in memtable.order.slices(order_snapshot, b"", END_OF_KEYS, CHUNK_KEYS):
         values = values_of(map(memtable.entries.__getitem__, keys))
         for begin, end in partitions(keys, partitioner):
-            sizes[partitioner(keys[begin])] += bytes_of(keys[begin:end], values[begin:end])
+            sizes[partitioner(keys[begin])] += entries_size(keys[begin:end], values[begin:end])
         tick(0)
     return sizes
 
@@ -106,7 +106,7 @@ class _Output:
         self._values: list[Any] = []
 
     def add(self, keys: list[bytes], values: list[Any], *, continues: bool) -> None:
-        size = bytes_of(keys, values)
+        size = entries_size(keys, values)
         lower, before = keys[0], 0
         if self.extents and (continues or len(self.extents) > INDEX_MAX):
             lower, _, before = self.extents.pop()
@@ -114,12 +114,12 @@ class _Output:
         self.size += size
         self._keys += keys
         self._values += values
-        if len(self._keys) >= PIECE_KEYS or self.size - self._written >= WRITE_BYTES:
+        if len(self._keys) >= CHUNK_KEYS or self.size - self._written >= WRITE_BYTES:
             self.drain()
 
     def drain(self) -> None:
         if self._keys:
-            self.writer.extend(Piece(self._keys, self._values))
+            self.writer.extend(EntryChunk(self._keys, self._values))
             self._keys, self._values, self._written = [], [], self.size
 
 
@@ -137,35 +137,35 @@ class TieredBuilder:
         assert options.key_partitioner is not None
         self._partitioner = options.key_partitioner
         is_real = type(options.file_system) is RealFileSystem
-        self._file_system = EagerFileSystem() if is_real else options.file_system
+        self._file_system = WritebackFileSystem() if is_real else options.file_system
         self._options = options
         self._layout = layout
         self._new_path = new_path
         self._tick = tick
         self._minor = minor_partitions(layout.sizes)
         self._outputs: dict[int, _Output] = {}  # by stream
-        self._done: dict[str, TableMeta] = {}  # by path
+        self._finished: dict[str, TableMeta] = {}  # by path
         self._prefix: bytes | None = None
         self._stream = _MAIN
-        self._end = b""  # the key at which the current extent must end
-        self._continues = False  # the current extent has entries
+        self._extent_limit = b""  # the key at which the current extent must end
+        self._extent_open = False  # the current extent has entries
 
     def add(self, keys: list[bytes], values: list[Any]) -> None:
         """See `TableBuilder.add`."""
         for begin, end in partitions(keys, self._partitioner):
             prefix = self._partitioner(keys[begin])
             while begin < end:
-                if prefix != self._prefix or keys[begin] >= self._end:
+                if prefix != self._prefix or keys[begin] >= self._extent_limit:
                     self._begin_extent(prefix, keys[begin])
-                cut = bisect_left(keys, self._end, begin, end)
-                self._append(keys[begin:cut], values[begin:cut])
-                begin = cut
+                split = bisect_left(keys, self._extent_limit, begin, end)
+                self._append(keys[begin:split], values[begin:split])
+                begin = split
             self._tick(0)
 
     def _begin_extent(self, prefix: bytes, key: bytes) -> None:
-        is_update, self._end = self._layout.others.region(key)
+        is_update, self._extent_limit = self._layout.others.region(key)
         self._stream = _UPDATES if is_update else _MINOR if prefix in self._minor else _MAIN
-        self._prefix, self._continues = prefix, False
+        self._prefix, self._extent_open = prefix, False
 
     def _append(self, keys: list[bytes], values: list[Any]) -> None:
         stream = self._stream
@@ -174,36 +174,36 @@ class TieredBuilder:
             values = [value for value in values if value is not None]
             if not keys:
                 return
-        limit = self._options.table_bytes // (1 if self._continues else 2)  # prefer whole extents
-        may_split = len(self._done) + len(STREAMS) < self._layout.tables_max
+        limit = self._options.table_bytes // (1 if self._extent_open else 2)  # prefer whole extents
+        may_split = len(self._finished) + len(STREAMS) < self._layout.tables_max
         if may_split and stream in self._outputs and self._outputs[stream].size >= limit:
-            self._end_file(stream)
+            self._finish_file(stream)
         if stream not in self._outputs:
             number, path = self._new_path()
             writer = TableWriter(self._file_system, path, self._options, self._tick)
             self._outputs[stream] = _Output(number, writer)
-        self._outputs[stream].add(keys, values, continues=self._continues)
-        self._continues = True
+        self._outputs[stream].add(keys, values, continues=self._extent_open)
+        self._extent_open = True
 
-    def _end_file(self, stream: int) -> None:
+    def _finish_file(self, stream: int) -> None:
         output = self._outputs[stream]
         output.drain()
         table = output.writer.finish(output.number, self._layout.clean)
         extents = Extents.of(output.extents, self._layout.tier)
-        self._done[output.writer.path] = replace(table, extents=extents)
+        self._finished[output.writer.path] = replace(table, extents=extents)
         del self._outputs[stream]
 
     def finish(self) -> list[TableMeta]:
         """See `TableBuilder.finish`."""
         for stream in list(self._outputs):
-            self._end_file(stream)
-        return list(self._done.values())
+            self._finish_file(stream)
+        return list(self._finished.values())
 
     def abandon(self) -> None:
         """See `TableBuilder.abandon`."""
         for output in self._outputs.values():
             output.writer.abandon()
-        for path in self._done:
+        for path in self._finished:
             with contextlib.suppress(OSError):
                 self._file_system.unlink(path)
-        self._outputs, self._done = {}, {}
+        self._outputs, self._finished = {}, {}

@@ -1,6 +1,6 @@
 """Finds the tables that hold deleted or overwritten entries, and decides when each is purged.
 
-A table is purged after `SETTLE_SECONDS` if it holds a deleted partition, or if half of it is
+A table is purged after `PURGE_DELAY_SECONDS` if it holds a deleted partition, or if half of it is
 garbage and the rest is not about to expire. Any other garbage is purged after half of
 `purge_seconds`, because the delete may already have been in the memtable for the other half. The
 age of garbage is not stored, so garbage found when a tree is opened is treated as old. This module
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from streambus_storage._memtable.range_tombstones import Range, RangeTombstones
     from streambus_storage._options import Options
 
-SETTLE_SECONDS = 1.0
+PURGE_DELAY_SECONDS = 1.0
 """Delay between a large delete and the rewrite of the affected tables.
 
 Deletes come in bursts. Waiting lets one merge handle the whole burst, or makes the merge
@@ -38,7 +38,7 @@ OVERWRITTEN_RATIO = 256
 """A table is not rewritten early for fewer overwritten bytes than `table_bytes` / this value."""
 
 
-class Deleted(NamedTuple):
+class GarbageEstimate(NamedTuple):
     """An estimate of what range deletes hide in a table.
 
     Attributes:
@@ -54,30 +54,30 @@ class Deleted(NamedTuple):
 
     def is_worth_purging(self, table: TableMeta, options: Options) -> bool:
         """Report whether rewriting the table now would free enough space to justify the cost."""
-        enough = max(table.data_bytes / 2, EXPIRING_RATIO * self.expiring)
-        return self.size >= enough or self.holes > options.holes_max
+        threshold = max(table.data_bytes / 2, EXPIRING_RATIO * self.expiring)
+        return self.size >= threshold or self.holes > options.holes_max
 
 
-def deleted_in(table: TableMeta, holes: RangeTombstones) -> Deleted | None:
+def estimate_garbage(table: TableMeta, holes: RangeTombstones) -> GarbageEstimate | None:
     """Estimate a table's deleted entries; None if it has none."""
-    extents = table.occupied
+    extents = table.key_ranges
     size = 0.0
     expiring: dict[int, float] = {}
     counts: Counter[int] = Counter()
-    for start, stop in holes.above(table.clean, table.lower, table.upper):
+    for start, stop in holes.deleted_after(table.clean, table.lower, table.upper):
         if not (hit := extents.overlapping(start, stop)):
             continue
         size += max(0, extents.totals[hit[-1]] - extents.totals[hit[0] + 1])
         for index in {hit[0], hit[-1]}:
             lower, upper = extents.lower(index), extents.upper(index)
-            share = _share((max(start, lower), min(stop, upper)), (lower, upper))
+            share = _covered_fraction((max(start, lower), min(stop, upper)), (lower, upper))
             size += share * extents.size(index)
             expiring[index] = (1 - share) * extents.size(index) if start <= lower else 0
             counts[index] += 1
-    return Deleted(size, sum(expiring.values()), max(counts.values())) if counts else None
+    return GarbageEstimate(size, sum(expiring.values()), max(counts.values())) if counts else None
 
 
-def _share(part: Range, whole: Range) -> float:
+def _covered_fraction(part: Range, whole: Range) -> float:
     """Return the fraction of range ``whole`` that ``part`` covers, if keys are evenly spaced."""
     width = max(map(len, part + whole))
     start, stop, lower, upper = (int.from_bytes(key.ljust(width, b"\0")) for key in part + whole)
@@ -92,15 +92,15 @@ def deletes_partition(start: bytes, stop: bytes, options: Options) -> bool:
 
 def frees_space(memtable: MemTable, version: Version, options: Options) -> bool:
     """Report whether a memtable's range deletes justify flushing it before it is full."""
-    intervals = memtable.intervals
-    if any(deletes_partition(start, stop, options) for start, stop, _ in intervals):
+    tombstones = memtable.range_tombstones
+    if any(deletes_partition(start, stop, options) for start, stop, _ in tombstones):
         return True
-    ranges, sublevels = flatten(intervals), version.indexed()
-    holes = version.holes.overlay(ranges, version.sequence + 1)
+    ranges, sublevels = flatten(tombstones), version.extent_index()
+    holes = version.holes.add_ranges(ranges, version.sequence + 1)
     freed = 0.0
     for number in {table.number for each in ranges for table, _ in sublevels.overlapping(*each)}:
         table = sublevels.tables[number]
-        if (deleted := deleted_in(table, holes)) and deleted.is_worth_purging(table, options):
+        if (deleted := estimate_garbage(table, holes)) and deleted.is_worth_purging(table, options):
             freed += deleted.size
             if freed > memtable.user_bytes:
                 return True
@@ -109,20 +109,20 @@ def frees_space(memtable: MemTable, version: Version, options: Options) -> bool:
 
 def shadowed_by(sublevels: Sublevels, number: int) -> Iterator[tuple[TableMeta, int]]:
     """Yield the table and index of each older extent that overlaps a table."""
-    for start, stop in sublevels.tables[number].occupied.ranges():
+    for start, stop in sublevels.tables[number].key_ranges.ranges():
         for table, index in sublevels.overlapping(start, stop):
             if sublevels.recency(table.number) < sublevels.recency(number):
                 yield table, index
 
 
-def overwritten(sublevels: Sublevels) -> dict[int, float]:
+def estimate_overwritten(sublevels: Sublevels) -> dict[int, float]:
     """Estimate the overwritten bytes of each table that a newer table overlaps."""
     found: dict[int, float] = {}
     for number in sublevels.heights:
         below = dict.fromkeys(shadowed_by(sublevels, number))
         for table, index in below:
             share = sublevels.tables[number].entries / len(below) / table.entries
-            size = min(table.occupied.size(index), share * table.data_bytes)
+            size = min(table.key_ranges.size(index), share * table.data_bytes)
             found[table.number] = found.get(table.number, 0) + size
     return found
 
@@ -136,41 +136,41 @@ class PurgeSchedule:
         deadlines: The time at which each affected table must be rewritten, by file number.
     """
 
-    def __init__(self, options: Options, opened: int) -> None:
-        """``opened`` is the tree's last sequence number when it was opened."""
+    def __init__(self, options: Options, sequence_at_open: int) -> None:
+        """``sequence_at_open`` is the tree's last sequence number when it was opened."""
         self.deadlines: dict[int, float] = {}
         self._options = options
-        self._opened = opened
+        self._sequence_at_open = sequence_at_open
         self._sequence = -1  # the sequence number of the last version examined
         self._known: set[int] = set()
         self._deleted_bytes: dict[int, float] = {}  # a cache, by table number
 
     def update(self, version: Version, now: float, tick: Callable[[int], None]) -> None:
         """Bring `deadlines` up to date; ``tick`` is called between small pieces of work."""
-        options, sublevels = self._options, version.indexed()
+        options, sublevels = self._options, version.extent_index()
         tables = sublevels.tables
         late = now + options.purge_seconds / 2
-        soon = min(late, now + SETTLE_SECONDS)
-        if self._sequence < self._opened:
+        soon = min(late, now + PURGE_DELAY_SECONDS)
+        if self._sequence < self._sequence_at_open:
             late = soon
         self.deadlines = {number: due for number, due in self.deadlines.items() if number in tables}
         self._deleted_bytes = {n: size for n, size in self._deleted_bytes.items() if n in tables}
         for number, is_urgent in self._newly_deleted(version, tick).items():
             self._deleted_bytes.pop(number, None)
             table = tables[number]
-            deleted = None if is_urgent else deleted_in(table, version.holes)
-            waits = deleted is not None and not deleted.is_worth_purging(table, options)
-            self._schedule(number, late if waits else soon)
+            deleted = None if is_urgent else estimate_garbage(table, version.holes)
+            can_wait = deleted is not None and not deleted.is_worth_purging(table, options)
+            self._schedule(number, late if can_wait else soon)
             tick(0)
-        for number, size in overwritten(sublevels).items():
-            enough = max(tables[number].data_bytes / 2, options.table_bytes / OVERWRITTEN_RATIO)
-            self._schedule(number, soon if size >= enough else late)
+        for number, size in estimate_overwritten(sublevels).items():
+            threshold = max(tables[number].data_bytes / 2, options.table_bytes / OVERWRITTEN_RATIO)
+            self._schedule(number, soon if size >= threshold else late)
         self._sequence, self._known = version.sequence, set(tables)
 
     def live_bytes(self, table: TableMeta, version: Version) -> float:
         """Estimate the bytes of a table that a merge must copy."""
         if table.number not in self._deleted_bytes:
-            deleted = deleted_in(table, version.holes)
+            deleted = estimate_garbage(table, version.holes)
             self._deleted_bytes[table.number] = deleted.size if deleted else 0
         return table.data_bytes - self._deleted_bytes[table.number]
 
@@ -180,7 +180,7 @@ class PurgeSchedule:
 
     def _newly_deleted(self, version: Version, tick: Callable[[int], None]) -> dict[int, bool]:
         """Return the tables affected by new range deletes, and whether each lost a partition."""
-        sublevels = version.indexed()
+        sublevels = version.extent_index()
         # The output of a merge misses the deletes that were flushed while it ran.
         fresh = sublevels.tables.keys() - self._known
         seen = min([self._sequence, *(sublevels.tables[number].clean for number in fresh)])

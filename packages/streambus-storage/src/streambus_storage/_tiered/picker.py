@@ -5,7 +5,7 @@ preference, tables are merged because:
 
 1. `level0_trigger` sublevels of updates lie above the lowest, which slows reads.
 2. The deadline for removing their deleted or overwritten entries has passed; see `garbage`.
-3. `JOIN_TABLES` small tables have similar sizes.
+3. `SMALL_TABLES_TRIGGER` small tables have similar sizes.
 4. A tier has more than `extents_max` small extents. Merging its oldest tables joins the extents of
    each partition, and gives large partitions their own files. The output is in the next tier.
 
@@ -38,7 +38,7 @@ The limit is low because the disk may be nearly full.
 INPUTS_MAX = 128
 """Maximum input tables per merge. Each needs a descriptor, and an index and block in memory."""
 
-JOIN_TABLES = 16
+SMALL_TABLES_TRIGGER = 16
 """Number of similarly sized small tables that triggers a merge.
 
 This is also the size ratio between adjacent size classes.
@@ -76,7 +76,7 @@ class TieredMerge(NamedTuple):
         return sum(table.data_bytes for table in self.inputs)
 
 
-def choose(
+def pick_merges(
     sublevels: Sublevels, options: Options, due: Collection[int], busy: Collection[int], limit: int
 ) -> Iterator[TieredMerge]:
     """Yield the merges that are needed, the most urgent first.
@@ -89,38 +89,48 @@ def choose(
         busy: The numbers of tables that cannot be merged now.
         limit: The input size in bytes beyond which a merge adds only the tables it must include.
     """
-    below = _shadows(sublevels)
+    below = _shadowed_tables(sublevels)
     blocked = set(busy)
     for number in reversed(below):
         if number in blocked:
             blocked |= below[number]
-    free = [table for number, table in sorted(sublevels.tables.items()) if number not in blocked]
+    available = [
+        table for number, table in sorted(sublevels.tables.items()) if number not in blocked
+    ]
 
     def plan(tables: Iterable[TableMeta]) -> TieredMerge:
         return _plan(sublevels, below, tables, options)
 
-    if sublevels.depth >= options.level0_trigger and (top := _top(sublevels, blocked)):
+    if sublevels.depth >= options.level0_trigger and (
+        top := _pick_top_sublevels(sublevels, blocked)
+    ):
         yield plan(top)
-    garbage = [table for table in free if table.number in due]
-    while some := _first(garbage, min(limit, PURGE_TABLES * options.table_bytes)):
-        garbage = garbage[len(some) :]
-        yield plan(some)._replace(tier=min(table.occupied.tier for table in some), is_purge=True)
-    lowest = [table for table in free if table.number not in sublevels.heights]
+    garbage = [table for table in available if table.number in due]
+    while selected := _take_up_to(garbage, min(limit, PURGE_TABLES * options.table_bytes)):
+        garbage = garbage[len(selected) :]
+        yield plan(selected)._replace(
+            tier=min(table.key_ranges.tier for table in selected), is_purge=True
+        )
+    lowest = [table for table in available if table.number not in sublevels.heights]
     for similar in _size_classes(lowest, options):
-        if len(joined := _first(similar, limit)) >= JOIN_TABLES:
+        if len(joined := _take_up_to(similar, limit)) >= SMALL_TABLES_TRIGGER:
             yield plan(joined)
-    for tier, tables in enumerate(_fragmented(free, options)):
+    for tier, tables in enumerate(_fragmented_by_tier(available, options)):
         if _extent_count(tables) > options.extents_max:
-            near = [table for table in tables if table.overlaps(tables[0].lower, tables[0].upper)]
-            yield plan(_first(near, limit))._replace(tier=tier + 1)
+            overlapping = [
+                table for table in tables if table.overlaps(tables[0].lower, tables[0].upper)
+            ]
+            yield plan(_take_up_to(overlapping, limit))._replace(tier=tier + 1)
 
 
-def whole_range(
+def pick_manual_merge(
     sublevels: Sublevels, options: Options, start: bytes, stop: bytes
 ) -> TieredMerge | None:
     """Return the merge of all tables with keys in [start, stop); None if there are none."""
     tables = {table.number: table for table, _ in sublevels.overlapping(start, stop)}
-    return _plan(sublevels, _shadows(sublevels), tables.values(), options) if tables else None
+    return (
+        _plan(sublevels, _shadowed_tables(sublevels), tables.values(), options) if tables else None
+    )
 
 
 def backlog(version: Version, options: Options) -> int:
@@ -134,12 +144,12 @@ def backlog(version: Version, options: Options) -> int:
         return 0
     if sublevels.extent_count < 2 * options.extents_max:
         return sublevels.depth
-    count = _extent_count(_fragmented(sublevels.tables.values(), options)[0])
+    count = _extent_count(_fragmented_by_tier(sublevels.tables.values(), options)[0])
     equivalent = options.level0_slow * count // (2 * options.extents_max)
     return max(sublevels.depth, min(equivalent, options.level0_stop - 1))
 
 
-def _shadows(sublevels: Sublevels) -> dict[int, set[int]]:
+def _shadowed_tables(sublevels: Sublevels) -> dict[int, set[int]]:
     """Map each table to the file numbers of the older tables it overlaps, if any; oldest first."""
     return {
         number: {table.number for table, _ in shadowed_by(sublevels, number)}
@@ -159,31 +169,31 @@ def _plan(
     inputs = tuple(sublevels.tables[number] for number in ordered)
     is_large = sum(table.data_bytes for table in inputs) >= 2 * options.table_bytes
     largest = max(inputs, key=lambda table: table.data_bytes)
-    return TieredMerge(inputs, max(largest.occupied.tier, int(is_large)))
+    return TieredMerge(inputs, max(largest.key_ranges.tier, int(is_large)))
 
 
-def _top(sublevels: Sublevels, blocked: set[int]) -> list[TableMeta]:
+def _pick_top_sublevels(sublevels: Sublevels, blocked: set[int]) -> list[TableMeta]:
     """Select the tables of the two highest sublevels for a merge.
 
     Each lower sublevel is added as long as it is at most twice the size of the selection so far.
     """
-    taken: list[TableMeta] = []
+    selected: list[TableMeta] = []
     for height in range(sublevels.depth, -1, -1):
         if height:
             row = [sublevels.tables[n] for n, at in sublevels.heights.items() if at == height]
         else:
-            under = {one for table in taken for one, _ in shadowed_by(sublevels, table.number)}
+            under = {one for table in selected for one, _ in shadowed_by(sublevels, table.number)}
             row = [table for table in under if table.number not in sublevels.heights]
         is_needed = height >= sublevels.depth - 1
         if any(table.number in blocked for table in row):
-            return [] if is_needed else taken
-        if not is_needed and sum(t.size for t in row) > 2 * sum(t.size for t in taken):
+            return [] if is_needed else selected
+        if not is_needed and sum(t.size for t in row) > 2 * sum(t.size for t in selected):
             break
-        taken += row
-    return taken
+        selected += row
+    return selected
 
 
-def _first(tables: list[TableMeta], limit: int) -> list[TableMeta]:
+def _take_up_to(tables: list[TableMeta], limit: int) -> list[TableMeta]:
     """Return tables from the start of ``tables`` until their total size reaches ``limit``.
 
     The result is empty only if ``tables`` is empty.
@@ -201,20 +211,22 @@ def _size_classes(tables: list[TableMeta], options: Options) -> list[list[TableM
     classes: list[list[TableMeta]] = [[], [], []]
     for table in tables:
         if (size := table.data_bytes) < small:
-            classes[(size * JOIN_TABLES >= small) + (size * JOIN_TABLES**2 >= small)].append(table)
+            classes[
+                (size * SMALL_TABLES_TRIGGER >= small) + (size * SMALL_TABLES_TRIGGER**2 >= small)
+            ].append(table)
     return [sorted(similar, key=lambda table: table.lower) for similar in classes]
 
 
-def _fragmented(tables: Iterable[TableMeta], options: Options) -> list[list[TableMeta]]:
+def _fragmented_by_tier(tables: Iterable[TableMeta], options: Options) -> list[list[TableMeta]]:
     """Group the tables that have several small extents by tier."""
     small = options.table_bytes // SMALL_EXTENT_RATIO
     tiers: list[list[TableMeta]] = [[] for _ in range(LAST_TIER)]
     for table in tables:
-        extents = table.occupied
+        extents = table.key_ranges
         if 0 <= extents.tier < LAST_TIER and len(extents) > max(1, table.data_bytes // small):
             tiers[extents.tier].append(table)
     return tiers
 
 
 def _extent_count(tables: list[TableMeta]) -> int:
-    return sum(len(table.occupied) for table in tables)
+    return sum(len(table.key_ranges) for table in tables)

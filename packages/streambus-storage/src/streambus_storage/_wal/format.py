@@ -37,17 +37,21 @@ _CHECKSUM = struct.Struct("<Q")
 WAL_HEADER_BYTES = _HEADER.size + _CHECKSUM.size
 
 RECORD_MAGIC = b"\xb5\x1a\x9d"
-PUT, DELETE, BATCH, MARK = 1, 2, 3, 4
+PUT, DELETE, BATCH, SYNC_MARKER = 1, 2, 3, 4
 _TAGS = {kind: int.from_bytes(RECORD_MAGIC + bytes((kind,)), "little") for kind in range(1, 5)}
 _KINDS = {tag: kind for kind, tag in _TAGS.items()}
-_PUT_TAG, _DELETE_TAG, _BATCH_TAG, _MARK_TAG = (_TAGS[k] for k in (PUT, DELETE, BATCH, MARK))
+_PUT_TAG, _DELETE_TAG, _BATCH_TAG, _SYNC_MARKER_TAG = (
+    _TAGS[k] for k in (PUT, DELETE, BATCH, SYNC_MARKER)
+)
 
-_HEAD = struct.Struct("<IIQQ")  # tag, payload length, first sequence, durable sequence
-_KEYED_HEAD = struct.Struct("<IIQQH")  # `_HEAD` and the key's length, which starts the payload
-RECORD_HEADER_BYTES = _CHECKSUM.size + _HEAD.size
+_RECORD_HEADER = struct.Struct("<IIQQ")  # tag, payload length, first sequence, durable sequence
+_KEYED_HEADER = struct.Struct(
+    "<IIQQH"
+)  # `_RECORD_HEADER` and the key's length, which starts the payload
+RECORD_HEADER_BYTES = _CHECKSUM.size + _RECORD_HEADER.size
 _KEY_LENGTH = struct.Struct("<H")
-_WHOLE_PUT = struct.Struct("<QIIQQH")  # checksum, head and key length of a put
-_pack_keyed_head, _pack_checksum = _KEYED_HEAD.pack, _CHECKSUM.pack  # for `encode_put`
+_PUT_HEADER = struct.Struct("<QIIQQH")  # checksum, head and key length of a put
+_pack_keyed_head, _pack_checksum = _KEYED_HEADER.pack, _CHECKSUM.pack  # for `encode_put`
 
 _KEY_KINDS = frozenset((bytes,))
 _VALUE_KINDS = frozenset((bytes, type(None)))
@@ -80,7 +84,7 @@ class WalRecord(NamedTuple):
     joined: int = 1
 
     @property
-    def is_mark(self) -> bool:
+    def is_sync_marker(self) -> bool:
         """Whether this record has no operations and only stores the durable sequence number."""
         return not (self.keys or self.ranges)
 
@@ -128,12 +132,12 @@ def encode_put(seed: int, sequence: int, durable: int, key: bytes, value: bytes)
     return _pack_checksum(xxh3_64_intdigest(body, seed)) + body
 
 
-def put_parts(
+def encode_put_parts(
     seed: int, sequence: int, durable: int, key: bytes, value: bytes
 ) -> tuple[bytes, bytes]:
     """Return the record of one put in two parts, so that a large value is not copied."""
     size = len(key)
-    head = _KEYED_HEAD.pack(_PUT_TAG, 2 + size + len(value), sequence, durable, size) + key
+    head = _KEYED_HEADER.pack(_PUT_TAG, 2 + size + len(value), sequence, durable, size) + key
     checksum = xxh3_64(head, seed)
     checksum.update(value)
     return _CHECKSUM.pack(checksum.intdigest()) + head, value
@@ -142,16 +146,16 @@ def put_parts(
 def encode_delete(seed: int, sequence: int, durable: int, key: bytes) -> bytes:
     """Return the record of one delete."""
     size = len(key)
-    body = _KEYED_HEAD.pack(_DELETE_TAG, 2 + size, sequence, durable, size) + key
+    body = _KEYED_HEADER.pack(_DELETE_TAG, 2 + size, sequence, durable, size) + key
     return _CHECKSUM.pack(xxh3_64_intdigest(body, seed)) + body
 
 
-def encode_mark(seed: int, sequence: int, durable: int) -> bytes:
+def encode_sync_marker(seed: int, sequence: int, durable: int) -> bytes:
     """Encode a WAL record that has no operations and only stores the durable sequence number.
 
     ``sequence`` is the sequence number that the next write will receive.
     """
-    body = _HEAD.pack(_MARK_TAG, 0, sequence, durable)
+    body = _RECORD_HEADER.pack(_SYNC_MARKER_TAG, 0, sequence, durable)
     return _CHECKSUM.pack(xxh3_64_intdigest(body, seed)) + body
 
 
@@ -166,15 +170,15 @@ def encode_batch_payload(
     return packed
 
 
-def places_in_batch(
-    keys: list[bytes], values: list[bytes | None], least: int
+def value_offsets_in_batch(
+    keys: list[bytes], values: list[bytes | None], bytes_min: int
 ) -> list[tuple[int, int]]:
-    """Return the index and payload offset of each value of at least ``least`` bytes.
+    """Return the index and payload offset of each value of at least ``bytes_min`` bytes.
 
     The payload comes from `encode_batch_payload`. Cost: one pass over the lengths if no value
     qualifies.
     """
-    if least > VALUE_BYTES_MAX or max(_lengths(values), default=0) < least:
+    if bytes_min > VALUE_BYTES_MAX or max(_lengths(values), default=0) < bytes_min:
         return []
     column = 1 if len(keys) < 16 else 3 if len(keys) < 1 << 16 else 5  # an array's head
     ends = accumulate(map(_packed_length, values), initial=1 + 2 * column)
@@ -182,7 +186,7 @@ def places_in_batch(
     return [
         (at, before + end - len(value))
         for at, (value, end) in enumerate(zip(values, islice(ends, 1, None), strict=True))
-        if value is not None and len(value) >= least
+        if value is not None and len(value) >= bytes_min
     ]
 
 
@@ -200,7 +204,7 @@ def _packed_length(item: bytes | None) -> int:
 
 def encode_batch(seed: int, sequence: int, durable: int, payload: bytes) -> bytes:
     """Return the record of a batch whose payload was encoded before."""
-    body = _HEAD.pack(_BATCH_TAG, len(payload), sequence, durable) + payload
+    body = _RECORD_HEADER.pack(_BATCH_TAG, len(payload), sequence, durable) + payload
     return _CHECKSUM.pack(xxh3_64_intdigest(body, seed)) + body
 
 
@@ -208,7 +212,7 @@ def decode_record(data: bytes, offset: int, seed: int) -> WalRecord | str:
     """Decode the record at ``offset``, or describe why the bytes there are invalid."""
     if offset + RECORD_HEADER_BYTES > len(data):
         return "a record's header is truncated"
-    tag, length, sequence, durable = _HEAD.unpack_from(data, offset + 8)
+    tag, length, sequence, durable = _RECORD_HEADER.unpack_from(data, offset + 8)
     kind = _KINDS.get(tag)
     if kind is None:
         return "no record begins here"
@@ -250,19 +254,19 @@ def decode_puts(
     Returns:
         The joined record; None if no run of at least two puts begins here.
     """
-    unpack, size = _WHOLE_PUT.unpack_from, len(data)
+    unpack, size = _PUT_HEADER.unpack_from, len(data)
     keys: list[bytes] = []
     values: list[bytes | None] = []
     begin, newest = offset, 0
-    head_bytes = _WHOLE_PUT.size
-    for following in range(sequence, sequence + count_max):
+    head_bytes = _PUT_HEADER.size
+    for expected in range(sequence, sequence + count_max):
         start = offset + head_bytes
         if start > size:
             break
         checksum, tag, length, found, durable, key_bytes = unpack(data, offset)
         end = offset + RECORD_HEADER_BYTES + length
         split = start + key_bytes
-        if tag != _PUT_TAG or found != following or not split <= end <= size:
+        if tag != _PUT_TAG or found != expected or not split <= end <= size:
             break
         if xxh3_64_intdigest(data[offset + 8 : end], seed) != checksum:  # a view would cost more
             break
@@ -299,7 +303,7 @@ def _decode_columns(
     return keys, values, ranges
 
 
-def newest_durable_mark(data: bytes, offset: int, seed: int, above: int) -> int:
+def max_durable_sequence(data: bytes, offset: int, seed: int, above: int) -> int:
     """Search valid records anywhere after ``offset`` for a durable sequence greater than ``above``.
 
     Returns:
@@ -310,7 +314,7 @@ def newest_durable_mark(data: bytes, offset: int, seed: int, above: int) -> int:
     while at >= 0:
         begin = at - 8
         if begin >= offset and begin + RECORD_HEADER_BYTES <= len(data):
-            durable = _HEAD.unpack_from(data, at)[3]
+            durable = _RECORD_HEADER.unpack_from(data, at)[3]
             # Verify checksums only for records that would prove corruption.
             if durable > newest and isinstance(decode_record(data, begin, seed), WalRecord):
                 newest = durable

@@ -18,7 +18,7 @@ import threading
 from itertools import count
 from typing import TYPE_CHECKING
 
-from streambus_storage._env.os_errors import translated
+from streambus_storage._env.os_errors import to_storage_error
 from streambus_storage.errors import ClosedError, StorageError, TreeFailedError, WaitTimeoutError
 
 if TYPE_CHECKING:
@@ -62,8 +62,8 @@ class GroupCommit:
         self.syncs = 0
         self.failure: StorageError | None = None
         self._scheduler = scheduler
-        self._unsynced = unsynced
-        self._synced = synced
+        self._get_unsynced = unsynced
+        self._on_synced = synced
         self._fail = fail
         self._sync_lock = threading.Lock()
         self._waiters_lock = threading.Lock()  # guards _waiters
@@ -72,7 +72,7 @@ class GroupCommit:
         self.closed = False
         self._worker = scheduler.worker("streambus-storage-sync", self._step)
 
-    def renew_lock(self) -> None:  # pragma: no cover - in a forked child: not measured
+    def reset_after_fork(self) -> None:  # pragma: no cover - in a forked child: not measured
         """Replace the sync lock in a forked child, where its holder does not exist."""
         self._sync_lock = threading.Lock()
 
@@ -104,17 +104,17 @@ class GroupCommit:
             raise TreeFailedError(self.failure) from self.failure
         if self.closed:
             raise ClosedError("the tree was closed before the write was durable")
-        last, writers = self._unsynced()
+        last, writers = self._get_unsynced()
         for writer in writers:
             try:
                 writer.sync()
             except OSError as exc:
-                self.failure = translated(writer.file.path, "sync", exc)
+                self.failure = to_storage_error(writer.file.path, "sync", exc)
                 self._fail(self.failure)
                 raise TreeFailedError(self.failure) from exc
         self.syncs += 1
         self.durable = max(self.durable, last)
-        self._synced(last)
+        self._on_synced(last)
 
     def on_durable(self, sequence: int, callback: Callable[[StorageError | None], object]) -> None:
         """Call ``callback`` once: with None when ``sequence`` is durable, or with the error."""
@@ -138,18 +138,18 @@ class GroupCommit:
         with self._waiters_lock:
             if not self._waiters:
                 return False
-            wanted = max(self._waiters)[0]
+            target = max(self._waiters)[0]
         error: StorageError | None = None
         try:
             with self._sync_lock:
-                self._sync(wanted)
+                self._sync(target)
             self._scheduler.notify()
         except StorageError as exc:
             error = exc
-        self._serve(error)
+        self._run_callbacks(error)
         return False
 
-    def _serve(self, error: StorageError | None) -> None:
+    def _run_callbacks(self, error: StorageError | None) -> None:
         """Run the callbacks whose sequence is durable, or all callbacks if there is an error."""
         while True:
             with self._waiters_lock:
@@ -174,4 +174,6 @@ class GroupCommit:
         with self._sync_lock:  # the files will be closed: no further write becomes durable
             self.closed = True
             self.failure = self.failure or failure
-        self._serve(self.failure or ClosedError("the tree was closed before the write was durable"))
+        self._run_callbacks(
+            self.failure or ClosedError("the tree was closed before the write was durable")
+        )

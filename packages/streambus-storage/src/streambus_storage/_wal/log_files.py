@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from streambus_storage._env.filenames import segment_path
 from streambus_storage._env.os_errors import translate
-from streambus_storage._manifest.manifest import read_whole
+from streambus_storage._manifest.manifest import read_file
 from streambus_storage.errors import CorruptionError
 
 if TYPE_CHECKING:
@@ -21,15 +21,15 @@ class LogFiles:
         self._file_system = file_system
         self._directory = directory
         self._contents: dict[int, bytes] = {}
-        self._held: dict[int, tuple[ReadFile, int]] = {}
+        self._pinned: dict[int, tuple[ReadFile, int]] = {}
 
     def __enter__(self) -> LogFiles:
         return self
 
     def __exit__(self, *exc: object) -> None:
-        for file, _ in self._held.values():
+        for file, _ in self._pinned.values():
             file.close()
-        self._held.clear()
+        self._pinned.clear()
 
     def hold(self, segments: list[Segment]) -> list[int]:
         """Open segments now, so that they stay readable if the writer unlinks them.
@@ -47,8 +47,8 @@ class LogFiles:
             path = self.path(segment)
             with translate(path, "open"):
                 file = self._file_system.open_read(path)
-                self._held[segment.number] = file, file.size()
-        return [length for _, length in self._held.values()]
+                self._pinned[segment.number] = file, file.size()
+        return [length for _, length in self._pinned.values()]
 
     def path(self, segment: Segment) -> str:
         """Return the path of a segment."""
@@ -60,7 +60,7 @@ class LogFiles:
         Raises:
             StorageIOError: The file cannot be read.
         """
-        file, size = self._held[segment.number]
+        file, size = self._pinned[segment.number]
         left = max(0, size - offset)
         with translate(file.path, "read"):
             return file.read(offset, left if length is None else min(length, left))
@@ -75,10 +75,10 @@ class LogFiles:
         data = self._contents.get(segment.number)
         if data is None:
             path = self.path(segment)
-            if segment.number in self._held:
+            if segment.number in self._pinned:
                 data = self.read(segment, 0)
             elif self._file_system.exists(path):
-                data = read_whole(self._file_system, path)
+                data = read_file(self._file_system, path)
             else:
                 raise CorruptionError(path, 0, "a segment of the write-ahead log is missing")
             self._contents[segment.number] = data

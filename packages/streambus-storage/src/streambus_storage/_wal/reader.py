@@ -25,7 +25,7 @@ from streambus_storage._wal.format import (
     check_wal_header,
     decode_puts,
     decode_record,
-    newest_durable_mark,
+    max_durable_sequence,
 )
 from streambus_storage.errors import CorruptionError
 
@@ -72,7 +72,7 @@ class RecoveryReport:
     removed: list[str] = field(default_factory=list)
 
 
-class Replayed(NamedTuple):
+class ReplayResult(NamedTuple):
     """The result of replaying the WAL.
 
     Attributes:
@@ -108,25 +108,25 @@ def scan_segment(
         # A sync marker may carry an older sequence number than expected, because a later bulk load
         # uses up a sequence number without writing to the WAL.
         if record.sequence != next_sequence and not (
-            record.is_mark and record.sequence < next_sequence
+            record.is_sync_marker and record.sequence < next_sequence
         ):
             yield offset, f"a record has sequence {record.sequence}, not {next_sequence}"
             return
         yield record
-        if not record.is_mark:
+        if not record.is_sync_marker:
             next_sequence = record.last_sequence + 1
         offset = record.end
     yield offset, ""
 
 
-def fill(memtable: MemTable, record: WalRecord, snapshot: int = -1) -> None:
+def apply_record(memtable: MemTable, record: WalRecord, snapshot: int = -1) -> None:
     """Store the operations of a record in a memtable, in their order; see `MemTable.put`."""
     if not record.ranges:
         if len(record.keys) == 1:
             memtable.put(record.sequence, record.keys[0], record.values[0], snapshot)
         else:
             size = record.end - record.offset
-            memtable.put_columns(record.sequence, record.keys, record.values, size, snapshot)
+            memtable.put_batch(record.sequence, record.keys, record.values, size, snapshot)
         return
     apply_batch(memtable, record.sequence, record.keys, record.values, record.ranges, snapshot)
 
@@ -143,11 +143,11 @@ def apply_batch(
 
     Point writes are applied before the range deletes, as the memtable's lock-free readers require.
     """
-    memtable.is_numbered = True
+    memtable.tracks_sequences = True
     at = {position for position, _, _ in ranges}
-    places = (place for place in range(len(keys) + len(ranges)) if place not in at)
-    for place, key, value in zip(places, keys, values, strict=True):
-        memtable.put(sequence + place, key, value, snapshot)
+    indexes = (index for index in range(len(keys) + len(ranges)) if index not in at)
+    for index, key, value in zip(indexes, keys, values, strict=True):
+        memtable.put(sequence + index, key, value, snapshot)
     for position, start, stop in ranges:
         memtable.delete_range(sequence + position, start, stop)
 
@@ -186,7 +186,7 @@ def replay(
     segments: list[Segment],
     flushed: int,
     report: RecoveryReport,
-) -> Replayed:
+) -> ReplayResult:
     """Replay all live segments, oldest first.
 
     Args:
@@ -214,8 +214,8 @@ def replay(
         end, reason = WAL_HEADER_BYTES, ""
         for item in scan_segment(data, seed, last + 1):
             if isinstance(item, WalRecord):
-                if not item.is_mark:
-                    fill(memtable, item)
+                if not item.is_sync_marker:
+                    apply_record(memtable, item)
                     last = item.last_sequence
                 durable = max(durable, item.durable)
                 report.records += item.joined
@@ -228,17 +228,17 @@ def replay(
         ends[segment.number] = end
         if memtable.last_sequence >= memtable.first_sequence:
             memtables.append(memtable)
-        behind = segments[position + 1 :]
-        follows = _first_sequence(files, behind)
-        if follows == last + 1 and (segment.sealed is None or end >= segment.sealed):
+        later_segments = segments[position + 1 :]
+        next_sequence = _first_sequence(files, later_segments)
+        if next_sequence == last + 1 and (segment.sealed is None or end >= segment.sealed):
             # Nothing is missing: the bytes after the last record are a failed append's garbage.
             if reason:
                 report.torn.append(TornTail(path, end, file_bytes - end, reason))
             continue
-        if reason or follows is not None:
-            durable = newest_durable_mark(data, end, seed, durable)
-            for other in behind:
-                durable = max(durable, _durable_in(files, other, durable))
+        if reason or next_sequence is not None:
+            durable = max_durable_sequence(data, end, seed, durable)
+            for other in later_segments:
+                durable = max(durable, _durable_sequence_in(files, other, durable))
             error = classify_tail(
                 path, end, reason or "records are missing", last, durable, segment.sealed
             )
@@ -246,15 +246,15 @@ def replay(
                 raise error
             if file_bytes > end or reason:
                 report.torn.append(TornTail(path, end, file_bytes - end, reason))
-            for other in behind:
+            for other in later_segments:
                 _report_discarded(files, other, report)
-            return Replayed(memtables, ends, [other.number for other in behind], last)
+            return ReplayResult(memtables, ends, [other.number for other in later_segments], last)
     if durable > last:
         path = files.path(segments[-1])
         raise CorruptionError(
             path, 0, f"sequence {durable} was durable, but the log ends at {last}"
         )
-    return Replayed(memtables, ends, [], last)
+    return ReplayResult(memtables, ends, [], last)
 
 
 def _first_sequence(files: LogFiles, segments: list[Segment]) -> int | None:
@@ -267,17 +267,17 @@ def _first_sequence(files: LogFiles, segments: list[Segment]) -> int | None:
         path, data = files.path(segment), files.get(segment)
         seed, offset = check_wal_header(data, segment.number, path), WAL_HEADER_BYTES
         while isinstance(record := decode_record(data, offset, seed), WalRecord):
-            if not record.is_mark:
+            if not record.is_sync_marker:
                 return record.sequence
             offset = record.end
     return None
 
 
-def _durable_in(files: LogFiles, segment: Segment, above: int) -> int:
+def _durable_sequence_in(files: LogFiles, segment: Segment, above: int) -> int:
     """Return the highest durable sequence number stored in a segment, but at least ``above``."""
     data = files.get(segment)
     seed = check_wal_header(data, segment.number, files.path(segment))
-    return newest_durable_mark(data, WAL_HEADER_BYTES, seed, above)
+    return max_durable_sequence(data, WAL_HEADER_BYTES, seed, above)
 
 
 def _report_discarded(files: LogFiles, segment: Segment, report: RecoveryReport) -> None:

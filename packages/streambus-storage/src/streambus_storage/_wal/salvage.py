@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, NamedTuple
 
 from streambus_storage._env.filenames import segment_path
-from streambus_storage._manifest.manifest import read_whole
+from streambus_storage._manifest.manifest import read_file
 from streambus_storage._memtable.memtable import MemTable
 from streambus_storage._wal.format import (
     RECORD_MAGIC,
@@ -14,7 +14,7 @@ from streambus_storage._wal.format import (
     check_wal_header,
     decode_record,
 )
-from streambus_storage._wal.reader import fill
+from streambus_storage._wal.reader import apply_record
 from streambus_storage.errors import CorruptionError, StorageIOError
 
 if TYPE_CHECKING:
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from streambus_storage._manifest.format import Segment
 
 
-class Salvaged(NamedTuple):
+class SalvageResult(NamedTuple):
     """The writes salvaged from a log.
 
     Attributes:
@@ -43,8 +43,8 @@ def salvage_log(
     directory: str,
     segments: list[Segment],
     flushed: int,
-    lose: Callable[[CorruptionError | StorageIOError], None],
-) -> Salvaged:
+    on_loss: Callable[[CorruptionError | StorageIOError], None],
+) -> SalvageResult:
     """Read all intact records of the WAL.
 
     Args:
@@ -52,34 +52,34 @@ def salvage_log(
         directory: The tree's directory.
         segments: The live segments, oldest first.
         flushed: Everything up to this sequence number is in tables.
-        lose: Called for each unreadable region, but not for a tail that was never durable.
+        on_loss: Called for each unreadable region, but not for a tail that was never durable.
     """
     memtable = MemTable(0, flushed + 1)
     last, entries = flushed, 0
     for segment in segments:
         path = segment_path(directory, segment.number)
         try:
-            data = read_whole(file_system, path)[: segment.sealed]
+            data = read_file(file_system, path)[: segment.sealed]
             seed = check_wal_header(data, segment.number, path)
         except (CorruptionError, StorageIOError) as exc:
-            lose(exc)
+            on_loss(exc)
             continue
         offset = WAL_HEADER_BYTES
         while offset < len(data):
             record = decode_record(data, offset, seed)
             if isinstance(record, WalRecord):
-                if not record.is_mark and record.sequence > last:
-                    fill(memtable, record)
+                if not record.is_sync_marker and record.sequence > last:
+                    apply_record(memtable, record)
                     last = record.last_sequence
                     entries += len(record.keys) + len(record.ranges)
                 offset = record.end
                 continue
-            following = _next_record(data, offset + 1, seed)
-            if following < len(data) or segment.sealed is not None:
-                size = following - offset
-                lose(CorruptionError(path, offset, f"{record}; {size} bytes are lost"))
-            offset = following
-    return Salvaged(memtable, last, entries)
+            next_offset = _next_record(data, offset + 1, seed)
+            if next_offset < len(data) or segment.sealed is not None:
+                size = next_offset - offset
+                on_loss(CorruptionError(path, offset, f"{record}; {size} bytes are lost"))
+            offset = next_offset
+    return SalvageResult(memtable, last, entries)
 
 
 def _next_record(data: bytes, offset: int, seed: int) -> int:

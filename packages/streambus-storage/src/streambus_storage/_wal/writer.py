@@ -33,7 +33,7 @@ class SegmentWriter:
 
     @classmethod
     def create(
-        cls, options: Options, directory: str, number: int, room_bytes: int = 0
+        cls, options: Options, directory: str, number: int, preallocate_bytes: int = 0
     ) -> SegmentWriter:
         """Create a segment whose header is durable; the caller syncs the directory.
 
@@ -41,7 +41,7 @@ class SegmentWriter:
             options: The tree's options.
             directory: The tree's directory.
             number: The segment's number.
-            room_bytes: Bytes to preallocate, if space is available.
+            preallocate_bytes: Bytes to preallocate, if space is available.
 
         Raises:
             OSError: Creation failed; a file may be left, which the next open removes.
@@ -50,9 +50,9 @@ class SegmentWriter:
         file = options.file_system.create(segment_path(directory, number))
         try:
             file.append(header)
-            if room_bytes:
+            if preallocate_bytes:
                 with contextlib.suppress(OSError):  # preallocation is optional
-                    file.reserve(room_bytes)
+                    file.reserve(preallocate_bytes)
             file.sync()
         except BaseException:
             file.close()

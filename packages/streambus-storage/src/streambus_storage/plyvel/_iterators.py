@@ -85,19 +85,19 @@ class Iterator(NotAContainer):
     @translate_errors
     def seek_to_start(self) -> None:
         """Move to the smallest key of the range."""
-        self._placed().first()
+        self._ensure_cursor().first()
 
     @translate_errors
     def seek_to_stop(self) -> None:
         """Move past the largest key of the range."""
-        cursor = self._placed()
+        cursor = self._ensure_cursor()
         cursor.last()
         cursor.next()
 
     @translate_errors
     def seek(self, target: Buffer) -> None:
         """Move before the smallest key of the range that is not less than ``target``."""
-        self._placed().seek(target)
+        self._ensure_cursor().seek(target)
 
     def _entry(self, key: bytes, value: bytes | None) -> Any:
         with_key, with_value = self._shape
@@ -107,7 +107,7 @@ class Iterator(NotAContainer):
 
     def _step(self, *, back: bool) -> Any:
         """Step over the previous or next entry, and return it."""
-        cursor = self._placed()
+        cursor = self._ensure_cursor()
         if back and not cursor.prev():
             cursor.next()  # back to where it was: before the first entry
             raise StopIteration
@@ -118,7 +118,7 @@ class Iterator(NotAContainer):
             cursor.next()
         return entry
 
-    def _placed(self) -> Cursor:
+    def _ensure_cursor(self) -> Cursor:
         """Return a cursor on the entry after the iterator's position, if there is one."""
         if self._cursor is not None:
             return self._cursor
@@ -159,7 +159,7 @@ class RawIterator:
         self._snapshot.get(b"")  # raises if it is closed
         return bool(self._cursor)
 
-    def _valid(self) -> Cursor:
+    def _valid_cursor(self) -> Cursor:
         if not self.valid():
             raise IteratorInvalidError("the iterator is not on an entry")
         return self._cursor
@@ -186,22 +186,22 @@ class RawIterator:
         Raises:
             IteratorInvalidError: The iterator is not on an entry.
         """
-        self._valid().next()
+        self._valid_cursor().next()
 
     @translate_errors
     def prev(self) -> None:
         """Move to the entry before; raises as `next`."""
-        self._valid().prev()
+        self._valid_cursor().prev()
 
     @translate_errors
     def key(self) -> bytes:
         """Return the key; raises as `next`."""
-        return self._valid().key
+        return self._valid_cursor().key
 
     @translate_errors
     def value(self) -> bytes:
         """Return the value; raises as `next`."""
-        return self._valid().value
+        return self._valid_cursor().value
 
     def item(self) -> tuple[bytes, bytes]:
         """Return key and value; raises as `next`."""

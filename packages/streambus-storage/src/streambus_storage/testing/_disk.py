@@ -67,7 +67,7 @@ class SimulatedFileSystem:
         self.used_bytes = 0
         self._root = Directory()
         self._journal: list[NameChange] = []
-        self._found: dict[str, Directory] = {"": self._root}
+        self._directory_cache: dict[str, Directory] = {"": self._root}
         self._faults: list[Fault] = []
         self._cut_at: int | None = None
 
@@ -130,24 +130,24 @@ class SimulatedFileSystem:
         copies: dict[int, File] = {}
 
         def copy(directory: Directory) -> Directory:
-            made = Directory()
+            clone = Directory()
             for name, node in durable.get(id(directory), directory.durable).items():
                 if isinstance(node, Directory):
-                    made.names[name] = copy(node)
+                    clone.names[name] = copy(node)
                     continue
                 file = copies.get(id(node))
                 if file is None:
-                    fate = source.choice(_FILE_MODES) if mode == "random" else mode
-                    file = copies[id(node)] = node.after_cut(source, fate)
+                    file_mode = source.choice(_FILE_MODES) if mode == "random" else mode
+                    file = copies[id(node)] = node.after_power_cut(source, file_mode)
                 file.links += 1
-                made.names[name] = file
-            made.durable = dict(made.names)
-            return made
+                clone.names[name] = file
+            clone.durable = dict(clone.names)
+            return clone
 
         after = SimulatedFileSystem()
         after._root = copy(self._root)
-        after._found = {"": after._root}
-        after.used_bytes = sum(file.room_bytes for file in copies.values())
+        after._directory_cache = {"": after._root}
+        after.used_bytes = sum(file.allocated_bytes for file in copies.values())
         return after
 
     def process_kill(self) -> SimulatedFileSystem:
@@ -162,19 +162,19 @@ class SimulatedFileSystem:
         copies: dict[int, Node] = {}
 
         def copy(node: Node) -> Node:
-            made = copies.get(id(node))
-            if made is None:
+            clone = copies.get(id(node))
+            if clone is None:
                 if isinstance(node, File):
-                    made = copies[id(node)] = node.clone()
+                    clone = copies[id(node)] = node.clone()
                 else:
-                    made = copies[id(node)] = Directory()
-                    made.names = {name: copy(each) for name, each in node.names.items()}
-                    made.durable = {name: copy(each) for name, each in node.durable.items()}
-            return made
+                    clone = copies[id(node)] = Directory()
+                    clone.names = {name: copy(each) for name, each in node.names.items()}
+                    clone.durable = {name: copy(each) for name, each in node.durable.items()}
+            return clone
 
         after = SimulatedFileSystem(capacity_bytes=self.capacity_bytes)
         after._root = copy(self._root)  # type: ignore[assignment] # a directory's copy is one
-        after._found = {"": after._root}
+        after._directory_cache = {"": after._root}
         after._journal = [change.mapped(copy) for change in self._journal]
         after.used_bytes = self.used_bytes
         return after
@@ -222,10 +222,10 @@ class SimulatedFileSystem:
     def damage(self, path: str, offset: int, data: bytes) -> None:
         """Durably overwrite bytes of a file, to simulate silent corruption."""
         file = self._file(path)
-        content, before = bytearray(file.data), file.room_bytes
+        content, before = bytearray(file.data), file.allocated_bytes
         content[offset : offset + len(data)] = data
         file.data = content if file.writers else bytes(content)
-        self.used_bytes += file.room_bytes - before
+        self.used_bytes += file.allocated_bytes - before
         file.synced = max(file.synced, min(len(content), offset + len(data)))
 
     def flip_bit(self, path: str, offset: int, bit: int = 0) -> None:
@@ -235,9 +235,9 @@ class SimulatedFileSystem:
     def shorten(self, path: str, length: int) -> None:
         """Durably truncate a file to ``length`` bytes."""
         file = self._file(path)
-        before = file.room_bytes
+        before = file.allocated_bytes
         file.data = file.data[:length]
-        self.used_bytes += file.room_bytes - before
+        self.used_bytes += file.allocated_bytes - before
         file.synced = min(file.synced, length)
 
     # The `FileSystem` interface.
@@ -245,7 +245,7 @@ class SimulatedFileSystem:
     def create(self, path: str) -> SimulatedAppendFile:
         """See `FileSystem.create`."""
         fault = self.enter("create", path)
-        directory, name = self._place(path)
+        directory, name = self._resolve_parent(path)
         if fault is None or fault.effect == "done":
             if name in directory.names:
                 raise self._os_error(errno.EEXIST, path)
@@ -267,8 +267,8 @@ class SimulatedFileSystem:
     def rename(self, source: str, target: str) -> None:
         """See `FileSystem.rename`."""
         fault = self.enter("rename", source)
-        from_directory, old = self._place(source)
-        to_directory, new = self._place(target)
+        from_directory, old = self._resolve_parent(source)
+        to_directory, new = self._resolve_parent(target)
         if fault is None or fault.effect == "done":
             node = from_directory.names.get(old)
             if node is None:
@@ -278,14 +278,14 @@ class SimulatedFileSystem:
                 if isinstance(replaced, Directory):
                     raise self._os_error(errno.EISDIR, target)
                 if replaced is not None:
-                    self._unlinked(replaced)
+                    self._drop_link(replaced)
                 del from_directory.names[old]
                 to_directory.names[new] = node
                 self._journal.append(
                     NameChange(gone=(from_directory, old), made=(to_directory, new), node=node)
                 )
                 if isinstance(node, Directory):
-                    self._found = {"": self._root}
+                    self._directory_cache = {"": self._root}
         if fault is not None:
             raise self.error(fault, source)
 
@@ -293,7 +293,7 @@ class SimulatedFileSystem:
         """See `FileSystem.link`."""
         fault = self.enter("link", source)
         file = self._file(source)
-        directory, name = self._place(target)
+        directory, name = self._resolve_parent(target)
         if fault is None or fault.effect == "done":
             if name in directory.names:
                 raise self._os_error(errno.EEXIST, target)
@@ -308,9 +308,9 @@ class SimulatedFileSystem:
         fault = self.enter("unlink", path)
         file = self._file(path)
         if fault is None or fault.effect == "done":
-            directory, name = self._place(path)
+            directory, name = self._resolve_parent(path)
             del directory.names[name]
-            self._unlinked(file)
+            self._drop_link(file)
             self._journal.append(NameChange(gone=(directory, name)))
         if fault is not None:
             raise self.error(fault, path)
@@ -319,7 +319,7 @@ class SimulatedFileSystem:
         """See `FileSystem.exists`."""
         self._check("exists", path)
         try:
-            directory, name = self._place(path)
+            directory, name = self._resolve_parent(path)
         except OSError:
             return False
         return name in directory.names or path in ("", "/")
@@ -351,10 +351,10 @@ class SimulatedFileSystem:
         if self._directory(path).names:
             raise self._os_error(errno.ENOTEMPTY, path)
         if fault is None or fault.effect == "done":
-            directory, name = self._place(path)
+            directory, name = self._resolve_parent(path)
             del directory.names[name]
             self._journal.append(NameChange(gone=(directory, name)))
-            self._found = {"": self._root}
+            self._directory_cache = {"": self._root}
         if fault is not None:
             raise self.error(fault, path)
 
@@ -365,7 +365,7 @@ class SimulatedFileSystem:
         if fault is None or fault.effect == "done":
             left = []
             for change in self._journal:
-                if change.concerns(directory):
+                if change.affects(directory):
                     change.apply({})
                 else:
                     left.append(change)
@@ -376,7 +376,7 @@ class SimulatedFileSystem:
     def lock(self, path: str) -> SimulatedFileLock:
         """See `FileSystem.lock`."""
         self._check("lock", path)
-        directory, name = self._place(path)
+        directory, name = self._resolve_parent(path)
         node = directory.names.get(name)
         if isinstance(node, Directory):
             raise self._os_error(errno.EISDIR, path)
@@ -422,7 +422,7 @@ class SimulatedFileSystem:
     def _directory(self, path: str) -> Directory:
         """Find a directory, by the cache or by walking down from the root."""
         path = path.rstrip("/")
-        found = self._found.get(path)
+        found = self._directory_cache.get(path)
         if found is not None:
             return found
         directory = self._root
@@ -433,16 +433,16 @@ class SimulatedFileSystem:
             if isinstance(node, File):
                 raise self._os_error(errno.ENOTDIR, path)
             directory = node
-        self._found[path] = directory
+        self._directory_cache[path] = directory
         return directory
 
-    def _place(self, path: str) -> tuple[Directory, str]:
+    def _resolve_parent(self, path: str) -> tuple[Directory, str]:
         """Return the parent directory of ``path`` and the path's final component."""
         parent, _, name = path.rstrip("/").rpartition("/")
         return self._directory(parent), name
 
     def _file(self, path: str) -> File:
-        directory, name = self._place(path)
+        directory, name = self._resolve_parent(path)
         node = directory.names.get(name)
         if node is None:
             raise self._os_error(errno.ENOENT, path)
@@ -457,10 +457,10 @@ class SimulatedFileSystem:
         self._journal.append(NameChange(made=(directory, name), node=file))
         return file
 
-    def _unlinked(self, file: File) -> None:
+    def _drop_link(self, file: File) -> None:
         file.links -= 1
         if not file.links:
-            self.used_bytes -= file.room_bytes
+            self.used_bytes -= file.allocated_bytes
 
 
 class SimulatedAppendFile:
@@ -475,13 +475,13 @@ class SimulatedAppendFile:
         self.path = path
         self.size = len(file.data)
 
-    def _opened(self) -> File:
+    def _require_open(self) -> File:
         if self._file is None:
             raise OSError(errno.EBADF, os.strerror(errno.EBADF), self.path)
         return self._file
 
     def append(self, data: Buffer) -> None:
-        file = self._opened()
+        file = self._require_open()
         disk = self._disk
         fault = disk.enter("append", self.path)
         length = len(data)
@@ -492,9 +492,9 @@ class SimulatedAppendFile:
                 disk.used_bytes += file.write(self.size, data)
                 self.size += length
             raise disk.error(fault, self.path)
-        room = disk.room_bytes
-        if room is not None and self.size + length - file.room_bytes > room:
-            fits = room + file.room_bytes - self.size
+        free_bytes = disk.room_bytes
+        if free_bytes is not None and self.size + length - file.allocated_bytes > free_bytes:
+            fits = free_bytes + file.allocated_bytes - self.size
             disk.used_bytes += file.write(self.size, data[: max(0, fits)])
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), self.path)
         disk.used_bytes += file.write(self.size, data)
@@ -504,26 +504,26 @@ class SimulatedAppendFile:
         self.append(b"".join(parts))
 
     def reserve(self, length: int) -> None:
-        file = self._opened()
+        file = self._require_open()
         disk = self._disk
         fault = disk.enter("reserve", self.path)
         if fault is not None and fault.effect != "done":
             raise disk.error(fault, self.path)
-        room = disk.room_bytes
-        if room is not None and length - file.room_bytes > room:
+        free_bytes = disk.room_bytes
+        if free_bytes is not None and length - file.allocated_bytes > free_bytes:
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), self.path)
         disk.used_bytes += file.reserve(length)
         if fault is not None:
             raise disk.error(fault, self.path)
 
     def sync(self) -> None:
-        file = self._opened()
+        file = self._require_open()
         fault = self._disk.enter("sync", self.path)
         if fault is not None:
             if fault.effect == "done":
                 file.sync()
             elif fault.effect == "lost":
-                file.lose()
+                file.drop_unsynced()
             raise self._disk.error(fault, self.path)
         file.sync()
 
@@ -543,28 +543,28 @@ class SimulatedReadFile:
         self._file: File | None = file
         self.path = path
 
-    def _opened(self) -> File:
+    def _require_open(self) -> File:
         if self._file is None:
             raise OSError(errno.EBADF, os.strerror(errno.EBADF), self.path)
         return self._file
 
     def read(self, offset: int, length: int) -> bytes:
-        file = self._opened()
+        file = self._require_open()
         fault = self._disk.enter("read", self.path)
         if fault is not None:
             raise self._disk.error(fault, self.path)
-        piece = file.data[offset : offset + length]
-        return piece if type(piece) is bytes else bytes(piece)
+        data = file.data[offset : offset + length]
+        return data if type(data) is bytes else bytes(data)
 
     def size(self) -> int:
-        file = self._opened()
+        file = self._require_open()
         fault = self._disk.enter("size", self.path)
         if fault is not None:
             raise self._disk.error(fault, self.path)
         return len(file.data)
 
     def prefetch(self) -> None:
-        self._opened()
+        self._require_open()
 
     def close(self) -> None:
         self._file = None

@@ -36,17 +36,17 @@ class File:
         self.reserved = 0
 
     @property
-    def room_bytes(self) -> int:
+    def allocated_bytes(self) -> int:
         """The file's disk usage: its length, or its reserved space if that is more."""
         return max(len(self.data), self.reserved)
 
     def reserve(self, length: int) -> int:
         """Reserve or release space; return the change in disk usage."""
-        before = self.room_bytes
+        before = self.allocated_bytes
         self.reserved = length
-        return self.room_bytes - before
+        return self.allocated_bytes - before
 
-    def own(self) -> bytearray:
+    def writable_data(self) -> bytearray:
         """Return the file's content for writing, copying it first if a clone shares it."""
         if type(self.data) is not bytearray:
             self.data = bytearray(self.data)
@@ -54,7 +54,7 @@ class File:
 
     def write(self, offset: int, data: bytes | bytearray | memoryview) -> int:
         """Write at ``offset``, which must not be past the end; return the change in disk usage."""
-        content = self.own()
+        content = self.writable_data()
         before = len(content)
         if offset == before:
             content += data
@@ -71,7 +71,7 @@ class File:
         """Make all bytes durable, except the ranges lost earlier."""
         self.synced = len(self.data)
 
-    def lose(self) -> None:
+    def drop_unsynced(self) -> None:
         """Simulate a failed sync: mark the unsynced bytes as clean without making them durable."""
         if self.synced < len(self.data):
             self.lost.append((self.synced, len(self.data)))
@@ -93,24 +93,24 @@ class File:
         made.reserved = self.reserved
         return made
 
-    def after_cut(self, source: random.Random, mode: str) -> File:
+    def after_power_cut(self, source: random.Random, mode: str) -> File:
         """Return the file as it would be after a power cut; all surviving bytes are durable."""
         data = self.data
         if self.synced >= len(data):
-            left = self.share()
+            surviving = self.share()
         elif mode == "drop":
-            left = bytes(data[: self.synced])
+            surviving = bytes(data[: self.synced])
         elif mode == "keep":
-            left = bytes(data)
+            surviving = bytes(data)
         else:
-            left = self._damaged_tail(source, mode)
+            surviving = self._damaged_tail(source, mode)
         if self.lost:
-            left = bytearray(left)
+            surviving = bytearray(surviving)
             for start, end in self.lost:
-                end = min(end, len(left))
-                left[start:end] = bytes(max(0, end - start))
-            left = bytes(left)
-        made = File(left, len(left))
+                end = min(end, len(surviving))
+                surviving[start:end] = bytes(max(0, end - start))
+            surviving = bytes(surviving)
+        made = File(surviving, len(surviving))
         made.reserved = self.reserved
         return made
 
@@ -122,16 +122,16 @@ class File:
         # The file length may have reached the disk before the data blocks. Those blocks then read
         # as zeros or as stale data.
         end = source.randint(start, len(data)) if source.random() < 0.5 else len(data)
-        left = bytearray(data[:end])
+        surviving = bytearray(data[:end])
         at = start
         while at < end:
             stop = min(end, (at // SECTOR_BYTES + 1) * SECTOR_BYTES)
             if source.random() < 0.5:
-                left[at:stop] = (
+                surviving[at:stop] = (
                     source.randbytes(stop - at) if mode == "garbage" else bytes(stop - at)
                 )
             at = stop
-        return bytes(left)
+        return bytes(surviving)
 
 
 class Directory:
@@ -166,7 +166,7 @@ class NameChange:
         self.made = made
         self.node = node
 
-    def concerns(self, directory: Directory) -> bool:
+    def affects(self, directory: Directory) -> bool:
         """Report whether a sync of this directory makes the change durable."""
         return (self.gone is not None and self.gone[0] is directory) or (
             self.made is not None and self.made[0] is directory

@@ -17,11 +17,11 @@ from streambus_protocol import NamedTuple
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
 
-CHAINS_MAX = 2000
+BALANCE_ROUNDS_MAX = 2000
 """The maximum number of balancing searches; each visits a member at most once."""
 
 
-class Placed(NamedTuple):
+class AssignablePartition(NamedTuple):
     """A partition to assign, and the racks of its replicas."""
 
     partition_id: int
@@ -30,7 +30,7 @@ class Placed(NamedTuple):
     racks: tuple[str, ...] = ()
 
 
-class Reader(NamedTuple):
+class MemberSpec(NamedTuple):
     """A group member as input to the assignor.
 
     If ``takes_more`` is false, the member is assigned no additional partitions.
@@ -42,12 +42,14 @@ class Reader(NamedTuple):
 
 
 def assign(
-    readers: Mapping[str, Reader], partitions: Sequence[Placed], owners: Mapping[int, str]
+    specs: Mapping[str, MemberSpec],
+    partitions: Sequence[AssignablePartition],
+    owners: Mapping[int, str],
 ) -> dict[int, str]:
     """Assign every subscribed partition to a member.
 
     Args:
-        readers: The members, by id.
+        specs: The members, by id.
         partitions: The partitions of all subscribed topics.
         owners: The current owners, by partition id; may name members that have left.
 
@@ -56,70 +58,76 @@ def assign(
 
     Cost: O(partitions x log members) if all members subscribe to the same topics.
     """
-    return _Plan(readers, partitions, owners).made()
+    return _AssignmentBuilder(specs, partitions, owners).build()
 
 
-def assign_ranges(readers: Mapping[str, Reader], partitions: Sequence[Placed]) -> dict[int, str]:
+def assign_ranges(
+    specs: Mapping[str, MemberSpec], partitions: Sequence[AssignablePartition]
+) -> dict[int, str]:
     """Range assignor: give a member the same partition numbers of each topic, for joins.
 
     Topics with the same partition count and the same subscribers are divided identically. If the
     partitions do not divide evenly, the first members get one extra partition of every topic.
 
     Args:
-        readers: The members, by id.
+        specs: The members, by id.
         partitions: The partitions of all subscribed topics.
 
     Returns:
         A mapping from each partition id to the id of its assigned member.
     """
-    by_topic: dict[str, list[Placed]] = {}
-    for placed in partitions:
-        by_topic.setdefault(placed.topic, []).append(placed)
+    by_topic: dict[str, list[AssignablePartition]] = {}
+    for partition in partitions:
+        by_topic.setdefault(partition.topic, []).append(partition)
     target = {}
-    for topic, several in by_topic.items():
-        recipients = [member for member in sorted(readers) if topic in readers[member].topics]
-        several.sort(key=lambda placed: placed.partition)
-        for place, placed in enumerate(several):
-            share, over = divmod(len(several), len(recipients))
-            bigger = over * (share + 1)
-            recipient = place // (share + 1) if place < bigger else over + (place - bigger) // share
-            target[placed.partition_id] = recipients[recipient]
+    for topic, topic_partitions in by_topic.items():
+        recipients = [member for member in sorted(specs) if topic in specs[member].topics]
+        topic_partitions.sort(key=lambda partition: partition.partition)
+        for index, partition in enumerate(topic_partitions):
+            share, surplus = divmod(len(topic_partitions), len(recipients))
+            bigger = surplus * (share + 1)
+            recipient = (
+                index // (share + 1) if index < bigger else surplus + (index - bigger) // share
+            )
+            target[partition.partition_id] = recipients[recipient]
     return target
 
 
-class _Plan:
+class _AssignmentBuilder:
     """An assignment under construction."""
 
     def __init__(
         self,
-        readers: Mapping[str, Reader],
-        partitions: Sequence[Placed],
+        specs: Mapping[str, MemberSpec],
+        partitions: Sequence[AssignablePartition],
         owners: Mapping[int, str],
     ) -> None:
-        self.readers = readers
+        self.readers = specs
         self.owners = owners
         self.partitions = partitions
-        self.takers: dict[str, list[str]] = {}
-        for member in sorted(readers):
-            if readers[member].takes_more:
-                for topic in readers[member].topics:
-                    self.takers.setdefault(topic, []).append(member)
+        self.subscribers: dict[str, list[str]] = {}
+        for member in sorted(specs):
+            if specs[member].takes_more:
+                for topic in specs[member].topics:
+                    self.subscribers.setdefault(topic, []).append(member)
         # Each member's partitions by topic: the kept ones first, then the gained ones.
-        self.held: dict[str, dict[str, list[Placed]]] = {member: {} for member in readers}
-        self.loads = dict.fromkeys(sorted(readers), 0)
+        self.held: dict[str, dict[str, list[AssignablePartition]]] = {
+            member: {} for member in specs
+        }
+        self.loads = dict.fromkeys(sorted(specs), 0)
 
-    def made(self) -> dict[int, str]:
+    def build(self) -> dict[int, str]:
         """Keep owned partitions, assign the free ones, then balance the result."""
         if not self.readers:
             return {}
         share = -(-len(self.partitions) // len(self.readers))
-        self._assign_free(self._keep(self._quotas(share)), share)
+        self._assign_free(self._retain_owned(self._quotas(share)), share)
         self._balance()
         return {
-            placed.partition_id: member
+            partition.partition_id: member
             for member, by_topic in self.held.items()
-            for several in by_topic.values()
-            for placed in several
+            for topic_partitions in by_topic.values()
+            for partition in topic_partitions
         }
 
     def _quotas(self, share: int) -> dict[str, int]:
@@ -133,31 +141,31 @@ class _Plan:
         if not first.takes_more or any(other[::2] != first[::2] for other in others):
             return dict.fromkeys(self.readers, len(self.partitions))
         counts = Counter(self.owners.values())
-        over = len(self.partitions) - (share - 1) * len(self.readers)
+        surplus = len(self.partitions) - (share - 1) * len(self.readers)
         by_count = sorted(self.readers, key=lambda member: (-counts[member], member))
-        return {member: share - (place >= over) for place, member in enumerate(by_count)}
+        return {member: share - (index >= surplus) for index, member in enumerate(by_count)}
 
-    def _keep(self, quotas: dict[str, int]) -> list[Placed]:
+    def _retain_owned(self, quotas: dict[str, int]) -> list[AssignablePartition]:
         """Let each owner keep partitions up to its quota; return those left unassigned."""
         free = []
-        for placed in self.partitions:
-            owner = self.owners.get(placed.partition_id)
-            reader = None if owner is None else self.readers.get(owner)
-            if owner is None or reader is None or placed.topic not in reader.topics:
-                free.append(placed)
+        for partition in self.partitions:
+            owner = self.owners.get(partition.partition_id)
+            spec = None if owner is None else self.readers.get(owner)
+            if owner is None or spec is None or partition.topic not in spec.topics:
+                free.append(partition)
             elif self.loads[owner] < quotas[owner]:
-                self._add(owner, placed)
+                self._add(owner, partition)
             else:
-                free.append(placed)
+                free.append(partition)
         return free
 
-    def _assign_free(self, free: Iterable[Placed], share: int) -> None:
+    def _assign_free(self, free: Iterable[AssignablePartition], share: int) -> None:
         """Assign each unowned partition to the least loaded member.
 
         A member in the rack of one of the partition's replicas is preferred, if balance allows.
         """
         heaps: dict[tuple[str, str | None], list[tuple[int, str]]] = {}
-        for topic, members in self.takers.items():
+        for topic, members in self.subscribers.items():
             heaps[topic, None] = [(self.loads[member], member) for member in members]
             for load, member in heaps[topic, None]:
                 rack = self.readers[member].rack
@@ -165,22 +173,24 @@ class _Plan:
                     heaps.setdefault((topic, rack), []).append((load, member))
         for heap in heaps.values():
             heapq.heapify(heap)
-        for placed in free:
-            owner = self.owners.get(placed.partition_id)
-            anywhere = self._least(heaps.get((placed.topic, None)))
-            if anywhere is None:  # all subscribers are full: keep the current owner, if any
-                reader = None if owner is None else self.readers.get(owner)
-                if owner is not None and reader is not None and placed.topic in reader.topics:
-                    self._add(owner, placed)
+        for partition in free:
+            owner = self.owners.get(partition.partition_id)
+            least_loaded = self._least_loaded(heaps.get((partition.topic, None)))
+            if least_loaded is None:  # all subscribers are full: keep the current owner, if any
+                spec = None if owner is None else self.readers.get(owner)
+                if owner is not None and spec is not None and partition.topic in spec.topics:
+                    self._add(owner, partition)
                 continue
-            near = [self._least(heaps.get((placed.topic, rack))) for rack in placed.racks]
-            fair = [each for each in near if each is not None and each[0] < share]
-            load, member = min(fair, default=anywhere)
-            if owner in self.takers[placed.topic] and self.loads[owner] <= load:
+            rack_local = [
+                self._least_loaded(heaps.get((partition.topic, rack))) for rack in partition.racks
+            ]
+            fair = [each for each in rack_local if each is not None and each[0] < share]
+            load, member = min(fair, default=least_loaded)
+            if owner in self.subscribers[partition.topic] and self.loads[owner] <= load:
                 member = owner
-            self._add(member, placed)
+            self._add(member, partition)
 
-    def _least(self, heap: list[tuple[int, str]] | None) -> tuple[int, str] | None:
+    def _least_loaded(self, heap: list[tuple[int, str]] | None) -> tuple[int, str] | None:
         """Find the member with the fewest partitions, refreshing outdated counts in the heap."""
         while heap:
             load, member = heap[0]
@@ -194,7 +204,7 @@ class _Plan:
 
         If a direct move is impossible, partitions move through a chain of members.
         """
-        for _ in range(CHAINS_MAX):
+        for _ in range(BALANCE_ROUNDS_MAX):
             lightest = min(self.loads.values())
             heavy = sorted(self.loads, key=self.loads.__getitem__, reverse=True)
             for member in heavy:
@@ -213,26 +223,28 @@ class _Plan:
         """
         came_from: dict[str, tuple[str, str]] = {}
         searched: set[str] = set()
-        front = [heavy]
-        while front:
-            behind = []
-            for member in front:
-                for topic, several in self.held[member].items():
-                    if not several or topic in searched:
+        frontier = [heavy]
+        while frontier:
+            next_frontier = []
+            for member in frontier:
+                for topic, topic_partitions in self.held[member].items():
+                    if not topic_partitions or topic in searched:
                         continue
                     searched.add(topic)
-                    for recipient in self.takers.get(topic, ()):
+                    for recipient in self.subscribers.get(topic, ()):
                         if recipient != heavy and recipient not in came_from:
                             came_from[recipient] = (member, topic)
-                            behind.append(recipient)
-            lightest = min(behind, key=self.loads.__getitem__, default=heavy)
+                            next_frontier.append(recipient)
+            lightest = min(next_frontier, key=self.loads.__getitem__, default=heavy)
             if self.loads[lightest] <= self.loads[heavy] - 2:
-                self._pass_on(heavy, lightest, came_from)
+                self._move_along_chain(heavy, lightest, came_from)
                 return True
-            front = behind
+            frontier = next_frontier
         return False
 
-    def _pass_on(self, heavy: str, light: str, came_from: dict[str, tuple[str, str]]) -> None:
+    def _move_along_chain(
+        self, heavy: str, light: str, came_from: dict[str, tuple[str, str]]
+    ) -> None:
         """Shift load from the member ``heavy`` to ``light``, along a chain of members.
 
         Each member passes one partition to the next. If there is no member in between, half of the
@@ -243,8 +255,8 @@ class _Plan:
         recipient, count = light, 1
         donor, topic = came_from[light]
         if donor == heavy:
-            over = (self.loads[heavy] - self.loads[light]) // 2
-            count = min(over, len(self.held[heavy][topic]))
+            surplus = (self.loads[heavy] - self.loads[light]) // 2
+            count = min(surplus, len(self.held[heavy][topic]))
         while recipient != heavy:
             donor, topic = came_from[recipient]
             for _ in range(count):
@@ -252,6 +264,6 @@ class _Plan:
             self.loads[donor] -= count
             recipient = donor
 
-    def _add(self, member: str, placed: Placed) -> None:
-        self.held[member].setdefault(placed.topic, []).append(placed)
+    def _add(self, member: str, partition: AssignablePartition) -> None:
+        self.held[member].setdefault(partition.topic, []).append(partition)
         self.loads[member] += 1

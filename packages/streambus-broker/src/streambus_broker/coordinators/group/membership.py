@@ -9,9 +9,9 @@ Rules:
        member's last heartbeat or its pending revocations. A new coordinator gives each member a
        full session timeout.
 
-A partition moves in three steps: the coordinator revokes it (`news`), the owner releases it
-(`heartbeat`), and the coordinator assigns it (`place`). All other partitions are read without a
-pause.
+A partition moves in three steps: the coordinator revokes it (`assignment_delta`), the owner
+releases it (`heartbeat`), and the coordinator assigns it (`rebalance`). All other partitions are
+read without a pause.
 """
 
 from __future__ import annotations
@@ -20,8 +20,8 @@ from itertools import filterfalse
 from typing import TYPE_CHECKING
 
 from streambus_broker.coordinators.entries import (
-    ALIVE,
     NO_MEMBER,
+    NOT_EMPTY,
     ClaimValue,
     Entry,
     GroupValue,
@@ -30,8 +30,13 @@ from streambus_broker.coordinators.entries import (
     MemberValue,
     group_key,
 )
-from streambus_broker.coordinators.group.assignor import Placed, Reader, assign, assign_ranges
-from streambus_broker.coordinators.group.offsets import unknown_member
+from streambus_broker.coordinators.group.assignor import (
+    AssignablePartition,
+    MemberSpec,
+    assign,
+    assign_ranges,
+)
+from streambus_broker.coordinators.group.offsets import unknown_member_error
 from streambus_broker.errors import RefusedError
 from streambus_protocol import (
     NEW_PARTITION,
@@ -59,7 +64,7 @@ NAME_CHARACTERS_MAX = 249
 
 
 def heartbeat(
-    group: Group, sessions: GroupSessions, beat: GroupHeartbeatRequest, host: str
+    group: Group, sessions: GroupSessions, request: GroupHeartbeatRequest, host: str
 ) -> list[Entry]:
     """Handle a heartbeat: a member joins, changes its topics, returns partitions, or leaves.
 
@@ -67,39 +72,41 @@ def heartbeat(
         RefusedError: The sender is not a member, another member has its name, or the request is
             invalid.
     """
-    known = group.members.get(beat.member_id)
-    if known is None and not beat.joining:
-        _refuse_duplicate(group, sessions, beat)
-        raise unknown_member(group.name, beat.member_id)
-    if beat.leaving:
-        return [] if known is None else leave(group, [beat.member_id])
-    _check(group, beat)
+    known = group.members.get(request.member_id)
+    if known is None and not request.joining:
+        _check_static_member(group, sessions, request)
+        raise unknown_member_error(group.name, request.member_id)
+    if request.leaving:
+        return [] if known is None else leave(group, [request.member_id])
+    _validate_heartbeat(group, request)
     entries: list[Entry] = []
-    value = group.value or GroupValue(beat.kind, 0, ALIVE)
+    value = group.value or GroupValue(request.kind, 0, NOT_EMPTY)
     epoch = value.epoch
     if known is None:
-        duplicate = _refuse_duplicate(group, sessions, beat)
+        duplicate = _check_static_member(group, sessions, request)
         if duplicate is not None:  # a static member rejoins, and regains its partitions at once
             entries.append(Entry(Key(Kind.MEMBER, group.name, duplicate), None))
             for partition_id in group.owned.get(duplicate, ()):
                 epoch += 1
-                claim = group.claims[partition_id]._replace(owner=beat.member_id, epoch=epoch)
+                claim = group.claims[partition_id]._replace(owner=request.member_id, epoch=epoch)
                 entries.append(Entry(Key(Kind.CLAIM, group.name, partition_id), claim))
-    declared = beat.member_name, beat.client_id, beat.rack, beat.topics
+    declared = request.member_name, request.client_id, request.rack, request.topics
     if known is None or declared != (known.name, known.client_id, known.rack, known.topics):
-        member = MemberValue(beat.member_name, beat.client_id, host, beat.rack, beat.topics)
+        member = MemberValue(
+            request.member_name, request.client_id, host, request.rack, request.topics
+        )
         last = next(reversed(group.members.values()), None)
         if member == last:  # share one object between identical members, to save memory
             member = last
-        entries.append(Entry(Key(Kind.MEMBER, group.name, beat.member_id), member))
-    for returned in beat.returned:
-        owned = group.claim_of(beat.member_id, returned)
+        entries.append(Entry(Key(Kind.MEMBER, group.name, request.member_id), member))
+    for returned in request.returned:
+        owned = group.claim_of(request.member_id, returned)
         if owned is not None:
             partition_id, claim = owned
             free = claim._replace(owner=NO_MEMBER)
             entries.append(Entry(Key(Kind.CLAIM, group.name, partition_id), free))
-    if group.value is None or epoch != value.epoch or value.emptied_ms != ALIVE:
-        value = value._replace(epoch=epoch, emptied_ms=ALIVE)
+    if group.value is None or epoch != value.epoch or value.emptied_ms != NOT_EMPTY:
+        value = value._replace(epoch=epoch, emptied_ms=NOT_EMPTY)
         entries.insert(0, Entry(group_key(group.name), value))
     return entries
 
@@ -109,63 +116,63 @@ def leave(group: Group, member_ids: Sequence[str]) -> list[Entry]:
     return [Entry(Key(Kind.MEMBER, group.name, member_id), None) for member_id in member_ids]
 
 
-def emptied(group: Group, now_ms: int) -> list[Entry]:
+def mark_empty(group: Group, now_ms: int) -> list[Entry]:
     """Record the time at which a group became empty."""
-    if group.value is None or group.members or group.value.emptied_ms != ALIVE:
+    if group.value is None or group.members or group.value.emptied_ms != NOT_EMPTY:
         return []
     return [Entry(group_key(group.name), group.value._replace(emptied_ms=now_ms))]
 
 
-def dead(group: Group, sessions: GroupSessions, now_s: float) -> list[str]:
+def expired_members(group: Group, sessions: GroupSessions, now_s: float) -> list[str]:
     """The members whose sessions have expired."""
     return [
         member_id
         for member_id, member in group.members.items()
-        if member_id in sessions.present
-        and sessions.present[member_id].dies_at(named=member.name is not None) <= now_s
+        if member_id in sessions.by_member
+        and sessions.by_member[member_id].expires_at(named=member.name is not None) <= now_s
     ]
 
 
-def _refuse_duplicate(
-    group: Group, sessions: GroupSessions, beat: GroupHeartbeatRequest
+def _check_static_member(
+    group: Group, sessions: GroupSessions, request: GroupHeartbeatRequest
 ) -> str | None:
     """Return the id of the static member that already has the heartbeat's member name, if any.
 
     The heartbeat is refused if that member is still active.
     """
-    if beat.member_name is None:
+    if request.member_name is None:
         return None
     for member_id, member in group.members.items():
-        if member.name != beat.member_name or member_id == beat.member_id:
+        if member.name != request.member_name or member_id == request.member_id:
             continue
-        session = sessions.present.get(member_id)
-        if beat.joining and session is not None and session.broken_s is not None:
+        session = sessions.by_member.get(member_id)
+        if request.joining and session is not None and session.disconnected_s is not None:
             return member_id
-        if session is None or not session.greeted:
+        if session is None or not session.has_sent_heartbeat:
             raise RefusedError(
                 ErrorCode.OFFSET_NOT_AVAILABLE,
-                f"member {beat.member_name!r} of group {group.name!r} may still be active: it has"
+                f"member {request.member_name!r} of group {group.name!r} may still be active: it has"
                 " not contacted the new coordinator yet; try again",
             )
         raise RefusedError(
             ErrorCode.DUPLICATE_MEMBER,
-            f"member {beat.member_name!r} of group {group.name!r} is already active, as"
+            f"member {request.member_name!r} of group {group.name!r} is already active, as"
             f" {member.client_id} at {member.host}: stop it, or use another name",
         )
     return None
 
 
-def _check(group: Group, beat: GroupHeartbeatRequest) -> None:
+def _validate_heartbeat(group: Group, request: GroupHeartbeatRequest) -> None:
     problem = None
-    if beat.kind not in KINDS:
-        problem = f"groups of kind {beat.kind!r} are not supported; use {', '.join(KINDS)}"
-    elif group.value is not None and group.value.kind != beat.kind:
-        problem = f"group {group.name!r} is of kind {group.value.kind!r}, not {beat.kind!r}"
-    elif not 1 <= len(beat.topics) <= TOPICS_MAX:
-        problem = f"{len(beat.topics)} topics; subscribe to between 1 and {TOPICS_MAX}"
-    elif len(group.members) >= MEMBERS_MAX and beat.member_id not in group.members:
+    if request.kind not in KINDS:
+        problem = f"groups of kind {request.kind!r} are not supported; use {', '.join(KINDS)}"
+    elif group.value is not None and group.value.kind != request.kind:
+        problem = f"group {group.name!r} is of kind {group.value.kind!r}, not {request.kind!r}"
+    elif not 1 <= len(request.topics) <= TOPICS_MAX:
+        problem = f"{len(request.topics)} topics; subscribe to between 1 and {TOPICS_MAX}"
+    elif len(group.members) >= MEMBERS_MAX and request.member_id not in group.members:
         problem = f"group {group.name!r} is full: it has {MEMBERS_MAX} members already"
-    elif not beat.member_id or len(beat.member_id) > NAME_CHARACTERS_MAX:
+    elif not request.member_id or len(request.member_id) > NAME_CHARACTERS_MAX:
         problem = f"a member id must have 1 to {NAME_CHARACTERS_MAX} characters"
     if problem is not None:
         raise RefusedError(ErrorCode.INVALID_REQUEST, problem)
@@ -187,7 +194,7 @@ def check_name(name: str) -> None:
 # --- Assignment -----------------------------------------------------------------------------------
 
 
-class Catalogue:
+class TopicCatalog:
     """The topic metadata that partition assignment needs.
 
     Args:
@@ -199,7 +206,9 @@ class Catalogue:
 
     __slots__ = ("_matches", "next_partition_id", "topics")
 
-    def __init__(self, topics: Mapping[str, Sequence[Placed]], next_partition_id: int) -> None:
+    def __init__(
+        self, topics: Mapping[str, Sequence[AssignablePartition]], next_partition_id: int
+    ) -> None:
         self.topics = topics
         self.next_partition_id = next_partition_id
         self._matches: dict[str, list[str]] = {}
@@ -210,12 +219,14 @@ class Catalogue:
             return [wanted] if wanted in self.topics else []
         found = self._matches.get(wanted)
         if found is None:
-            found = [name for name in self.topics if name[:2] != "__" and fits(wanted, name)]
+            found = [
+                name for name in self.topics if name[:2] != "__" and matches_pattern(wanted, name)
+            ]
             self._matches[wanted] = found
         return found
 
 
-def fits(pattern: str, name: str) -> bool:
+def matches_pattern(pattern: str, name: str) -> bool:
     """Whether a name matches a pattern in which ``*`` stands for zero or more characters.
 
     Cost: O(length of the name), for every pattern: there is no backtracking (KIP-848 needs RE2).
@@ -226,21 +237,22 @@ def fits(pattern: str, name: str) -> bool:
     *middle, last = others
     if not name.startswith(first) or len(name) < len(first) + len(last) or not name.endswith(last):
         return False
-    place, end = len(first), len(name) - len(last)
+    position, end = len(first), len(name) - len(last)
     for part in middle:
-        found = name.find(part, place, end)
+        found = name.find(part, position, end)
         if found < 0:
             return False
-        place = found + len(part)
+        position = found + len(part)
     return True
 
 
-class Placement(NamedTuple):
-    """The result of one rebalance step (`place`).
+class RebalanceResult(NamedTuple):
+    """The result of one rebalance step (`rebalance`).
 
     Attributes:
         entries: The changes, to be stored.
-        asked_back: The revocation deadlines, for `GroupSessions.follow` after storing the entries.
+        asked_back: The revocation deadlines, for `GroupSessions.complete_rebalance` after storing
+            the entries.
         concerned: The members whose assignment has changed.
     """
 
@@ -249,13 +261,13 @@ class Placement(NamedTuple):
     concerned: set[str]
 
 
-def place(
+def rebalance(
     group: Group,
     sessions: GroupSessions,
-    catalogue: Catalogue,
+    catalogue: TopicCatalog,
     now_s: float,
     unstable: Container[int] = (),
-) -> Placement:
+) -> RebalanceResult:
     """Move partition ownership closer to the target assignment.
 
     Assigns free partitions, revokes misplaced partitions, and takes away partitions not released in
@@ -264,23 +276,23 @@ def place(
     An ``unstable`` partition gets no new owner: a Kafka client's open transaction holds an offset
     for it, and the owner would read those records again (KIP-447).
     """
-    readers = _readers(group, sessions, catalogue)
-    topics = {topic for reader in readers.values() for topic in reader.topics}
+    members = _member_specs(group, sessions, catalogue)
+    topics = {topic for member in members.values() for topic in member.topics}
     partitions = [each for topic in sorted(topics) for each in catalogue.topics[topic]]
     owners = {
         partition_id: claim.owner
         for partition_id, claim in group.claims.items()
-        if claim.owner in readers
+        if claim.owner in members
     }
-    if sessions.by_range:
-        target = assign_ranges(readers, partitions)
+    if sessions.uses_range_assignor:
+        target = assign_ranges(members, partitions)
     else:
-        target = assign(readers, partitions, owners)
-    gone = deleted_partitions(group, catalogue)
-    entries = [Entry(Key(Kind.CLAIM, group.name, part), None) for part in gone]
-    value = group.value or GroupValue(KINDS[0], 0, ALIVE)
+        target = assign(members, partitions, owners)
+    deleted = deleted_partitions(group, catalogue)
+    entries = [Entry(Key(Kind.CLAIM, group.name, part), None) for part in deleted]
+    value = group.value or GroupValue(KINDS[0], 0, NOT_EMPTY)
     new_from = value.new_from or catalogue.next_partition_id
-    kept, requested = _keep_or_revoke(group, sessions, owners, target, now_s)
+    kept, revocation_deadlines = _keep_or_revoke(group, sessions, owners, target, now_s)
     target = {part: recipient for part, recipient in target.items() if part not in unstable}
     epoch = value.epoch
     for placed in partitions:
@@ -290,26 +302,26 @@ def place(
         epoch += 1
         claim = group.claims.get(part)
         if claim is None:
-            begins = NEW_PARTITION if part >= new_from else NO_OFFSET
-            claim = ClaimValue(placed.topic, placed.partition, recipient, epoch, begins)
+            start_offset = NEW_PARTITION if part >= new_from else NO_OFFSET
+            claim = ClaimValue(placed.topic, placed.partition, recipient, epoch, start_offset)
         entries.append(
             Entry(Key(Kind.CLAIM, group.name, part), claim._replace(owner=recipient, epoch=epoch))
         )
     for part in owners:
-        if part not in kept and part not in target and part not in gone:  # no new owner
+        if part not in kept and part not in target and part not in deleted:  # no new owner
             free = group.claims[part]._replace(owner=NO_MEMBER)
             entries.append(Entry(Key(Kind.CLAIM, group.name, part), free))
-    asked_now = requested.keys() - sessions.asked_back.keys()
-    concerned = {group.claims[group.by_epoch[epoch]].owner for epoch in asked_now}
+    newly_revoked = revocation_deadlines.keys() - sessions.revocation_deadlines.keys()
+    affected = {group.claims[group.by_epoch[epoch]].owner for epoch in newly_revoked}
     for entry in entries:
         if isinstance(entry.key.part, int):
-            concerned.add(owners.get(entry.key.part, NO_MEMBER))
+            affected.add(owners.get(entry.key.part, NO_MEMBER))
         if isinstance(entry.value, ClaimValue):
-            concerned.add(entry.value.owner)
-    if readers and (epoch, new_from) != (value.epoch, value.new_from):
+            affected.add(entry.value.owner)
+    if members and (epoch, new_from) != (value.epoch, value.new_from):
         placed_value = value._replace(epoch=epoch, new_from=new_from)
         entries.insert(0, Entry(group_key(group.name), placed_value))
-    return Placement(entries, requested, concerned)
+    return RebalanceResult(entries, revocation_deadlines, affected)
 
 
 def _keep_or_revoke(
@@ -321,33 +333,35 @@ def _keep_or_revoke(
 ) -> tuple[set[int], dict[int, float]]:
     """Return the partitions that keep their owners for now, and the revocation deadlines."""
     kept: set[int] = set()
-    requested: dict[int, float] = {}
+    revocation_deadlines: dict[int, float] = {}
     for part, owner in owners.items():
         epoch = group.claims[part].epoch
-        until = sessions.asked_back.get(epoch)
-        if until is None and target.get(part) != owner:
-            until = now_s + sessions.present[owner].timeouts.return_s
-        if until is None or until > now_s:
+        deadline_s = sessions.revocation_deadlines.get(epoch)
+        if deadline_s is None and target.get(part) != owner:
+            deadline_s = now_s + sessions.by_member[owner].timeouts.return_s
+        if deadline_s is None or deadline_s > now_s:
             kept.add(part)
-            if until is not None:
-                requested[epoch] = until
-    return kept, requested
+            if deadline_s is not None:
+                revocation_deadlines[epoch] = deadline_s
+    return kept, revocation_deadlines
 
 
-def _readers(group: Group, sessions: GroupSessions, catalogue: Catalogue) -> dict[str, Reader]:
+def _member_specs(
+    group: Group, sessions: GroupSessions, catalogue: TopicCatalog
+) -> dict[str, MemberSpec]:
     matches: dict[tuple[str, ...], frozenset[str]] = {}
-    readers = {}
+    members = {}
     for member_id, member in group.members.items():
         topics = matches.get(member.topics)
         if topics is None:
             named = [topic for wanted in member.topics for topic in catalogue.matching(wanted)]
             topics = matches[member.topics] = frozenset(named)
-        session = sessions.present.get(member_id)
-        readers[member_id] = Reader(topics, member.rack, session is None or session.takes_more)
-    return readers
+        session = sessions.by_member.get(member_id)
+        members[member_id] = MemberSpec(topics, member.rack, session is None or session.takes_more)
+    return members
 
 
-def deleted_partitions(group: Group, catalogue: Catalogue) -> set[int]:
+def deleted_partitions(group: Group, catalogue: TopicCatalog) -> set[int]:
     """The ids of a group's deleted partitions; a recreated topic inherits no offsets."""
     deleted = set()
     for partition_id, claim in group.claims.items():
@@ -375,7 +389,7 @@ class Updates(NamedTuple):
 NO_UPDATES = Updates()
 
 
-def news(
+def assignment_delta(
     group: Group,
     sessions: GroupSessions,
     member_id: str,
@@ -386,23 +400,23 @@ def news(
 
     Return `NO_UPDATES` if the partitions that the member reports match its assignment.
     """
-    reads, gives = set(held), set(returning)
-    others = reads | gives  # reduced below to the claims that the member has lost
+    owned, releasing = set(held), set(returning)
+    lost = owned | releasing  # reduced below to the claims that the member has lost
     is_member = member_id in group.members
-    gained, asked_back = [], []
+    gained, revoked = [], []
     for partition_id in group.owned.get(member_id, ()):
         claim = group.claims[partition_id]
         if is_member:
-            others.discard(claim.epoch)
-        if claim.epoch in gives:
+            lost.discard(claim.epoch)
+        if claim.epoch in releasing:
             continue
-        if claim.epoch in sessions.asked_back:
-            asked_back.append(claim.epoch)
-        elif claim.epoch not in reads:
+        if claim.epoch in sessions.revocation_deadlines:
+            revoked.append(claim.epoch)
+        elif claim.epoch not in owned:
             gained.append(_to_wire(claim))
-    if not (gained or asked_back or others):
+    if not (gained or revoked or lost):
         return NO_UPDATES
-    return Updates(tuple(gained), tuple(asked_back), tuple(sorted(others)))
+    return Updates(tuple(gained), tuple(revoked), tuple(sorted(lost)))
 
 
 def _to_wire(claim: ClaimValue) -> GroupClaim:
@@ -412,6 +426,6 @@ def _to_wire(claim: ClaimValue) -> GroupClaim:
     )
 
 
-def unmatched(catalogue: Catalogue, topics: Iterable[str]) -> tuple[str, ...]:
+def unmatched_subscriptions(catalogue: TopicCatalog, topics: Iterable[str]) -> tuple[str, ...]:
     """The names and patterns that match no topic."""
     return tuple(filterfalse(catalogue.matching, topics))

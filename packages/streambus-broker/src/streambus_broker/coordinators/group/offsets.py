@@ -17,8 +17,8 @@ from operator import attrgetter
 from typing import TYPE_CHECKING
 
 from streambus_broker.coordinators.entries import (
-    ALIVE,
     NO_MEMBER,
+    NOT_EMPTY,
     ClaimValue,
     ClassicValue,
     Entry,
@@ -34,21 +34,21 @@ from streambus_protocol import OFFSET_EXPIRED, ClaimOffset, ClaimResult, ErrorCo
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
 
-    from streambus_broker.coordinators.entries import Kept
+    from streambus_broker.coordinators.entries import OffsetUpdate
     from streambus_broker.coordinators.shard import Group
 
 FINISHED_RANGES_MAX = 1000
 """The maximum number of processed ranges that a commit may list beyond its offset."""
-USE_NOTED_MS = 60_000
+LAST_USE_INTERVAL_MS = 60_000
 """How often a group's last-use time is stored while Kafka clients commit unchanged offsets."""
-FORGET_AFTER = 12
+DELETE_AFTER_RETENTIONS = 12
 """A group with expired offsets is deleted after this many retention periods."""
 _STORED = ClaimResult(ErrorCode.NONE, None)
 _new_tuple = tuple.__new__  # bypasses the NamedTuple constructor's extra call
 _progress = attrgetter("offset", "leader_epoch", "finished", "metadata")
 
 
-class Committed(NamedTuple):
+class CommitResult(NamedTuple):
     """The log entries of an offset commit, and the result for each partition."""
 
     entries: list[Entry]
@@ -61,7 +61,7 @@ def commit(
     offsets: Sequence[ClaimOffset],
     now_ms: int,
     end_of: Callable[[ClaimValue, int], int | None] = lambda _claim, _leader_epoch: None,
-) -> Committed:
+) -> CommitResult:
     """Validate an offset commit for each partition; one refusal does not affect the others.
 
     Args:
@@ -76,7 +76,7 @@ def commit(
         RefusedError: The sender is not a member of the group.
     """
     if member_id not in group.members:
-        raise unknown_member(group.name, member_id)
+        raise unknown_member_error(group.name, member_id)
     entries, results = [], []
     for offset in offsets:
         owned = group.claim_of(member_id, offset.epoch)
@@ -96,11 +96,11 @@ def commit(
             committed_ms=now_ms,
             metadata="",
         )
-        late = offset.offset < claim.offset and not offset.rewinds
-        if not late and _progress(moved) != _progress(claim):
+        is_stale = offset.offset < claim.offset and not offset.rewinds
+        if not is_stale and _progress(moved) != _progress(claim):
             entries.append(Entry(Key(Kind.CLAIM, group.name, partition_id), moved))
         results.append(_STORED)
-    return Committed(entries, results)
+    return CommitResult(entries, results)
 
 
 def partitions_of(entries: Sequence[Entry]) -> list[int]:
@@ -116,15 +116,15 @@ def _problem(offset: ClaimOffset, end: int | None) -> str | None:
         return f"offset {last} is beyond the end of the log, which is at {end}"
     if len(offset.finished) > FINISHED_RANGES_MAX:
         return f"{len(offset.finished)} finished ranges; the maximum is {FINISHED_RANGES_MAX}"
-    behind = offset.offset
+    previous_end = offset.offset
     for start, stop in offset.finished:
-        if not behind < start < stop:
-            return f"finished range {start} to {stop} is empty, or not after offset {behind}"
-        behind = stop
+        if not previous_end < start < stop:
+            return f"finished range {start} to {stop} is empty, or not after offset {previous_end}"
+        previous_end = stop
     return None
 
 
-class NewOffset(NamedTuple):
+class OffsetReset(NamedTuple):
     """An operator's offset reset for one partition; ``offset`` may be ``NO_OFFSET``."""
 
     partition_id: int
@@ -133,14 +133,16 @@ class NewOffset(NamedTuple):
     offset: int
 
 
-def reset(group: Group | None, name: str, offsets: Sequence[NewOffset], now_ms: int) -> list[Entry]:
+def reset(
+    group: Group | None, name: str, offsets: Sequence[OffsetReset], now_ms: int
+) -> list[Entry]:
     """Set a group's offsets; create the group if it does not exist.
 
     Raises:
         RefusedError: The group has members.
     """
     if group is not None and group.members:
-        raise _not_empty(group)
+        raise _not_empty_error(group)
     value = None if group is None else group.value
     value = value or GroupValue("consumer", 0, now_ms)
     epoch, entries = value.epoch, []
@@ -154,12 +156,14 @@ def reset(group: Group | None, name: str, offsets: Sequence[NewOffset], now_ms: 
     return [Entry(group_key(name), value._replace(epoch=epoch)), *entries]
 
 
-def keep(group: Group | None, name: str, offsets: Sequence[Kept], now_ms: int) -> list[Entry]:
+def store_offsets(
+    group: Group | None, name: str, offsets: Sequence[OffsetUpdate], now_ms: int
+) -> list[Entry]:
     """Store offsets for clients whose partitions this coordinator does not assign.
 
     Partition ownership does not change. A commit restarts the offset retention period of an empty
     group. If the commit changes no offset, the new start time is stored at most once per
-    `USE_NOTED_MS`.
+    `LAST_USE_INTERVAL_MS`.
     """
     known = None if group is None else group.value
     value = known or GroupValue("consumer", 0, now_ms)
@@ -180,14 +184,18 @@ def keep(group: Group | None, name: str, offsets: Sequence[Kept], now_ms: int) -
             ownership = before[:4]
         claim = _new_tuple(ClaimValue, (*ownership, offset, leader_epoch, (), now_ms, metadata))
         entries.append(_new_tuple(Entry, (_new_tuple(Key, (kind, name, partition_id)), claim)))
-    lives = group is not None and bool(group.members)
-    if not entries and known is not None and (lives or now_ms - known.emptied_ms < USE_NOTED_MS):
+    has_members = group is not None and bool(group.members)
+    if (
+        not entries
+        and known is not None
+        and (has_members or now_ms - known.emptied_ms < LAST_USE_INTERVAL_MS)
+    ):
         return []
-    value = value._replace(epoch=epoch, emptied_ms=ALIVE if lives else now_ms)
+    value = value._replace(epoch=epoch, emptied_ms=NOT_EMPTY if has_members else now_ms)
     return [Entry(group_key(name), value), *entries]
 
 
-def in_transaction(group: Group | None, name: str, entries: Sequence[Entry]) -> list[Entry]:
+def mark_transactional(group: Group | None, name: str, entries: Sequence[Entry]) -> list[Entry]:
     """Add an entry that records that the group commits offsets in transactions.
 
     Cluster links delay copying the offsets of such groups.
@@ -199,7 +207,7 @@ def in_transaction(group: Group | None, name: str, entries: Sequence[Entry]) -> 
     return [*entries, Entry(key, value._replace(transactional=True))]
 
 
-def keep_generation(
+def store_generation(
     group: Group | None, name: str, kind: str, last: ClassicValue | None, now_ms: int
 ) -> list[Entry]:
     """Store the latest generation of a classic group (client-side assignment).
@@ -230,7 +238,7 @@ def delete(group: Group) -> list[Entry]:
         RefusedError: The group has members.
     """
     if group.members:
-        raise _not_empty(group)
+        raise _not_empty_error(group)
     return [
         *drop(group.name, group.claims),
         *([Entry(classic_key(group.name), None)] if group.classic else []),
@@ -241,12 +249,12 @@ def delete(group: Group) -> list[Entry]:
 def expire(group: Group, retention_ms: int, now_ms: int) -> list[Entry]:
     """Expire the offsets of a group that has long been empty, and later the group itself."""
     value = group.value
-    if value is None or group.members or group.classic or value.emptied_ms == ALIVE:
+    if value is None or group.members or group.classic or value.emptied_ms == NOT_EMPTY:
         return []
     empty_ms = now_ms - value.emptied_ms
     if empty_ms < retention_ms:
         return []
-    if not group.claims or empty_ms >= FORGET_AFTER * retention_ms:
+    if not group.claims or empty_ms >= DELETE_AFTER_RETENTIONS * retention_ms:
         return delete(group)
     return [
         Entry(
@@ -258,7 +266,7 @@ def expire(group: Group, retention_ms: int, now_ms: int) -> list[Entry]:
     ]
 
 
-def unknown_member(group: str, member_id: str) -> RefusedError:
+def unknown_member_error(group: str, member_id: str) -> RefusedError:
     """The error for a sender that is not, or is no longer, a member."""
     return RefusedError(
         ErrorCode.UNKNOWN_MEMBER,
@@ -267,12 +275,12 @@ def unknown_member(group: str, member_id: str) -> RefusedError:
     )
 
 
-def _not_empty(group: Group) -> RefusedError:
+def _not_empty_error(group: Group) -> RefusedError:
     named = sorted(each.name for each in group.members.values() if each.name is not None)
     kept = f"; static member {named[0]!r} is kept for 10 seconds after it stops" if named else ""
     hosts = sorted({f"{each.client_id} at {each.host}" for each in group.members.values()})
-    some = ", ".join(hosts[:3]) + ", …" * (len(hosts) > 3)
+    examples = ", ".join(hosts[:3]) + ", …" * (len(hosts) > 3)
     return RefusedError(
         ErrorCode.GROUP_NOT_EMPTY,
-        f"group {group.name!r} has {len(group.members)} member(s) ({some}): stop them first{kept}",
+        f"group {group.name!r} has {len(group.members)} member(s) ({examples}): stop them first{kept}",
     )

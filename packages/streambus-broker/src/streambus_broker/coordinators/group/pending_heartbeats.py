@@ -10,7 +10,7 @@ from itertools import groupby
 from operator import attrgetter
 from typing import TYPE_CHECKING
 
-from streambus_broker.network.calls import Call, Later, encode_plainly
+from streambus_broker.network.calls import Call, DeferredResponse, encode_generic
 from streambus_broker.network.connection import response_frame
 from streambus_protocol import ApiKey, encode_message
 
@@ -27,7 +27,7 @@ _RESPONSE_KEY = attrgetter("version", "topics")
 _STEP_S, _SHORT_STEP_S = 0.1, 0.005
 
 
-def shared_end(now_s: float, at_s: float) -> float:
+def round_deadline(now_s: float, at_s: float) -> float:
     """Round a heartbeat's deadline down, so that similar deadlines can share a timer.
 
     The wait is shortened by at most one ninth.
@@ -47,12 +47,12 @@ class PendingHeartbeat:
         connection: The connection of the last heartbeat.
         waiting: The deferred response; None if no heartbeat is held. For a fast path heartbeat this
             is only the correlation id, which the connection counts as pending.
-        ends_s: The deadline for the response.
+        deadline_s: The deadline for the response.
         held: The claims (partition assignments) that the member reported as owned.
         returning: The claims that the member is about to release.
         topics: Its subscription.
-        steady_at: The group's change counter (`Group.moves`) at the last heartbeat, if repeating
-            that heartbeat would change nothing; otherwise -1.
+        validated_revision: The group's change counter (`Group.moves`) at the last heartbeat, if
+            repeating that heartbeat would change nothing; otherwise -1.
         generation: The server's counter for invalidating cached request checks, as of the last
             validated heartbeat.
         principal: The authenticated sender of the last validated heartbeat.
@@ -61,15 +61,15 @@ class PendingHeartbeat:
 
     __slots__ = (
         "connection",
-        "ends_s",
+        "deadline_s",
         "generation",
         "group",
         "held",
         "member_id",
         "principal",
         "returning",
-        "steady_at",
         "topics",
+        "validated_revision",
         "version",
         "waiting",
     )
@@ -78,12 +78,12 @@ class PendingHeartbeat:
         self.group = group
         self.member_id = member_id
         self.connection = connection
-        self.waiting: Later | int | None = None
-        self.ends_s = 0.0
+        self.waiting: DeferredResponse | int | None = None
+        self.deadline_s = 0.0
         self.held: tuple[int, ...] = ()
         self.returning: tuple[int, ...] = ()
         self.topics: tuple[str, ...] = ()
-        self.steady_at = -1
+        self.validated_revision = -1
         self.generation = -1
         self.principal: Principal | None = None
         self.version = 0
@@ -92,7 +92,7 @@ class PendingHeartbeat:
         """Record that a heartbeat was authorized and changed nothing; enables the fast path."""
         connection = call.connection
         if call.meter is None and connection.server.fast_path_generation >= 0:
-            self.steady_at, self.principal = moves, connection.principal
+            self.validated_revision, self.principal = moves, connection.principal
             self.generation, self.version = connection.server.fast_path_generation, call.version
 
     def is_validated(self, connection: Connection, version: int, moves: int) -> bool:
@@ -101,7 +101,7 @@ class PendingHeartbeat:
         That requires that the cached checks are still valid, and that no heartbeat is waiting.
         """
         return (
-            self.steady_at == moves
+            self.validated_revision == moves
             and self.connection is connection
             and self.version == version
             and self.waiting is None
@@ -109,13 +109,15 @@ class PendingHeartbeat:
             and self.principal is connection.principal
         )
 
-    def take(self) -> Later | None:
+    def take(self) -> DeferredResponse | None:
         """Remove and return the deferred response; None if no heartbeat is held."""
         waiting, self.waiting = self.waiting, None
         if not isinstance(waiting, int):
             return waiting
-        self.connection.pending -= 1  # `Later` counts it again
-        return Later(Call(self.connection, _HEARTBEAT, self.version, waiting, b"", encode_plainly))
+        self.connection.pending -= 1  # `DeferredResponse` counts it again
+        return DeferredResponse(
+            Call(self.connection, _HEARTBEAT, self.version, waiting, b"", encode_generic)
+        )
 
 
 class PendingHeartbeats:
@@ -123,23 +125,25 @@ class PendingHeartbeats:
 
     Args:
         loop: The event loop.
-        over: Called with each heartbeat that times out, and its deferred response.
-        ready_response: Returns the response that ``over`` would send immediately for a
-            subscription, or None. Repeated heartbeats receive it without a call to ``over``.
+        on_timeout: Called with each heartbeat that times out, and its deferred response.
+        ready_response: Returns the response that ``on_timeout`` would send immediately for a
+            subscription, or None. Repeated heartbeats receive it without a call to ``on_timeout``.
     """
 
     def __init__(
         self,
         loop: asyncio.AbstractEventLoop,
-        over: Callable[[PendingHeartbeat, Later], None],
+        on_timeout: Callable[[PendingHeartbeat, DeferredResponse], None],
         ready_response: Callable[[tuple[str, ...]], GroupHeartbeatResponse | None],
     ) -> None:
         self._loop = loop
-        self._over = over
+        self._on_timeout = on_timeout
         self._ready_response = ready_response
         self._by_group: dict[str, dict[str, PendingHeartbeat]] = {}
         self._by_connection: dict[Connection, dict[PendingHeartbeat, None]] = {}
-        self._ending: dict[float, tuple[dict[PendingHeartbeat, None], asyncio.TimerHandle]] = {}
+        self._by_deadline: dict[
+            float, tuple[dict[PendingHeartbeat, None], asyncio.TimerHandle]
+        ] = {}
 
     def find(self, group: str, member_id: str) -> PendingHeartbeat | None:
         """Look up a member's heartbeat state; None while the member has no connection."""
@@ -155,7 +159,7 @@ class PendingHeartbeats:
             self._drop(pending)
         else:
             if pending is not None:
-                self.forget(pending)
+                self.remove(pending)
             pending = PendingHeartbeat(group, heartbeat.member_id, connection)
             self._by_group.setdefault(group, {})[heartbeat.member_id] = pending
             self._by_connection.setdefault(connection, {})[pending] = None
@@ -164,32 +168,39 @@ class PendingHeartbeats:
             heartbeat.returning,
             heartbeat.topics,
         )
-        pending.steady_at = -1
+        pending.validated_revision = -1
         return pending
 
     def hold(
-        self, pending: PendingHeartbeat, waiting: Later | int, now_s: float, wait_s: float
+        self,
+        pending: PendingHeartbeat,
+        waiting: DeferredResponse | int,
+        now_s: float,
+        wait_s: float,
     ) -> None:
         """Delay a heartbeat's response until `take` is called, for at most ``wait_s``."""
-        ends_s = shared_end(now_s, now_s + wait_s)
-        ending = self._ending.get(ends_s)
-        if ending is None:
-            ending = self._ending[ends_s] = {}, self._loop.call_at(ends_s, self._end, ends_s)
-        ending[0][pending] = None
-        pending.waiting, pending.ends_s = waiting, ends_s
+        deadline_s = round_deadline(now_s, now_s + wait_s)
+        bucket = self._by_deadline.get(deadline_s)
+        if bucket is None:
+            bucket = self._by_deadline[deadline_s] = (
+                {},
+                self._loop.call_at(deadline_s, self._expire, deadline_s),
+            )
+        bucket[0][pending] = None
+        pending.waiting, pending.deadline_s = waiting, deadline_s
 
-    def take(self, pending: PendingHeartbeat) -> Later | None:
+    def take(self, pending: PendingHeartbeat) -> DeferredResponse | None:
         """Stop holding a heartbeat; return its deferred response, or None if none is held."""
-        later = pending.take()
-        if later is not None:
-            heartbeats, timer = self._ending[pending.ends_s]
+        deferred = pending.take()
+        if deferred is not None:
+            heartbeats, timer = self._by_deadline[pending.deadline_s]
             del heartbeats[pending]
             if not heartbeats:
                 timer.cancel()
-                del self._ending[pending.ends_s]
-        return later
+                del self._by_deadline[pending.deadline_s]
+        return deferred
 
-    def forget(self, pending: PendingHeartbeat) -> None:
+    def remove(self, pending: PendingHeartbeat) -> None:
         """Remove the entry of a member that has left or reconnected."""
         self._drop(pending)
         of_group, of_connection = (
@@ -202,30 +213,30 @@ class PendingHeartbeats:
         if not of_connection:
             del self._by_connection[pending.connection]
 
-    def closed(self, connection: Connection) -> list[PendingHeartbeat]:
+    def remove_connection(self, connection: Connection) -> list[PendingHeartbeat]:
         """Remove and return the entries of a closed connection."""
         heartbeats = list(self._by_connection.get(connection, ()))
         for pending in heartbeats:
-            self.forget(pending)
+            self.remove(pending)
         return heartbeats
 
     def refuse_all(self, code: ErrorCode, detail: str) -> None:
         """Refuse every waiting heartbeat."""
         for pending in [
-            pending for heartbeats, _ in self._ending.values() for pending in heartbeats
+            pending for heartbeats, _ in self._by_deadline.values() for pending in heartbeats
         ]:
-            later = self.take(pending)
-            if later is not None:
-                later.refuse(code, detail)
+            deferred = self.take(pending)
+            if deferred is not None:
+                deferred.refuse(code, detail)
 
     def _drop(self, pending: PendingHeartbeat) -> None:
-        later = self.take(pending)
-        if later is not None:
-            later.drop()
+        deferred = self.take(pending)
+        if deferred is not None:
+            deferred.drop()
 
-    def _end(self, ends_s: float) -> None:
+    def _expire(self, deadline_s: float) -> None:
         """Respond to the heartbeats whose deadline has passed."""
-        heartbeats, _ = self._ending.pop(ends_s)
+        heartbeats, _ = self._by_deadline.pop(deadline_s)
         for (version, topics), alike in groupby(heartbeats, _RESPONSE_KEY):
             response = self._ready_response(topics)
             body = None if response is None else encode_message(response, version)
@@ -233,7 +244,7 @@ class PendingHeartbeats:
                 waiting, connection = pending.waiting, pending.connection
                 if body is not None and isinstance(waiting, int):
                     pending.waiting = None
-                    connection.respond_later(response_frame(_HEARTBEAT, version, waiting, body))
-                elif (later := pending.take()) is not None:
-                    self._over(pending, later)
+                    connection.respond_deferred(response_frame(_HEARTBEAT, version, waiting, body))
+                elif (deferred := pending.take()) is not None:
+                    self._on_timeout(pending, deferred)
             connection.server.flush_soon()

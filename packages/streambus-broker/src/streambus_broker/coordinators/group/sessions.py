@@ -14,13 +14,13 @@ if TYPE_CHECKING:
     from streambus_broker.coordinators.shard import Group
     from streambus_protocol import BusyRange, GroupHeartbeatRequest
 
-SESSION_S = 10.0
+SESSION_TIMEOUT_S = 10.0
 """The session timeout. A member also stops reading after this time, by its own clock."""
-BROKEN_S = 1.5
+DISCONNECT_TIMEOUT_S = 1.5
 """A session expires this long after its connection closes, unless the member reconnects."""
-RETURN_S = 30.0
+REVOCATION_TIMEOUT_S = 30.0
 """How long an owner may take to finish its current record and release a revoked partition."""
-PAUSE_S = 50e-6
+REBALANCE_DELAY_S = 50e-6
 """The pause after a rebalance, in seconds per member and per partition.
 
 It is at least ten times as long as the rebalance takes. If many members join at once, they are
@@ -40,9 +40,9 @@ class MemberTimeouts(NamedTuple):
         return_s: Time to return a revoked partition before the coordinator takes it away.
     """
 
-    session_s: float = SESSION_S
-    broken_s: float = BROKEN_S
-    return_s: float = RETURN_S
+    session_s: float = SESSION_TIMEOUT_S
+    broken_s: float = DISCONNECT_TIMEOUT_S
+    return_s: float = REVOCATION_TIMEOUT_S
 
 
 DEFAULT_TIMEOUTS = MemberTimeouts()
@@ -53,9 +53,10 @@ class MemberSession:
     """A coordinator's in-memory state of one member.
 
     Attributes:
-        heard_s: The time of its last heartbeat; initially, when this coordinator took over.
-        greeted: Whether it has sent this coordinator a heartbeat.
-        broken_s: When its connection closed; None while it is connected.
+        last_heartbeat_s: The time of its last heartbeat; initially, when this coordinator took
+            over.
+        has_sent_heartbeat: Whether it has sent this coordinator a heartbeat.
+        disconnected_s: When its connection closed; None while it is connected.
         sequence: The sequence number of its last heartbeat.
         takes_more: Whether it may be given partitions.
         busy_ms: How long the application has been processing one record.
@@ -64,21 +65,21 @@ class MemberSession:
     """
 
     __slots__ = (
-        "broken_s",
         "busy_at",
         "busy_ms",
-        "greeted",
-        "heard_s",
+        "disconnected_s",
+        "has_sent_heartbeat",
+        "last_heartbeat_s",
         "sequence",
         "takes_more",
         "timeouts",
     )
 
     def __init__(self, now_s: float) -> None:
-        self.heard_s = now_s
-        self.greeted = False
+        self.last_heartbeat_s = now_s
+        self.has_sent_heartbeat = False
         self.sequence = -1
-        self.broken_s: float | None = None
+        self.disconnected_s: float | None = None
         self.takes_more = True
         self.busy_ms = 0
         self.busy_at: tuple[BusyRange, ...] = ()
@@ -88,85 +89,93 @@ class MemberSession:
         self, sequence: int, busy_ms: int, busy_at: tuple[BusyRange, ...], now_s: float
     ) -> None:
         """Update the session with the sequence number and activity of an accepted heartbeat."""
-        self.heard_s, self.broken_s, self.greeted = now_s, None, True
+        self.last_heartbeat_s, self.disconnected_s, self.has_sent_heartbeat = now_s, None, True
         self.sequence, self.busy_ms, self.busy_at = sequence, busy_ms, busy_at
 
-    def dies_at(self, *, named: bool) -> float:
+    def expires_at(self, *, named: bool) -> float:
         """Return the time at which the session expires unless a heartbeat arrives.
 
         A static member (``named``) gets the full session timeout even after a disconnect.
         """
-        dies_s = self.heard_s + self.timeouts.session_s
-        if self.broken_s is None or named:
-            return dies_s
-        return min(dies_s, self.broken_s + self.timeouts.broken_s)
+        expires_s = self.last_heartbeat_s + self.timeouts.session_s
+        if self.disconnected_s is None or named:
+            return expires_s
+        return min(expires_s, self.disconnected_s + self.timeouts.broken_s)
 
 
 class GroupSessions:
     """A coordinator's in-memory state of one group.
 
     Attributes:
-        present: Each member's session, by member id.
-        asked_back: The deadline for returning each revoked partition, by claim epoch.
-        settled: Whether the assignment is up to date, so that no rebalance is needed.
+        by_member: Each member's session, by member id.
+        revocation_deadlines: The deadline for returning each revoked partition, by claim epoch.
+        is_stable: Whether the assignment is up to date, so that no rebalance is needed.
         paused_until_s: The earliest time of the next rebalance; larger groups wait longer.
-        by_range: Whether the group uses the range assignor.
+        uses_range_assignor: Whether the group uses the range assignor.
     """
 
-    __slots__ = ("asked_back", "by_range", "paused_until_s", "present", "settled")
+    __slots__ = (
+        "by_member",
+        "is_stable",
+        "paused_until_s",
+        "revocation_deadlines",
+        "uses_range_assignor",
+    )
 
     def __init__(self) -> None:
-        self.present: dict[str, MemberSession] = {}
-        self.asked_back: dict[int, float] = {}
-        self.settled = False
+        self.by_member: dict[str, MemberSession] = {}
+        self.revocation_deadlines: dict[int, float] = {}
+        self.is_stable = False
         self.paused_until_s = -math.inf
-        self.by_range = False
+        self.uses_range_assignor = False
 
     def sync_members(self, group: Group, now_s: float) -> None:
         """Start a session for each stored member that lacks one; drop those of former members."""
         for member_id in group.members:
-            if member_id not in self.present:
-                self.present[member_id] = MemberSession(now_s)
-        for member_id in [each for each in self.present if each not in group.members]:
-            del self.present[member_id]
+            if member_id not in self.by_member:
+                self.by_member[member_id] = MemberSession(now_s)
+        for member_id in [each for each in self.by_member if each not in group.members]:
+            del self.by_member[member_id]
 
-    def is_overtaken(self, heartbeat: GroupHeartbeatRequest) -> bool:
+    def is_stale(self, heartbeat: GroupHeartbeatRequest) -> bool:
         """Whether a newer heartbeat of this member has already arrived."""
-        session = self.present.get(heartbeat.member_id)
+        session = self.by_member.get(heartbeat.member_id)
         return session is not None and heartbeat.sequence < session.sequence
 
     def observe(self, heartbeat: GroupHeartbeatRequest, now_s: float) -> None:
         """Record an accepted heartbeat."""
-        session = self.present.get(heartbeat.member_id)
+        session = self.by_member.get(heartbeat.member_id)
         if session is None:
-            session = self.present[heartbeat.member_id] = MemberSession(now_s)
+            session = self.by_member[heartbeat.member_id] = MemberSession(now_s)
         session.observe(
             heartbeat.sequence, heartbeat.busy_ms, heartbeat.busy_at[:_BUSY_RANGES_MAX], now_s
         )
         if session.takes_more != heartbeat.takes_more:
             session.takes_more = heartbeat.takes_more
-            self.settled = False
+            self.is_stable = False
 
     def extend_sessions(self, seconds: float) -> None:
         """Extend all sessions by the time for which this broker was paused."""
-        for session in self.present.values():
-            session.heard_s += seconds
-            if session.broken_s is not None:
-                session.broken_s += seconds
+        for session in self.by_member.values():
+            session.last_heartbeat_s += seconds
+            if session.disconnected_s is not None:
+                session.disconnected_s += seconds
 
-    def follow(self, asked_back: dict[int, float], group: Group, now_s: float) -> None:
+    def complete_rebalance(
+        self, revocation_deadlines: dict[int, float], group: Group, now_s: float
+    ) -> None:
         """Record a stored rebalance's revocation deadlines, and delay the next rebalance."""
-        self.asked_back = asked_back
-        self.settled = True
-        self.paused_until_s = now_s + PAUSE_S * (len(group.members) + len(group.claims))
+        self.revocation_deadlines = revocation_deadlines
+        self.is_stable = True
+        self.paused_until_s = now_s + REBALANCE_DELAY_S * (len(group.members) + len(group.claims))
 
-    def next_due(self, group: Group) -> float:
+    def next_deadline(self, group: Group) -> float:
         """Return the time of the next session expiry, revocation timeout or rebalance."""
         times = [
-            session.dies_at(named=group.members[member_id].name is not None)
-            for member_id, session in self.present.items()
+            session.expires_at(named=group.members[member_id].name is not None)
+            for member_id, session in self.by_member.items()
             if member_id in group.members
         ]
-        if not self.settled:
+        if not self.is_stable:
             times.append(self.paused_until_s)
-        return min([*times, *self.asked_back.values()], default=math.inf)
+        return min([*times, *self.revocation_deadlines.values()], default=math.inf)

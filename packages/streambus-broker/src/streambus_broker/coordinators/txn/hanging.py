@@ -30,7 +30,7 @@ from streambus_protocol import (
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from streambus_broker.coordinators.service import Coordinators
+    from streambus_broker.coordinators.service import CoordinatorService
     from streambus_broker.partitions.node import Node
     from streambus_broker.partitions.replica import Replica
     from streambus_broker.quorum.raft_transport import RaftTransport
@@ -42,8 +42,8 @@ _IDLE_INTERVAL_S = 3600.0
 _REQUESTED_MAX = 1_000
 
 
-async def decide(
-    coordinators: Coordinators, requested: Sequence[OpenTransaction]
+async def resolve_outcomes(
+    coordinators: CoordinatorService, requested: Sequence[OpenTransaction]
 ) -> tuple[str, ...]:
     """Look up or decide the outcome of transactions at a coordinator on this broker.
 
@@ -58,7 +58,7 @@ async def decide(
             ErrorCode.INVALID_REQUEST,
             "one request cannot check transactions of different coordinators",
         )
-    coordinator = await coordinators.loaded(numbers.pop())
+    coordinator = await coordinators.wait_loaded(numbers.pop())
     states = tuple(coordinator.transactor.recover(each).value for each in requested)
     await coordinator.committed()
     return states
@@ -73,11 +73,13 @@ class HangingTransactions:
         transport: The connections to other brokers.
     """
 
-    def __init__(self, node: Node, coordinators: Coordinators, transport: RaftTransport) -> None:
+    def __init__(
+        self, node: Node, coordinators: CoordinatorService, transport: RaftTransport
+    ) -> None:
         self._node = node
         self._coordinators = coordinators
         self._transport = transport
-        self._seen: dict[OpenTransaction, object] = {}
+        self._last_writes: dict[OpenTransaction, object] = {}
 
     async def check(self) -> float | None:
         """Check the transactions that have not changed since the previous call.
@@ -89,21 +91,23 @@ class HangingTransactions:
         topic = self._node.state.topics.get(COORDINATION_TOPIC)
         if topic is None:
             return _IDLE_INTERVAL_S
-        before, self._seen = self._seen, {}
+        before, self._last_writes = self._last_writes, {}
         for replica in self._node.replicas.values():
-            self._seen |= self._open_in(replica)
+            self._last_writes |= self._open_transactions(replica)
         idle: dict[int, list[OpenTransaction]] = {}
-        for each, last_write in self._seen.items():
+        for each, last_write in self._last_writes.items():
             number = transaction_coordinator(each.transaction_id)
             may_be_lost = topic.partitions[number].partition_id in self._node.state.truncations
             if may_be_lost or before.get(each) == last_write:
                 idle.setdefault(number, []).append(each)
-        for number, several in idle.items():
-            for first in range(0, len(several), _REQUESTED_MAX):
-                await self._check(topic.partitions[number].leader, several[first:][:_REQUESTED_MAX])
+        for number, transactions in idle.items():
+            for first in range(0, len(transactions), _REQUESTED_MAX):
+                await self._check(
+                    topic.partitions[number].leader, transactions[first:][:_REQUESTED_MAX]
+                )
         return None
 
-    def _open_in(self, replica: Replica | None) -> dict[OpenTransaction, object]:
+    def _open_transactions(self, replica: Replica | None) -> dict[OpenTransaction, object]:
         """The open transactions of a leader replica, each with a token that changes on writes."""
         if replica is None or replica.leading is None or replica.stored.log.settings.importing:
             return {}
@@ -128,7 +132,7 @@ class HangingTransactions:
         node, link = self._node, self._transport.link(broker_id)
         try:
             if broker_id == node.config.node_id:
-                states = await decide(self._coordinators, requested)
+                states = await resolve_outcomes(self._coordinators, requested)
             elif link is not None:
                 request = CheckTransactionsRequest(node.config.node_id, tuple(requested))
                 states = (await link.request(request, CheckTransactionsResponse, _TIMEOUT_S)).states
@@ -138,14 +142,14 @@ class HangingTransactions:
             return  # the next call asks again
         for each, state in zip(requested, states, strict=True):
             if state != State.OPEN:
-                await self._end(each, commit=state == State.COMMITTED)
+                await self._write_marker(each, commit=state == State.COMMITTED)
 
-    async def _end(self, requested: OpenTransaction, *, commit: bool) -> None:
+    async def _write_marker(self, requested: OpenTransaction, *, commit: bool) -> None:
         """Write a marker, unless the transaction ended or got new records in the meantime."""
         node = self._node
         if (
-            self._open_in(node.replicas.get(requested.partition_id)).get(requested)
-            != self._seen[requested]
+            self._open_transactions(node.replicas.get(requested.partition_id)).get(requested)
+            != self._last_writes[requested]
         ):
             return
         node.cluster_logger.warning(

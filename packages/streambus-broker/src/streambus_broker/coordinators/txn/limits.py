@@ -39,7 +39,9 @@ def owner_of(user: str, address: str) -> str:
     return f"user {user}" if user else f"client {address}"
 
 
-def charge(known: Transactions, entries: Iterable[Entry], owner: str, limit: int) -> list[Entry]:
+def enforce_limits(
+    transactions: Transactions, entries: Iterable[Entry], owner: str, limit: int
+) -> list[Entry]:
     """Set the owner of each transaction entry, and enforce the per-owner limits.
 
     New entries are charged to ``owner``.
@@ -50,32 +52,36 @@ def charge(known: Transactions, entries: Iterable[Entry], owner: str, limit: int
     charged = []
     for key, value in entries:
         if isinstance(value, ProducerValue):
-            before = known.producers.get(key.group)
+            before = transactions.producers.get(key.group)
             if before is None:
-                _check(known.name_usage, owner, limit, "transactional ids", _REMEDY)
+                _check(transactions.name_usage, owner, limit, "transactional ids", _REMEDY)
             value = value._replace(owner=(before and before.owner) or owner)
         elif isinstance(value, TransactionValue) and not value.owner:
             assert isinstance(key.part, int)
-            name = known.names.get(key.part)
-            value = value._replace(owner=owner if name is None else known.producers[name].owner)
-            if not value.reserved and key.part not in known.unsettled:
-                _check_transaction(known, key.part, value, limit)
+            name = transactions.names.get(key.part)
+            value = value._replace(
+                owner=owner if name is None else transactions.producers[name].owner
+            )
+            if not value.reserved and key.part not in transactions.incomplete:
+                _check_transaction(transactions, key.part, value, limit)
         charged.append(Entry(key, value))
     return charged
 
 
 def _check_transaction(
-    known: Transactions, transaction_id: int, value: TransactionValue, limit: int
+    transactions: Transactions, transaction_id: int, value: TransactionValue, limit: int
 ) -> None:
     if value.state is State.OPEN:
-        _check(known.open_usage, value.owner, OPEN_MAX, "open transactions", "end some of them")
+        _check(
+            transactions.open_usage, value.owner, OPEN_MAX, "open transactions", "end some of them"
+        )
     # An abort of a hanging transaction is exempt from the limit, because consumers wait for it.
-    if not (value.reused or value.imposed or known.latest_of(transaction_id) >= 0):
-        _check(known.outcome_usage, value.owner, limit, "transaction outcomes", _REMEDY)
+    if not (value.reused or value.imposed or transactions.latest_of(transaction_id) >= 0):
+        _check(transactions.outcome_usage, value.owner, limit, "transaction outcomes", _REMEDY)
 
 
 def _check(usage: Usage, owner: str, limit: int, kind: str, remedy: str) -> None:
-    held = usage.of(owner)
-    if held >= 2 * limit - usage.total:
-        detail = f"{owner} has reached its limit of {held} {kind} at this coordinator: {remedy}"
+    count = usage.of(owner)
+    if count >= 2 * limit - usage.total:
+        detail = f"{owner} has reached its limit of {count} {kind} at this coordinator: {remedy}"
         raise RefusedError(ErrorCode.TOO_BUSY, detail)

@@ -34,22 +34,22 @@ if TYPE_CHECKING:
 
 _MARKERS_MAX = 1_000
 _TIMEOUT_S = 15.0
-_PAUSE_S = 0.1
-_GONE = -1
+_RETRY_BACKOFF_S = 0.1
+_NO_LEADER = -1
 
 
 def _leader_of(state: ClusterState, participant: Participant) -> int | None:
-    """Return a partition's leader id: `_GONE` if it has no leader, None if it was deleted."""
+    """Return a partition's leader id: `_NO_LEADER` if it has no leader, None if it was deleted."""
     partition_id, name, number = participant
     topic = state.topics.get(name)
     if topic is not None and number < len(topic.partitions):
         record = topic.partitions[number]
         if record.partition_id == partition_id:
-            return record.leader if record.leader >= 0 else _GONE
-    return None if partition_id < state.cluster.next_partition_id else _GONE
+            return record.leader if record.leader >= 0 else _NO_LEADER
+    return None if partition_id < state.cluster.next_partition_id else _NO_LEADER
 
 
-class _Due(NamedTuple):
+class _PendingMarker(NamedTuple):
     """A marker that still has to be written to one partition."""
 
     participant: Participant
@@ -58,7 +58,7 @@ class _Due(NamedTuple):
     counts: Callable[[], bool]
 
 
-class Markers:
+class MarkerSender:
     """Sends transaction markers to partition leaders, and retries until they are committed.
 
     Args:
@@ -75,7 +75,7 @@ class Markers:
         self.timed_out = 0
         self._node = node
         self._transport = transport
-        self._queues: dict[int, list[_Due]] = {}
+        self._queues: dict[int, list[_PendingMarker]] = {}
         self._tasks: dict[int, asyncio.Task[None]] = {}
 
     def send(
@@ -104,7 +104,7 @@ class Markers:
                 each.partition_id, transaction_id, value.epoch, commit, value.reused,
                 coordinator_epoch,
             )  # fmt: skip
-            self._put(_Due(each, marker, on_marked, counts))
+            self._enqueue(_PendingMarker(each, marker, on_marked, counts))
 
     def close(self) -> None:
         """Stop sending markers."""
@@ -112,43 +112,43 @@ class Markers:
         for task in self._tasks.values():
             task.cancel()
 
-    def _put(self, due: _Due) -> None:
-        if self._node.closing or not due.counts():
+    def _enqueue(self, pending: _PendingMarker) -> None:
+        if self._node.closing or not pending.counts():
             return
-        leader = _leader_of(self._node.state, due.participant)
+        leader = _leader_of(self._node.state, pending.participant)
         if leader is None:
-            due.on_marked(due.participant.partition_id)
-        elif leader == _GONE:
-            self._node.loop.call_later(_PAUSE_S, self._put, due)
+            pending.on_marked(pending.participant.partition_id)
+        elif leader == _NO_LEADER:
+            self._node.loop.call_later(_RETRY_BACKOFF_S, self._enqueue, pending)
         else:
-            self._queues.setdefault(leader, []).append(due)
+            self._queues.setdefault(leader, []).append(pending)
             if leader not in self._tasks:
-                task = self._node.loop.create_task(self._serve(leader))
+                task = self._node.loop.create_task(self._drain_queue(leader))
                 self._tasks[leader] = task
 
-    async def _serve(self, leader: int) -> None:
+    async def _drain_queue(self, leader: int) -> None:
         """Send queued markers to one leader until its queue is empty."""
         try:
             while queue := self._queues.pop(leader, []):
-                some, rest = queue[:_MARKERS_MAX], queue[_MARKERS_MAX:]
+                batch, rest = queue[:_MARKERS_MAX], queue[_MARKERS_MAX:]
                 if rest:
                     self._queues[leader] = rest
-                responses = await self._write(leader, [due.marker for due in some])
-                for due, response in zip(some, responses, strict=True):
+                responses = await self._write(leader, [pending.marker for pending in batch])
+                for pending, response in zip(batch, responses, strict=True):
                     if response.error:
-                        self._node.loop.call_later(_PAUSE_S, self._put, due)
+                        self._node.loop.call_later(_RETRY_BACKOFF_S, self._enqueue, pending)
                     else:
-                        due.on_marked(due.participant.partition_id)
+                        pending.on_marked(pending.participant.partition_id)
         finally:
             del self._tasks[leader]
 
     async def _write(
         self, leader: int, markers: Sequence[TransactionMarker]
     ) -> Sequence[PartitionAnswer]:
-        mine = self._node.config.node_id
-        if leader == mine:
+        node_id = self._node.config.node_id
+        if leader == node_id:
             try:  # a coordinator may have been deposed while its marker was queued
-                check_coordinator(self._node.state, mine, markers)
+                check_coordinator(self._node.state, node_id, markers)
             except RefusedError as error:
                 return [PartitionAnswer(error.code, error.detail)] * len(markers)
             return await write_markers(self._node, markers)
@@ -157,7 +157,7 @@ class Markers:
             return [PartitionAnswer(ErrorCode.LEADER_NOT_AVAILABLE, None)] * len(markers)
         try:
             response = await link.request(
-                WriteMarkersRequest(mine, tuple(markers)), WriteMarkersResponse, _TIMEOUT_S
+                WriteMarkersRequest(node_id, tuple(markers)), WriteMarkersResponse, _TIMEOUT_S
             )
         except PeerError as error:
             return [PartitionAnswer(error.code or ErrorCode.INTERNAL, str(error))] * len(markers)

@@ -44,9 +44,9 @@ Larger transactions would gain little, and seldom write to the same partitions a
 
 def next_transaction(transaction_id: int) -> int | None:
     """The id of the same producer's next transaction at the same coordinator, if any."""
-    following = transaction_id + COORDINATION_PARTITIONS
-    is_own = transaction_producer(following) == transaction_producer(transaction_id)
-    return following if is_own else None
+    next_id = transaction_id + COORDINATION_PARTITIONS
+    is_own = transaction_producer(next_id) == transaction_producer(transaction_id)
+    return next_id if is_own else None
 
 
 class Reservations:
@@ -62,28 +62,32 @@ class Reservations:
         self._committed_s: dict[int, float] = {}  # each busy producer's last commit
 
     def reserve(
-        self, known: Transactions, transaction_id: int, now_s: float, now_ms: int
+        self, transactions: Transactions, transaction_id: int, now_s: float, now_ms: int
     ) -> list[Entry]:
         """Return the entries that open the producer's next transaction in advance, if any.
 
         The caller stores them together with the commit of ``transaction_id``.
         """
-        producer, following = transaction_producer(transaction_id), next_transaction(transaction_id)
+        producer, next_id = transaction_producer(transaction_id), next_transaction(transaction_id)
         is_busy = now_s - self._committed_s.get(producer, -math.inf) <= BUSY_S
         self._committed_s[producer] = now_s
-        value, used = known.by_id.get(transaction_id), self._used.pop(transaction_id, None)
+        value, used = transactions.by_id.get(transaction_id), self._used.pop(transaction_id, None)
         if not is_busy or value is None or value.reused or transaction_id in self.unused:
             return []
-        if following is None or following in known.by_id or len(known.unsettled) >= OPEN_MAX // 2:
+        if (
+            next_id is None
+            or next_id in transactions.by_id
+            or len(transactions.incomplete) >= OPEN_MAX // 2
+        ):
             return []
         partitions = tuple(
             each for each in value.partitions if used is None or each.partition_id in used
         )
         if not 0 < len(partitions) <= PARTITIONS_MAX:
             return []
-        self.unused[following] = now_s
+        self.unused[next_id] = now_s
         opened = TransactionValue(State.OPEN, 0, now_ms, -1, value.client, partitions, False, True)
-        return [Entry(key_of(following), opened)]
+        return [Entry(key_of(next_id), opened)]
 
     def partitions_added(self, transaction_id: int, partitions: Iterable[Participant]) -> None:
         """Record that partitions have joined a transaction, which puts its reservation in use."""
@@ -92,11 +96,11 @@ class Reservations:
         if transaction_id in self._used:
             self._used[transaction_id].update(each.partition_id for each in partitions)
 
-    def withdraw(self, known: Transactions, now_s: float) -> list[Entry]:
+    def expire_unused(self, transactions: Transactions, now_s: float) -> list[Entry]:
         """Return the entries that delete reserved transactions that were not used in time."""
 
         def is_open(transaction_id: int) -> bool:
-            value = known.by_id.get(transaction_id)
+            value = transactions.by_id.get(transaction_id)
             return value is not None and value.state is State.OPEN
 
         since_s = now_s - BUSY_S

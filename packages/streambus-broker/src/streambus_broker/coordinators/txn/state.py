@@ -23,9 +23,9 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.coordinators.entries import (
     Entry,
-    Kept,
     Key,
     Kind,
+    OffsetUpdate,
     Participant,
     PendingValue,
     ProducerValue,
@@ -56,9 +56,9 @@ KEEP_NAME_MS = 7 * 24 * KEEP_MS
 """How long an unused transactional ID is kept."""
 HANGING_S = 5.0
 """After this long without a write, an open transaction is suspected to hang; see `hanging`."""
-EPOCHS_END = 2**15 - 1
+FENCING_EPOCH = 2**15 - 1
 """No producer gets this epoch: it is reserved for fencing all earlier epochs."""
-OF_TRANSACTIONS = frozenset({Kind.TRANSACTION, Kind.PRODUCER, Kind.PENDING, Kind.RECOVERY})
+TRANSACTION_KINDS = frozenset({Kind.TRANSACTION, Kind.PRODUCER, Kind.PENDING, Kind.RECOVERY})
 """The kinds of entries that belong to transactions."""
 
 
@@ -87,13 +87,13 @@ class Transactions:
 
     Attributes:
         by_id: All known transactions, by id.
-        unsettled: Transactions that are open or have markers outstanding.
+        incomplete: Transactions that are open or have markers outstanding.
         producers: Kafka's transactional producers, by transactional ID.
         names: The transactional ID of each current producer id.
         pending: Offsets that wait for the end of a transaction, by group and transaction.
         recovery: The truncations after which transactions and offsets were corrected.
         outcome_usage: Counts the entries of ``by_id``.
-        open_usage: Counts the entries of ``unsettled``.
+        open_usage: Counts the entries of ``incomplete``.
         name_usage: Counts the entries of ``producers``.
     """
 
@@ -101,6 +101,7 @@ class Transactions:
         "_latest",
         "_reserved",
         "by_id",
+        "incomplete",
         "name_usage",
         "names",
         "open_usage",
@@ -108,12 +109,11 @@ class Transactions:
         "pending",
         "producers",
         "recovery",
-        "unsettled",
     )
 
     def __init__(self) -> None:
         self.by_id: dict[int, TransactionValue] = {}
-        self.unsettled: dict[int, None] = {}
+        self.incomplete: dict[int, None] = {}
         self.producers: dict[str, ProducerValue] = {}
         self.names: dict[int, str] = {}
         self.pending: dict[tuple[str, int], PendingValue] = {}
@@ -148,7 +148,7 @@ class Transactions:
     def _count(self, transaction_id: int, count: int) -> None:
         if (value := self.by_id.get(transaction_id)) is not None:
             self.outcome_usage.add(value.owner, count)
-            if transaction_id in self.unsettled:
+            if transaction_id in self.incomplete:
                 self.open_usage.add(value.owner, count)
 
     def _apply(self, transaction_id: int, value: TransactionValue | None) -> None:
@@ -157,7 +157,7 @@ class Transactions:
             del self._reserved[producer]
         if value is None:
             self.by_id.pop(transaction_id, None)
-            self.unsettled.pop(transaction_id, None)
+            self.incomplete.pop(transaction_id, None)
             if self._latest.get(producer) == transaction_id:
                 del self._latest[producer]
             return
@@ -165,9 +165,9 @@ class Transactions:
         last = self._reserved if value.reserved else self._latest
         last[producer] = max(last.get(producer, -1), transaction_id)
         if value.state is State.OPEN or value.partitions:
-            self.unsettled[transaction_id] = None
+            self.incomplete[transaction_id] = None
         else:
-            self.unsettled.pop(transaction_id, None)
+            self.incomplete.pop(transaction_id, None)
 
     def value_of(self, key: Key) -> TransactionValue | ProducerValue | PendingValue | RecoveryValue:
         """The value stored under a key."""
@@ -179,7 +179,7 @@ class Transactions:
             return self.pending[key.group, key.part]
         return self.by_id[key.part]
 
-    def unstable(self, group: str) -> set[int]:
+    def unstable_partitions(self, group: str) -> set[int]:
         """Return the ids of the partitions in which a group has pending transactional offsets."""
         return {
             offset[0]
@@ -198,7 +198,7 @@ class Transactions:
 
 
 def add_to_transaction(
-    known: Transactions,
+    transactions: Transactions,
     transaction_id: int,
     epoch: int,
     partitions: Sequence[Participant],
@@ -210,7 +210,7 @@ def add_to_transaction(
     """Add partitions to a transaction; the first addition begins the transaction.
 
     Args:
-        known: The coordinator's transactions.
+        transactions: The coordinator's transactions.
         transaction_id: The transaction's id.
         epoch: The producer's epoch.
         partitions: The participating partitions.
@@ -222,44 +222,44 @@ def add_to_transaction(
     Raises:
         RefusedError: The transaction has ended, the producer is fenced, or a limit is exceeded.
     """
-    value = known.by_id.get(transaction_id)
-    latest = known.latest_of(transaction_id)
+    value = transactions.by_id.get(transaction_id)
+    latest = transactions.latest_of(transaction_id)
     if reused:
-        check_producer(known, transaction_id, epoch)
+        check_producer(transactions, transaction_id, epoch)
         if value is not None and value.state is not State.OPEN:
             if value.partitions:
                 detail = "the previous transaction's markers are still being written; try again"
                 raise RefusedError(ErrorCode.TOO_BUSY, detail)
             value = None
     elif transaction_id < latest or (value is not None and value.state is not State.OPEN):
-        raise _ended(transaction_id, value)
+        raise _ended_error(transaction_id, value)
     begins = not reused and (value is None or value.reserved)
     if value is None:
         value = TransactionValue(State.OPEN, epoch, now_ms, -1, client, (), reused)
     if value.epoch != epoch:
         detail = f"transaction {transaction_id} has epoch {value.epoch}, not {epoch}"
         raise RefusedError(ErrorCode.INVALID_PRODUCER_EPOCH, detail)
-    there = {each.partition_id for each in value.partitions}
-    new = tuple(each for each in partitions if each.partition_id not in there)
+    existing = {each.partition_id for each in value.partitions}
+    new = tuple(each for each in partitions if each.partition_id not in existing)
     if not new:
         return []
-    if len(there) + len(new) > PARTITIONS_MAX:
+    if len(existing) + len(new) > PARTITIONS_MAX:
         detail = (
             f"a transaction may write to at most {PARTITIONS_MAX} partitions; split it into several"
         )
         raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
-    entries = _supersede(known, transaction_id, now_ms) if begins else []
+    entries = _supersede(transactions, transaction_id, now_ms) if begins else []
     value = value._replace(partitions=(*value.partitions, *new), reserved=False)
     return [*entries, Entry(key_of(transaction_id), value)]
 
 
 def end(
-    known: Transactions, transaction_id: int, now_ms: int, *, commit: bool, wrote: bool
+    transactions: Transactions, transaction_id: int, now_ms: int, *, commit: bool, wrote: bool
 ) -> list[Entry]:
     """Commit or abort a transaction; a repeated request yields no entries.
 
     Args:
-        known: The coordinator's transactions.
+        transactions: The coordinator's transactions.
         transaction_id: The transaction's id.
         now_ms: The current time.
         commit: True to commit, False to abort.
@@ -270,36 +270,42 @@ def end(
         RefusedError: The transaction already has the other outcome.
     """
     wanted = State.COMMITTED if commit else State.ABORTED
-    value, latest = known.by_id.get(transaction_id), known.latest_of(transaction_id)
+    value, latest = transactions.by_id.get(transaction_id), transactions.latest_of(transaction_id)
     if value is None:
         if commit and (wrote or transaction_id < latest):
-            raise _ended(transaction_id, None)
+            raise _ended_error(transaction_id, None)
         if transaction_id < latest:
             return []
         ended = TransactionValue(wanted, 0, now_ms, now_ms, "", ())
-        return [*_supersede(known, transaction_id, now_ms), Entry(key_of(transaction_id), ended)]
+        return [
+            *_supersede(transactions, transaction_id, now_ms),
+            Entry(key_of(transaction_id), ended),
+        ]
     if value.state is State.OPEN:
         ended = value._replace(state=wanted, ended_ms=now_ms)
         if not (commit and value.reserved):  # only a commit proves the reservation was used
             return [Entry(key_of(transaction_id), ended)]
         ended = ended._replace(reserved=False)
-        return [*_supersede(known, transaction_id, now_ms), Entry(key_of(transaction_id), ended)]
+        return [
+            *_supersede(transactions, transaction_id, now_ms),
+            Entry(key_of(transaction_id), ended),
+        ]
     if value.state is not wanted:
-        raise _ended(transaction_id, value)
+        raise _ended_error(transaction_id, value)
     return []
 
 
-def abort(known: Transactions, transaction_id: int, now_ms: int) -> list[Entry]:
+def abort(transactions: Transactions, transaction_id: int, now_ms: int) -> list[Entry]:
     """Abort a transaction without a request from its producer, which finds out later.
 
     Raises:
         RefusedError: The transaction was committed.
     """
-    entries = end(known, transaction_id, now_ms, commit=False, wrote=True)
-    name = known.names.get(transaction_id)
+    entries = end(transactions, transaction_id, now_ms, commit=False, wrote=True)
+    name = transactions.names.get(transaction_id)
     if entries and name is not None:  # fence later sends of this epoch
-        raised = known.producers[name].bumped(now_ms, committed=False)
-        entries.append(Entry(Key(Kind.PRODUCER, name, ""), raised))
+        bumped = transactions.producers[name].with_next_epoch(now_ms, committed=False)
+        entries.append(Entry(Key(Kind.PRODUCER, name, ""), bumped))
     elif entries:
         key, value = entries.pop()
         assert isinstance(value, TransactionValue)
@@ -308,44 +314,45 @@ def abort(known: Transactions, transaction_id: int, now_ms: int) -> list[Entry]:
 
 
 def markers_written(
-    known: Transactions, transaction_id: int, partition_ids: Collection[int]
+    transactions: Transactions, transaction_id: int, partition_ids: Collection[int]
 ) -> list[Entry]:
     """Record which partitions have committed the outcome of a transaction."""
-    value = known.by_id.get(transaction_id)
+    value = transactions.by_id.get(transaction_id)
     if value is None or value.state is State.OPEN:
         return []
     left = tuple(each for each in value.partitions if each.partition_id not in partition_ids)
     if left == value.partitions:
         return []
-    if not left and transaction_id < known.latest_of(transaction_id):
+    if not left and transaction_id < transactions.latest_of(transaction_id):
         return [Entry(key_of(transaction_id), None)]
     return [Entry(key_of(transaction_id), value._replace(partitions=left))]
 
 
-def forget(known: Transactions, now_ms: int) -> list[Entry]:
+def expire(transactions: Transactions, now_ms: int) -> list[Entry]:
     """Drop transactions that ended long ago and have no markers outstanding.
 
     The entries may be stored in several batches, in their order.
     """
     entries: list[Entry] = []
-    for transaction_id, value in known.by_id.items():
+    for transaction_id, value in transactions.by_id.items():
         keep_ms = KEEP_ABORTED_MS if value.imposed else KEEP_MS
-        if transaction_id not in known.unsettled and now_ms - value.ended_ms >= keep_ms:
-            name = known.names.get(transaction_id)
+        if transaction_id not in transactions.incomplete and now_ms - value.ended_ms >= keep_ms:
+            name = transactions.names.get(transaction_id)
             if name is not None:
-                used = known.producers[name]._replace(used_ms=now_ms)
+                used = transactions.producers[name]._replace(used_ms=now_ms)
                 entries.append(Entry(Key(Kind.PRODUCER, name, ""), used))
             entries.append(Entry(key_of(transaction_id), None))
     entries += [
         Entry(Key(Kind.PRODUCER, name, ""), None)
-        for name, producer in known.producers.items()
-        if producer.transaction_id not in known.by_id and now_ms - producer.used_ms >= KEEP_NAME_MS
+        for name, producer in transactions.producers.items()
+        if producer.transaction_id not in transactions.by_id
+        and now_ms - producer.used_ms >= KEEP_NAME_MS
     ]
     return entries
 
 
 def recover(
-    known: Transactions, transaction_id: int, epoch: int, partition: Participant, now_ms: int
+    transactions: Transactions, transaction_id: int, epoch: int, partition: Participant, now_ms: int
 ) -> tuple[State, list[Entry]]:
     """Resolve a transaction that has been open in a partition for a long time.
 
@@ -357,8 +364,8 @@ def recover(
         marker for the outcome itself, unless the outcome is OPEN, in which case the coordinator
         will send a marker. A transaction whose outcome is no longer certain is reported as aborted.
     """
-    value = known.by_id.get(transaction_id)
-    name = known.names.get(transaction_id)
+    value = transactions.by_id.get(transaction_id)
+    name = transactions.names.get(transaction_id)
     if value is not None and value.epoch >= epoch:
         if any(each.partition_id == partition.partition_id for each in value.partitions):
             return State.OPEN, []
@@ -368,20 +375,22 @@ def recover(
         # Before transactions v2, the value may be that of a later transaction in the same epoch.
         is_unique = not value.reused or (
             name is not None
-            and known.producers[name].previous == (transaction_id, epoch)
-            and known.producers[name].committed
+            and transactions.producers[name].previous == (transaction_id, epoch)
+            and transactions.producers[name].committed
         )
         if value.epoch == epoch and value.state is State.COMMITTED and is_unique:
             return State.COMMITTED, []
-    elif name is not None and known.producers[name].epoch <= epoch:
+    elif name is not None and transactions.producers[name].epoch <= epoch:
         # This log has lost the transaction. Its producer must not commit the rest.
-        fenced = known.producers[name]._replace(epoch=EPOCHS_END, previous=None)
+        fenced = transactions.producers[name]._replace(epoch=FENCING_EPOCH, previous=None)
         is_open = value is not None and value.state is State.OPEN
-        ended = end(known, transaction_id, now_ms, commit=False, wrote=True) if is_open else []
+        ended = (
+            end(transactions, transaction_id, now_ms, commit=False, wrote=True) if is_open else []
+        )
         return State.ABORTED, [*ended, Entry(Key(Kind.PRODUCER, name, ""), fenced)]
-    elif value is None and name is None and transaction_id > known.latest_of(transaction_id):
+    elif value is None and name is None and transaction_id > transactions.latest_of(transaction_id):
         aborted = TransactionValue(State.ABORTED, epoch, now_ms, now_ms, "", (), imposed=True)
-        ended = _supersede(known, transaction_id, now_ms)
+        ended = _supersede(transactions, transaction_id, now_ms)
         return State.ABORTED, [*ended, Entry(key_of(transaction_id), aborted)]
     return State.ABORTED, []
 
@@ -389,14 +398,16 @@ def recover(
 # --- transactional IDs ----------------------------------------------------------------------------
 
 
-def check_producer(known: Transactions, transaction_id: int, epoch: int, name: str = "") -> None:
+def check_producer(
+    transactions: Transactions, transaction_id: int, epoch: int, name: str = ""
+) -> None:
     """Check that a producer still owns its transactional ID.
 
     Raises:
         RefusedError: Another producer has taken over, or the coordinator aborted the transaction.
     """
-    held = known.names.get(transaction_id)
-    if held is None or (name and name != held) or known.producers[held].epoch != epoch:
+    held = transactions.names.get(transaction_id)
+    if held is None or (name and name != held) or transactions.producers[held].epoch != epoch:
         raise RefusedError(
             ErrorCode.INVALID_PRODUCER_EPOCH,
             f"producer {transaction_id} of epoch {epoch} is fenced: another producer has its"
@@ -404,58 +415,64 @@ def check_producer(known: Transactions, transaction_id: int, epoch: int, name: s
         )
 
 
-def hold(
-    known: Transactions,
+def store_pending_offsets(
+    transactions: Transactions,
     group: str,
     transaction_id: int,
     epoch: int,
-    offsets: Sequence[Kept],
+    offsets: Sequence[OffsetUpdate],
     log_end: int = 0,
 ) -> list[Entry]:
     """Store a group's pending offsets, replacing earlier offsets of the same transaction."""
-    held = _held(known.pending.get((group, transaction_id), PendingValue(())))
+    held = _pending_by_partition(
+        transactions.pending.get((group, transaction_id), PendingValue(()))
+    )
     held |= {each.partition_id: (each, log_end) for each in offsets}
-    return [_pending(group, transaction_id, epoch, held)]
+    return [_pending_entry(group, transaction_id, epoch, held)]
 
 
-def overwrite(
-    known: Transactions, group: str, partition_ids: Collection[int] | None
+def discard_pending(
+    transactions: Transactions, group: str, partition_ids: Collection[int] | None
 ) -> list[Entry]:
     """Drop the pending transactional offsets that a non-transactional commit replaces.
 
     If ``partition_ids`` is None, this applies to all of the group's partitions.
     """
-    if not known.pending:
+    if not transactions.pending:
         return []
-    replaced = known.unstable(group) if partition_ids is None else partition_ids
-    return _drop_earlier(known, group, dict.fromkeys(replaced, math.inf))
+    replaced = transactions.unstable_partitions(group) if partition_ids is None else partition_ids
+    return _drop_earlier(transactions, group, dict.fromkeys(replaced, math.inf))
 
 
-def overwrite_by(known: Transactions, group: str, transaction_id: int) -> list[Entry]:
+def discard_superseded(transactions: Transactions, group: str, transaction_id: int) -> list[Entry]:
     """Drop the pending offsets that a committed transaction's later writes have superseded."""
-    held = _held(known.pending[group, transaction_id])
-    return _drop_earlier(known, group, {key: written for key, (_, written) in held.items()})
+    held = _pending_by_partition(transactions.pending[group, transaction_id])
+    return _drop_earlier(transactions, group, {key: written for key, (_, written) in held.items()})
 
 
-def _drop_earlier(known: Transactions, group: str, written: Mapping[int, float]) -> list[Entry]:
+def _drop_earlier(
+    transactions: Transactions, group: str, written: Mapping[int, float]
+) -> list[Entry]:
     entries = []
-    for (name, transaction_id), value in known.pending.items():
+    for (name, transaction_id), value in transactions.pending.items():
         if name == group:
-            held = _held(value)
+            held = _pending_by_partition(value)
             left = {key: each for key, each in held.items() if each[1] >= written.get(key, -1)}
             if len(left) < len(held):
-                entries.append(_pending(group, transaction_id, value.epoch, left))
+                entries.append(_pending_entry(group, transaction_id, value.epoch, left))
     return entries
 
 
-def _held(value: PendingValue) -> dict[int, tuple[Kept, int]]:
+def _pending_by_partition(value: PendingValue) -> dict[int, tuple[OffsetUpdate, int]]:
     """Return each pending offset with its position in the write order, by partition id."""
     written = value.written or (-1,) * len(value.offsets)
-    return {each[0]: (Kept(*each), at) for each, at in zip(value.offsets, written, strict=True)}
+    return {
+        each[0]: (OffsetUpdate(*each), at) for each, at in zip(value.offsets, written, strict=True)
+    }
 
 
-def _pending(
-    group: str, transaction_id: int, epoch: int, held: Mapping[int, tuple[Kept, int]]
+def _pending_entry(
+    group: str, transaction_id: int, epoch: int, held: Mapping[int, tuple[OffsetUpdate, int]]
 ) -> Entry:
     offsets, written = (
         tuple(each[0] for each in held.values()),
@@ -464,25 +481,30 @@ def _pending(
     return Entry(Key(Kind.PENDING, group, transaction_id), PendingValue(offsets, epoch, written))
 
 
-def held_for(known: Transactions, transaction_id: int, epoch: int) -> dict[str, list[Kept]]:
+def pending_offsets_for(
+    transactions: Transactions, transaction_id: int, epoch: int
+) -> dict[str, list[OffsetUpdate]]:
     """Return the pending offsets that a marker of this epoch commits or discards, by group."""
     return {
-        group: [Kept(*each) for each in value.offsets]
-        for (group, number), value in known.pending.items()
+        group: [OffsetUpdate(*each) for each in value.offsets]
+        for (group, number), value in transactions.pending.items()
         if number == transaction_id and value.epoch <= epoch
     }
 
 
-def release(group: str, transaction_id: int) -> Entry:
+def pending_tombstone(group: str, transaction_id: int) -> Entry:
     """The entry that deletes a transaction's pending offsets for a group."""
     return Entry(Key(Kind.PENDING, group, transaction_id), None)
 
 
-def _supersede(known: Transactions, transaction_id: int, now_ms: int) -> list[Entry]:
+def _supersede(transactions: Transactions, transaction_id: int, now_ms: int) -> list[Entry]:
     """Abort or drop a producer's earlier transactions when it begins a new one."""
     entries = []
-    for earlier in (known.latest_of(transaction_id), known.reserved_of(transaction_id)):
-        value = known.by_id.get(earlier)
+    for earlier in (
+        transactions.latest_of(transaction_id),
+        transactions.reserved_of(transaction_id),
+    ):
+        value = transactions.by_id.get(earlier)
         if value is None or earlier >= transaction_id:
             continue
         if value.state is State.OPEN:
@@ -498,7 +520,7 @@ def key_of(transaction_id: int) -> Key:
     return Key(Kind.TRANSACTION, "", transaction_id)
 
 
-def _ended(transaction_id: int, value: TransactionValue | None) -> RefusedError:
+def _ended_error(transaction_id: int, value: TransactionValue | None) -> RefusedError:
     how = "aborted: the transaction timed out, or the client's session expired"
     if value is not None and value.state is State.COMMITTED:
         how = "committed"

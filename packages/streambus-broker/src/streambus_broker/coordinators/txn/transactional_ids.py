@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.coordinators.entries import Entry, Key, Kind, ProducerValue, State
 from streambus_broker.coordinators.txn import state
-from streambus_broker.coordinators.txn.state import EPOCHS_END
+from streambus_broker.coordinators.txn.state import FENCING_EPOCH
 from streambus_broker.errors import RefusedError
 from streambus_protocol import ErrorCode
 
@@ -39,9 +39,9 @@ NAME_LENGTH_MAX = 1_000
 
 
 def initialize(
-    known: Transactions,
+    transactions: Transactions,
     name: str,
-    claimed: tuple[int, int] | None,
+    id_and_epoch: tuple[int, int] | None,
     spare_id: int,
     timeout_ms: int,
     now_ms: int,
@@ -49,9 +49,10 @@ def initialize(
     """Bump a transactional ID's epoch, and abort its open transaction.
 
     Args:
-        known: The coordinator's transactions.
+        transactions: The coordinator's transactions.
         name: The ``transactional.id``.
-        claimed: Id and epoch of a producer that recovers from an error; None for a new producer.
+        id_and_epoch: Id and epoch of a producer that recovers from an error; None for a new
+            producer.
         spare_id: An unused producer id, assigned if the transactional ID is new or has exhausted
             its epochs.
         timeout_ms: How long the producer's transactions may stay open.
@@ -60,25 +61,31 @@ def initialize(
     Raises:
         RefusedError: The claimed identity is fenced, or a new name is too long.
     """
-    producer = known.producers.get(name)
+    producer = transactions.producers.get(name)
     if producer is None:
         if len(name) > NAME_LENGTH_MAX:
             detail = f"a transactional.id may have {NAME_LENGTH_MAX} characters at most"
             raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
-        return [_entry(name, ProducerValue(spare_id, 0, timeout_ms, now_ms, claimed), spare_id)]
-    if claimed is not None:
-        if claimed == producer.previous:
-            return [_entry(name, producer, spare_id)]
-        state.check_producer(known, *claimed, name)
-    raised = ProducerValue(producer.transaction_id, producer.epoch + 1, timeout_ms, now_ms, claimed)
-    aborted = _end_open(known, producer, now_ms, commit=False)
-    return [*aborted, _entry(name, raised, spare_id)]
+        return [
+            _producer_entry(
+                name, ProducerValue(spare_id, 0, timeout_ms, now_ms, id_and_epoch), spare_id
+            )
+        ]
+    if id_and_epoch is not None:
+        if id_and_epoch == producer.previous:
+            return [_producer_entry(name, producer, spare_id)]
+        state.check_producer(transactions, *id_and_epoch, name)
+    bumped = ProducerValue(
+        producer.transaction_id, producer.epoch + 1, timeout_ms, now_ms, id_and_epoch
+    )
+    aborted = _end_open(transactions, producer, now_ms, commit=False)
+    return [*aborted, _producer_entry(name, bumped, spare_id)]
 
 
 def end(
-    known: Transactions,
+    transactions: Transactions,
     name: str,
-    claimed: tuple[int, int],
+    id_and_epoch: tuple[int, int],
     spare_id: int,
     now_ms: int,
     *,
@@ -88,9 +95,9 @@ def end(
     """Commit or abort a transactional ID's transaction, which may be empty.
 
     Args:
-        known: The coordinator's transactions.
+        transactions: The coordinator's transactions.
         name: The ``transactional.id``.
-        claimed: Id and epoch of the producer that asks.
+        id_and_epoch: Id and epoch of the producer that asks.
         spare_id: An unused producer id, assigned only if the producer has exhausted its epochs.
         now_ms: The current time.
         commit: The outcome that the producer wants.
@@ -99,42 +106,44 @@ def end(
     Raises:
         RefusedError: The producer is fenced, or the transaction already has the opposite outcome.
     """
-    producer = known.producers.get(name)
-    if producer is not None and (claimed, commit) == (producer.previous, producer.committed):
+    producer = transactions.producers.get(name)
+    if producer is not None and (id_and_epoch, commit) == (producer.previous, producer.committed):
         if bump:
-            return [_entry(name, producer, spare_id)]
+            return [_producer_entry(name, producer, spare_id)]
         if commit:  # Flink repeats a commit from a new connection, which has not learnt of v2 yet
             return []
-    state.check_producer(known, *claimed, name)
-    producer = known.producers[name]
-    entries = _end_open(known, producer, now_ms, commit=commit)
+    state.check_producer(transactions, *id_and_epoch, name)
+    producer = transactions.producers[name]
+    entries = _end_open(transactions, producer, now_ms, commit=commit)
     if bump:
-        entries.append(_entry(name, producer.bumped(now_ms, committed=commit), spare_id))
+        entries.append(
+            _producer_entry(name, producer.with_next_epoch(now_ms, committed=commit), spare_id)
+        )
     elif not producer.repeats_epoch:
-        entries.append(_entry(name, producer._replace(repeats_epoch=True), spare_id))
+        entries.append(_producer_entry(name, producer._replace(repeats_epoch=True), spare_id))
     return entries
 
 
-def fence_all(known: Transactions, now_ms: int) -> list[Entry]:
+def fence_all(transactions: Transactions, now_ms: int) -> list[Entry]:
     """Abort all open transactions and fence all transactional IDs, after a log truncation.
 
-    A running producer may hold any later epoch. So each transactional ID gets `EPOCHS_END`, and
+    A running producer may hold any later epoch. So each transactional ID gets `FENCING_EPOCH`, and
     receives a new producer id at its next initialization.
     """
     entries = []
-    for transaction_id in known.unsettled:
-        value = known.by_id[transaction_id]
+    for transaction_id in transactions.incomplete:
+        value = transactions.by_id[transaction_id]
         if value.state is State.OPEN:
             ended = value._replace(state=State.ABORTED, ended_ms=now_ms, imposed=not value.reused)
             entries.append(Entry(state.key_of(transaction_id), ended))
-    for name, each in known.producers.items():
-        fenced = ProducerValue(each.transaction_id, EPOCHS_END, each.timeout_ms, each.used_ms)
+    for name, each in transactions.producers.items():
+        fenced = ProducerValue(each.transaction_id, FENCING_EPOCH, each.timeout_ms, each.used_ms)
         entries.append(Entry(Key(Kind.PRODUCER, name, ""), fenced))
     return entries
 
 
 def check_added(
-    known: Transactions, transaction_id: int, epoch: int, partitions: Iterable[Participant]
+    transactions: Transactions, transaction_id: int, epoch: int, partitions: Iterable[Participant]
 ) -> None:
     """Check that partition leaders may add these partitions on the producer's behalf.
 
@@ -145,25 +154,25 @@ def check_added(
         RefusedError: The producer is fenced, or has not added the partitions to its open
             transaction.
     """
-    state.check_producer(known, transaction_id, epoch)
-    if not known.producers[known.names[transaction_id]].repeats_epoch:
+    state.check_producer(transactions, transaction_id, epoch)
+    if not transactions.producers[transactions.names[transaction_id]].repeats_epoch:
         return
-    value = known.by_id.get(transaction_id)
+    value = transactions.by_id.get(transaction_id)
     if value is None or value.state is not State.OPEN or set(partitions) - set(value.partitions):
         detail = f"producer {transaction_id} has not added this partition to an open transaction"
         raise RefusedError(ErrorCode.TRANSACTION_ENDED, detail)
 
 
 def _end_open(
-    known: Transactions, producer: ProducerValue, now_ms: int, *, commit: bool
+    transactions: Transactions, producer: ProducerValue, now_ms: int, *, commit: bool
 ) -> list[Entry]:
-    value = known.by_id.get(producer.transaction_id)
+    value = transactions.by_id.get(producer.transaction_id)
     if value is None or value.state is not State.OPEN:
         return []
-    return state.end(known, producer.transaction_id, now_ms, commit=commit, wrote=True)
+    return state.end(transactions, producer.transaction_id, now_ms, commit=commit, wrote=True)
 
 
-def _entry(name: str, producer: ProducerValue, spare_id: int) -> Entry:
-    if producer.epoch >= EPOCHS_END:
+def _producer_entry(name: str, producer: ProducerValue, spare_id: int) -> Entry:
+    if producer.epoch >= FENCING_EPOCH:
         producer = producer._replace(transaction_id=spare_id, epoch=0)
     return Entry(Key(Kind.PRODUCER, name, ""), producer)

@@ -4,29 +4,29 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from streambus_broker.controller.grants import ROLE, held_by, is_admin
+from streambus_broker.controller.grants import ROLE, effective_grants, is_admin
 from streambus_protocol import AlterGrantsRequest, AlterGrantsResponse
 
 if TYPE_CHECKING:
     from streambus_broker.http.console.page_request import Context, PageRequest
 
 
-async def access_page(visit: PageRequest) -> Context:
+async def access_page(page: PageRequest) -> Context:
     """Build the template context; all users see their own permissions."""
-    node = visit.broker.node
-    state, caller = node.state, visit.caller
+    node = page.broker.node
+    state, caller = node.state, page.caller
     secured = node.server.credentials is not None
-    sees_all = visit.may("manage", "grants")
+    sees_all = page.is_authorized("manage", "grants")
     grants: dict[str, tuple[str, ...]] = {}
     if secured and sees_all:
-        response = await visit.connection.ask(
+        response = await page.connection.ask(
             AlterGrantsRequest("admin", (), ()), AlterGrantsResponse
         )
         grants = dict(response.grants)
         for name in state.users.passwords:
             grants.setdefault(name, ())
     elif secured and caller is not None:
-        grants = {caller.name: tuple(map(str, held_by(state.grants, caller.name)))}
+        grants = {caller.name: tuple(map(str, effective_grants(state.grants, caller.name)))}
     acls = list(state.acls) if sees_all else state.acls.of_user(caller.name) if caller else []
     return {
         "acls": [str(acl) for acl in acls],

@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING
 from urllib.parse import urlencode
 
 from streambus_broker.controller.grants import parse_grant
-from streambus_broker.coordinators.topic import refuse_clients
+from streambus_broker.coordinators.topic import check_not_internal
 from streambus_broker.errors import RefusedError
-from streambus_broker.http.console.formatting import counted, shell_word
+from streambus_broker.http.console.formatting import counted, shell_quote
 from streambus_broker.http.console.query import parse_time_ms
 from streambus_broker.partitions.append import check_settings
 from streambus_client.errors import InputError
@@ -47,7 +47,7 @@ if TYPE_CHECKING:
 
     from streambus_broker.controller.records import TopicRecord
     from streambus_broker.http.console.page_request import PageRequest
-    from streambus_broker.http.console.partition_reader import Extent
+    from streambus_broker.http.console.partition_reader import PartitionRange
 
 _TIMEOUT_MS = 10_000
 
@@ -99,11 +99,11 @@ class Action(NamedTuple):
     is_final: bool = False
 
 
-def _wrong(detail: str) -> RefusedError:
+def _invalid_request(detail: str) -> RefusedError:
     return RefusedError(ErrorCode.INVALID_REQUEST, detail)
 
 
-def _whole(text: str, what: str) -> int:
+def _parse_int(text: str, what: str) -> int:
     """Read a whole number; -1 for an empty field.
 
     Raises:
@@ -112,25 +112,25 @@ def _whole(text: str, what: str) -> int:
     if not text.strip():
         return -1
     if not text.strip().isdecimal() or len(text) > 18:
-        raise _wrong(f"{what} must be a whole number, not {text!r:.60}")
+        raise _invalid_request(f"{what} must be a whole number, not {text!r:.60}")
     return int(text)
 
 
-def _partition(topic: TopicRecord, text: str) -> int | None:
+def _parse_partition(topic: TopicRecord, text: str) -> int | None:
     """Read the number of a partition; None for an empty field.
 
     Raises:
         RefusedError: The topic has no such partition.
     """
-    partition = _whole(text, "the partition")
+    partition = _parse_int(text, "the partition")
     if partition >= len(topic.partitions):
-        raise _wrong(
+        raise _invalid_request(
             f"no such partition: the topic has the partitions 0 to {len(topic.partitions) - 1}"
         )
     return None if partition < 0 else partition
 
 
-def _settings(text: str) -> dict[str, str]:
+def _parse_settings(text: str) -> dict[str, str]:
     """Read lines ``NAME=VALUE``.
 
     Raises:
@@ -140,12 +140,12 @@ def _settings(text: str) -> dict[str, str]:
     for line in filter(None, map(str.strip, text.splitlines())):
         name, equals, value = line.partition("=")
         if not equals:
-            raise _wrong(f"{line!r:.100} is not NAME=VALUE")
+            raise _invalid_request(f"{line!r:.100} is not NAME=VALUE")
         found[name.strip()] = value.strip()
     return found
 
 
-def _check(results: tuple[object, ...]) -> None:
+def _raise_if_failed(results: tuple[object, ...]) -> None:
     """Raise the error of a request's only change, if it failed."""
     [result] = results
     error = getattr(result, "error", 0)
@@ -158,19 +158,19 @@ def _check(results: tuple[object, ...]) -> None:
 # --- topics --------------------------------------------------------------------------------------
 
 
-async def _create_topic(visit: PageRequest, given: Mapping[str, str], sure: bool) -> Outcome:
-    name = given["name"].strip()
-    partitions = _whole(given["partitions"], "the number of partitions")
-    factor = _whole(given["replicas"], "the number of replicas")
-    settings = _settings(given["settings"])
+async def _create_topic(page: PageRequest, form: Mapping[str, str], sure: bool) -> Outcome:
+    name = form["name"].strip()
+    partitions = _parse_int(form["partitions"], "the number of partitions")
+    factor = _parse_int(form["replicas"], "the number of replicas")
+    settings = _parse_settings(form["settings"])
     request = CreateTopicsRequest(
         (NewTopic(name, partitions, factor, settings),), _TIMEOUT_MS, validate_only=not sure
     )
-    _check((await visit.connection.ask(request, CreateTopicsResponse)).topics)
-    words = [f"streambus topic create {shell_word(name)}"]
+    _raise_if_failed((await page.connection.ask(request, CreateTopicsResponse)).topics)
+    words = [f"streambus topic create {shell_quote(name)}"]
     words += [f"--partitions {partitions}"] if partitions > 0 else []
     words += [f"--replication-factor {factor}"] if factor > 0 else []
-    words += [f"--config {shell_word(f'{key}={value}')}" for key, value in settings.items()]
+    words += [f"--config {shell_quote(f'{key}={value}')}" for key, value in settings.items()]
     many = (
         "the default number of partitions" if partitions < 0 else counted(partitions, "partition")
     )
@@ -178,173 +178,177 @@ async def _create_topic(visit: PageRequest, given: Mapping[str, str], sure: bool
     return Outcome(summary, " ".join(words), f"topic?{urlencode({'name': name})}")
 
 
-async def _alter_topic(visit: PageRequest, given: Mapping[str, str], sure: bool) -> Outcome:
-    name = given["name"]
-    partitions = _whole(given["partitions"], "the number of partitions")
+async def _alter_topic(page: PageRequest, form: Mapping[str, str], sure: bool) -> Outcome:
+    name = form["name"]
+    partitions = _parse_int(form["partitions"], "the number of partitions")
     settings: dict[str, str | None] = {
-        key: value or None for key, value in _settings(given["settings"]).items()
+        key: value or None for key, value in _parse_settings(form["settings"]).items()
     }
     if partitions < 0 and not settings:
-        raise _wrong("nothing to change: enter partitions or settings")
+        raise _invalid_request("nothing to change: enter partitions or settings")
     request = AlterTopicsRequest(
         (TopicAlteration(name, partitions, settings),), _TIMEOUT_MS, validate_only=not sure
     )
-    _check((await visit.connection.ask(request, AlterTopicsResponse)).topics)
-    parts, words = [], [f"streambus topic alter {shell_word(name)}"]
+    _raise_if_failed((await page.connection.ask(request, AlterTopicsResponse)).topics)
+    parts, words = [], [f"streambus topic alter {shell_quote(name)}"]
     if partitions > 0:
-        before = len(visit.topic_of(name).partitions)
+        before = len(page.topic_of(name).partitions)
         parts.append(f"from {before} to {counted(partitions, 'partition')}")
         words.append(f"--partitions {partitions}")
     for key, value in settings.items():
         parts.append(f"{key} to {value}" if value else f"{key} back to the default")
         option = (
-            f"--config {shell_word(f'{key}={value}')}" if value else f"--unset {shell_word(key)}"
+            f"--config {shell_quote(f'{key}={value}')}" if value else f"--unset {shell_quote(key)}"
         )
         words.append(option)
     summary = f"Changes {name}: {', '.join(parts)}."
     return Outcome(summary, " ".join(words), f"topic?{urlencode({'name': name})}")
 
 
-async def _delete_topic(visit: PageRequest, given: Mapping[str, str], sure: bool) -> Outcome:
-    name = given["name"]
-    topic = visit.topic_of(name)
+async def _delete_topic(page: PageRequest, form: Mapping[str, str], sure: bool) -> Outcome:
+    name = form["name"]
+    topic = page.topic_of(name)
     request = DeleteTopicsRequest((name,), _TIMEOUT_MS, not sure, (topic.topic_id,))
-    _check((await visit.connection.ask(request, DeleteTopicsResponse)).topics)
+    _raise_if_failed((await page.connection.ask(request, DeleteTopicsResponse)).topics)
     summary = f"Deletes the topic {name} with all its records, permanently."
-    return Outcome(summary, f"streambus topic delete {shell_word(name)}", "./")
+    return Outcome(summary, f"streambus topic delete {shell_quote(name)}", "./")
 
 
-async def _write(visit: PageRequest, given: Mapping[str, str], sure: bool) -> Outcome:
-    name = given["name"]
-    topic = visit.topic_of(name)
-    partition = _partition(topic, given["partition"]) or 0
-    key = given["key"].encode() if given["key"] else None
-    text = given["value"].replace("\r\n", "\n")
+async def _produce_record(page: PageRequest, form: Mapping[str, str], sure: bool) -> Outcome:
+    name = form["name"]
+    topic = page.topic_of(name)
+    partition = _parse_partition(topic, form["partition"]) or 0
+    key = form["key"].encode() if form["key"] else None
+    text = form["value"].replace("\r\n", "\n")
     value = text.encode()
-    batch = encode_batch([value], None if key is None else [key], base_timestamp_ms=visit.now_ms)
+    batch = encode_batch([value], None if key is None else [key], base_timestamp_ms=page.now_ms)
     request = ProduceRequest(ACKS_ALL, _TIMEOUT_MS, (ProducePartition(name, partition, batch),))
     where = f"{name}[{partition}]"
-    visit.connection.admit(request)
-    refuse_clients(name)
-    check_settings(visit.broker.node, topic, batch)
+    page.connection.authorize(request)
+    check_not_internal(name)
+    check_settings(page.broker.node, topic, batch)
     if sure:
-        visit.note(f"writes a record to {where}")
+        page.audit(f"writes a record to {where}")
         leader = topic.partitions[partition].leader
-        response = await visit.request_at(leader, request, ProduceResponse)
-        _check(response.partitions)
+        response = await page.send_to_broker(leader, request, ProduceResponse)
+        _raise_if_failed(response.partitions)
     summary = (
         f"Writes a record of {counted(len(value), 'byte')} to {where}, visible to all consumers."
     )
-    flags = f"-p {partition}" + (f" --key {shell_word(given['key'])}" if key else "")
-    produce = f"streambus produce {shell_word(name)} -i whole {flags}"
-    command = f"printf %s {shell_word(text)} | {produce}"
+    flags = f"-p {partition}" + (f" --key {shell_quote(form['key'])}" if key else "")
+    produce = f"streambus produce {shell_quote(name)} -i whole {flags}"
+    command = f"printf %s {shell_quote(text)} | {produce}"
     return Outcome(summary, command, f"topic?{urlencode({'name': name})}")
 
 
 # --- groups --------------------------------------------------------------------------------------
 
 
-async def _reset_group(visit: PageRequest, given: Mapping[str, str], sure: bool) -> Outcome:
-    name, to = given["name"], given["to"].strip()
-    topic = visit.topic_of(given["topic"].strip())
-    partition = _partition(topic, given["partition"])
-    extents = await visit.reader.extents(topic, None if partition is None else (partition,))
+async def _reset_group(page: PageRequest, form: Mapping[str, str], sure: bool) -> Outcome:
+    name, to = form["name"], form["to"].strip()
+    topic = page.topic_of(form["topic"].strip())
+    partition = _parse_partition(topic, form["partition"])
+    extents = await page.reader.extents(topic, None if partition is None else (partition,))
     broken = next((each for each in extents if each.problem), None)
     if broken is not None:
-        raise _wrong(f"{topic.name}[{broken.partition}] is unavailable: {broken.problem}")
+        raise _invalid_request(f"{topic.name}[{broken.partition}] is unavailable: {broken.problem}")
     goal, digits = to, "".join(to.split())  # pages write offsets with thin spaces
     if digits.isdecimal():
-        offset = _whole(digits, "the offset")
-        places = _at_offset(topic.name, extents, offset)
+        offset = _parse_int(digits, "the offset")
+        targets = _validate_reset_offset(topic.name, extents, offset)
         to, goal = str(offset), f"offset {offset}"
     elif to in ("start", "end"):
-        places = {e.partition: e.start if to == "start" else e.stop for e in extents}
+        targets = {e.partition: e.start if to == "start" else e.stop for e in extents}
     else:
         try:
-            at_ms = parse_time_ms(to.removeprefix("@"), visit.now_ms)
+            at_ms = parse_time_ms(to.removeprefix("@"), page.now_ms)
         except InputError as error:
-            raise _wrong(
+            raise _invalid_request(
                 f"the target is neither start, end, an offset nor a time: {error}"
             ) from error
-        places = dict(await visit.reader.offsets_at(topic, extents, at_ms))
-        silent = next((each for each in extents if each.partition not in places), None)
-        if silent is not None:
-            where = f"{topic.name}[{silent.partition}]"
-            raise _wrong(f"{where} is unavailable: the timestamp lookup failed on its leader")
+        targets = dict(await page.reader.offsets_at(topic, extents, at_ms))
+        unresolved = next((each for each in extents if each.partition not in targets), None)
+        if unresolved is not None:
+            where = f"{topic.name}[{unresolved.partition}]"
+            raise _invalid_request(
+                f"{where} is unavailable: the timestamp lookup failed on its leader"
+            )
         to = f"@{at_ms}"
-    offsets = tuple(GroupOffset(topic.name, *each) for each in sorted(places.items()))
-    await _alter_group(
-        visit, AlterGroupRequest(name, offsets, delete=False, validate_only=not sure)
-    )
+    offsets = tuple(GroupOffset(topic.name, *each) for each in sorted(targets.items()))
+    await _alter_group(page, AlterGroupRequest(name, offsets, delete=False, validate_only=not sure))
     where, chosen = f"{counted(len(offsets), 'partition')} of {topic.name}", topic.name
     if partition is not None:
         where, chosen = f"{topic.name}[{partition}]", f"{topic.name}:{partition}"
     summary = f"Resets the group {name} to {goal} in {where}."
-    words = ["streambus group reset", shell_word(name), "--to", shell_word(to)]
-    command = " ".join((*words, "-t", shell_word(chosen)))
+    words = ["streambus group reset", shell_quote(name), "--to", shell_quote(to)]
+    command = " ".join((*words, "-t", shell_quote(chosen)))
     return Outcome(summary, command, f"group?{urlencode({'name': name})}")
 
 
-def _at_offset(topic: str, extents: Sequence[Extent], offset: int) -> dict[int, int]:
+def _validate_reset_offset(
+    topic: str, extents: Sequence[PartitionRange], offset: int
+) -> dict[int, int]:
     """Validate an offset reset to an explicit offset, which requires exactly one partition.
 
     Raises:
         RefusedError: Several partitions are chosen, or the offset lies outside the partition.
     """
     if len(extents) != 1:
-        raise _wrong("an offset applies to one partition: enter the partition")
+        raise _invalid_request("an offset applies to one partition: enter the partition")
     [extent] = extents
     end = extent.stop + extent.held_count
     if not extent.start <= offset <= end:
         where = f"{topic}[{extent.partition}]"
-        raise _wrong(f"the offset of {where} must be from {extent.start} to {end}, not {offset}")
+        raise _invalid_request(
+            f"the offset of {where} must be from {extent.start} to {end}, not {offset}"
+        )
     return {extent.partition: offset}
 
 
-async def _delete_group(visit: PageRequest, given: Mapping[str, str], sure: bool) -> Outcome:
-    name = given["name"]
-    await _alter_group(visit, AlterGroupRequest(name, (), delete=True, validate_only=not sure))
+async def _delete_group(page: PageRequest, form: Mapping[str, str], sure: bool) -> Outcome:
+    name = form["name"]
+    await _alter_group(page, AlterGroupRequest(name, (), delete=True, validate_only=not sure))
     summary = f"Deletes the group {name} and its committed offsets, permanently."
-    return Outcome(summary, f"streambus group delete {shell_word(name)}", "./")
+    return Outcome(summary, f"streambus group delete {shell_quote(name)}", "./")
 
 
-async def _alter_group(visit: PageRequest, request: AlterGroupRequest) -> None:
-    shards = visit.broker.node.state.topics.get(COORDINATION_TOPIC)
+async def _alter_group(page: PageRequest, request: AlterGroupRequest) -> None:
+    shards = page.broker.node.state.topics.get(COORDINATION_TOPIC)
     if shards is None:
         raise RefusedError(ErrorCode.UNKNOWN_GROUP, "there is no group yet")
     leader = shards.partitions[coordination_partition(request.group)].leader
-    _check((await visit.request_at(leader, request, AlterGroupResponse),))
+    _raise_if_failed((await page.send_to_broker(leader, request, AlterGroupResponse),))
 
 
 # --- permissions ---------------------------------------------------------------------------------
 
 
-async def _grant(visit: PageRequest, given: Mapping[str, str], sure: bool) -> Outcome:
-    return await _alter_grants(visit, given, sure, takes=False)
+async def _grant(page: PageRequest, form: Mapping[str, str], sure: bool) -> Outcome:
+    return await _alter_grants(page, form, sure, takes=False)
 
 
-async def _revoke(visit: PageRequest, given: Mapping[str, str], sure: bool) -> Outcome:
-    return await _alter_grants(visit, given, sure, takes=True)
+async def _revoke(page: PageRequest, form: Mapping[str, str], sure: bool) -> Outcome:
+    return await _alter_grants(page, form, sure, takes=True)
 
 
 async def _alter_grants(
-    visit: PageRequest, given: Mapping[str, str], sure: bool, *, takes: bool
+    page: PageRequest, form: Mapping[str, str], sure: bool, *, takes: bool
 ) -> Outcome:
-    user, right = given["name"].strip(), given["right"].strip()
-    both = ((), (right,)) if takes else ((right,), ())
+    user, permission = form["name"].strip(), form["right"].strip()
+    both = ((), (permission,)) if takes else ((permission,), ())
     request = AlterGrantsRequest(user, *both)
     if sure:
-        _check((await visit.connection.ask(request, AlterGrantsResponse),))
+        _raise_if_failed((await page.connection.ask(request, AlterGrantsResponse),))
     else:
-        await visit.connection.ask(AlterGrantsRequest(user, (), ()), AlterGrantsResponse)
-    parse_grant(right)  # validate the permission here, because a preview does not send it
-    words = " ".join(map(shell_word, (user, *right.split(" "))))
-    summary = f"Revokes “{right}” from {user}." if takes else f"Lets {user} {right}."
+        await page.connection.ask(AlterGrantsRequest(user, (), ()), AlterGrantsResponse)
+    parse_grant(permission)  # validate the permission here, because a preview does not send it
+    words = " ".join(map(shell_quote, (user, *permission.split(" "))))
+    summary = f"Revokes “{permission}” from {user}." if takes else f"Lets {user} {permission}."
     option = " --remove" if takes else ""
     return Outcome(summary, f"streambus grant {words}{option}", "access")
 
 
-_LINES = "one NAME=VALUE per line, such as retention_ms=7d"
+_SETTINGS_HELP = "one NAME=VALUE per line, such as retention_ms=7d"
 ACTIONS: dict[str, Action] = {
     "create-topic": Action(
         "New topic",
@@ -352,7 +356,7 @@ ACTIONS: dict[str, Action] = {
             Field("name", "Name"),
             Field("partitions", "Partitions", "empty: cluster default"),
             Field("replicas", "Replicas", "empty: cluster default"),
-            Field("settings", "Settings", _LINES, is_long=True),
+            Field("settings", "Settings", _SETTINGS_HELP, is_long=True),
         ),
         _create_topic,
     ),
@@ -363,7 +367,7 @@ ACTIONS: dict[str, Action] = {
             Field(
                 "settings",
                 "Settings",
-                f"{_LINES}; an empty value restores the default",
+                f"{_SETTINGS_HELP}; an empty value restores the default",
                 is_long=True,
             ),
         ),
@@ -377,7 +381,7 @@ ACTIONS: dict[str, Action] = {
             Field("key", "Key", "empty: none"),
             Field("value", "Value", is_long=True),
         ),
-        _write,
+        _produce_record,
     ),
     "reset-group": Action(
         "Reset offsets",

@@ -19,10 +19,10 @@ from streambus_broker.http.console.broker_page import broker_page
 from streambus_broker.http.console.context import Console
 from streambus_broker.http.console.forms import change
 from streambus_broker.http.console.group_page import group_page
-from streambus_broker.http.console.live import live
+from streambus_broker.http.console.live import stream_records
 from streambus_broker.http.console.overview import overview
 from streambus_broker.http.console.page_request import NotFoundError, PageRequest
-from streambus_broker.http.console.topic_page import read_one, topic_page
+from streambus_broker.http.console.topic_page import read_record, topic_page
 from streambus_protocol import ErrorCode, ProtocolError
 
 if TYPE_CHECKING:
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 
     View = Callable[[PageRequest], Awaitable[Context]]
 
-_SAFE = {
+_SECURITY_HEADERS = {
     "Content-Security-Policy": (
         "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:;"
         " connect-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'"
@@ -52,7 +52,7 @@ _STATUS = {
     ErrorCode.UNKNOWN_GROUP: 404,
     ErrorCode.INVALID_REQUEST: 400,
 }
-_PARTS = {
+_FRAGMENTS = {
     "overview": ("lists",),
     "topic": ("record", "readers"),
     "group": ("progress",),
@@ -90,57 +90,61 @@ class _Endpoints:
 
     def _page(self, template: str, view: View) -> Callable[[Request], Awaitable[Response]]:
         async def serve(request: Request) -> Response:
-            visit, status = self._console.visit(request), 200
-            part = visit.text("only")
-            chosen = part if part in _PARTS.get(template, ()) else template
-            async with visit.reader:
+            page, status = self._console.page_request(request), 200
+            part = page.text("only")
+            chosen = part if part in _FRAGMENTS.get(template, ()) else template
+            async with page.reader:
                 try:
-                    text = await self._console.render(chosen, visit, await view(visit))
+                    text = await self._console.render(chosen, page, await view(page))
                 except (NotFoundError, RefusedError, ProtocolError) as error:
                     code = getattr(error, "code", ErrorCode.UNKNOWN_TOPIC)
                     status = _STATUS.get(code, 503)
                     context = {"title": "Not available", "problem": str(error), "command": ""}
-                    text = await self._console.render("problem", visit, context)
-            return HTMLResponse(text, status, {**_SAFE, "Cache-Control": "no-store"})
+                    text = await self._console.render("problem", page, context)
+            return HTMLResponse(text, status, {**_SECURITY_HEADERS, "Cache-Control": "no-store"})
 
         return serve
 
     async def _live(self, request: Request) -> Response:
-        return await live(self._console, request, _SAFE)
+        return await stream_records(self._console, request, _SECURITY_HEADERS)
 
     async def _change(self, request: Request) -> Response:
-        return await change(self._console, request, {**_SAFE, "Cache-Control": "no-store"})
+        return await change(
+            self._console, request, {**_SECURITY_HEADERS, "Cache-Control": "no-store"}
+        )
 
     async def _value(self, request: Request) -> Response:
         """Return the value of a record as a file."""
-        visit = self._console.visit(request)
-        partition, _, offset = visit.text("at").partition("-")
-        headers = {**_SAFE, "Content-Disposition": 'attachment; filename="value.bin"'}
-        async with visit.reader:
+        page = self._console.page_request(request)
+        partition, _, offset = page.text("at").partition("-")
+        headers = {**_SECURITY_HEADERS, "Content-Disposition": 'attachment; filename="value.bin"'}
+        async with page.reader:
             try:
-                topic = visit.topic()
-                [extent] = await visit.reader.extents(topic, (int(partition),))
-                subject = await read_one(visit, topic.name, extent, int(offset))
+                topic = page.topic()
+                [extent] = await page.reader.extents(topic, (int(partition),))
+                record = await read_record(page, topic.name, extent, int(offset))
             except (NotFoundError, RefusedError, ValueError, OverflowError) as error:
-                return Response(str(error), 404, _SAFE, "text/plain")
-        if subject is None or subject.value is None:
-            return Response("there is no value", 404, _SAFE, "text/plain")
-        return Response(subject.value, 200, headers, "application/octet-stream")
+                return Response(str(error), 404, _SECURITY_HEADERS, "text/plain")
+        if record is None or record.value is None:
+            return Response("there is no value", 404, _SECURITY_HEADERS, "text/plain")
+        return Response(record.value, 200, headers, "application/octet-stream")
 
     async def _history(self, request: Request) -> Response:
         """Return ten minutes of chart data as columns, if the caller may describe the cluster."""
-        may_see = self._console.visit(request).may("describe", "cluster")
+        may_see = self._console.page_request(request).is_authorized("describe", "cluster")
         samples = list(self._console.broker.history.samples) if may_see else []
         columns = [list(each) for each in zip(*samples, strict=True)]
-        return Response(json.dumps(columns), 200, _SAFE, "application/json")
+        return Response(json.dumps(columns), 200, _SECURITY_HEADERS, "application/json")
 
     async def _static(self, request: Request) -> Response:
         found = self._console.static.get(request.path_params["name"])
         if found is None:
-            return Response("there is no such file", 404, _SAFE, "text/plain")
+            return Response("there is no such file", 404, _SECURITY_HEADERS, "text/plain")
         data, tag, kind = found
-        fresh = "public, max-age=31536000, immutable" if request.url.query == tag else "no-cache"
-        return Response(data, 200, {**_SAFE, "Cache-Control": fresh}, kind)
+        cache_control = (
+            "public, max-age=31536000, immutable" if request.url.query == tag else "no-cache"
+        )
+        return Response(data, 200, {**_SECURITY_HEADERS, "Cache-Control": cache_control}, kind)
 
 
 def make_console(broker: BrokerView) -> Router:

@@ -18,22 +18,22 @@ if TYPE_CHECKING:
 _ENTRIES = 200
 _BYTES_MAX = 256 * 1024
 _COLUMNS = dict.fromkeys(("broker", "time", "event", "who", "from", "what"), "")
-_SHOWN_BESIDE = frozenset({*_COLUMNS, "number", "follows", "hash"})
+_NON_DETAIL_FIELDS = frozenset({*_COLUMNS, "number", "follows", "hash"})
 
 
-async def audit_page(visit: PageRequest) -> Context:
+async def audit_page(page: PageRequest) -> Context:
     """Build the template context.
 
     Raises:
         RefusedError: The caller may not read the audit log.
     """
-    node = visit.broker.node
+    node = page.broker.node
     request = ReadAuditRequest(-_ENTRIES, _BYTES_MAX)
-    visit.connection.admit(request)
+    page.connection.authorize(request)
     brokers = sorted(each.broker_id for each in node.state.brokers.values() if not each.fenced)
 
     async def ask(broker_id: int) -> ReadAuditResponse:
-        return await visit.request_at(broker_id, request, ReadAuditResponse)
+        return await page.send_to_broker(broker_id, request, ReadAuditResponse)
 
     entries: list[dict[str, Any]] = []
     problems: list[str] = []
@@ -46,8 +46,8 @@ async def audit_page(visit: PageRequest) -> Context:
         elif response.error:
             problems.append(str(response.detail))
         else:
-            entries += _entries(response.lines)
-    wanted = visit.text("find").strip().lower()
+            entries += _parse_entries(response.lines)
+    wanted = page.text("find").strip().lower()
     entries = [each for each in entries if wanted in json.dumps(each).lower()]
     entries.sort(key=lambda each: (str(each.get("time")), each.get("number", 0)), reverse=True)
     return {
@@ -56,12 +56,12 @@ async def audit_page(visit: PageRequest) -> Context:
         "entries": [_row(each) for each in entries[:_ENTRIES]],
         "entries_max": _ENTRIES,
         "problems": problems if node.server.audit is not None else [],
-        "find": visit.text("find"),
+        "find": page.text("find"),
         "command": "streambus audit list",
     }
 
 
-def _entries(lines: bytes) -> Iterator[dict[str, Any]]:
+def _parse_entries(lines: bytes) -> Iterator[dict[str, Any]]:
     """Parse complete audit log lines; only ``streambus audit verify`` checks their integrity."""
     for line in lines.splitlines():
         try:
@@ -73,5 +73,5 @@ def _entries(lines: bytes) -> Iterator[dict[str, Any]]:
 
 
 def _row(entry: dict[str, Any]) -> dict[str, Any]:
-    rest = {name: value for name, value in entry.items() if name not in _SHOWN_BESIDE}
+    rest = {name: value for name, value in entry.items() if name not in _NON_DETAIL_FIELDS}
     return {**_COLUMNS, **entry, "rest": json.dumps(rest, ensure_ascii=False) if rest else ""}

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from streambus_broker.config.broker import BrokerConfig
-from streambus_broker.config.table import setting_text, settings_of
+from streambus_broker.config.table import format_setting, settings_of
 from streambus_broker.controller.describe import member_state
 from streambus_broker.http.console.page_request import NotFoundError
 from streambus_broker.network.peers import PeerError
@@ -20,25 +20,25 @@ if TYPE_CHECKING:
     from streambus_broker.http.console.page_request import Context, PageRequest
 
 _PARTITIONS_SHOWN, _PARTITIONS_MAX = 200, 1000
-_SECRET = ("token", "oauth_keys")
+_SECRET_SETTINGS = ("token", "oauth_keys")
 
 
-async def broker_page(visit: PageRequest) -> Context:
+async def broker_page(page: PageRequest) -> Context:
     """Build the template context."""
-    visit.connection.admit(DescribeClusterRequest())
-    state, mine = visit.broker.node.state, visit.broker.node.config.node_id
-    number = visit.text("id")
+    page.connection.authorize(DescribeClusterRequest())
+    state, local_id = page.broker.node.state, page.broker.node.config.node_id
+    number = page.text("id")
     record = state.brokers.get(int(number)) if number.isdecimal() and len(number) < 12 else None
     if record is None:
         raise NotFoundError(f"There is no broker {number!r:.60}.")
-    is_here = record.broker_id == mine
+    is_here = record.broker_id == local_id
     health, problem = None, ""
     try:
-        health = await _health_of(visit, record.broker_id)
+        health = await _fetch_health(page, record.broker_id)
     except PeerError as error:
         problem = str(error)
-    cluster = await visit.connection.ask(DescribeClusterRequest(), DescribeClusterResponse)
-    held = [
+    cluster = await page.connection.ask(DescribeClusterRequest(), DescribeClusterResponse)
+    replicas = [
         (topic.name, partition, each)
         for topic in state.topics.values()
         for partition, each in enumerate(topic.partitions)
@@ -49,34 +49,38 @@ async def broker_page(visit: PageRequest) -> Context:
         "broker": record,
         "state": member_state(record),
         "is_here": is_here,
-        "is_controller": visit.broker.quorum.controller == record.broker_id,
+        "is_controller": page.broker.quorum.controller == record.broker_id,
         "member": next((e for e in cluster.members if e.broker_id == record.broker_id), None),
         "health": health,
         "ailing": [each for each in health.components if each.status != "ok"] if health else [],
         "problem": problem,
-        "held_count": len(held),
-        "led_count": sum(each.leader == record.broker_id for _, _, each in held),
-        "held": held[: _PARTITIONS_MAX if visit.text("all") else _PARTITIONS_SHOWN],
-        "settings": _settings(visit.broker.node.config) if is_here else [],
+        "held_count": len(replicas),
+        "led_count": sum(each.leader == record.broker_id for _, _, each in replicas),
+        "held": replicas[: _PARTITIONS_MAX if page.text("all") else _PARTITIONS_SHOWN],
+        "settings": _settings(page.broker.node.config) if is_here else [],
         "command": "streambus cluster members",
     }
 
 
-async def _health_of(visit: PageRequest, broker_id: int) -> HealthResponse:
+async def _fetch_health(page: PageRequest, broker_id: int) -> HealthResponse:
     """Fetch a broker's health, for a caller who may describe the cluster.
 
     Raises:
         PeerError: The broker cannot be reached.
     """
-    if broker_id == visit.broker.node.config.node_id:
-        return await visit.connection.ask(HealthRequest(), HealthResponse)
-    return await visit.reader.ask(broker_id, HealthRequest(), HealthResponse)
+    if broker_id == page.broker.node.config.node_id:
+        return await page.connection.ask(HealthRequest(), HealthResponse)
+    return await page.reader.ask(broker_id, HealthRequest(), HealthResponse)
 
 
 def _settings(config: BrokerConfig) -> list[tuple[str, str, str]]:
     """Settings that differ from their defaults: name, value, meaning."""
     return [
-        (key, "(set)" if key in _SECRET else setting_text(getattr(config, key)), facts.help)
+        (
+            key,
+            "(set)" if key in _SECRET_SETTINGS else format_setting(getattr(config, key)),
+            facts.help,
+        )
         for key, (_, default, facts) in settings_of(BrokerConfig).items()
         if getattr(config, key) != default
     ]

@@ -4,19 +4,25 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from streambus_broker.http.console.formatting import shell_word
+from streambus_broker.http.console.formatting import shell_quote
 from streambus_broker.http.console.predicates import Bounds, bounds_of
-from streambus_broker.http.console.query import All
+from streambus_broker.http.console.query import And
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from streambus_broker.http.console.partition_reader import Extent
+    from streambus_broker.http.console.partition_reader import PartitionRange
     from streambus_broker.http.console.query import Node
 
 
 def consume_command(
-    topic: str, extents: Sequence[Extent], node: Node, *, count: int, now_ms: int, decode: bool
+    topic: str,
+    extents: Sequence[PartitionRange],
+    node: Node,
+    *,
+    count: int,
+    now_ms: int,
+    decode: bool,
 ) -> tuple[str, bool]:
     """Return the CLI command for a search, and whether it omits any search condition.
 
@@ -31,9 +37,9 @@ def consume_command(
         decode: Whether to add ``--decode``, for records that carry schema ids.
     """
     bounds = bounds_of(node)
-    words = ["streambus consume", shell_word(topic)]
+    words = ["streambus consume", shell_quote(topic)]
     words += [f"-p {each}" for each in sorted(bounds.partitions or ())]
-    is_partial = not _is_bounds(node) or bounds.partitions == frozenset()
+    is_partial = not _has_only_bounds(node) or bounds.partitions == frozenset()
     start, stop = max(bounds.offset_min, 0), bounds.offset_stop
     only = next((each for each in extents if each.partition in (bounds.partitions or ())), None)
     if only is not None and stop is not None:
@@ -54,8 +60,8 @@ def consume_command(
     return " ".join(words), is_partial
 
 
-def _is_bounds(node: Node) -> bool:
+def _has_only_bounds(node: Node) -> bool:
     """Whether a query has only conditions on partition, offset and time."""
-    if isinstance(node, All):
-        return all(map(_is_bounds, node.parts))
+    if isinstance(node, And):
+        return all(map(_has_only_bounds, node.parts))
     return bounds_of(node) != Bounds()

@@ -11,7 +11,7 @@ import jinja2
 
 from streambus_broker.http.console import formatting
 from streambus_broker.http.console.page_request import PageRequest
-from streambus_broker.network.calls import in_thread
+from streambus_broker.network.calls import run_in_thread
 
 if TYPE_CHECKING:
     from starlette.requests import Request
@@ -20,9 +20,9 @@ if TYPE_CHECKING:
     from streambus_broker.http.view import BrokerView
 
 _HERE = os.path.dirname(__file__)
-_REFRESH_S, _REST = 3, 50
+_REFRESH_S, _REFRESH_FACTOR = 3, 50
 """A page refreshes every 3 s, or after 50 times its rendering time if that is longer."""
-_SEARCHES_AT_ONCE = 1  # a search takes half of the event loop's time
+_CONCURRENT_SEARCHES_MAX = 1  # a search takes half of the event loop's time
 _TYPES = {".js": "text/javascript", ".css": "text/css", ".svg": "image/svg+xml"}
 
 
@@ -33,13 +33,13 @@ class Console:
         broker: The broker that serves them.
 
     Attributes:
-        searching: Limits the number of concurrent searches.
+        search_slots: Limits the number of concurrent searches.
         streams: The number of open live streams.
     """
 
     def __init__(self, broker: BrokerView) -> None:
         self.broker = broker
-        self.searching = asyncio.Semaphore(_SEARCHES_AT_ONCE)
+        self.search_slots = asyncio.Semaphore(_CONCURRENT_SEARCHES_MAX)
         self.streams = 0
         self.static = dict(_static_files())
         self.templates = jinja2.Environment(
@@ -57,27 +57,29 @@ class Console:
         self.templates.globals["counted"] = formatting.counted
         self.templates.globals["file"] = self._file
 
-    def visit(self, request: Request) -> PageRequest:
+    def page_request(self, request: Request) -> PageRequest:
         """Create the per-request state."""
-        return PageRequest(self.broker, request, self.searching)
+        return PageRequest(self.broker, request, self.search_slots)
 
-    async def render(self, template: str, visit: PageRequest, context: Context) -> str:
+    async def render(self, template: str, page: PageRequest, context: Context) -> str:
         """Render a page or a page fragment."""
         node = self.broker.node
-        took_s = node.loop.time() - visit.began_s - visit.reader.lost_s
+        took_s = node.loop.time() - page.began_s - page.reader.unreachable_wait_s
         cluster = node.config.console_name or f"StreamBus {node.state.cluster.cluster_id[:6]}"
         common = {
             "cluster": cluster,
             "is_production": "prod" in cluster.lower(),
-            "caller": visit.caller,
-            "may_change": visit.may_change,
-            "now_ms": visit.now_ms,
+            "caller": page.caller,
+            "may_change": page.may_change,
+            "now_ms": page.now_ms,
             "node_id": node.config.node_id,
-            "part": visit.text("only"),
-            "pace": max(_REFRESH_S, round(took_s * _REST)),
+            "part": page.text("only"),
+            "pace": max(_REFRESH_S, round(took_s * _REFRESH_FACTOR)),
         }
         name = f"{template}.html"
-        return await in_thread(lambda: self.templates.get_template(name).render(common | context))
+        return await run_in_thread(
+            lambda: self.templates.get_template(name).render(common | context)
+        )
 
     def _file(self, name: str) -> str:
         """A static file's URL, with a content hash for cache busting."""

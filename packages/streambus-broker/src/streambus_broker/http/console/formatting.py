@@ -5,7 +5,7 @@ from __future__ import annotations
 import datetime as dt
 
 _BYTE_UNITS = ("B", "KB", "MB", "GB", "TB", "PB")
-_SPANS = ((86_400_000, "d"), (3_600_000, "h"), (60_000, "min"), (1_000, "s"))
+_DURATION_UNITS = ((86_400_000, "d"), (3_600_000, "h"), (60_000, "min"), (1_000, "s"))
 
 
 def number(value: float | None) -> str:
@@ -28,7 +28,7 @@ def format_duration(value_ms: float | None) -> str:
     """Format a duration in its largest unit: ``3 min``."""
     if value_ms is None:
         return "–"
-    for unit_ms, name in _SPANS:
+    for unit_ms, name in _DURATION_UNITS:
         if value_ms >= unit_ms:
             return f"{value_ms / unit_ms:.0f}\u00a0{name}"
     return f"{value_ms:.0f}\u00a0ms"
@@ -51,7 +51,7 @@ def counted(count: int, one: str, many: str = "") -> str:
     return f"{number(count)} {one if count == 1 else many or one + 's'}"
 
 
-def shell_word(text: str) -> str:
+def shell_quote(text: str) -> str:
     """Quote a name for the shell, if necessary."""
     import shlex
 

@@ -16,8 +16,8 @@ from starlette.responses import HTMLResponse, Response
 from streambus_broker.errors import RefusedError, UncertainError
 from streambus_broker.http.console.actions import ACTIONS
 from streambus_broker.http.console.page_request import NotFoundError
-from streambus_broker.http.cross_site import host_of, is_address
-from streambus_broker.http.view import is_open
+from streambus_broker.http.cross_site import host_of, is_ip_or_localhost
+from streambus_broker.http.view import allows_anonymous
 from streambus_broker.network.peers import PeerError
 from streambus_protocol import ErrorCode, ProtocolError
 
@@ -30,27 +30,29 @@ if TYPE_CHECKING:
     from streambus_broker.http.console.context import Console
     from streambus_broker.http.console.page_request import PageRequest
 
-COOKIE = "streambus_console"
+CSRF_COOKIE = "streambus_console"
 _FORM_BYTES_MAX = 2 * 1024 * 1024
 
 
 async def change(console: Console, request: Request, headers: Mapping[str, str]) -> Response:
     """Handle a console action: show its form, preview its effect, or apply it."""
-    visit = console.visit(request)
-    secret = request.cookies.get(COOKIE) or f"{console.broker.node.random.getrandbits(192):048x}"
-    given = dict(request.query_params)
+    page = console.page_request(request)
+    csrf_token = (
+        request.cookies.get(CSRF_COOKIE) or f"{console.broker.node.random.getrandbits(192):048x}"
+    )
+    form = dict(request.query_params)
     action, outcome, problem, status = None, None, "", 200
-    async with visit.reader:
+    async with page.reader:
         try:
             if request.method == "POST":
-                given = await _form(request)
-                _check_origin(visit, given.get("secret", ""))
-            action = _action(visit, given.get("do", ""))
+                form = await _read_form(request)
+                _check_origin(page, form.get("secret", ""))
+            action = _find_action(page, form.get("do", ""))
             requested = dict.fromkeys(("name", "sure", *(each.name for each in action.fields)), "")
-            given = requested | given
-            if (request.method == "POST" and "back" not in given) or not action.fields:
-                outcome = await _go_on(visit, action, given)
-                if given["sure"] and request.method == "POST":
+            form = requested | form
+            if (request.method == "POST" and "back" not in form) or not action.fields:
+                outcome = await _run_action(page, action, form)
+                if form["sure"] and request.method == "POST":
                     return Response(None, 303, {**headers, "Location": outcome.leads})
         except (RefusedError, UncertainError, ProtocolError, NotFoundError, PeerError) as error:
             problem, status = str(error), 400
@@ -59,43 +61,43 @@ async def change(console: Console, request: Request, headers: Mapping[str, str])
     context: dict[str, Any] = {
         "title": "Change",
         "action": action,
-        "given": given,
+        "given": form,
         "outcome": outcome,
         "problem": problem,
-        "secret": secret,
+        "secret": csrf_token,
         "command": outcome.command if outcome else "",
     }
-    response = HTMLResponse(await console.render("change", visit, context), status, dict(headers))
-    is_https = not is_open(console.broker)
+    response = HTMLResponse(await console.render("change", page, context), status, dict(headers))
+    is_https = not allows_anonymous(console.broker)
     response.set_cookie(
-        COOKIE, secret, path=None, secure=is_https, httponly=True, samesite="strict"
+        CSRF_COOKIE, csrf_token, path=None, secure=is_https, httponly=True, samesite="strict"
     )
     return response
 
 
-async def _go_on(visit: PageRequest, action: Action, given: Mapping[str, str]) -> Outcome:
+async def _run_action(page: PageRequest, action: Action, given: Mapping[str, str]) -> Outcome:
     """Carry out a confirmed action, or preview an unconfirmed one.
 
     Raises:
         RefusedError: The action failed, or the typed confirmation does not match the name.
     """
-    is_sure = bool(given["sure"]) and visit.request.method == "POST"
-    if is_sure and action.is_final and given.get("typed", "").strip() != given["name"]:
+    is_confirmed = bool(given["sure"]) and page.request.method == "POST"
+    if is_confirmed and action.is_final and given.get("typed", "").strip() != given["name"]:
         detail = f"nothing was deleted: type {given['name']} to delete it"
         raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
-    outcome = await action.act(visit, given, is_sure)
-    if is_sure:  # also on a broker without certificates, which keeps no audit log
-        visit.broker.logger("http").info("console", outcome.says, address=visit.connection.address)
+    outcome = await action.act(page, given, is_confirmed)
+    if is_confirmed:  # also on a broker without certificates, which keeps no audit log
+        page.broker.logger("http").info("console", outcome.says, address=page.connection.address)
     return outcome
 
 
-def _action(visit: PageRequest, name: str) -> Action:
+def _find_action(page: PageRequest, name: str) -> Action:
     """Look up an action by its name.
 
     Raises:
         RefusedError: The console is read-only, or the action is unknown.
     """
-    if not visit.broker.node.config.console_writes:
+    if not page.broker.node.config.console_writes:
         detail = "this console is read-only; set console_writes = true to allow changes"
         raise RefusedError(ErrorCode.NOT_ALLOWED, detail)
     if name not in ACTIONS:
@@ -103,7 +105,7 @@ def _action(visit: PageRequest, name: str) -> Action:
     return ACTIONS[name]
 
 
-async def _form(request: Request) -> dict[str, str]:
+async def _read_form(request: Request) -> dict[str, str]:
     """Read a form's fields.
 
     Raises:
@@ -121,23 +123,23 @@ async def _form(request: Request) -> dict[str, str]:
         raise RefusedError(ErrorCode.INVALID_REQUEST, f"invalid form data: {error}") from None
 
 
-def _check_origin(visit: PageRequest, secret: str) -> None:
+def _check_origin(page: PageRequest, secret: str) -> None:
     """Check that one of this console's pages has sent a form.
 
     Raises:
         RefusedError: The request may come from another site.
     """
-    request = visit.request
-    expected = request.cookies.get(COOKIE, "")
-    is_own = bool(expected) and compare_digest(secret.encode(), expected.encode())
+    request = page.request
+    expected = request.cookies.get(CSRF_COOKIE, "")
+    token_matches = bool(expected) and compare_digest(secret.encode(), expected.encode())
     site = request.headers.get("sec-fetch-site", "same-origin")
-    if not is_own or site not in ("same-origin", "none"):
+    if not token_matches or site not in ("same-origin", "none"):
         detail = (
             "this form did not come from this console; open its page again (cookies must be on)"
         )
         raise RefusedError(ErrorCode.NOT_ALLOWED, detail)
     host = host_of(request.scope)
-    if is_open(visit.broker) and not is_address(host):
+    if allows_anonymous(page.broker) and not is_ip_or_localhost(host):
         # Without authentication, another site could resolve its own name to this address.
         detail = (
             f"the host name {host!a:.300} is untrusted, because this broker has no"

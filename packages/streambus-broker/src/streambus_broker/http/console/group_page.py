@@ -6,11 +6,11 @@ from typing import TYPE_CHECKING
 from urllib.parse import urlencode
 
 from streambus_broker.errors import RefusedError
-from streambus_broker.http.console.formatting import counted, format_duration, number, shell_word
-from streambus_broker.http.console.groups import described, with_progress
+from streambus_broker.http.console.formatting import counted, format_duration, number, shell_quote
+from streambus_broker.http.console.groups import compute_lag, describe_groups
 from streambus_broker.http.console.page_request import NotFoundError
 from streambus_broker.http.console.render import preview
-from streambus_broker.http.console.topic_page import read_one
+from streambus_broker.http.console.topic_page import read_record
 from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
@@ -20,10 +20,10 @@ if TYPE_CHECKING:
     from streambus_protocol import GroupMember
 
 _ROWS_SHOWN, _ROWS_MAX = 200, 1000
-_HELD_UP_MAX = 8
+_PENDING_RECORDS_MAX = 8
 
 
-class HeldUp(NamedTuple):
+class PendingRecord(NamedTuple):
     """A record that the consumer group has not finished processing.
 
     Attributes:
@@ -41,7 +41,7 @@ class HeldUp(NamedTuple):
     link: str
 
 
-def _named(member: GroupMember) -> str:
+def _describe_member(member: GroupMember) -> str:
     return f"The consumer “{member.member_name or member.client_id}” on {member.host}"
 
 
@@ -56,14 +56,14 @@ def _current_work(member: GroupMember) -> str:
     return f"has been at {where} for {format_duration(member.busy_ms)}"
 
 
-def _uncommitted(stalled: Progress) -> str:
+def _describe_uncommitted(stalled: Progress) -> str:
     """Describe the first uncommitted record of a stalled partition, and its consumer."""
     missing = (
         f"has not committed offset {number(stalled.first)} of"
         f" {stalled.known.topic}[{stalled.known.partition}] for {format_duration(stalled.still_ms)}"
     )
     if stalled.holder is not None:
-        return f"{_named(stalled.holder)} is connected, but {missing}."
+        return f"{_describe_member(stalled.holder)} is connected, but {missing}."
     return (
         f"The group was last used {format_duration(stalled.unused_ms)} ago, but {missing}:"
         " its program may fail at that record."
@@ -83,9 +83,9 @@ def verdict(group: Group) -> str:
     waiting = counted(group.lag, "record waits", "records wait")
     if group.stalled:
         member = max(group.stalled, key=lambda each: each.busy_ms)
-        return f"{_named(member)} hangs: it {_current_work(member)}."
+        return f"{_describe_member(member)} hangs: it {_current_work(member)}."
     if stuck := [each for each in group.partitions if each.is_stalled]:
-        return _uncommitted(max(stuck, key=lambda each: each.lag_ms or 0))
+        return _describe_uncommitted(max(stuck, key=lambda each: each.lag_ms or 0))
     if not group.lag and (fresh := sum(each.is_uncommitted for each in group.partitions)):
         return (
             f"The group has committed nothing in {counted(fresh, 'partition')} with records:"
@@ -107,42 +107,42 @@ def verdict(group: Group) -> str:
         return "The group has read everything."
     if group.slow:
         member = max(group.slow, key=lambda each: each.busy_ms)
-        return f"{_named(member)} {_current_work(member)}; {waiting}."
+        return f"{_describe_member(member)} {_current_work(member)}; {waiting}."
     age = f", the oldest for {format_duration(group.lag_ms)}" if group.lag_ms else ""
     return f"The group is consuming; {waiting}{age}."
 
 
-async def group_page(visit: PageRequest) -> Context:
+async def group_page(page: PageRequest) -> Context:
     """Build the template context."""
-    name = visit.text("name")
-    known, problems = await described(visit, name)
+    name = page.text("name")
+    known, problems = await describe_groups(page, name)
     if not known or known[0].error:
         raise NotFoundError(
             problems[0] if problems else f"There is no group {name!r:.300} that you may see."
         )
-    [group] = await with_progress(visit, known)
-    in_hand = [
+    [group] = await compute_lag(page, known)
+    in_progress = [
         (topic, partition, offset)
         for member in sorted(group.stalled or group.slow, key=lambda each: -each.busy_ms)
         for topic, partition, start, stop in member.busy_at
-        for offset in range(start, stop)[:_HELD_UP_MAX]
+        for offset in range(start, stop)[:_PENDING_RECORDS_MAX]
     ]
-    await visit.turn.wait_if_over()
+    await page.turn.yield_if_expired()
     return {
         "title": name,
         "group": group,
         "verdict": verdict(group),
-        "in_hand": len(in_hand),
-        "held_up": await _held_up(visit, in_hand or _first_waiting(group)),
-        "all": visit.text("all"),
-        "rows": group.partitions[: _ROWS_MAX if visit.text("all") else _ROWS_SHOWN],
+        "in_hand": len(in_progress),
+        "held_up": await _read_pending_records(page, in_progress or _first_waiting(group)),
+        "all": page.text("all"),
+        "rows": group.partitions[: _ROWS_MAX if page.text("all") else _ROWS_SHOWN],
         "command": group_command(name),
     }
 
 
 def group_command(name: str) -> str:
     """The command that shows a group on a terminal."""
-    return f"streambus group describe {shell_word(name)}"
+    return f"streambus group describe {shell_quote(name)}"
 
 
 def _first_waiting(group: Group) -> list[tuple[str, int, int]]:
@@ -158,27 +158,29 @@ def _first_waiting(group: Group) -> list[tuple[str, int, int]]:
     ]
 
 
-async def _held_up(visit: PageRequest, records: list[tuple[str, int, int]]) -> list[HeldUp]:
+async def _read_pending_records(
+    page: PageRequest, records: list[tuple[str, int, int]]
+) -> list[PendingRecord]:
     """Read the first few records for display, given their topics, partitions and offsets."""
     found = []
-    for name, partition, offset in records[:_HELD_UP_MAX]:
-        topic = visit.broker.node.state.topics.get(name)
+    for name, partition, offset in records[:_PENDING_RECORDS_MAX]:
+        topic = page.broker.node.state.topics.get(name)
         if topic is None or not 0 <= partition < len(topic.partitions):
             continue
         try:
-            [extent] = await visit.reader.extents(topic, (partition,))
-            subject = await read_one(visit, name, extent, offset)
+            [extent] = await page.reader.extents(topic, (partition,))
+            record = await read_record(page, name, extent, offset)
         except RefusedError:  # the permission to see a group does not include reading its topics
-            subject = None
+            record = None
         link = {
             "name": name,
             "q": f"partition = {partition} and offset <= {offset + 5}",
             "at": f"{partition}-{offset}",
         }
         value = age_ms = None
-        if subject is not None:
-            [known] = await visit.reader.decode([subject.value])
-            value = preview(subject.value, (known and known.text) or None)
-            age_ms = max(0, visit.now_ms - subject.timestamp_ms)
-        found.append(HeldUp(f"{name}[{partition}]", offset, age_ms, value, urlencode(link)))
+        if record is not None:
+            [known] = await page.reader.decode([record.value])
+            value = preview(record.value, (known and known.text) or None)
+            age_ms = max(0, page.now_ms - record.timestamp_ms)
+        found.append(PendingRecord(f"{name}[{partition}]", offset, age_ms, value, urlencode(link)))
     return found

@@ -11,7 +11,7 @@ from streambus_broker.errors import RefusedError
 from streambus_broker.http.console.formatting import format_duration
 from streambus_broker.network.calls import free_gradually
 from streambus_broker.network.peers import PeerError
-from streambus_broker.network.steps import collected, ordered
+from streambus_broker.network.steps import collect_in_steps, sort_in_steps
 from streambus_broker.requests.groups import without_hidden_topics
 from streambus_protocol import (
     COORDINATION_TOPIC,
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
     from streambus_broker.http.console.page_request import PageRequest
-    from streambus_broker.http.console.partition_reader import Extent
+    from streambus_broker.http.console.partition_reader import PartitionRange
     from streambus_protocol import GroupDescription, GroupMember, GroupPartition
 
 ROWS_MAX = 200
@@ -179,8 +179,8 @@ class Group(NamedTuple):
         return "stalled" if self.is_stalled else "reading"
 
 
-async def described(
-    visit: PageRequest, name: str | None = None
+async def describe_groups(
+    page: PageRequest, name: str | None = None
 ) -> tuple[list[GroupDescription], list[str]]:
     """Describe the named group, or all groups that the caller may see, through the coordinators.
 
@@ -190,7 +190,7 @@ async def described(
     Raises:
         RefusedError: The caller may not see the group, or the group does not exist.
     """
-    node = visit.broker.node
+    node = page.broker.node
     shards = node.state.topics.get(COORDINATION_TOPIC)
     if shards is None:
         return [], []
@@ -201,7 +201,7 @@ async def described(
         leaders = {shards.partitions[coordination_partition(name)].leader}
 
     async def ask(leader: int) -> DescribeGroupsResponse:
-        return await visit.request_at(leader, request, DescribeGroupsResponse)
+        return await page.send_to_broker(leader, request, DescribeGroupsResponse)
 
     problems: list[str] = []
     found: list[GroupDescription] = []
@@ -216,15 +216,15 @@ async def described(
             raise response
         else:
             for each in response.groups:
-                await visit.turn.wait_if_over()
-                if visit.may("describe", "group", each.group):
+                await page.turn.yield_if_expired()
+                if page.is_authorized("describe", "group", each.group):
                     found.append(each)
     if len(leaders) > 1:  # each broker sorts its own groups
-        found = await visit.turn.run(ordered(found, lambda each: each.group))
+        found = await page.turn.run(sort_in_steps(found, lambda each: each.group))
     return found, problems
 
 
-class Listing(NamedTuple):
+class GroupListing(NamedTuple):
     """The groups that a page lists, the furthest behind first.
 
     Attributes:
@@ -240,69 +240,75 @@ class Listing(NamedTuple):
     problems: list[str]
 
 
-async def listed(visit: PageRequest, *, topic: str | None = None, find: str = "") -> Listing:
+async def list_groups(
+    page: PageRequest, *, topic: str | None = None, find: str = ""
+) -> GroupListing:
     """List the groups whose lowercase names contain ``find``, optionally for one topic only."""
-    known, problems = await described(visit)
-    groups = await with_progress(visit, known, topic)
-    groups = await visit.turn.run(ordered(groups, lambda each: -each.lag))
+    known, problems = await describe_groups(page)
+    groups = await compute_lag(page, known, topic)
+    groups = await page.turn.run(sort_in_steps(groups, lambda each: -each.lag))
     matching, stalled = [], []
     for each in groups:
-        await visit.turn.wait_if_over()
+        await page.turn.yield_if_expired()
         if find in each.known.group.lower():
             matching.append(each)
         if each.is_stalled:
             stalled.append(each)
-    listing = Listing(matching[:ROWS_MAX], len(matching), stalled[:ROWS_MAX], problems)
+    listing = GroupListing(matching[:ROWS_MAX], len(matching), stalled[:ROWS_MAX], problems)
     free_gradually([*known, *groups])
     return listing
 
 
-async def with_progress(
-    visit: PageRequest, groups: Iterable[GroupDescription], topic: str | None = None
+async def compute_lag(
+    page: PageRequest, groups: Iterable[GroupDescription], topic: str | None = None
 ) -> list[Group]:
     """Compute each group's lag, in records and in time.
 
     Args:
-        visit: The request.
+        page: The request.
         groups: The groups.
         topic: Restricts the result to this topic, and to the groups that read it.
     """
-    is_shown = cache(partial(visit.may, "describe", "topic"))
+    is_shown = cache(partial(page.is_authorized, "describe", "topic"))
     shown = (without_hidden_topics(group, is_shown) for group in groups)
-    turn = visit.turn
+    turn = page.turn
     chosen = await turn.run(
-        collected((one, [e for e in one.partitions if topic in (None, e.topic)]) for one in shown)
+        collect_in_steps(
+            (one, [e for e in one.partitions if topic in (None, e.topic)]) for one in shown
+        )
     )
     wanted: dict[str, set[int]] = {}
     for _, partitions in chosen:
-        await turn.wait_if_over()
+        await turn.yield_if_expired()
         for each in partitions:
             wanted.setdefault(each.topic, set()).add(each.partition)
-    ends: dict[tuple[str, int], Extent] = {}
+    ends: dict[tuple[str, int], PartitionRange] = {}
     for name, numbers in wanted.items():
-        await turn.wait_if_over()
-        record = visit.broker.node.state.topics.get(name)
+        await turn.yield_if_expired()
+        record = page.broker.node.state.topics.get(name)
         if record is not None:
-            for one in await visit.reader.extents(record, numbers):
+            for one in await page.reader.extents(record, numbers):
                 ends[name, one.partition] = one
-    markers = await _markers(visit, (e for _, partitions in chosen for e in partitions), ends)
+    markers = await _count_markers(page, (e for _, partitions in chosen for e in partitions), ends)
     found = []
     for group, partitions in chosen:
         if topic is None or partitions:
             members = {each.member_id: each for each in group.members}
             rows = await turn.run(
-                collected(
-                    _progress(each, ends, markers, members, _unused_ms(visit, group, each.topic))
+                collect_in_steps(
+                    _progress(each, ends, markers, members, _unused_ms(page, group, each.topic))
                     for each in partitions
                 )
             )
             rows.sort(key=lambda row: (-(row.lag or 0), row.known.topic, row.known.partition))
             found.append(Group(group, tuple(rows)))
     free_gradually(chosen)
-    return await _with_ages(visit, found, ends)
+    return await _add_time_lags(page, found, ends)
 
 
-def _marker_queries(known: GroupPartition, extent: Extent) -> tuple[MarkerQuery, MarkerQuery]:
+def _marker_queries(
+    known: GroupPartition, extent: PartitionRange
+) -> tuple[MarkerQuery, MarkerQuery]:
     """Build two queries that count the transaction markers in a partition.
 
     The first covers the offsets that the group has not consumed. The second covers the offsets that
@@ -313,13 +319,15 @@ def _marker_queries(known: GroupPartition, extent: Extent) -> tuple[MarkerQuery,
     return ahead, MarkerQuery(known.topic, known.partition, extent.stop, end, ())
 
 
-async def _markers(
-    visit: PageRequest, partitions: Iterable[GroupPartition], ends: dict[tuple[str, int], Extent]
+async def _count_markers(
+    page: PageRequest,
+    partitions: Iterable[GroupPartition],
+    ends: dict[tuple[str, int], PartitionRange],
 ) -> dict[MarkerQuery, int]:
     """Ask the leaders to count transaction markers; earlier releases do not support this."""
     by_leader: dict[int, list[MarkerQuery]] = {}
     for each in partitions:
-        await visit.turn.wait_if_over()
+        await page.turn.yield_if_expired()
         extent = ends.get((each.topic, each.partition))
         if extent is None or extent.problem or (each.finished_count and not each.finished):
             continue
@@ -330,21 +338,21 @@ async def _markers(
     for leader, queries in by_leader.items():
         with suppress(PeerError, RefusedError):
             request = CountMarkersRequest(tuple(queries))
-            response = await visit.request_at(leader, request, CountMarkersResponse)
+            response = await page.send_to_broker(leader, request, CountMarkersResponse)
             counts.update(zip(queries, response.counts, strict=True))
     return counts
 
 
-def _unused_ms(visit: PageRequest, group: GroupDescription, topic: str) -> int | None:
-    record = visit.broker.node.state.topics.get(topic)
+def _unused_ms(page: PageRequest, group: GroupDescription, topic: str) -> int | None:
+    record = page.broker.node.state.topics.get(topic)
     if group.empty_since_ms < 0 or record is None or record.read_only_copy is not None:
         return None
-    return max(0, visit.now_ms - group.empty_since_ms)
+    return max(0, page.now_ms - group.empty_since_ms)
 
 
 def _progress(
     known: GroupPartition,
-    ends: dict[tuple[str, int], Extent],
+    ends: dict[tuple[str, int], PartitionRange],
     markers: dict[MarkerQuery, int],
     members: dict[str, GroupMember],
     unused_ms: int | None,
@@ -365,30 +373,35 @@ def _progress(
     return unknown._replace(end=end, lag=lag, lag_ms=None if lag else 0, held_count=held_count)
 
 
-async def _with_ages(
-    visit: PageRequest, groups: list[Group], ends: dict[tuple[str, int], Extent]
+async def _add_time_lags(
+    page: PageRequest, groups: list[Group], ends: dict[tuple[str, int], PartitionRange]
 ) -> list[Group]:
     """Add the age of the first unprocessed record to the partitions with the largest lag."""
     firsts: dict[tuple[str, int, int], tuple[int, int] | None] = {}
 
-    turn = visit.turn
+    turn = page.turn
 
     async def read(choose: Callable[[Group], Iterable[Progress]]) -> None:
         """Read the records of the chosen partitions, and update the groups."""
         waiting: list[Progress] = []
         for group in groups:
-            await turn.wait_if_over()
+            await turn.yield_if_expired()
             waiting += (each for each in choose(group) if each.lag or each.is_uncommitted)
         count = len(firsts)
-        for each in await turn.run(ordered(waiting, lambda each: -(each.lag or 0))):
-            await turn.wait_if_over()
-            if _place(each) not in firsts and len(firsts) < count + _AGES_MAX:
+        for each in await turn.run(sort_in_steps(waiting, lambda each: -(each.lag or 0))):
+            await turn.yield_if_expired()
+            if _position_key(each) not in firsts and len(firsts) < count + _AGES_MAX:
                 extent = ends[each.known.topic, each.known.partition]
                 offset = max(each.known.offset, extent.start)
-                firsts[_place(each)] = await _first_record(visit, each.known.topic, extent, offset)
+                firsts[_position_key(each)] = await _first_record(
+                    page, each.known.topic, extent, offset
+                )
         for at, group in enumerate(groups if len(firsts) > count else ()):
-            await turn.wait_if_over()
-            rows = (_aged(e, firsts.get(_place(e)), visit.now_ms) for e in group.partitions)
+            await turn.yield_if_expired()
+            rows = (
+                _with_time_lag(e, firsts.get(_position_key(e)), page.now_ms)
+                for e in group.partitions
+            )
             groups[at] = Group(group.known, tuple(rows))
 
     def still_committed(group: Group) -> Iterable[Progress]:
@@ -397,15 +410,15 @@ async def _with_ages(
         Such commits suggest that the members are only slow.
         """
         partitions = group.partitions if group.is_stalled else ()
-        return (each for each in partitions if _goes_on(each.known, visit.now_ms))
+        return (each for each in partitions if _has_recent_commit(each.known, page.now_ms))
 
     await read(lambda group: group.partitions)
     await read(still_committed)
-    checked = (_without_false_stalls(e, visit.now_ms) if e.is_stalled else e for e in groups)
-    return await turn.run(collected(checked))
+    checked = (_without_false_stalls(e, page.now_ms) if e.is_stalled else e for e in groups)
+    return await turn.run(collect_in_steps(checked))
 
 
-def _aged(each: Progress, first: tuple[int, int] | None, now_ms: int) -> Progress:
+def _with_time_lag(each: Progress, first: tuple[int, int] | None, now_ms: int) -> Progress:
     """Add the first unprocessed record's offset and age to a partition's progress, if known."""
     if first is None or not (each.lag or each.is_uncommitted):
         return each
@@ -419,7 +432,7 @@ def _aged(each: Progress, first: tuple[int, int] | None, now_ms: int) -> Progres
     return each._replace(lag_ms=max(0, now_ms - time_ms), first=offset, still_ms=still_ms)
 
 
-def _goes_on(known: GroupPartition, now_ms: int) -> bool:
+def _has_recent_commit(known: GroupPartition, now_ms: int) -> bool:
     return now_ms - known.committed_ms < STALLED_MS
 
 
@@ -434,7 +447,7 @@ def _without_false_stalls(group: Group, now_ms: int) -> Group:
     slow = {
         each.member_id
         for each in group.known.partitions
-        if _goes_on(each, now_ms)
+        if _has_recent_commit(each, now_ms)
         and (ages.get((each.topic, each.partition), BEHIND_MS) or 0) >= BEHIND_MS
     }
     if len(group.known.partitions) < group.known.partition_count:
@@ -446,22 +459,24 @@ def _without_false_stalls(group: Group, now_ms: int) -> Group:
     return group._replace(partitions=tuple(rows))
 
 
-def _place(each: Progress) -> tuple[str, int, int]:
+def _position_key(each: Progress) -> tuple[str, int, int]:
     """Return the group's position in a partition, as the cache key for the record there."""
     return (each.known.topic, each.known.partition, each.known.offset)
 
 
 async def _first_record(
-    visit: PageRequest, topic: str, extent: Extent, offset: int
+    page: PageRequest, topic: str, extent: PartitionRange, offset: int
 ) -> tuple[int, int] | None:
     """The offset and time of the first record from an offset on; None if reading fails."""
-    if not visit.may("read", "topic", topic):  # a refused fetch would be audited at each refresh
+    if not page.is_authorized(
+        "read", "topic", topic
+    ):  # a refused fetch would be audited at each refresh
         return None
     if offset >= extent.stop:  # an open transaction holds the record back
         return None
     try:
         for _ in range(_SKIPPED_MAX):
-            fetched = await visit.reader.fetch(topic, extent, offset, 1)
+            fetched = await page.reader.fetch(topic, extent, offset, 1)
             reached = fetched.next_offset
             for header, batch in iterate_batches(fetched.batches):
                 reached = max(reached, header.next_offset)

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.http.cluster_health import cluster_health
 from streambus_broker.http.console.group_page import group_command, verdict
-from streambus_broker.http.console.groups import ROWS_MAX, listed
+from streambus_broker.http.console.groups import ROWS_MAX, list_groups
 from streambus_protocol import DescribeClusterRequest, DescribeClusterResponse, NamedTuple
 
 if TYPE_CHECKING:
@@ -57,38 +57,42 @@ class TopicRow(NamedTuple):
     is_troubled: bool
 
 
-async def overview(visit: PageRequest) -> Context:
+async def overview(page: PageRequest) -> Context:
     """Build the template context."""
-    broker, state = visit.broker, visit.broker.node.state
-    wanted = visit.text("find").strip().lower()
+    broker, state = page.broker, page.broker.node.state
+    wanted = page.text("find").strip().lower()
     topics = [
         each
         for each in sorted(state.topics.values(), key=lambda each: each.name)
-        if visit.may("describe", "topic", each.name)
+        if page.is_authorized("describe", "topic", each.name)
     ]
-    own = [each for each in topics if not each.name.startswith("__")]
-    fitting = [
-        each for each in (topics if wanted.startswith("__") else own) if wanted in each.name.lower()
+    user_topics = [each for each in topics if not each.name.startswith("__")]
+    matching = [
+        each
+        for each in (topics if wanted.startswith("__") else user_topics)
+        if wanted in each.name.lower()
     ]
-    sees_cluster = visit.may("describe", "cluster")
+    sees_cluster = page.is_authorized("describe", "cluster")
     chosen = None if sees_cluster else {each.name for each in topics}
-    await visit.turn.wait_if_over()
+    await page.turn.yield_if_expired()
     began_s = broker.node.loop.time()
-    health = await cluster_health(broker, partial(visit.may, "describe", "topic"), chosen)
+    health = await cluster_health(broker, partial(page.is_authorized, "describe", "topic"), chosen)
     if any(each.code == "broker_down" for each in health.problems) or not all(
         each.live for each in health.brokers
     ):
-        visit.reader.lost_s += broker.node.loop.time() - began_s  # not counted as rendering time
+        page.reader.unreachable_wait_s += (
+            broker.node.loop.time() - began_s
+        )  # not counted as rendering time
     names = {each.topic for each in health.troubles}
-    groups, _, stalled, problems = await listed(visit, find=wanted)
+    groups, _, stalled, problems = await list_groups(page, find=wanted)
     alerts = [_alert(each) for each in health.problems if sees_cluster or each.partitions]
     alerts += map(Alert, problems)
-    alerts += map(_stall, stalled)
+    alerts += map(_stall_alert, stalled)
     members: tuple[ClusterMember, ...] = ()
     if sees_cluster:
         request = DescribeClusterRequest()
-        members = (await visit.connection.ask(request, DescribeClusterResponse)).members
-    await visit.turn.wait_if_over()
+        members = (await page.connection.ask(request, DescribeClusterResponse)).members
+    await page.turn.yield_if_expired()
     return {
         "title": "Overview",
         "worries": alerts,
@@ -98,10 +102,10 @@ async def overview(visit: PageRequest) -> Context:
             **({"Can lose a broker": health.can_lose_broker} if sees_cluster else {}),
         },
         "warnings": [_alert(each) for each in health.warnings if sees_cluster or each.partitions],
-        "calm": _healthy_summary(visit),
-        "topics": [_row(visit, each, each.name in names) for each in fitting[:ROWS_MAX]],
-        "topic_count": len(fitting),
-        "find": visit.text("find"),
+        "calm": _healthy_summary(page),
+        "topics": [_row(page, each, each.name in names) for each in matching[:ROWS_MAX]],
+        "topic_count": len(matching),
+        "find": page.text("find"),
         "groups": groups,
         "group_problems": problems,
         "members": members,
@@ -110,14 +114,14 @@ async def overview(visit: PageRequest) -> Context:
     }
 
 
-def _stall(group: Group) -> Alert:
+def _stall_alert(group: Group) -> Alert:
     name = group.known.group
     return Alert(f"Group {name} is stalled.", verdict(group), group_command(name), group=name)
 
 
-def _row(visit: PageRequest, topic: TopicRecord, is_troubled: bool) -> TopicRow:
+def _row(page: PageRequest, topic: TopicRecord, is_troubled: bool) -> TopicRow:
     logs = [
-        visit.broker.node.logs.get((topic.name, number)) for number in range(len(topic.partitions))
+        page.broker.node.logs.get((topic.name, number)) for number in range(len(topic.partitions))
     ]
     here = [each for each in logs if each is not None]
     whole = len(here) == len(logs)
@@ -131,11 +135,11 @@ def _row(visit: PageRequest, topic: TopicRecord, is_troubled: bool) -> TopicRow:
     )
 
 
-def _healthy_summary(visit: PageRequest) -> str:
+def _healthy_summary(page: PageRequest) -> str:
     """The sentence for a cluster without problems."""
-    if not visit.may("describe", "cluster"):  # the problems of brokers are hidden
+    if not page.is_authorized("describe", "cluster"):  # the problems of brokers are hidden
         return "No problems in the topics and groups that you may see."
-    count = len(visit.broker.node.state.brokers)
+    count = len(page.broker.node.state.brokers)
     if count == 1:
         return "The broker is healthy; no action is needed."
     return f"All {count} brokers are in sync; no action is needed."

@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from streambus_broker.controller.acl_checks import is_allowed
-from streambus_broker.http.console.partition_reader import Reader
+from streambus_broker.http.console.partition_reader import PartitionReader
 from streambus_broker.http.local_connection import LocalConnection
-from streambus_broker.http.view import is_open
-from streambus_broker.network.calls import Turn
+from streambus_broker.http.view import allows_anonymous
+from streambus_broker.network.calls import TimeSlice
 
 if TYPE_CHECKING:
     from asyncio import Semaphore
@@ -32,7 +32,7 @@ class PageRequest:
     Args:
         broker: The broker that serves the page.
         request: The request.
-        searching: Limits the number of concurrent searches.
+        search_slots: Limits the number of concurrent searches.
 
     Attributes:
         broker: The broker that serves the page.
@@ -42,29 +42,29 @@ class PageRequest:
         reader: Reads local and remote partitions.
         now_ms: The current time, in milliseconds since 1970.
         began_s: When the request came, by the loop's clock.
-        searching: The semaphore that a search must hold.
+        search_slots: The semaphore that a search must hold.
         turn: Limits how long building the page may run before yielding to the event loop.
     """
 
-    def __init__(self, broker: BrokerView, request: Request, searching: Semaphore) -> None:
+    def __init__(self, broker: BrokerView, request: Request, search_slots: Semaphore) -> None:
         self.broker = broker
-        self.searching = searching
+        self.search_slots = search_slots
         self.request = request
         self.caller: Principal | None = request.scope.get("state", {}).get("caller")
         address = request.client.host if request.client else ""
         self.connection = LocalConnection(broker, self.caller, address)
-        self.reader = Reader(broker, self.connection)
+        self.reader = PartitionReader(broker, self.connection)
         self.now_ms = broker.node.clock_ms()
         self.began_s = broker.node.loop.time()
-        self.turn = Turn(broker.node.server, broker.node.steady_s)
+        self.turn = TimeSlice(broker.node.server, broker.node.steady_s)
 
     def text(self, name: str) -> str:
         """Return a query parameter; empty if absent."""
         return self.request.query_params.get(name, "")
 
-    def may(self, operation: str, kind: str, name: str = "") -> bool:
+    def is_authorized(self, operation: str, kind: str, name: str = "") -> bool:
         """Whether the caller has a permission; used for the optional parts of a page."""
-        if self.caller is None and not is_open(self.broker):
+        if self.caller is None and not allows_anonymous(self.broker):
             return False  # defence in depth: the middleware already rejects anonymous callers
         return is_allowed(self.broker.node.state, self.caller, operation, kind, name)
 
@@ -73,13 +73,13 @@ class PageRequest:
         """Whether pages offer changes; each change is still authorized separately."""
         return self.broker.node.config.console_writes
 
-    def note(self, what: str) -> None:
+    def audit(self, what: str) -> None:
         """Write an event that changes no metadata to the audit log."""
         audit = self.broker.node.server.audit
         if audit is not None:
-            audit.note("console", self.caller, self.connection.address, what)
+            audit.log_event("console", self.caller, self.connection.address, what)
 
-    async def request_at(
+    async def send_to_broker(
         self, broker_id: int, request: tuple[Any, ...], response: type[_ResponseT]
     ) -> _ResponseT:
         """Send a request to the local or a remote broker, with the caller's permissions.
@@ -107,7 +107,7 @@ class PageRequest:
             NotFoundError: The topic does not exist, or is hidden from the caller.
         """
         found = self.broker.node.state.topics.get(name)
-        if found is None or not self.may("describe", "topic", name):
+        if found is None or not self.is_authorized("describe", "topic", name):
             raise NotFoundError(f"There is no topic {name!r:.300} that you may see.")
         return found
 

@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from streambus_broker.http.local_connection import LocalConnection
     from streambus_broker.http.view import BrokerView
     from streambus_broker.log.partition import PartitionLog
-    from streambus_broker.schemas.registry import Decoded
+    from streambus_broker.schemas.registry import DecodedPayload
     from streambus_protocol import Columns
 
 _TIMEOUT_S = 3.0
@@ -49,11 +49,11 @@ _LOOKUP_BATCH_MAX = 200
 _LAST_BATCHES = 200
 _ResponseT = TypeVar("_ResponseT", bound=tuple[object, ...])
 
-Meanings: TypeAlias = tuple[list[str | None], list[str | None]]
+DecodedBatch: TypeAlias = tuple[list[str | None], list[str | None]]
 """Values and keys as JSON text; None if an item names no schema or cannot be decoded."""
 
 
-class Extent(NamedTuple):
+class PartitionRange(NamedTuple):
     """The readable range of a partition.
 
     Attributes:
@@ -77,7 +77,7 @@ class Extent(NamedTuple):
     held_count: int = 0
 
 
-class Reader:
+class PartitionReader:
     """Reads records for pages; an async context manager that closes its connections at the end.
 
     Args:
@@ -86,18 +86,19 @@ class Reader:
 
     Attributes:
         began_ms: When it was created, in milliseconds since 1970.
-        lost_s: Time spent on unanswered requests to brokers; overlapping waits count once.
+        unreachable_wait_s: Time spent on unanswered requests to brokers; overlapping waits count
+            once.
     """
 
     def __init__(self, broker: BrokerView, connection: LocalConnection) -> None:
         self.began_ms = broker.node.clock_ms()
-        self.lost_s = 0.0
-        self._lost_until_s = 0.0
+        self.unreachable_wait_s = 0.0
+        self._waited_until_s = 0.0
         self._node = broker.node
         self._schemas = broker.schemas
         self._connection = connection
-        self._links: dict[int, asyncio.Task[PeerConnection]] = {}
-        self._again_s: dict[int, float] = {}  # when to retry a failed connection
+        self._peers: dict[int, asyncio.Task[PeerConnection]] = {}
+        self._retry_at_s: dict[int, float] = {}  # when to retry a failed connection
 
     async def __aenter__(self) -> Self:
         return self
@@ -108,9 +109,9 @@ class Reader:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        for task in self._links.values():
+        for task in self._peers.values():
             task.cancel()
-        for link in await asyncio.gather(*self._links.values(), return_exceptions=True):
+        for link in await asyncio.gather(*self._peers.values(), return_exceptions=True):
             if isinstance(link, PeerConnection):
                 link.close()
 
@@ -131,8 +132,8 @@ class Reader:
         except PeerError as error:
             if error.code == ErrorCode.INTERNAL:  # no response, so the wait caused no load
                 now_s = self._node.loop.time()
-                self.lost_s += now_s - max(began_s, self._lost_until_s)
-                self._lost_until_s = now_s
+                self.unreachable_wait_s += now_s - max(began_s, self._waited_until_s)
+                self._waited_until_s = now_s
             raise
 
     async def request_as_caller(
@@ -150,14 +151,18 @@ class Reader:
 
     def _link(self, broker_id: int) -> asyncio.Task[PeerConnection]:
         """Return the connection to a broker, reconnecting if it was lost."""
-        known, now_s = self._links.get(broker_id), self._node.loop.time()
+        known, now_s = self._peers.get(broker_id), self._node.loop.time()
         if known is not None and known.done():
             has_failed = known.cancelled() or known.exception() is not None
-            if now_s >= self._again_s[broker_id] if has_failed else known.result().closed.is_set():
+            if (
+                now_s >= self._retry_at_s[broker_id]
+                if has_failed
+                else known.result().closed.is_set()
+            ):
                 known = None
         if known is None:
-            known = self._links[broker_id] = asyncio.create_task(self._connect(broker_id))
-            self._again_s[broker_id] = now_s + _RETRY_S
+            known = self._peers[broker_id] = asyncio.create_task(self._connect(broker_id))
+            self._retry_at_s[broker_id] = now_s + _RETRY_S
         return known
 
     async def _connect(self, broker_id: int) -> PeerConnection:
@@ -176,36 +181,38 @@ class Reader:
 
     # --- partitions ------------------------------------------------------------------------------
 
-    def _log_here(self, topic: str, partition: int) -> PartitionLog | None:
+    def _local_log(self, topic: str, partition: int) -> PartitionLog | None:
         """The partition's log, if this broker may serve it to readers."""
         node = self._node
         log = node.logs.get((topic, partition))
         replica = None if log is None else node.replicas.get(log.partition_id)
         if replica is None:
             return None
-        leads = replica.leading is not None and not node.lapsed()
-        return log if leads or node.follows_in_step(replica) else None
+        leads = replica.leading is not None and not node.is_lease_expired()
+        return log if leads or node.can_serve_follower_reads(replica) else None
 
-    async def extents(self, topic: TopicRecord, only: Iterable[int] | None = None) -> list[Extent]:
+    async def extents(
+        self, topic: TopicRecord, only: Iterable[int] | None = None
+    ) -> list[PartitionRange]:
         """Return the readable range of all or some partitions of a topic.
 
         Raises:
             RefusedError: The caller may not see the topic.
         """
-        self._connection.admit(ListOffsetsRequest((OffsetQuery(topic.name, 0, LATEST),)))
+        self._connection.authorize(ListOffsetsRequest((OffsetQuery(topic.name, 0, LATEST),)))
         numbers = range(len(topic.partitions)) if only is None else sorted(set(only))
-        found: dict[int, Extent] = {}
-        elsewhere: dict[int, list[int]] = {}
+        found: dict[int, PartitionRange] = {}
+        by_leader: dict[int, list[int]] = {}
         for count, number in enumerate(numbers, 1):
             if count % _LOOKUP_BATCH_MAX == 0:
                 await asyncio.sleep(0)
             if not 0 <= number < len(topic.partitions):
                 continue
             leader = topic.partitions[number].leader
-            log = self._log_here(topic.name, number)
+            log = self._local_log(topic.name, number)
             if log is not None:
                 newest_ms = log.max_timestamp_ms
-                found[number] = Extent(
+                found[number] = PartitionRange(
                     number,
                     leader,
                     log.earliest_offset,
@@ -215,15 +222,17 @@ class Reader:
                     held_count=log.high_watermark - log.stable_offset,
                 )
             elif leader < 0:
-                found[number] = Extent(number, leader, problem="it has no leader")
+                found[number] = PartitionRange(number, leader, problem="it has no leader")
             else:
-                elsewhere.setdefault(leader, []).append(number)
-        requested = [self._extents_at(topic.name, *each) for each in elsewhere.items()]
+                by_leader.setdefault(leader, []).append(number)
+        requested = [self._fetch_remote_ranges(topic.name, *each) for each in by_leader.items()]
         for several in await asyncio.gather(*requested):
             found |= {each.partition: each for each in several}
         return [found[number] for number in sorted(found)]
 
-    async def _extents_at(self, topic: str, leader: int, numbers: list[int]) -> list[Extent]:
+    async def _fetch_remote_ranges(
+        self, topic: str, leader: int, numbers: list[int]
+    ) -> list[PartitionRange]:
         """Fetch the readable ranges of partitions from their leader."""
         latest = tuple(OffsetQuery(topic, each, LATEST) for each in numbers)
         queries = (*(OffsetQuery(topic, each, EARLIEST) for each in numbers), *latest)
@@ -231,11 +240,11 @@ class Reader:
         try:
             # Fetch the high watermarks first. Otherwise records appended between the two requests
             # would appear to be blocked by an open transaction.
-            highs = await self.ask(leader, ListOffsetsRequest(latest), ListOffsetsResponse)
+            watermarks = await self.ask(leader, ListOffsetsRequest(latest), ListOffsetsResponse)
             ends = await self.ask(leader, ListOffsetsRequest(queries, True), ListOffsetsResponse)
             copies = await self.ask(leader, chosen, DescribeReplicasResponse)
         except PeerError as error:
-            return [Extent(each, leader, problem=str(error)) for each in numbers]
+            return [PartitionRange(each, leader, problem=str(error)) for each in numbers]
         sizes = {
             each.partition: max((one.total_bytes for one in each.replicas), default=None)
             for each in copies.partitions
@@ -245,15 +254,17 @@ class Reader:
             first, last = ends.partitions[at], ends.partitions[at + len(numbers)]
             if first.error or last.error:
                 problem = first.detail or last.detail or "its leader does not serve it"
-                found.append(Extent(number, leader, problem=problem))
+                found.append(PartitionRange(number, leader, problem=problem))
             else:
-                extent = Extent(number, leader, first.offset, last.offset, sizes.get(number))
-                held_count = max(0, highs.partitions[at].offset - last.offset)
+                extent = PartitionRange(
+                    number, leader, first.offset, last.offset, sizes.get(number)
+                )
+                held_count = max(0, watermarks.partitions[at].offset - last.offset)
                 found.append(extent._replace(held_count=held_count))
         return found
 
     async def offsets_at(
-        self, topic: TopicRecord, extents: Sequence[Extent], at_ms: int
+        self, topic: TopicRecord, extents: Sequence[PartitionRange], at_ms: int
     ) -> dict[int, int]:
         """Find each partition's first offset with a timestamp at or after ``at_ms``.
 
@@ -263,13 +274,13 @@ class Reader:
         Raises:
             RefusedError: The caller may not see the topic.
         """
-        elsewhere: dict[int, list[Extent]] = {}
+        by_leader: dict[int, list[PartitionRange]] = {}
         for each in extents:
-            here = self._log_here(topic.name, each.partition)
-            mine = here is not None and here.leads
-            elsewhere.setdefault(-1 if mine else each.leader, []).append(each)
+            here = self._local_log(topic.name, each.partition)
+            is_leader = here is not None and here.leads
+            by_leader.setdefault(-1 if is_leader else each.leader, []).append(each)
         found: dict[int, int] = {}
-        for leader, several in elsewhere.items():
+        for leader, several in by_leader.items():
             queries = tuple(OffsetQuery(topic.name, each.partition, at_ms) for each in several)
             request = ListOffsetsRequest(queries, True)
             try:
@@ -284,19 +295,21 @@ class Reader:
                     found[each.partition] = each.stop if one.offset < 0 else one.offset
         return found
 
-    async def decode(self, payloads: Sequence[bytes | None]) -> list[Decoded | None]:
+    async def decode(self, payloads: Sequence[bytes | None]) -> list[DecodedPayload | None]:
         """Decode keys or values by the schemas that the caller may read."""
-        rights = Permissions(self._node.state, self._connection.principal)
-        return await self._schemas.decode(payloads, rights)
+        permissions = Permissions(self._node.state, self._connection.principal)
+        return await self._schemas.decode(payloads, permissions)
 
-    async def meanings(self, columns: Columns) -> Meanings:
+    async def decode_batch(self, columns: Columns) -> DecodedBatch:
         """Decode a batch's values and keys with their schemas, as JSON text."""
         keys = columns.keys or [None] * len(columns.values)
         found = await self.decode([*columns.values, *keys])
         texts = [None if each is None else each.text or None for each in found]
         return texts[: len(keys)], texts[len(keys) :]
 
-    async def dated(self, topic: str, extents: Sequence[Extent]) -> list[Extent]:
+    async def add_max_timestamps(
+        self, topic: str, extents: Sequence[PartitionRange]
+    ) -> list[PartitionRange]:
         """Add the newest timestamps of remote partitions, if they are cheap to fetch.
 
         With these timestamps, a search can find the newest records without reading every partition.
@@ -304,13 +317,13 @@ class Reader:
         Raises:
             RefusedError: The caller may not read the topic.
         """
-        several: dict[int, list[Extent]] = {}
+        several: dict[int, list[PartitionRange]] = {}
         for each in extents:
             if each.newest_ms is None and each.stop > each.start:
                 several.setdefault(each.leader, []).append(each)
         found: dict[int, int] = {}
 
-        async def check(leader: int, chosen: Sequence[Extent]) -> None:
+        async def check(leader: int, chosen: Sequence[PartitionRange]) -> None:
             for at in range(0, len(chosen), _LAST_BATCHES):
                 part = chosen[at : at + _LAST_BATCHES]
                 size_bytes = _LAST_BATCH_BYTES
@@ -335,7 +348,7 @@ class Reader:
         ]
 
     async def fetch(
-        self, topic: str, extent: Extent, offset: int, bytes_max: int
+        self, topic: str, extent: PartitionRange, offset: int, bytes_max: int
     ) -> FetchedPartition:
         """Fetch committed batches from ``offset``; return at least one batch if any exists.
 
@@ -345,7 +358,7 @@ class Reader:
         wanted = (FetchPartition(topic, extent.partition, offset, -1, bytes_max),)
         rack = self._node.config.rack  # a follower only serves fetches that name a rack
         request = FetchRequest(0, 0, bytes_max, wanted, rack, committed=True)
-        if self._log_here(topic, extent.partition) is not None:
+        if self._local_log(topic, extent.partition) is not None:
             response = await self._connection.ask(request, FetchResponse)
         else:
             try:

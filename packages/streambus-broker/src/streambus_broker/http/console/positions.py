@@ -17,11 +17,11 @@ _DIGITS = "0123456789abcdefghijklmnopqrstuvwxyz"
 _NUMBER = re.compile("[0-9a-z]{1,13}")
 LENGTH_MAX = 30_000
 """The maximum length of the positions in a URL, in characters."""
-NAMED_MAX = 500
+CURSOR_PARTITIONS_MAX = 500
 """The most partitions to list in a URL, because proxies reject long URLs."""
 
 
-class Positions(NamedTuple):
+class PageCursor(NamedTuple):
     """The positions at which a list of records continues.
 
     Attributes:
@@ -38,30 +38,30 @@ class Positions(NamedTuple):
     offsets: dict[int, int] = {}  # noqa: RUF012 - nobody changes it
 
 
-def write_positions(positions: Positions) -> str:
+def encode_cursor(positions: PageCursor) -> str:
     """Encode a pagination cursor for a URL; a negative ``until_ms`` is encoded like None."""
     until_ms = 0 if positions.until_ms is None else max(0, positions.until_ms + 1)
     head = (until_ms, positions.searched_bytes, positions.took_ms)
-    parts = [_written(each) for each in head]
-    parts += [f"{_written(each)}-{_written(at)}" for each, at in positions.offsets.items()]
+    parts = [_to_base36(each) for each in head]
+    parts += [f"{_to_base36(each)}-{_to_base36(at)}" for each, at in positions.offsets.items()]
     return ".".join(parts)
 
 
-def read_positions(text: str) -> Positions:
+def decode_cursor(text: str) -> PageCursor:
     """Decode a pagination cursor from a URL; an invalid cursor selects the first page."""
     try:
         until_ms, searched, took, *rest = text[:LENGTH_MAX].split(".")
         offsets: dict[int, int] = {}
         for each in rest:
             partition, at = each.split("-")
-            offsets[_read(partition)] = _read(at)
-        return Positions(_read(until_ms) - 1 if until_ms != "0" else None,
-                         _read(searched), _read(took), offsets)  # fmt: skip
+            offsets[_from_base36(partition)] = _from_base36(at)
+        return PageCursor(_from_base36(until_ms) - 1 if until_ms != "0" else None,
+                         _from_base36(searched), _from_base36(took), offsets)  # fmt: skip
     except ValueError:
-        return Positions()
+        return PageCursor()
 
 
-def _read(text: str) -> int:
+def _from_base36(text: str) -> int:
     """Parse a base-36 number of a pagination cursor.
 
     Raises:
@@ -72,7 +72,7 @@ def _read(text: str) -> int:
     return int(text, 36)
 
 
-def _written(number: int) -> str:
+def _to_base36(number: int) -> str:
     digits = ""
     while number > 0:
         number, digit = divmod(number, 36)

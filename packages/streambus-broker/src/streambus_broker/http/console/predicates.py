@@ -8,12 +8,12 @@ from itertools import chain
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.http.console.query import (
-    All,
+    And,
     Compare,
     Contains,
     Not,
-    Some,
-    Within,
+    Or,
+    TimeRange,
     read_number,
 )
 from streambus_protocol import NamedTuple
@@ -26,8 +26,8 @@ if TYPE_CHECKING:
 
     Test = Callable[["Subject"], bool]
 
-_NOTHING: Any = object()
-_REACHED_MAX = 1000
+_NOT_JSON: Any = object()
+_PATH_VALUES_MAX = 1000
 _PLAIN = re.compile(r"[A-Za-z0-9_.:@ -]+")
 """Text that JSON encoders do not normally escape."""
 _NO_ESCAPE = re.compile(r'\\(?!["/bfnrt]|u[0-9a-fA-F]{4})')
@@ -80,7 +80,7 @@ class Subject:
         self._json: dict[str, Any] = {}
 
     def json(self, root: str) -> Any:
-        """The key or value parsed as JSON; `_NOTHING` if it is not JSON."""
+        """The key or value parsed as JSON; `_NOT_JSON` if it is not JSON."""
         if root not in self._json:
             both = (self.decoded_key, self.key) if root == "key" else (self.decoded, self.value)
             source = both[1] if both[0] is None else both[0]
@@ -94,7 +94,7 @@ def _read_json(source: str | bytes | None) -> Any:
     try:
         return json.loads(source)
     except (ValueError, RecursionError):
-        return _NOTHING
+        return _NOT_JSON
 
 
 # --- bounds --------------------------------------------------------------------------------------
@@ -117,7 +117,7 @@ class Bounds(NamedTuple):
     since_ms: int | None = None
     until_ms: int | None = None
 
-    def narrowed(self, other: Bounds) -> Bounds:
+    def intersect(self, other: Bounds) -> Bounds:
         """The intersection of both bounds."""
         partitions = self.partitions
         if partitions is None or other.partitions is None:
@@ -141,12 +141,12 @@ def _least(one: int | None, other: int | None) -> int | None:
 
 def bounds_of(node: Node) -> Bounds:
     """Derive partition, offset and time bounds from a query."""
-    if isinstance(node, Within):
+    if isinstance(node, TimeRange):
         return Bounds(since_ms=node.since_ms, until_ms=node.until_ms)
-    if isinstance(node, All):
+    if isinstance(node, And):
         found = Bounds()
         for part in node.parts:
-            found = found.narrowed(bounds_of(part))
+            found = found.intersect(bounds_of(part))
         return found
     if isinstance(node, Compare) and type(node.literal) is int:
         number = node.literal
@@ -166,10 +166,10 @@ def bounds_of(node: Node) -> Bounds:
 # --- whole batches -------------------------------------------------------------------------------
 
 
-def needles_of(node: Node) -> tuple[bytes, ...]:
+def required_substrings(node: Node) -> tuple[bytes, ...]:
     """Return lowercase substrings that a batch must contain to have any match."""
-    if isinstance(node, All):
-        return tuple(needle for part in node.parts for needle in needles_of(part))
+    if isinstance(node, And):
+        return tuple(needle for part in node.parts for needle in required_substrings(part))
     is_text = isinstance(node, Contains) or (
         isinstance(node, Compare)
         and node.field.root in ("key", "value")
@@ -182,7 +182,7 @@ def needles_of(node: Node) -> tuple[bytes, ...]:
     return ()
 
 
-def is_encoded(columns: Columns) -> bool:
+def has_schema_ids(columns: Columns) -> bool:
     """Whether any key or value in a batch starts with the schema registry's magic byte, zero."""
     return min(_payloads(columns), default=b"")[:1] == b"\0"
 
@@ -191,7 +191,7 @@ def _payloads(columns: Columns) -> Iterator[bytes]:
     return filter(None, chain(columns.values, columns.keys or ()))
 
 
-def may_fit(columns: Columns, needles: Sequence[bytes]) -> bool:
+def may_match(columns: Columns, needles: Sequence[bytes]) -> bool:
     """Whether a batch can hold a matching record.
 
     Cost: a tenth of testing each record.
@@ -199,7 +199,7 @@ def may_fit(columns: Columns, needles: Sequence[bytes]) -> bool:
     if not needles:
         return True
     text = b"\n".join(_payloads(columns)).lower()
-    if b"\0" in text and is_encoded(columns):
+    if b"\0" in text and has_schema_ids(columns):
         return True  # binary encodings must be decoded before they can be searched
     return b"\\" in text or all(needle in text for needle in needles)
 
@@ -207,34 +207,34 @@ def may_fit(columns: Columns, needles: Sequence[bytes]) -> bool:
 # --- predicates ----------------------------------------------------------------------------------
 
 
-def test_of(node: Node) -> Test:
+def compile_predicate(node: Node) -> Test:
     """Compile a query into a record predicate."""
-    if isinstance(node, All | Some):
-        tests = [test_of(part) for part in node.parts]
-        if isinstance(node, All):
+    if isinstance(node, And | Or):
+        tests = [compile_predicate(part) for part in node.parts]
+        if isinstance(node, And):
             return lambda subject: all(test(subject) for test in tests)
         return lambda subject: any(test(subject) for test in tests)
     if isinstance(node, Not):
-        inner = test_of(node.part)
+        inner = compile_predicate(node.part)
         return lambda subject: not inner(subject)
-    if isinstance(node, Within):
+    if isinstance(node, TimeRange):
         since_ms, until_ms = node.since_ms, node.until_ms
         return lambda subject: (
             (since_ms is None or subject.timestamp_ms >= since_ms)
             and (until_ms is None or subject.timestamp_ms < until_ms)
         )
     if isinstance(node, Contains):
-        holds = _finder(node.text)
+        holds = _substring_matcher(node.text)
         return lambda subject: (
             holds(subject.value)
             or holds(subject.key)
-            or holds(_meant(subject.decoded, None))
-            or holds(_meant(subject.decoded_key, None))
+            or holds(_decoded_or_raw(subject.decoded, None))
+            or holds(_decoded_or_raw(subject.decoded_key, None))
         )
     return _comparison(node)
 
 
-def _meant(decoded: str | None, data: bytes | None) -> bytes | None:
+def _decoded_or_raw(decoded: str | None, data: bytes | None) -> bytes | None:
     """Return the schema-decoded text if there is any, else the raw bytes; strings are unquoted."""
     if decoded is None:
         return data
@@ -242,7 +242,7 @@ def _meant(decoded: str | None, data: bytes | None) -> bytes | None:
     return text.encode(errors="replace")
 
 
-def _finder(text: str) -> Callable[[bytes | None], bool]:
+def _substring_matcher(text: str) -> Callable[[bytes | None], bool]:
     """Build a case-insensitive substring test that also matches JSON-escaped text."""
     folded = text.casefold()
     if _PLAIN.fullmatch(text):
@@ -273,37 +273,37 @@ def _comparison(node: Compare) -> Test:
         return lambda subject: not same(subject)
     if root in ("offset", "partition", "size"):
         assert type(node.literal) is int, "the query parser requires an integer"
-        number, compare = node.literal, _ORDER[op]
+        number, compare = node.literal, _COMPARATORS[op]
         if root == "size":
             return lambda subject: compare(len(subject.value or b""), number)
         return lambda subject: compare(getattr(subject, root), number)
     if root == "header":
-        fits = _raw_test(node)
+        matches = _raw_predicate(node)
         name = path[0]
         return lambda subject: any(
-            each == name and fits(subject.headers[at + 1])  # type: ignore[arg-type]  # pairs
+            each == name and matches(subject.headers[at + 1])  # type: ignore[arg-type]  # pairs
             for at, each in enumerate(subject.headers)
             if not at % 2
         )
     if not path:
-        fits = _raw_test(node)
+        matches = _raw_predicate(node)
         if root == "key":
-            return lambda subject: fits(_meant(subject.decoded_key, subject.key))
-        return lambda subject: fits(_meant(subject.decoded, subject.value))
-    return _json_test(node)
+            return lambda subject: matches(_decoded_or_raw(subject.decoded_key, subject.key))
+        return lambda subject: matches(_decoded_or_raw(subject.decoded, subject.value))
+    return _json_predicate(node)
 
 
-def _raw_test(node: Compare) -> Callable[[bytes | None], bool]:
+def _raw_predicate(node: Compare) -> Callable[[bytes | None], bool]:
     """Compare a whole key, value or header."""
     op, text = node.op, node.text
     if op == "~":
-        return _finder(text)
+        return _substring_matcher(text)
     if node.literal is None and op == "=":
         return lambda data: data is None
     if op == "=":
         wanted = text.encode()
         return lambda data: data == wanted
-    compare = _ORDER[op]
+    compare = _COMPARATORS[op]
 
     def test(data: bytes | None) -> bool:
         if data is None:
@@ -318,14 +318,14 @@ def _raw_test(node: Compare) -> Callable[[bytes | None], bool]:
     return test
 
 
-def _json_test(node: Compare) -> Test:
+def _json_predicate(node: Compare) -> Test:
     """Build a predicate on a JSON field of the key or value; a list matches if any element does."""
     (root, path), op = node.field, node.op
-    fits = _scalar_test(op, node.literal, node.text)
+    matches = _scalar_predicate(op, node.literal, node.text)
 
     def test(subject: Subject) -> bool:
-        found = list(_reach(subject.json(root), path))
-        return any(map(fits, found)) if found else fits(None)
+        found = list(_values_at_path(subject.json(root), path))
+        return any(map(matches, found)) if found else matches(None)
 
     quick = node.text.encode() if node.text.isascii() and node.text.isalnum() else b""
     if root != "value" or not quick or op != "=" or type(node.literal) is not str:
@@ -341,9 +341,9 @@ def _json_test(node: Compare) -> Test:
     return quick_test
 
 
-def _reach(thing: Any, path: tuple[str | int, ...]) -> Iterator[Any]:
+def _values_at_path(document: Any, path: tuple[str | int, ...]) -> Iterator[Any]:
     """Yield the values at a JSON path; a field name applies to each element of a list."""
-    found = [thing]
+    found = [document]
     for step in path:
         deeper: list[Any] = []
         for each in found:
@@ -355,26 +355,26 @@ def _reach(thing: Any, path: tuple[str | int, ...]) -> Iterator[Any]:
                     deeper.append(each[step])
             elif isinstance(each, list):
                 deeper += [one[step] for one in each if isinstance(one, dict) and step in one]
-        found = deeper[:_REACHED_MAX]
+        found = deeper[:_PATH_VALUES_MAX]
     for each in found:
         if isinstance(each, list):
-            yield from each[:_REACHED_MAX]
+            yield from each[:_PATH_VALUES_MAX]
         else:
             yield each
 
 
-def _scalar_test(op: str, literal: Scalar, text: str) -> Callable[[Any], bool]:
+def _scalar_predicate(op: str, literal: Scalar, text: str) -> Callable[[Any], bool]:
     if op == "~":
         folded = text.casefold()
-        return lambda found: folded in _written(found).casefold()
-    compare = _ORDER[op]
+        return lambda found: folded in _as_text(found).casefold()
+    compare = _COMPARATORS[op]
     if type(literal) in (int, float):
         return lambda found: (number := _number(found)) is not None and compare(number, literal)
     if op != "=":
         return lambda found: type(found) is str and compare(found, text)
     if literal is None:
         return lambda found: found is None
-    return lambda found: found is not None and _written(found) == text
+    return lambda found: found is not None and _as_text(found) == text
 
 
 def _number(found: Any) -> int | float | None:
@@ -384,11 +384,11 @@ def _number(found: Any) -> int | float | None:
     return found if type(found) in (int, float) else None
 
 
-def _written(found: Any) -> str:
+def _as_text(found: Any) -> str:
     return found if isinstance(found, str) else json.dumps(found, ensure_ascii=False)
 
 
-_ORDER: dict[str, Callable[[Any, Any], bool]] = {
+_COMPARATORS: dict[str, Callable[[Any, Any], bool]] = {
     "=": lambda one, other: one == other,
     "<": lambda one, other: one < other,
     "<=": lambda one, other: one <= other,

@@ -43,10 +43,10 @@ _TOKEN = re.compile(
 )
 _STEP = re.compile(r"""\.(?:"([^"]+)"|([^.\[\]"]+))|\[(\d{1,9})\]""")
 _ROOTS = ("key", "value", "header", "offset", "partition", "size")
-_NUMBERS = ("offset", "partition", "size")
+_NUMERIC_FIELDS = ("offset", "partition", "size")
 _NUMBER = re.compile(r"-?\d+(\.\d+)?([eE][+-]?\d{1,3})?")
 _NUMBER_CHARACTERS_MAX = 39
-_SPAN = re.compile(r"(?:[\d.]+[a-z]+)+")
+_DURATION = re.compile(r"(?:[\d.]+[a-z]+)+")
 _CLOCK = re.compile(r"\d{1,2}:\d\d(:\d\d(\.\d{1,6})?)?")
 _DAY = re.compile(r"\d{4}-\d\d-\d\d")
 
@@ -89,7 +89,7 @@ class Contains(NamedTuple):
     text: str
 
 
-class Within(NamedTuple):
+class TimeRange(NamedTuple):
     """The time range from ``since_ms`` up to but excluding ``until_ms``; None for no bound."""
 
     since_ms: int | None
@@ -102,19 +102,19 @@ class Not(NamedTuple):
     part: Node
 
 
-class All(NamedTuple):
+class And(NamedTuple):
     """A conjunction of conditions; true if empty."""
 
     parts: tuple[Node, ...]
 
 
-class Some(NamedTuple):
+class Or(NamedTuple):
     """A disjunction of conditions."""
 
     parts: tuple[Node, ...]
 
 
-Node: TypeAlias = Compare | Contains | Within | Not | All | Some
+Node: TypeAlias = Compare | Contains | TimeRange | Not | And | Or
 
 
 class _Token(NamedTuple):
@@ -138,7 +138,7 @@ def parse(line: str, now_ms: int) -> Node:
     return _Parser(line, now_ms).parse()
 
 
-def _tokens(line: str) -> list[_Token]:
+def _tokenize(line: str) -> list[_Token]:
     found, position = [], 0
     while line[position:].strip():
         match = _TOKEN.match(line, position)
@@ -157,7 +157,7 @@ class _Parser:
     """A recursive descent parser for ``or``, ``and``, ``not``, brackets and conditions."""
 
     def __init__(self, line: str, now_ms: int) -> None:
-        self._tokens = _tokens(line)
+        self._tokens = _tokenize(line)
         self._end = _Token("end", "", len(line))
         self._at = 0
         self._depth = 0
@@ -165,8 +165,8 @@ class _Parser:
 
     def parse(self) -> Node:
         if not self._tokens:
-            return All(())
-        found = self._some()
+            return And(())
+        found = self._parse_or()
         rest = self._peek()
         if rest.kind != "end":
             raise QueryError("unmatched closing bracket", rest.position)
@@ -181,43 +181,43 @@ class _Parser:
         self._at += 1
         return token
 
-    def _is(self, *words: str) -> bool:
+    def _at_keyword(self, *words: str) -> bool:
         token = self._peek()
         return token.kind == "word" and token.text.lower() in words
 
-    def _some(self) -> Node:
-        parts = [self._all()]
-        while self._is("or"):
+    def _parse_or(self) -> Node:
+        parts = [self._parse_and()]
+        while self._at_keyword("or"):
             self._take()
-            parts.append(self._all())
-        return parts[0] if len(parts) == 1 else Some(tuple(parts))
+            parts.append(self._parse_and())
+        return parts[0] if len(parts) == 1 else Or(tuple(parts))
 
-    def _all(self) -> Node:
-        parts = [self._not()]
-        while self._is("and") or not (
-            self._is("or") or self._peek().kind == "end" or self._peek().text == ")"
+    def _parse_and(self) -> Node:
+        parts = [self._parse_not()]
+        while self._at_keyword("and") or not (
+            self._at_keyword("or") or self._peek().kind == "end" or self._peek().text == ")"
         ):
-            if self._is("and"):
+            if self._at_keyword("and"):
                 self._take()
-            parts.append(self._not())
-        return parts[0] if len(parts) == 1 else All(tuple(parts))
+            parts.append(self._parse_not())
+        return parts[0] if len(parts) == 1 else And(tuple(parts))
 
-    def _not(self) -> Node:
+    def _parse_not(self) -> Node:
         self._depth += 1
         if self._depth > _DEPTH_MAX:
             raise QueryError("too many brackets", self._peek().position)
         try:
-            if self._is("not") and self._peek(1).kind not in ("op", "end"):
+            if self._at_keyword("not") and self._peek(1).kind not in ("op", "end"):
                 self._take()
-                return Not(self._not())
-            return self._one()
+                return Not(self._parse_not())
+            return self._parse_primary()
         finally:
             self._depth -= 1
 
-    def _one(self) -> Node:
+    def _parse_primary(self) -> Node:
         token = self._take()
         if token.text == "(" and token.kind == "bracket":
-            inner = self._some()
+            inner = self._parse_or()
             closing = self._take()
             if closing.text != ")" or closing.kind != "bracket":
                 raise QueryError("a bracket is not closed", token.position)
@@ -228,28 +228,30 @@ class _Parser:
             raise QueryError(f"a field or a text is missing before {token.text}", token.position)
         follows = self._peek()
         if token.kind == "word" and follows.kind == "op":
-            return self._compare(token)
+            return self._parse_comparison(token)
         is_bound = token.kind == "word" and token.text.lower() in ("since", "until")
         if is_bound and follows.kind in ("word", "text"):
-            at_ms = self._time()
-            return Within(at_ms, None) if token.text.lower() == "since" else Within(None, at_ms)
-        return Contains(_plain(token))
+            at_ms = self._parse_time()
+            return (
+                TimeRange(at_ms, None) if token.text.lower() == "since" else TimeRange(None, at_ms)
+            )
+        return Contains(_unquote(token))
 
-    def _compare(self, token: _Token) -> Node:
+    def _parse_comparison(self, token: _Token) -> Node:
         field, op, literal = _field(token), self._take(), self._take()
         if literal.kind not in ("word", "text"):
             raise QueryError(f"a value is missing after {op.text}", literal.position)
-        text = _plain(literal)
+        text = _unquote(literal)
         value = text if literal.kind == "text" else _scalar(text)
-        if field.root in _NUMBERS and (op.text == "~" or type(value) is not int):
+        if field.root in _NUMERIC_FIELDS and (op.text == "~" or type(value) is not int):
             problem = f"{field.root} must be compared with an integer, as in {field.root} > 100"
             raise QueryError(problem, literal.position)
         return Compare(field, op.text, value, text)
 
-    def _time(self) -> int:
+    def _parse_time(self) -> int:
         """Parse a time: one word, or a date followed by a time of day."""
         token = self._take()
-        text = _plain(token)
+        text = _unquote(token)
         clock = self._peek()
         if _DAY.fullmatch(text) and clock.kind == "word" and _CLOCK.fullmatch(clock.text):
             text += f" {self._take().text}"
@@ -268,13 +270,13 @@ def parse_time_ms(text: str, now_ms: int) -> int:
         InputError: The text is not a time, or is ambiguous.
     """
     now = dt.datetime.fromtimestamp(now_ms / 1000, dt.UTC)
-    moment = parse_moment(f"-{text}" if _SPAN.fullmatch(text) else text, now, dt.UTC)
+    moment = parse_moment(f"-{text}" if _DURATION.fullmatch(text) else text, now, dt.UTC)
     if moment.note:  # an ambiguous small number; the page cannot show the parser's warning
         raise invalid(text, "is not a time; write 14:00, 2026-12-17 14:00 or -5m")
     return moment.ms
 
 
-def _plain(token: _Token) -> str:
+def _unquote(token: _Token) -> str:
     """A token's text without quotes."""
     if token.kind != "text":
         return token.text
@@ -311,7 +313,7 @@ def _field(token: _Token) -> Field:
             )
         path.append(int(step[3]) if step[3] is not None else step[1] or step[2])
         rest = rest[step.end() :]
-    if root in _NUMBERS and path:
+    if root in _NUMERIC_FIELDS and path:
         raise QueryError(f"{root} is a number and has no subfields", token.position)
     if root == "header":
         if not path:

@@ -40,7 +40,7 @@ _SHOWN_CONTROL = str.maketrans(
 )
 
 
-class Form(StrEnum):
+class DisplayFormat(StrEnum):
     """A display format for bytes."""
 
     JSON = "json"
@@ -80,17 +80,17 @@ def preview(data: bytes | None, text: str | None = None) -> Preview:
         text = as_text(data, PREVIEW_CHARACTERS * 4)
     if text is None:
         return Preview(data[:24].hex(" "), "hex", cut=len(data) > 24)
-    line = plain(_SPACE.sub(" ", text))
+    line = escape_controls(_SPACE.sub(" ", text))
     cut = len(line) > PREVIEW_CHARACTERS or len(data) > PREVIEW_CHARACTERS * 4
     return Preview(line[:PREVIEW_CHARACTERS], "text", cut)
 
 
-def plain(text: str) -> str:
+def escape_controls(text: str) -> str:
     """Make control characters visible, so that no record can reverse or hide adjacent text."""
     return _HIDDEN.sub("\ufffd", text.translate(_SHOWN_CONTROL))
 
 
-class Shown(NamedTuple):
+class RenderedValue(NamedTuple):
     """A key, value or header in full.
 
     Attributes:
@@ -100,13 +100,15 @@ class Shown(NamedTuple):
         shown_bytes: The number of bytes shown; None for all.
     """
 
-    form: Form
+    form: DisplayFormat
     markup: Markup
-    forms: tuple[Form, ...]
+    forms: tuple[DisplayFormat, ...]
     shown_bytes: int | None = None
 
 
-def show(data: bytes, wanted: Form | None = None, text: str | None = None) -> Shown:
+def render_value(
+    data: bytes, wanted: DisplayFormat | None = None, text: str | None = None
+) -> RenderedValue:
     """Show bytes in full.
 
     Args:
@@ -116,22 +118,26 @@ def show(data: bytes, wanted: Form | None = None, text: str | None = None) -> Sh
     """
     read = as_text(data) if text is None else text
     tree = None
-    if len(data) <= JSON_BYTES_MAX and read is not None and wanted in (None, Form.JSON):
-        tree = fold(text if text is not None else data)
+    if len(data) <= JSON_BYTES_MAX and read is not None and wanted in (None, DisplayFormat.JSON):
+        tree = render_json(text if text is not None else data)
     may_be_json = tree is not None or (
         read is not None and read.lstrip()[:1] in ("{", "[") and len(data) <= JSON_BYTES_MAX
     )
-    forms = (Form.JSON,) * may_be_json + (Form.TEXT,) * (read is not None) + (Form.HEX,)
+    forms = (
+        (DisplayFormat.JSON,) * may_be_json
+        + (DisplayFormat.TEXT,) * (read is not None)
+        + (DisplayFormat.HEX,)
+    )
     if tree is not None:
-        return Shown(Form.JSON, tree, forms)
-    if read is not None and wanted is not Form.HEX:
+        return RenderedValue(DisplayFormat.JSON, tree, forms)
+    if read is not None and wanted is not DisplayFormat.HEX:
         whole = len(data if text is None else text) <= TEXT_BYTES_MAX
-        markup = _BLOCK.format("text", plain(read[:TEXT_BYTES_MAX]))
-        return Shown(Form.TEXT, markup, forms, None if whole else TEXT_BYTES_MAX)
+        markup = _BLOCK.format("text", escape_controls(read[:TEXT_BYTES_MAX]))
+        return RenderedValue(DisplayFormat.TEXT, markup, forms, None if whole else TEXT_BYTES_MAX)
     dump = "\n".join(_hex_lines(data[:HEX_BYTES_MAX]))
     whole = len(data) <= HEX_BYTES_MAX
     markup = _BLOCK.format("hex", dump)
-    return Shown(Form.HEX, markup, forms, None if whole else HEX_BYTES_MAX)
+    return RenderedValue(DisplayFormat.HEX, markup, forms, None if whole else HEX_BYTES_MAX)
 
 
 def _hex_lines(data: bytes) -> Iterator[str]:
@@ -150,62 +156,62 @@ class _Number(str):
     __slots__ = ()
 
 
-def fold(data: str | bytes) -> Markup | None:
+def render_json(data: str | bytes) -> Markup | None:
     """Render a JSON object or array as nested ``<details>`` elements; None for other data.
 
     Cost: at most `_NODES_MAX` entries are shown.
     """
     try:
-        thing = json.loads(data, parse_float=_Number, parse_int=_Number, parse_constant=_Number)
+        value = json.loads(data, parse_float=_Number, parse_int=_Number, parse_constant=_Number)
     except (ValueError, RecursionError):
         return None
-    if not isinstance(thing, dict | list):
+    if not isinstance(value, dict | list):
         return None
     parts: list[Markup | str] = []
-    _Folding(parts).add(thing, 0)
+    _JsonRenderer(parts).add(value, 0)
     return Markup('<div class="json">{}</div>').format(Markup("").join(parts))
 
 
-class _Folding:
+class _JsonRenderer:
     """Renders a JSON tree, up to the node limit."""
 
     def __init__(self, parts: list[Markup | str]) -> None:
         self._parts = parts
         self._left = _NODES_MAX
 
-    def add(self, thing: Any, depth: int) -> None:
+    def add(self, value: Any, depth: int) -> None:
         parts = self._parts
-        if not isinstance(thing, dict | list) or not thing:
-            parts.append(_leaf(thing))
+        if not isinstance(value, dict | list) or not value:
+            parts.append(_leaf(value))
             return
         if depth >= _DEPTH_MAX:
             parts.append(Markup("<i>…</i>"))
             return
-        is_open = (depth < _OPEN_DEPTH and len(thing) <= _OPEN_ITEMS) or depth == 0
-        marks = "{}" if isinstance(thing, dict) else "[]"
+        is_open = (depth < _OPEN_DEPTH and len(value) <= _OPEN_ITEMS) or depth == 0
+        brackets = "{}" if isinstance(value, dict) else "[]"
         parts.append(
             Markup("<details{}><summary>{} <small>{}</small></summary><ul>").format(
-                Markup(" open") if is_open else "", marks, len(thing)
+                Markup(" open") if is_open else "", brackets, len(value)
             )
         )
-        pairs = thing.items() if isinstance(thing, dict) else enumerate(thing)
+        pairs = value.items() if isinstance(value, dict) else enumerate(value)
         for count, (name, inner) in enumerate(pairs):
             if self._left <= 0:
-                parts.append(Markup("<li><i>{} more</i></li>").format(len(thing) - count))
+                parts.append(Markup("<li><i>{} more</i></li>").format(len(value) - count))
                 break
             self._left -= 1
-            parts.append(Markup("<li><b>{}</b> ").format(plain(str(name))))
+            parts.append(Markup("<li><b>{}</b> ").format(escape_controls(str(name))))
             self.add(inner, depth + 1)
             parts.append(Markup("</li>"))
         parts.append(Markup("</ul></details>"))
 
 
-def _leaf(thing: Any) -> Markup:
-    if isinstance(thing, _Number):
-        return Markup('<span class="n">{}</span>').format(str(thing))
-    if isinstance(thing, str):
-        return Markup('<span class="s">{}</span>').format(plain(thing))
-    if thing is None or isinstance(thing, bool):
-        word = {None: "null", True: "true", False: "false"}[thing]
+def _leaf(value: Any) -> Markup:
+    if isinstance(value, _Number):
+        return Markup('<span class="n">{}</span>').format(str(value))
+    if isinstance(value, str):
+        return Markup('<span class="s">{}</span>').format(escape_controls(value))
+    if value is None or isinstance(value, bool):
+        word = {None: "null", True: "true", False: "false"}[value]
         return Markup('<span class="w">{}</span>').format(word)
-    return escape("{}" if isinstance(thing, dict) else "[]")
+    return escape("{}" if isinstance(value, dict) else "[]")

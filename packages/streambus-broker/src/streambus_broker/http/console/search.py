@@ -17,15 +17,15 @@ from time import perf_counter
 from typing import TYPE_CHECKING
 
 from streambus_broker.errors import RefusedError
-from streambus_broker.http.console.positions import NAMED_MAX, Positions
+from streambus_broker.http.console.positions import CURSOR_PARTITIONS_MAX, PageCursor
 from streambus_broker.http.console.predicates import (
     Subject,
-    is_encoded,
-    may_fit,
-    needles_of,
-    test_of,
+    compile_predicate,
+    has_schema_ids,
+    may_match,
+    required_substrings,
 )
-from streambus_broker.http.console.query import All, Not, Some
+from streambus_broker.http.console.query import And, Not, Or
 from streambus_protocol import (
     BatchFlags,
     ErrorCode,
@@ -38,14 +38,18 @@ from streambus_protocol import (
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 
-    from streambus_broker.http.console.partition_reader import Extent, Meanings, Reader
+    from streambus_broker.http.console.partition_reader import (
+        DecodedBatch,
+        PartitionRange,
+        PartitionReader,
+    )
     from streambus_broker.http.console.query import Node
     from streambus_protocol import Columns
 
     _SlowTest = Callable[[Subject], Awaitable[bool]]
 
-_PIECE_BYTES = 512 * 1024
-_OPENED_BYTES = 4 * _PIECE_BYTES
+_CHUNK_BYTES = 512 * 1024
+_DECODED_BYTES_MAX = 4 * _CHUNK_BYTES
 """The limit on decompressed bytes per read; the batch that reaches the limit is included."""
 _STEP_FIRST, _STEP_MAX = 50, 1 << 40
 _SLICE_S = 0.003
@@ -73,7 +77,7 @@ class Budget:
         self._end_s = self._began_s + time_max_s
 
     @property
-    def is_over(self) -> bool:
+    def is_exhausted(self) -> bool:
         """Whether the budget is exhausted."""
         return self.read_bytes >= self._bytes_max or perf_counter() >= self._end_s
 
@@ -95,7 +99,7 @@ class Budget:
             self._slice_s = perf_counter()
 
 
-class Found(NamedTuple):
+class SearchResult(NamedTuple):
     """A page of records.
 
     Attributes:
@@ -106,7 +110,7 @@ class Found(NamedTuple):
     """
 
     records: list[Subject]
-    rest: Positions | None
+    rest: PageCursor | None
     is_stopped: bool
     problems: dict[int, str]
 
@@ -139,7 +143,7 @@ class _ReverseCursor:
         is_touched: Whether anything was read.
     """
 
-    def __init__(self, extent: Extent, low: int, high: int, skip_ms: int | None) -> None:
+    def __init__(self, extent: PartitionRange, low: int, high: int, skip_ms: int | None) -> None:
         self.extent = extent
         self.head: Subject | None = None
         newest_ms = _NOT_KNOWN_MS if extent.newest_ms is None else extent.newest_ms
@@ -149,8 +153,8 @@ class _ReverseCursor:
         self._low = low
         self._skip_ms = skip_ms
         self._step = _STEP_FIRST
-        self._piece_low = high
-        self._piece_ms = self.bound_ms
+        self._chunk_start = high
+        self._chunk_start_ms = self.bound_ms
         self._rows: Iterator[Subject] = iter(())
 
     @property
@@ -169,7 +173,9 @@ class _ReverseCursor:
         newest_ms = self.bound_ms if self.head is None else self.head.timestamp_ms
         return (-newest_ms, self.extent.partition)
 
-    async def advance(self, reader: Reader, topic: str, search: _Search, budget: Budget) -> None:
+    async def advance(
+        self, reader: PartitionReader, topic: str, search: _Search, budget: Budget
+    ) -> None:
         """Find the next matching record, fetching at most one chunk of the log.
 
         Raises:
@@ -184,28 +190,30 @@ class _ReverseCursor:
     async def _scan_loaded(self, search: _Search, budget: Budget) -> bool:
         """Test the loaded records; return whether a match or the budget ended the scan early."""
         fits, slowly = search.fits, search.slowly
-        for subject in self._rows:
-            self.below = subject.offset
-            self.bound_ms = subject.timestamp_ms
-            if (self._skip_ms is None or subject.timestamp_ms <= self._skip_ms) and (
-                fits(subject) if slowly is None else await slowly(subject)
+        for record in self._rows:
+            self.below = record.offset
+            self.bound_ms = record.timestamp_ms
+            if (self._skip_ms is None or record.timestamp_ms <= self._skip_ms) and (
+                fits(record) if slowly is None else await slowly(record)
             ):
-                self.head = subject
+                self.head = record
                 return True
             if slowly is not None or budget.should_yield:
                 await budget.yield_if_due()
-                if budget.is_over:
+                if budget.is_exhausted:
                     return True
-        self.below = min(self.below, self._piece_low)
-        self.bound_ms = min(self.bound_ms, self._piece_ms)
+        self.below = min(self.below, self._chunk_start)
+        self.bound_ms = min(self.bound_ms, self._chunk_start_ms)
         return False
 
-    async def _load(self, reader: Reader, topic: str, search: _Search, budget: Budget) -> None:
+    async def _load(
+        self, reader: PartitionReader, topic: str, search: _Search, budget: Budget
+    ) -> None:
         """Fetch the chunk of the log that precedes the records already tested."""
         high = self.below
         while True:
             low = max(self._low, high - self._step)
-            found = await reader.fetch(topic, self.extent, low, _PIECE_BYTES)
+            found = await reader.fetch(topic, self.extent, low, _CHUNK_BYTES)
             size_bytes = len(found.batches)
             batches = list(iterate_batches(found.batches))
             await budget.yield_if_due()
@@ -218,36 +226,38 @@ class _ReverseCursor:
             for header, batch in batches
             if header.base_offset < high and not header.flags & BatchFlags.CONTROL
         ]
-        pieces, opened_bytes = await _open_last(wanted, budget)
-        if len(pieces) < len(wanted):
-            low = pieces[0].header.base_offset
+        decoded, decoded_bytes = await _decode_last_batches(wanted, budget)
+        if len(decoded) < len(wanted):
+            low = decoded[0].header.base_offset
             self._step = high - low
-        elif max(size_bytes, opened_bytes // 2) < _PIECE_BYTES // 2:
+        elif max(size_bytes, decoded_bytes // 2) < _CHUNK_BYTES // 2:
             self._step = min(_STEP_MAX, self._step * 4)
-        self._piece_low = low
-        if pieces:
-            self._piece_low = min(low, pieces[0].header.base_offset)
-            self._piece_ms = pieces[0].header.base_timestamp_ms
-        fitting = [each for each in pieces if may_fit(each, search.needles)]
+        self._chunk_start = low
+        if decoded:
+            self._chunk_start = min(low, decoded[0].header.base_offset)
+            self._chunk_start_ms = decoded[0].header.base_timestamp_ms
+        candidates = [each for each in decoded if may_match(each, search.needles)]
         await budget.yield_if_due()
-        meanings = {}
+        schema_texts = {}
         if search.looks_inside:
-            encoded = [each for each in fitting if is_encoded(each)]
-            meanings = {id(each): await reader.meanings(each) for each in encoded}
-        self._rows = _backwards(self.extent.partition, fitting, meanings, self._low, high)
+            encoded = [each for each in candidates if has_schema_ids(each)]
+            schema_texts = {id(each): await reader.decode_batch(each) for each in encoded}
+        self._rows = _iter_reversed(
+            self.extent.partition, candidates, schema_texts, self._low, high
+        )
 
 
 async def find(
-    reader: Reader,
+    reader: PartitionReader,
     topic: str,
-    extents: Sequence[Extent],
+    extents: Sequence[PartitionRange],
     node: Node,
     *,
     count: int,
     budget: Budget,
-    start: Positions,
+    start: PageCursor,
     bounds: Mapping[int, tuple[int, int]],
-) -> Found:
+) -> SearchResult:
     """Find the newest matching records.
 
     Args:
@@ -276,8 +286,12 @@ async def find(
         cursors.append(cursor)
         if not cursor.is_done:
             heapq.heappush(heap, (cursor.rank, cursor))
-    slowly = _slow_test(node, budget) if _conditions(node) > _QUICK_CONDITIONS else None
-    search = _Search(test_of(node), slowly, needles_of(node), node != All(()))
+    slowly = (
+        _compile_async_predicate(node, budget)
+        if _count_conditions(node) > _QUICK_CONDITIONS
+        else None
+    )
+    search = _Search(compile_predicate(node), slowly, required_substrings(node), node != And(()))
     records: list[Subject] = []
     has_moved = False  # each page must make progress, however small its budget is
     while heap and len(records) < count:
@@ -285,7 +299,7 @@ async def find(
         if cursor.head is not None:
             records.append(cursor.head)
             cursor.head = None
-        elif budget.is_over and (has_moved or records):
+        elif budget.is_exhausted and (has_moved or records):
             heapq.heappush(heap, (cursor.rank, cursor))
             break
         else:
@@ -302,38 +316,41 @@ async def find(
         if not cursor.is_done:
             heapq.heappush(heap, (cursor.rank, cursor))
     if not heap:
-        return Found(records, None, is_stopped=False, problems=problems)
+        return SearchResult(records, None, is_stopped=False, problems=problems)
     offsets = dict(start.offsets)
     # A partition without an offset continues by time, which skips records from the future.
-    is_few = len(cursors) <= NAMED_MAX
+    is_few = len(cursors) <= CURSOR_PARTITIONS_MAX
     named = [each for each in cursors if each.is_touched or (is_few and not each.extent.problem)]
     offsets |= {each.extent.partition: each.position for each in named}
     until_ms = start.until_ms
     if until_ms is None and records:
         until_ms = max(reader.began_ms, records[0].timestamp_ms)
-    rest = Positions(
+    rest = PageCursor(
         until_ms,
         start.searched_bytes + budget.read_bytes,
         start.took_ms + budget.took_ms,
         offsets,
     )
-    return Found(records, rest, len(records) < count, problems)
+    return SearchResult(records, rest, len(records) < count, problems)
 
 
-def _conditions(node: Node) -> int:
+def _count_conditions(node: Node) -> int:
     """Count the conditions of a search."""
-    if isinstance(node, All | Some):
-        return sum(map(_conditions, node.parts))
-    return _conditions(node.part) if isinstance(node, Not) else 1
+    if isinstance(node, And | Or):
+        return sum(map(_count_conditions, node.parts))
+    return _count_conditions(node.part) if isinstance(node, Not) else 1
 
 
-def _slow_test(node: Node, budget: Budget) -> _SlowTest:
+def _compile_async_predicate(node: Node, budget: Budget) -> _SlowTest:
     """Compile a query into a predicate that can yield to the event loop between conditions.
 
     Hundreds of conditions can take seconds for one large record.
     """
-    if isinstance(node, All | Some):
-        tests, decisive = [_slow_test(each, budget) for each in node.parts], isinstance(node, Some)
+    if isinstance(node, And | Or):
+        tests, decisive = (
+            [_compile_async_predicate(each, budget) for each in node.parts],
+            isinstance(node, Or),
+        )
 
         async def several(subject: Subject) -> bool:
             for test in tests:
@@ -343,13 +360,13 @@ def _slow_test(node: Node, budget: Budget) -> _SlowTest:
 
         return several
     if isinstance(node, Not):
-        inner = _slow_test(node.part, budget)
+        inner = _compile_async_predicate(node.part, budget)
 
         async def opposite(subject: Subject) -> bool:
             return not await inner(subject)
 
         return opposite
-    fits = test_of(node)
+    fits = compile_predicate(node)
 
     async def single(subject: Subject) -> bool:
         await budget.yield_if_due()
@@ -358,8 +375,10 @@ def _slow_test(node: Node, budget: Budget) -> _SlowTest:
     return single
 
 
-async def _open_last(batches: Sequence[memoryview], budget: Budget) -> tuple[list[Columns], int]:
-    """Decode the last batches, up to `_OPENED_BYTES`; return them in order, and their size.
+async def _decode_last_batches(
+    batches: Sequence[memoryview], budget: Budget
+) -> tuple[list[Columns], int]:
+    """Decode the last batches, up to `_DECODED_BYTES_MAX`; return them in order, and their size.
 
     Raises:
         ProtocolError: A batch is damaged.
@@ -367,7 +386,7 @@ async def _open_last(batches: Sequence[memoryview], budget: Budget) -> tuple[lis
     opened: list[Columns] = []
     size_bytes = 0
     for batch in reversed(batches):
-        if size_bytes >= _OPENED_BYTES:
+        if size_bytes >= _DECODED_BYTES_MAX:
             break
         await budget.yield_if_due()
         columns = decode_columns(batch)
@@ -384,18 +403,22 @@ def _size_of(columns: Columns) -> int:
     return len(columns.values) + sum(map(len, filter(None, parts)))
 
 
-def _backwards(
-    partition: int, pieces: list[Columns], meanings: Mapping[int, Meanings], low: int, high: int
+def _iter_reversed(
+    partition: int,
+    pieces: list[Columns],
+    schema_texts: Mapping[int, DecodedBatch],
+    low: int,
+    high: int,
 ) -> Iterator[Subject]:
     """Return the records of batches between two offsets, the last one first."""
     for columns in reversed(pieces):
         offsets, times_ms = columns.offsets, columns.timestamps_ms
         keys, flat = columns.keys, columns.flat_headers
-        known = meanings.get(id(columns))
+        known = schema_texts.get(id(columns))
         for at in range(len(offsets) - 1, -1, -1):
             offset = offsets[at]
             if low <= offset < high:
-                subject = Subject(
+                record = Subject(
                     partition,
                     offset,
                     times_ms[at],
@@ -404,5 +427,5 @@ def _backwards(
                     () if flat is None else flat[at] or (),
                 )
                 if known is not None:
-                    subject.decoded, subject.decoded_key = known[0][at], known[1][at]
-                yield subject
+                    record.decoded, record.decoded_key = known[0][at], known[1][at]
+                yield record

@@ -10,19 +10,24 @@ from starlette.requests import ClientDisconnect
 
 from streambus_broker.errors import RefusedError
 from streambus_broker.http.console.consume_command import consume_command
-from streambus_broker.http.console.formatting import shell_word
-from streambus_broker.http.console.groups import listed
+from streambus_broker.http.console.formatting import shell_quote
+from streambus_broker.http.console.groups import list_groups
 from streambus_broker.http.console.positions import (
+    CURSOR_PARTITIONS_MAX,
     LENGTH_MAX,
-    NAMED_MAX,
-    Positions,
-    read_positions,
-    write_positions,
+    PageCursor,
+    decode_cursor,
+    encode_cursor,
 )
 from streambus_broker.http.console.predicates import Bounds, Subject, bounds_of
-from streambus_broker.http.console.query import All, QueryError, parse
-from streambus_broker.http.console.render import Form, plain, preview, show
-from streambus_broker.http.console.search import Budget, Found, find
+from streambus_broker.http.console.query import And, QueryError, parse
+from streambus_broker.http.console.render import (
+    DisplayFormat,
+    escape_controls,
+    preview,
+    render_value,
+)
+from streambus_broker.http.console.search import Budget, SearchResult, find
 from streambus_broker.schemas.registry import schema_id_of
 from streambus_protocol import (
     BatchFlags,
@@ -37,14 +42,14 @@ if TYPE_CHECKING:
 
     from streambus_broker.controller.records import TopicRecord
     from streambus_broker.http.console.page_request import Context, PageRequest
-    from streambus_broker.http.console.partition_reader import Extent
+    from streambus_broker.http.console.partition_reader import PartitionRange
     from streambus_broker.http.console.query import Node
 
 PAGE_RECORDS = 50
 _PARTITIONS_SHOWN, _PARTITIONS_MAX = 50, 1000
-_PLACE_CHARACTERS_MAX = 40
-_SEARCH_BUDGET = (64 * 1024 * 1024, 2.0)
-_SEARCH = (1024 * 1024 * 1024, 4.0)
+_POSITION_CHARACTERS_MAX = 40
+_BROWSE_BUDGET = (64 * 1024 * 1024, 2.0)
+_QUERY_BUDGET = (1024 * 1024 * 1024, 4.0)
 """The byte and time limits for one page of search results; the next page resumes the search."""
 
 
@@ -62,20 +67,20 @@ class Search(NamedTuple):
     error: QueryError | None
 
 
-def read_search(visit: PageRequest) -> Search:
+def read_search(page: PageRequest) -> Search:
     """Read the search query of a request."""
-    text = visit.text("q").strip()
+    text = page.text("q").strip()
     try:
-        return Search(text, parse(text, visit.now_ms), None)
+        return Search(text, parse(text, page.now_ms), None)
     except QueryError as error:
-        return Search(text, All(()), error)
+        return Search(text, And(()), error)
 
 
-async def topic_page(visit: PageRequest) -> Context:
+async def topic_page(page: PageRequest) -> Context:
     """Build the template context."""
-    topic = visit.topic()
-    search = read_search(visit)
-    extents = await visit.reader.extents(topic)
+    topic = page.topic()
+    search = read_search(page)
+    extents = await page.reader.extents(topic)
     ends = {each.partition: each.stop for each in extents if not each.problem}
     context: Context = {
         "title": topic.name,
@@ -85,11 +90,13 @@ async def topic_page(visit: PageRequest) -> Context:
         "found": None,
         "older": "",
         "link_max": LENGTH_MAX,
-        "after": write_positions(Positions(offsets=ends)) if len(ends) <= NAMED_MAX else "",
+        "after": encode_cursor(PageCursor(offsets=ends))
+        if len(ends) <= CURSOR_PARTITIONS_MAX
+        else "",
         "refusal": "",
-        "extents": extents[: _PARTITIONS_MAX if visit.text("partitions") else _PARTITIONS_SHOWN],
+        "extents": extents[: _PARTITIONS_MAX if page.text("partitions") else _PARTITIONS_SHOWN],
         "partition_count": len(extents),
-        "living": visit.broker.node.state.live_brokers,
+        "living": page.broker.node.state.live_brokers,
         "size_bytes": _sum([each.size_bytes for each in extents]),
         "offset_count": _sum([None if e.problem else e.stop - e.start for e in extents]),
         "held_count": sum(each.held_count for each in extents),
@@ -99,27 +106,27 @@ async def topic_page(visit: PageRequest) -> Context:
         "record": None,
         "here": "topic?" + urlencode({"name": topic.name, "q": search.text}),
     }
-    part, is_decoded = visit.text("only"), False
+    part, is_decoded = page.text("only"), False
     try:
         if search.error is None and not part:
-            found = await search_topic(visit, topic, extents, search.node)
+            found = await search_topic(page, topic, extents, search.node)
             context["found"] = found
-            context["records"] = await rows(visit, topic.name, search.text, found.records)
-            context["older"] = "" if found.rest is None else write_positions(found.rest)
+            context["records"] = await rows(page, topic.name, search.text, found.records)
+            context["older"] = "" if found.rest is None else encode_cursor(found.rest)
             is_decoded = any(each.decoded or each.decoded_key for each in found.records)
     except RefusedError as error:
         context["refusal"] = str(error)
-    if visit.text("at") and part != "readers" and not context["refusal"]:
+    if page.text("at") and part != "readers" and not context["refusal"]:
         try:
-            context["record"] = await record_of(visit, topic, extents)
+            context["record"] = await record_context(page, topic, extents)
         except RefusedError as error:
-            context["record"] = {"at": visit.text("at"), "problem": str(error)}
+            context["record"] = {"at": page.text("at"), "problem": str(error)}
     context["command"], is_partial = consume_command(
-        topic.name, extents, search.node, count=PAGE_RECORDS, now_ms=visit.now_ms, decode=is_decoded
+        topic.name, extents, search.node, count=PAGE_RECORDS, now_ms=page.now_ms, decode=is_decoded
     )
-    context["is_partial"] = is_partial or bool(visit.text("from"))
+    context["is_partial"] = is_partial or bool(page.text("from"))
     if part != "record":
-        groups, count, _, problems = await listed(visit, topic=topic.name)
+        groups, count, _, problems = await list_groups(page, topic=topic.name)
         context |= {"groups": groups, "group_count": count, "group_problems": problems}
     return context
 
@@ -130,39 +137,39 @@ def _sum(sizes: Sequence[int | None]) -> int | None:
 
 
 async def search_topic(
-    visit: PageRequest, topic: TopicRecord, extents: Sequence[Extent], node: Node
-) -> Found:
+    page: PageRequest, topic: TopicRecord, extents: Sequence[PartitionRange], node: Node
+) -> SearchResult:
     """Find one page of records.
 
     Raises:
         RefusedError: The caller may not read the topic.
         ClientDisconnect: The browser has left before its search began.
     """
-    start = read_positions(visit.text("from")) if visit.text("from") else Positions()
-    is_look = node == All(())
-    await visit.turn.wait_if_over()
-    bounds = await bounds_in(visit, topic, extents, bounds_of(node))
-    await visit.turn.wait_if_over()
+    start = decode_cursor(page.text("from")) if page.text("from") else PageCursor()
+    is_browsing = node == And(())
+    await page.turn.yield_if_expired()
+    bounds = await resolve_bounds(page, topic, extents, bounds_of(node))
+    await page.turn.yield_if_expired()
     chosen = [each for each in extents if each.partition in bounds or each.problem]
-    async with nullcontext() if is_look else visit.searching:
-        if not is_look and await visit.request.is_disconnected():  # while the search was queued
+    async with nullcontext() if is_browsing else page.search_slots:
+        if not is_browsing and await page.request.is_disconnected():  # while the search was queued
             raise ClientDisconnect
-        chosen = await visit.reader.dated(topic.name, chosen)
-        await visit.turn.wait_if_over()
+        chosen = await page.reader.add_max_timestamps(topic.name, chosen)
+        await page.turn.yield_if_expired()
         return await find(
-            visit.reader,
+            page.reader,
             topic.name,
             chosen,
             node,
             count=PAGE_RECORDS,
-            budget=Budget(*(_SEARCH_BUDGET if is_look else _SEARCH)),
+            budget=Budget(*(_BROWSE_BUDGET if is_browsing else _QUERY_BUDGET)),
             start=start,
             bounds=bounds,
         )
 
 
-async def bounds_in(
-    visit: PageRequest, topic: TopicRecord, extents: Sequence[Extent], bounds: Bounds
+async def resolve_bounds(
+    page: PageRequest, topic: TopicRecord, extents: Sequence[PartitionRange], bounds: Bounds
 ) -> Mapping[int, tuple[int, int]]:
     """Turn a search's bounds into offsets per partition; omit excluded partitions."""
     chosen = [
@@ -172,9 +179,9 @@ async def bounds_in(
     since: Mapping[int, int] = {}
     until: Mapping[int, int] = {}
     if bounds.since_ms is not None:
-        since = await visit.reader.offsets_at(topic, chosen, bounds.since_ms)
+        since = await page.reader.offsets_at(topic, chosen, bounds.since_ms)
     if bounds.until_ms is not None:
-        until = await visit.reader.offsets_at(topic, chosen, bounds.until_ms)
+        until = await page.reader.offsets_at(topic, chosen, bounds.until_ms)
     return {
         each.partition: (
             max(each.start, bounds.offset_min, since.get(each.partition, 0)),
@@ -189,11 +196,11 @@ async def bounds_in(
 
 
 async def rows(
-    visit: PageRequest, topic: str, search: str, subjects: Sequence[Subject]
+    page: PageRequest, topic: str, search: str, subjects: Sequence[Subject]
 ) -> list[dict[str, Any]]:
     """Build the rows of the list, decoding all their records in one go."""
     payloads = [each.value for each in subjects] + [each.key for each in subjects]
-    known = await visit.reader.decode(payloads)
+    known = await page.reader.decode(payloads)
     for at, each in enumerate(subjects):
         value, key = known[at], known[at + len(subjects)]
         each.decoded = value.text or None if value else None
@@ -217,15 +224,17 @@ def _row(subject: Subject, topic: str, search: str) -> dict[str, Any]:
 # --- one record ----------------------------------------------------------------------------------
 
 
-async def record_of(visit: PageRequest, topic: TopicRecord, extents: Sequence[Extent]) -> Context:
+async def record_context(
+    page: PageRequest, topic: TopicRecord, extents: Sequence[PartitionRange]
+) -> Context:
     """Read the record that the URL names, and show it in full.
 
     Raises:
         RefusedError: The caller may not read the topic.
     """
-    at = visit.text("at")
+    at = page.text("at")
     partition, _, offset = at.partition("-")
-    if not (partition.isdecimal() and offset.isdecimal() and len(at) <= _PLACE_CHARACTERS_MAX):
+    if not (partition.isdecimal() and offset.isdecimal() and len(at) <= _POSITION_CHARACTERS_MAX):
         return {
             "at": at,
             "problem": f"{at!r:.60} is not a record position: write PARTITION-OFFSET.",
@@ -234,38 +243,43 @@ async def record_of(visit: PageRequest, topic: TopicRecord, extents: Sequence[Ex
     if extent is None:
         return {"at": at, "problem": f"The topic has no partition {partition:.20}."}
     if extent.problem or not extent.start <= int(offset) < extent.stop:
-        return {"at": at, "problem": extent.problem or _outside(extent, int(offset))}
-    subject = await read_one(visit, topic.name, extent, int(offset))
-    if subject is None:
+        return {"at": at, "problem": extent.problem or _explain_out_of_range(extent, int(offset))}
+    record = await read_record(page, topic.name, extent, int(offset))
+    if record is None:
         problem = (
             "No record has this offset: compaction has removed it, it was aborted,"
             " or the offset marks the end of a transaction."
         )
         return {"at": at, "problem": problem}
-    key, value = await visit.reader.decode([subject.key, subject.value])
-    wanted = visit.text("as")
-    form = Form(wanted) if wanted in set(Form) else None
-    link = {"name": topic.name, "q": visit.text("q")}
+    key, value = await page.reader.decode([record.key, record.value])
+    wanted = page.text("as")
+    form = DisplayFormat(wanted) if wanted in set(DisplayFormat) else None
+    link = {"name": topic.name, "q": page.text("q")}
     neighbours = [
         urlencode(link | {"at": f"{partition}-{each}"})
         if extent.start <= each < extent.stop
         else ""
         for each in (int(offset) - 1, int(offset) + 1)
     ]
-    headers = subject.headers
-    command = f"streambus consume {shell_word(topic.name)} -p {partition} -o {offset} -n 1 -e"
+    headers = record.headers
+    command = f"streambus consume {shell_quote(topic.name)} -p {partition} -o {offset} -n 1 -e"
     return {
         "at": at,
         "problem": "",
-        "subject": subject,
-        "key": None if subject.key is None else show(subject.key, None, (key and key.text) or None),
+        "subject": record,
+        "key": None
+        if record.key is None
+        else render_value(record.key, None, (key and key.text) or None),
         "value": None
-        if subject.value is None
-        else show(subject.value, form, (value and value.text) or None),
+        if record.value is None
+        else render_value(record.value, form, (value and value.text) or None),
         "schema": value,
-        "named_id": schema_id_of(subject.value),
+        "named_id": schema_id_of(record.value),
         "headers": [
-            (plain(str(name)), None if value is None else show(bytes(value), Form.TEXT))  # type: ignore[arg-type]  # pairs
+            (
+                escape_controls(str(name)),
+                None if value is None else render_value(bytes(value), DisplayFormat.TEXT),
+            )  # type: ignore[arg-type]  # pairs
             for name, value in zip(headers[::2], headers[1::2], strict=True)
         ],
         "link": urlencode(link | {"at": at}),
@@ -276,7 +290,7 @@ async def record_of(visit: PageRequest, topic: TopicRecord, extents: Sequence[Ex
     }
 
 
-def _outside(extent: Extent, offset: int) -> str:
+def _explain_out_of_range(extent: PartitionRange, offset: int) -> str:
     """Explain why an offset outside a partition's readable range has no record."""
     if 0 <= offset - extent.stop < extent.held_count:
         return "This record cannot be read until an open transaction ends."
@@ -285,14 +299,16 @@ def _outside(extent: Extent, offset: int) -> str:
     return f"Offset out of range: this partition has offsets {extent.start} to {extent.stop - 1}."
 
 
-async def read_one(visit: PageRequest, topic: str, extent: Extent, offset: int) -> Subject | None:
+async def read_record(
+    page: PageRequest, topic: str, extent: PartitionRange, offset: int
+) -> Subject | None:
     """Read one record; None if nothing is at its offset.
 
     Raises:
         RefusedError: The caller may not read the topic.
     """
     try:
-        fetched = await visit.reader.fetch(topic, extent, offset, 1)
+        fetched = await page.reader.fetch(topic, extent, offset, 1)
         for header, batch in iterate_batches(fetched.batches):
             columns = decode_columns(batch)
             if offset in columns.offsets and not header.flags & BatchFlags.CONTROL:

@@ -14,11 +14,11 @@ if TYPE_CHECKING:
 
 def backup_metrics(broker: BrokerView) -> Iterator[Metric]:
     """Yield the uploaded bytes, and on the controller also the backup's progress."""
-    backup_coordinator, now_ms = broker.conductor, broker.node.own_time_ms()
+    backup_coordinator, now_ms = broker.conductor, broker.node.local_time_ms()
     yield CounterMetricFamily(
         "streambus_backup_saved_bytes",
         "Bytes of batches that this broker has saved.",
-        value=backup_coordinator.saving.saved_bytes,
+        value=backup_coordinator.uploader.saved_bytes,
     )
     if broker.node.state.backup is None or not broker.quorum.is_controller:
         return
@@ -52,7 +52,7 @@ def backup_metrics(broker: BrokerView) -> Iterator[Metric]:
         if time_ms >= 0:
             yield GaugeMetricFamily(name, text, value=max(0, now_ms - time_ms) / 1000)
     if backup_coordinator.ledger is not None:
-        missing = backup_coordinator.ledger.missing().values()
+        missing = backup_coordinator.ledger.unsaved_ranges().values()
         yield GaugeMetricFamily(
             "streambus_backup_behind_records",
             "Committed records that are not saved yet.",

@@ -40,7 +40,7 @@ from streambus_broker.http.metrics.groups import group_metrics
 from streambus_broker.http.metrics.links import link_metrics
 from streambus_broker.http.metrics.security import security_metrics
 from streambus_broker.http.metrics.transactions import transaction_metrics
-from streambus_broker.network.calls import Turn
+from streambus_broker.network.calls import TimeSlice
 from streambus_protocol import ErrorCode
 
 if TYPE_CHECKING:
@@ -56,7 +56,7 @@ _STEP_SAMPLES = 200
 _FIRST_BUCKET_BIT, _LAST_BUCKET_BIT = 12, 34  # 4 microseconds to 17 seconds, powers of two
 
 
-class _Small:
+class _SummaryCollector:
     """The collector behind ``/metrics``."""
 
     def __init__(self, broker: BrokerView) -> None:
@@ -79,7 +79,7 @@ class _Small:
         yield from self._process.collect()
 
 
-class _Detail:
+class _PartitionCollector:
     """The collector behind ``/metrics/detail``."""
 
     def __init__(self, broker: BrokerView) -> None:
@@ -106,7 +106,7 @@ class _Detail:
         yield from self._broker.more_metrics(detail=True)
 
 
-class _Kafka:
+class _KafkaExporterCollector:
     """The collector behind ``/metrics/kafka``."""
 
     def __init__(self, broker: BrokerView) -> None:
@@ -161,7 +161,7 @@ class _Kafka:
         yield from (yield from group_metrics(self._broker))
 
 
-class _Read:
+class _StaticCollector:
     """The metrics that were collected from a broker."""
 
     def __init__(self, families: list[Metric]) -> None:
@@ -177,13 +177,13 @@ class Metrics:
 
     def __init__(self, broker: BrokerView) -> None:
         self._writing = asyncio.Lock()
-        self.turn_queue = asyncio.Lock()  # a scrape does not wait behind other long requests
+        self.slice_queue = asyncio.Lock()  # a scrape does not wait behind other long requests
         self._node = broker.node
         # A collector yields None where it may pause.
         self._pages: dict[str, Callable[[], Iterator[Metric | None]]] = {
-            "small": _Small(broker).collect,
-            "detail": _Detail(broker).collect,
-            "kafka": _Kafka(broker).collect,
+            "small": _SummaryCollector(broker).collect,
+            "detail": _PartitionCollector(broker).collect,
+            "kafka": _KafkaExporterCollector(broker).collect,
         }
 
     async def page(self, name: str, more: Iterable[Metric] = ()) -> bytes:
@@ -192,23 +192,23 @@ class Metrics:
         Only one page is rendered at a time.
         """
         async with self._writing:
-            return await Turn(self, self._node.steady_s).run(self._write(name, more))
+            return await TimeSlice(self, self._node.steady_s).run(self._write(name, more))
 
     def _write(self, name: str, more: Iterable[Metric]) -> Steps[bytes]:
         text = io.BytesIO()
         for family in chain(self._pages[name](), more):
             for each in () if family is None else (family, *renamed_metrics([family])):
-                for part in _formatted(each):
+                for part in _serialize(each):
                     text.write(part)
                     yield
             yield
         return text.getvalue()
 
 
-def _formatted(family: Metric) -> Iterator[bytes]:
+def _serialize(family: Metric) -> Iterator[bytes]:
     """Serialize a metric family; a large family is emitted in chunks to free its samples early."""
     registry = CollectorRegistry(auto_describe=False)
-    registry.register(_Read([family]))
+    registry.register(_StaticCollector([family]))
     if len(family.samples) <= _STEP_SAMPLES:
         yield generate_latest(registry)
         return
@@ -266,7 +266,7 @@ def _network(broker: BrokerView) -> Iterator[Metric]:
     server = broker.node.server
     yield _gauge("connections", "Open connections.", len(server.connections))
     yield _counter("connections_accepted", "Connections accepted.", server.accepted)
-    refused, closed = server.refused, server.closed_for
+    refused, closed = server.refused, server.close_counts
     yield _labelled(
         "connections_refused", "Connections rejected by a connection limit.", "limit", refused
     )
@@ -291,7 +291,7 @@ def _records(broker: BrokerView) -> Iterator[Metric]:
     rejected = {ErrorCode(code).name.lower(): count for code, count in produce.rejected.items()}
     yield _labelled("rejected_batches", "Batches refused.", "error", rejected)
     yield _counter("fetched_bytes", "Bytes of batches sent to consumers.", fetch.record_bytes)
-    yield _counter("fetch_waits", "Fetches that had to wait.", fetch.waited)
+    yield _counter("fetch_waits", "Fetches that had to wait.", fetch.delayed_count)
     yield _gauge("fetches_waiting", "Fetches currently waiting.", node.waits.count)
     cache = node.consumer_sessions
     yield _gauge("fetch_sessions", "Fetch sessions of consumers.", len(cache.sessions))
@@ -386,7 +386,7 @@ def _broker(broker: BrokerView) -> Iterator[Metric]:
         lag.recent_max_s,
     )
     yield _counter("loop_lag_seconds", "Total event loop delay.", lag.total_s)
-    yield _counter("loop_turns", "Event loop delay samples.", lag.turns)
+    yield _counter("loop_turns", "Event loop delay samples.", lag.ticks)
     yield _counter("log_events_dropped", "Events that were not logged.", broker.logs_dropped)
     yield _gauge("ready", "1 if this broker is ready to serve clients.", float(health.ready))
     yield _gauge("uptime_seconds", "Time since the data port opened.", health.uptime_ms / 1000)

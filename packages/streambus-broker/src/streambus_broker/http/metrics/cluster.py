@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING
 
 from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamily
 
-from streambus_broker.controller.cluster_version import highest
-from streambus_broker.controller.describe import member_state, troubles
-from streambus_broker.partitions.catch_up import copies
+from streambus_broker.controller.cluster_version import highest_supported
+from streambus_broker.controller.describe import member_state, partition_problems
+from streambus_broker.partitions.catch_up import catching_up_replicas
 from streambus_storage import StorageError
 
 if TYPE_CHECKING:
@@ -29,7 +29,9 @@ def cluster_metrics(broker: BrokerView) -> Iterator[Metric]:
     node, quorum = broker.node, broker.quorum
     status = quorum.server.metrics().status
     yield _gauge("controller", "1 on the controller.", float(quorum.is_controller))
-    yield _gauge("registered", "1 while this broker is registered.", float(node.me is not None))
+    yield _gauge(
+        "registered", "1 while this broker is registered.", float(node.registration is not None)
+    )
     yield _gauge("raft_term", "Term of the metadata quorum.", status.term)
     yield _gauge("raft_commit_index", "Committed metadata entries.", status.commit)
     yield _gauge("raft_applied_index", "Metadata entries applied.", node.state.index)
@@ -38,7 +40,7 @@ def cluster_metrics(broker: BrokerView) -> Iterator[Metric]:
     yield _gauge(
         "cluster_level_possible",
         "The cluster version that `streambus cluster upgrade --finalize` can reach.",
-        highest(node.state),
+        highest_supported(node.state),
     )
     states = Counter(member_state(each) for each in node.state.brokers.values())
     yield _labelled("brokers", "Brokers of the cluster.", "state", states, STATES)
@@ -50,7 +52,7 @@ def cluster_metrics(broker: BrokerView) -> Iterator[Metric]:
         "connected_to_broker", "1 if this broker's connection to another one works.", "broker",
         others, tuple(others),
     )  # fmt: skip
-    problems = Counter(each.problem for each in troubles(node.state))
+    problems = Counter(each.problem for each in partition_problems(node.state))
     yield _labelled(
         "troubled_partitions",
         "Partitions of the whole cluster that need attention, by most severe problem.",
@@ -67,7 +69,7 @@ def cluster_metrics(broker: BrokerView) -> Iterator[Metric]:
         "Maximum follower lag in records, over the partitions that this broker leads.",
         max((lag for _, _, lag in _lags(broker)), default=0),
     )
-    copied = [each for _, each in _copies(broker)]
+    copied = [each for _, each in _catch_up_progress(broker)]
     yield _gauge("copied_replicas", "Replicas that are copied from this broker now.", len(copied))
     yield _gauge(
         "copied_replicas_missing_bytes",
@@ -94,8 +96,8 @@ def cluster_metrics(broker: BrokerView) -> Iterator[Metric]:
         "Bytes of batches fetched from leaders.",
         value=node.fetchers.fetched_bytes,
     )
-    yield from _reads(broker)
-    yield from _scrubbing(broker)
+    yield from _follower_fetch_metrics(broker)
+    yield from _scrub_metrics(broker)
     yield CounterMetricFamily(
         "streambus_preferred_elections",
         "Preferred leader elections run by this broker as the controller.",
@@ -103,12 +105,12 @@ def cluster_metrics(broker: BrokerView) -> Iterator[Metric]:
     )
 
 
-def _scrubbing(broker: BrokerView) -> Iterator[Metric]:
+def _scrub_metrics(broker: BrokerView) -> Iterator[Metric]:
     """Metrics of the scrubber, which reads all stored data to find and repair damage."""
     scrubber = broker.scrubber
     if scrubber is None:
         return
-    age_s = (broker.node.clock_ms() - scrubber.done_ms) / 1000
+    age_s = (broker.node.clock_ms() - scrubber.last_completed_ms) / 1000
     yield _gauge(
         "scrub_age_seconds",
         "Time since the last complete scrub, including the comparison with other brokers.",
@@ -118,19 +120,19 @@ def _scrubbing(broker: BrokerView) -> Iterator[Metric]:
     counters = {
         "scrub_read_bytes": ("Bytes read by the scrubber.", scrubber.read_bytes),
         "damage_found": ("Corrupt ranges found on disk.", scrubber.found),
-        "damage_mended": ("Corrupt ranges repaired from other brokers.", scrubber.mended),
+        "damage_mended": ("Corrupt ranges repaired from other brokers.", scrubber.repaired_count),
     }
     for name, (meaning, value) in counters.items():
         yield CounterMetricFamily(f"streambus_{name}", meaning, value=value)
 
 
-def _reads(broker: BrokerView) -> Iterator[Metric]:
+def _follower_fetch_metrics(broker: BrokerView) -> Iterator[Metric]:
     """Yield the metrics of fetching from followers."""
     fetch = broker.handlers.fetch
     counters = {
         "preferred_read_replica_answers": (
             "Fetches redirected to a replica in the consumer's rack, by partition.",
-            fetch.sent_on,
+            fetch.redirects,
         ),
         "follower_reads": (
             "Responses with records, by partition, that this broker sent as a follower.",
@@ -164,7 +166,7 @@ def partition_metrics(broker: BrokerView) -> Iterator[Metric | None]:
     total = GaugeMetricFamily(
         "streambus_replica_copy_bytes", "Total bytes of the copy.", labels=labels
     )
-    for place, each in _copies(broker):
+    for place, each in _catch_up_progress(broker):
         names = [place.topic, str(place.partition), str(each.broker_id)]
         copied.add_metric(names, each.copied_bytes)
         total.add_metric(names, each.total_bytes)
@@ -172,10 +174,10 @@ def partition_metrics(broker: BrokerView) -> Iterator[Metric | None]:
     yield total
 
 
-def _copies(broker: BrokerView) -> list[tuple[PartitionReplicas, ReplicaProgress]]:
+def _catch_up_progress(broker: BrokerView) -> list[tuple[PartitionReplicas, ReplicaProgress]]:
     """List the replica copies that this broker is sending; empty if its log is unreadable."""
     try:
-        return list(copies(broker.node))
+        return list(catching_up_replicas(broker.node))
     except StorageError:
         return []
 

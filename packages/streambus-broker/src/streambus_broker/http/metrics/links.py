@@ -35,7 +35,7 @@ def link_metrics(broker: BrokerView) -> Iterator[Metric]:
             for topic in list(state.topics.values())
             if topic.copy is not None and topic.copy.link == name
         }
-        led = [one for one in running.led.values() if states.get(one.replica.topic) != STOPPED]
+        led = [one for one in running.mirrors.values() if states.get(one.replica.topic) != STOPPED]
         lags = [
             (one.lag, one.high_watermark)
             for one in led

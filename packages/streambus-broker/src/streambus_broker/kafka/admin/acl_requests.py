@@ -19,12 +19,12 @@ from streambus_broker.kafka.acls import (
     ACL_LEVEL,
     Deletion,
     Filter,
-    deletion,
-    listed,
-    problem_of,
-    wanted,
+    acls_to_grants,
+    list_acls,
+    plan_deletion,
+    validation_error,
 )
-from streambus_broker.kafka.group.classic_requests import GroupRequest
+from streambus_broker.kafka.group.classic_requests import DirectHandler
 from streambus_broker.kafka.translation import kafka_code
 from streambus_broker.requests.authorizer import Operation
 from streambus_protocol import ApiKey, ErrorCode
@@ -43,7 +43,7 @@ _DISABLED = (
 )
 
 
-class _AclRequest(GroupRequest):
+class _AclRequest(DirectHandler):
     """Base class of the DescribeAcls, CreateAcls and DeleteAcls handlers."""
 
     api = ApiKey.ALTER_GRANTS
@@ -62,7 +62,7 @@ class _AclRequest(GroupRequest):
         """Whether every broker of the cluster evaluates ACLs."""
         return self.node.state.cluster.level >= ACL_LEVEL
 
-    async def change(
+    async def run_audited(
         self,
         call: Any,
         work: Callable[[], Awaitable[Any]],
@@ -76,13 +76,13 @@ class _AclRequest(GroupRequest):
             return {"acls": [str(acl) for acl in sorted(affected())]}
 
         try:
-            return await self.pipeline.carry_out(call, self.native, work, describe)
+            return await self.pipeline.execute_change(call, self.native, work, describe)
         except RefusedError as error:
-            return self.refused(ErrorCode(error.code), error.detail)
+            return self.rejection_response(ErrorCode(error.code), error.detail)
         except UncertainError as error:
             return self.with_error(KafkaErrorCode.REQUEST_TIMED_OUT, str(error))
 
-    def refused(self, code: ErrorCode, detail: str) -> Any:
+    def rejection_response(self, code: ErrorCode, detail: str) -> Any:
         """Build a response that rejects the whole request.
 
         As in Kafka, an authorization failure is reported as a missing cluster permission.
@@ -112,15 +112,15 @@ class DescribeAcls(_AclRequest):
         if self.is_disabled:
             return self.with_error(*_DISABLED)
         requested = _filter(self.request)
-        found = sorted(filter(requested.matches, listed(self.node.state)))
+        found = sorted(filter(requested.matches, list_acls(self.node.state)))
         resources = tuple(
             describe_acls.DescribeAclsResource(
                 kind,
                 name,
                 pattern,
-                tuple(describe_acls.AclDescription(*acl[3:]) for acl in several),
+                tuple(describe_acls.AclDescription(*acl[3:]) for acl in acls),
             )
-            for (kind, name, pattern), several in groupby(found, key=lambda acl: acl[:3])
+            for (kind, name, pattern), acls in groupby(found, key=lambda acl: acl[:3])
         )
         return describe_acls.DescribeAclsResponse(error_message=None, resources=resources)
 
@@ -135,21 +135,21 @@ class CreateAcls(_AclRequest):
     async def serve(self, call: Any) -> Any:
         """Store all ACLs of the request, or none."""
         acls = [Acl(*each) for each in self.request.creations]
-        return await self.change(
-            call, partial(self._create, acls), lambda: listed(self.node.state).intersection(acls)
+        return await self.run_audited(
+            call, partial(self._create, acls), lambda: list_acls(self.node.state).intersection(acls)
         )
 
     async def _create(self, acls: list[Acl]) -> Any:
         for number, acl in enumerate(acls, 1):
-            if problem := problem_of(acl):
+            if problem := validation_error(acl):
                 detail = f"no ACL was created, because of ACL {number} of the request: {problem}"
                 raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
         if self.stores_acls:
             await self.node.propose(AlterAcls(tuple(map(tuple, acls))))
             return self.with_error(KafkaErrorCode.NONE, None)
-        grants, refused = wanted(acls)
-        for place, problem in refused.items():
-            detail = f"no ACL was created, because of `{acls[place]}`: {problem}; {_UPGRADE}"
+        grants, refused = acls_to_grants(acls)
+        for index, problem in refused.items():
+            detail = f"no ACL was created, because of `{acls[index]}`: {problem}; {_UPGRADE}"
             raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
         for user, each in grants.items():
             await self.node.propose(AlterGrants(user, tuple(map(tuple, each)), ()))
@@ -167,16 +167,16 @@ class DeleteAcls(_AclRequest):
     async def serve(self, call: Any) -> Any:
         """Atomically delete all ACLs that match the request's filters."""
         filters = [_filter(each) for each in self.request.filters]
-        return await self.change(
+        return await self.run_audited(
             call,
             partial(self._delete, filters),
-            lambda: set().union(*deletion(self.node.state, filters).matches),
+            lambda: set().union(*plan_deletion(self.node.state, filters).matches),
         )
 
     async def _delete(self, filters: list[Filter]) -> Any:
         # An empty change is a read barrier: an ACL just created through another broker must match.
         await self.node.propose(AlterGrants(ADMIN, (), ()))
-        found = deletion(self.node.state, filters)
+        found = plan_deletion(self.node.state, filters)
         if found.grants or any(found.matches):
             await self._apply(found)
         results = (

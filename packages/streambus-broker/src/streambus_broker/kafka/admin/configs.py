@@ -9,7 +9,7 @@ from streambus_broker.errors import RefusedError
 from streambus_broker.kafka.large_responses import SlicedTranslation
 from streambus_broker.kafka.settings import SHARED, ConfigType, KafkaSetting, to_kafka, to_native
 from streambus_broker.kafka.translation import Translation, kafka_code
-from streambus_broker.network.steps import Steps, collected
+from streambus_broker.network.steps import Steps, collect_in_steps
 from streambus_broker.requests.authorizer import Operation
 from streambus_protocol import (
     AlterTopicsRequest,
@@ -36,9 +36,9 @@ if TYPE_CHECKING:
 TOPIC, BROKER = 2, 4
 _SOURCES = {"topic": 1, "broker": 4, "default": 5}
 _SET, _DELETE, _APPEND, _SUBTRACT = range(4)
-_LIST = "cleanup.policy"
+_LIST_SETTING = "cleanup.policy"
 """The only stored setting that is a list."""
-_AS_NOW = -1
+_UNSPECIFIED = -1
 _UNSUPPORTED = "unsupported resource type: only topics and brokers have settings"
 
 
@@ -54,12 +54,12 @@ class DescribeConfigsTranslation(SlicedTranslation):
         self.native = DescribeTopicsRequest(tuple(topics))
         self._refusal: tuple[ErrorCode, str] | None = None
 
-    def steps(
+    def response_steps(
         self, found: Any, throttle_ms: int
     ) -> Steps[describe_configs.DescribeConfigsResponse]:
         """List the settings of each resource, under Kafka's names."""
         topics = iter(found.topics)
-        results = yield from collected(
+        results = yield from collect_in_steps(
             self._resource(one, next(topics) if one.resource_type == TOPIC else None)
             for one in self.request.resources
         )
@@ -72,11 +72,11 @@ class DescribeConfigsTranslation(SlicedTranslation):
         settings: Iterable[tuple[KafkaSetting, int]] = ()
         if topic is not None:
             code, detail = kafka_code(topic.error), topic.detail
-            settings = self._of_topic(requested.resource_name, topic)
+            settings = self._topic_configs(requested.resource_name, topic)
         elif self._refusal is not None:
             code, detail = kafka_code(self._refusal[0]), self._refusal[1]
         elif requested.resource_type == BROKER:
-            settings = ((one, _SOURCES["broker"]) for one in self._of_broker())
+            settings = ((one, _SOURCES["broker"]) for one in self._broker_configs())
         else:
             code, detail = KafkaErrorCode.INVALID_REQUEST, _UNSUPPORTED
         wanted = requested.configuration_keys
@@ -96,19 +96,19 @@ class DescribeConfigsTranslation(SlicedTranslation):
             code, detail, requested.resource_type, requested.resource_name, configs
         )
 
-    def _of_topic(self, name: str, topic: TopicSettings) -> Iterator[tuple[KafkaSetting, int]]:
+    def _topic_configs(self, name: str, topic: TopicSettings) -> Iterator[tuple[KafkaSetting, int]]:
         record = self.node.state.topics.get(name)
         for one in topic.settings:
             setting = to_kafka(one.name, one.value)
             if setting is None:
                 continue
-            if setting.value == str(_AS_NOW) and one.name == "min_insync_replicas" and record:
+            if setting.value == str(_UNSPECIFIED) and one.name == "min_insync_replicas" and record:
                 # Kafka has no value for "a majority": give the actual number.
                 minimum = min_in_sync_of(record.partitions[0], record.overrides)
                 setting = setting._replace(value=str(minimum))
             yield setting, _SOURCES[one.source]
 
-    def _of_broker(self) -> Iterator[KafkaSetting]:
+    def _broker_configs(self) -> Iterator[KafkaSetting]:
         config, node = self.node.config, self.node
         yield KafkaSetting("node.id", str(config.node_id), ConfigType.INT)
         scheme = "PLAINTEXT" if node.server.credentials is None else "SASL_SSL"
@@ -122,13 +122,13 @@ class DescribeConfigsTranslation(SlicedTranslation):
         largest = str(node.topic_defaults.max_message_bytes)
         yield KafkaSetting("message.max.bytes", largest, ConfigType.INT)
 
-    def refused(self, code: ErrorCode, detail: str) -> Any:
+    def rejection_response(self, code: ErrorCode, detail: str) -> Any:
         """Build a response with the same error for every requested topic and broker."""
         self._refusal = code, detail
         return DescribeTopicsResponse((TopicSettings(code, detail, ()),) * len(self.native.topics))
 
 
-class ChangeConfigsTranslation(Translation):
+class IncrementalAlterConfigsTranslation(Translation):
     """Changes single settings of topics (KIP-339)."""
 
     api = ApiKey.ALTER_TOPICS
@@ -140,21 +140,21 @@ class ChangeConfigsTranslation(Translation):
         super().__init__(request, version, node)
         self._refused: dict[int, tuple[KafkaErrorCode, str]] = {}
         changes = []
-        for place, one in enumerate(request.resources):
+        for index, one in enumerate(request.resources):
             if one.resource_type != TOPIC:
                 detail = "this API can only change topic settings"
-                self._refused[place] = (KafkaErrorCode.INVALID_REQUEST, detail)
+                self._refused[index] = (KafkaErrorCode.INVALID_REQUEST, detail)
                 continue
             try:
-                config = self._changed(one)
+                config = self._config_changes(one)
             except RefusedError as error:
-                self._refused[place] = (kafka_code(error.code), error.detail)
+                self._refused[index] = (kafka_code(error.code), error.detail)
             else:
-                changes.append(TopicAlteration(one.resource_name, _AS_NOW, config))
+                changes.append(TopicAlteration(one.resource_name, _UNSPECIFIED, config))
         timeout_ms = 30_000  # the request has none
         self.native = AlterTopicsRequest(tuple(changes), timeout_ms, request.validate_only)
 
-    def _changed(self, one: Any) -> dict[str, str | None]:
+    def _config_changes(self, one: Any) -> dict[str, str | None]:
         """The settings to change; a value of None resets a setting.
 
         Raises:
@@ -175,7 +175,7 @@ class ChangeConfigsTranslation(Translation):
             raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
         if change.config_operation == _SET:
             return str(change.value)
-        if change.name != _LIST or change.config_operation not in (_APPEND, _SUBTRACT):
+        if change.name != _LIST_SETTING or change.config_operation not in (_APPEND, _SUBTRACT):
             detail = f"{change.name!r} can only be set or deleted as a whole"
             raise RefusedError(ErrorCode.INVALID_CONFIG, detail)
         record = self.node.state.topics.get(topic)
@@ -188,9 +188,9 @@ class ChangeConfigsTranslation(Translation):
         """Report the outcome for each resource."""
         outcomes = iter(found.topics)
         responses = []
-        for place, one in enumerate(self.request.resources):
-            if place in self._refused:
-                code, detail = self._refused[place]
+        for index, one in enumerate(self.request.resources):
+            if index in self._refused:
+                code, detail = self._refused[index]
             else:
                 error, detail = next(outcomes)
                 code = kafka_code(error)
@@ -201,17 +201,17 @@ class ChangeConfigsTranslation(Translation):
             )
         return self._response(throttle_ms, tuple(responses))
 
-    def refused(self, code: ErrorCode, detail: str) -> Any:
+    def rejection_response(self, code: ErrorCode, detail: str) -> Any:
         """Return the same error for every topic.
 
         Other problems with the request are not revealed to an unauthorised caller.
         """
-        everyone = range(len(self.request.resources))
-        self._refused = dict.fromkeys(everyone, (kafka_code(code), detail))
+        indexes = range(len(self.request.resources))
+        self._refused = dict.fromkeys(indexes, (kafka_code(code), detail))
         return AlterTopicsResponse(())
 
 
-class ReplaceConfigsTranslation(ChangeConfigsTranslation):
+class AlterConfigsTranslation(IncrementalAlterConfigsTranslation):
     """AlterConfigs: replaces a topic's settings, resetting those that the request omits.
 
     Settings that Kafka lacks, such as ``importing``, are kept: Kafka clients cannot specify them.
@@ -220,7 +220,7 @@ class ReplaceConfigsTranslation(ChangeConfigsTranslation):
     _messages = alter_configs
     _response = alter_configs.AlterConfigsResponse
 
-    def _changed(self, one: Any) -> dict[str, str | None]:
+    def _config_changes(self, one: Any) -> dict[str, str | None]:
         topic = self.node.state.topics.get(one.resource_name)
         shared = {each.name for each in SHARED.values()}
         known = topic.overrides if topic else ()

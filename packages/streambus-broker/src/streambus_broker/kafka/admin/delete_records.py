@@ -11,12 +11,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from streambus_broker.controller.links import refuse_copy
-from streambus_broker.coordinators.topic import refuse_clients
+from streambus_broker.controller.links import check_not_mirror
+from streambus_broker.coordinators.topic import check_not_internal
 from streambus_broker.errors import RefusedError
-from streambus_broker.kafka.group.classic_requests import GroupRequest
+from streambus_broker.kafka.group.classic_requests import DirectHandler
 from streambus_broker.kafka.translation import kafka_code
-from streambus_broker.partitions.delete_records import shorten, shortened
+from streambus_broker.partitions.delete_records import shorten, wait_for_low_watermark
 from streambus_broker.partitions.node import COMMIT_S
 from streambus_broker.requests.authorizer import Operation
 from streambus_protocol import ApiKey
@@ -30,10 +30,10 @@ if TYPE_CHECKING:
     from streambus_broker.partitions.replica import Replica
     from streambus_protocol import ErrorCode
 
-_TO_THE_END = -1
+_HIGH_WATERMARK = -1
 
 
-class DeleteRecords(GroupRequest):
+class DeleteRecords(DirectHandler):
     """Handles DeleteRecords for the partitions that this broker leads."""
 
     api = ApiKey.ALTER_TOPICS
@@ -45,9 +45,11 @@ class DeleteRecords(GroupRequest):
 
     async def serve(self, call: Any) -> Any:
         """Delete from all partitions, then wait for their followers."""
-        return await self.pipeline.carry_out(call, self.native, self._delete_all, self._starts)
+        return await self.pipeline.execute_change(
+            call, self.native, self._delete_all, self._log_start_offsets
+        )
 
-    def _starts(self) -> dict[str, Any]:
+    def _log_start_offsets(self) -> dict[str, Any]:
         """The first offset of each named partition on this broker, for the audit log."""
         return {
             f"{topic.name}[{one.partition_index}]": {"first_offset": log.earliest_offset}
@@ -57,9 +59,12 @@ class DeleteRecords(GroupRequest):
         }
 
     async def _delete_all(self) -> delete_records.DeleteRecordsResponse:
-        stop_s = self.node.loop.time() + min(self.request.timeout_ms / 1000, COMMIT_S)
+        deadline_s = self.node.loop.time() + min(self.request.timeout_ms / 1000, COMMIT_S)
         topics = [
-            (topic.name, [await self._delete(topic.name, one, stop_s) for one in topic.partitions])
+            (
+                topic.name,
+                [await self._delete(topic.name, one, deadline_s) for one in topic.partitions],
+            )
             for topic in self.request.topics
         ]
         return delete_records.DeleteRecordsResponse(
@@ -70,47 +75,47 @@ class DeleteRecords(GroupRequest):
         )
 
     async def _delete(
-        self, topic: str, wanted: delete_records.DeleteRecordsPartition, stop_s: float
+        self, topic: str, wanted: delete_records.DeleteRecordsPartition, deadline_s: float
     ) -> delete_records.DeleteRecordsPartitionResult:
         partition = wanted.partition_index
         try:
-            replica = self._led(topic, partition)
+            replica = self._leader_replica(topic, partition)
             if "delete" not in replica.stored.log.settings.cleanup_policy:
                 code = KafkaErrorCode.POLICY_VIOLATION
                 return delete_records.DeleteRecordsPartitionResult(partition, -1, code)
-            if not self._cut(replica.stored.log, wanted.offset):
+            if not self._advance_log_start(replica.stored.log, wanted.offset):
                 code = KafkaErrorCode.OFFSET_OUT_OF_RANGE
                 return delete_records.DeleteRecordsPartitionResult(partition, -1, code)
             start = replica.stored.log.earliest_offset
-            await shortened(self.node, replica, stop_s)
+            await wait_for_low_watermark(self.node, replica, deadline_s)
         except RefusedError as error:
             code = kafka_code(error.code)
             return delete_records.DeleteRecordsPartitionResult(partition, -1, code)
         return delete_records.DeleteRecordsPartitionResult(partition, start)
 
-    def _led(self, topic: str, partition: int) -> Replica:
+    def _leader_replica(self, topic: str, partition: int) -> Replica:
         """Return the leader replica of a partition that clients may modify.
 
         Raises:
             RefusedError: Another broker leads the partition, or the topic is internal.
         """
-        refuse_clients(topic)
+        check_not_internal(topic)
         node = self.node
-        refuse_copy(node.state, topic)
+        check_not_mirror(node.state, topic)
         log = node.logs.get((topic, partition))
         replica = None if log is None else node.replicas.get(log.partition_id)
-        if log is None or replica is None or replica.leading is None or node.lapsed():
-            raise RefusedError(*node.why_not(topic, partition))
+        if log is None or replica is None or replica.leading is None or node.is_lease_expired():
+            raise RefusedError(*node.partition_error(topic, partition))
         return replica
 
-    def _cut(self, log: PartitionLog, offset: int) -> bool:
+    def _advance_log_start(self, log: PartitionLog, offset: int) -> bool:
         """Advance the local log start offset; return False if the offset is out of range.
 
         Raises:
             RefusedError: The disk fails.
         """
         node = self.node
-        wanted = log.high_watermark if offset == _TO_THE_END else offset
+        wanted = log.high_watermark if offset == _HIGH_WATERMARK else offset
         if not 0 <= wanted <= log.high_watermark:
             return False
         try:
@@ -119,7 +124,7 @@ class DeleteRecords(GroupRequest):
             raise RefusedError(*node.storage.failed("delete_records", error)) from error
         return True
 
-    def refused(self, code: ErrorCode, detail: str) -> Any:
+    def rejection_response(self, code: ErrorCode, detail: str) -> Any:
         """Refuse every partition."""
         del detail
         return self.failed(kafka_code(code))

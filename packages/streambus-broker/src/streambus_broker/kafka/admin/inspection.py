@@ -11,12 +11,12 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.kafka.admin.configs import BROKER, TOPIC
-from streambus_broker.kafka.group.classic_requests import GroupRequest
+from streambus_broker.kafka.group.classic_requests import DirectHandler
 from streambus_broker.kafka.large_responses import SlicedTranslation
 from streambus_broker.kafka.metadata import MetadataTranslation
 from streambus_broker.kafka.translation import Translation, kafka_code
-from streambus_broker.network.calls import Turn
-from streambus_broker.network.steps import Steps, collected
+from streambus_broker.network.calls import TimeSlice
+from streambus_broker.network.steps import Steps, collect_in_steps
 from streambus_protocol import ApiKey, ErrorCode, MetadataRequest
 from streambus_protocol.kafka import KafkaErrorCode
 from streambus_protocol.kafka.messages import (
@@ -45,43 +45,46 @@ class DescribeTopicPartitions(SlicedTranslation):
         known = tuple(metadata.MetadataRequestTopic(name=name) for name in names)
         requested = metadata.MetadataRequest(known or None, allow_auto_topic_creation=False)
         self._topics = MetadataTranslation(requested, 12, node)
-        self.native, self.named = self._topics.native, self._topics.named
+        self.native, self.request_to_authorize = (
+            self._topics.native,
+            self._topics.request_to_authorize,
+        )
 
-    def steps(
+    def response_steps(
         self, found: Any, throttle_ms: int
     ) -> Steps[describe_topic_partitions.DescribeTopicPartitionsResponse]:
         """Build one page of partitions, with the cursor for the next page."""
         cursor = self.request.cursor
         first, number = ("", 0) if cursor is None else cursor
-        room = min(max(1, self.request.response_partition_limit), _PAGE_MAX)
-        described = yield from self._topics.steps(found, 0)
+        remaining = min(max(1, self.request.response_partition_limit), _PAGE_MAX)
+        described = yield from self._topics.response_steps(found, 0)
         topics = sorted(described.topics, key=lambda one: one.name or "")
-        page, behind = [], None
+        page, next_cursor = [], None
         for topic in topics:
             yield
             if (topic.name or "") < first:
                 continue
-            begins = number if topic.name == first else 0
-            if room <= 0:
-                behind = describe_topic_partitions.Cursor(topic.name or "", 0)
+            start = number if topic.name == first else 0
+            if remaining <= 0:
+                next_cursor = describe_topic_partitions.Cursor(topic.name or "", 0)
                 break
-            rows = topic.partitions[begins : begins + room]
-            room -= len(rows)
+            rows = topic.partitions[start : start + remaining]
+            remaining -= len(rows)
             page.append(
                 describe_topic_partitions.DescribeTopicPartitionsResponseTopic(
                     topic.error_code, topic.name, topic.topic_id, topic.is_internal,
                     tuple(_partition(row) for row in rows),
-                    self.operations("topic", topic.name or "", asked=not topic.error_code),
+                    self.authorized_operations("topic", topic.name or "", asked=not topic.error_code),
                 )
             )  # fmt: skip
-            if begins + len(rows) < len(topic.partitions):
-                behind = describe_topic_partitions.Cursor(topic.name or "", begins + len(rows))
+            if start + len(rows) < len(topic.partitions):
+                next_cursor = describe_topic_partitions.Cursor(topic.name or "", start + len(rows))
                 break
         return describe_topic_partitions.DescribeTopicPartitionsResponse(
-            throttle_ms, tuple(page), behind
+            throttle_ms, tuple(page), next_cursor
         )
 
-    def refused(self, code: ErrorCode, detail: str) -> Any:
+    def rejection_response(self, code: ErrorCode, detail: str) -> Any:
         """Return the same error code for every topic."""
         del detail
         return self._topics.failed(code)
@@ -96,7 +99,7 @@ def _partition(
     )
 
 
-class DescribeLogDirs(GroupRequest):
+class DescribeLogDirs(DirectHandler):
     """This broker's replicas and its free disk space."""
 
     api = ApiKey.DESCRIBE_REPLICAS
@@ -104,7 +107,7 @@ class DescribeLogDirs(GroupRequest):
     def serve(self, call: Any) -> Any:
         """Report the size and lag of each requested replica."""
         del call
-        return Turn(self.node.server, self.node.steady_s).start(self._describe())
+        return TimeSlice(self.node.server, self.node.steady_s).start(self._describe())
 
     def _describe(self) -> Steps[Any]:
         node, wanted = self.node, self.request.topics
@@ -120,9 +123,9 @@ class DescribeLogDirs(GroupRequest):
                 topics.setdefault(name, []).append(row)
         folder = Path(node.config.data_dir).absolute()
         total, _, free = shutil.disk_usage(folder)
-        rows = yield from collected(
-            describe_log_dirs.DescribeLogDirsTopic(name, tuple(several))
-            for name, several in sorted(topics.items())
+        rows = yield from collect_in_steps(
+            describe_log_dirs.DescribeLogDirsTopic(name, tuple(partitions))
+            for name, partitions in sorted(topics.items())
         )
         result = describe_log_dirs.DescribeLogDirsResult(0, str(folder), tuple(rows), total, free)
         return describe_log_dirs.DescribeLogDirsResponse(results=(result,))
@@ -132,7 +135,7 @@ class DescribeLogDirs(GroupRequest):
         return describe_log_dirs.DescribeLogDirsResponse(error_code=code)
 
 
-class AlterReplicaLogDirs(GroupRequest):
+class AlterReplicaLogDirs(DirectHandler):
     """Handles AlterReplicaLogDirs.
 
     A broker has only one data directory, so any other target directory is an error.
@@ -190,7 +193,7 @@ class ListConfigResources(Translation):
         resources = tuple(list_config_resources.ConfigResource(*one) for one in names)
         return list_config_resources.ListConfigResourcesResponse(throttle_ms, 0, resources)
 
-    def refused(self, code: ErrorCode, detail: str) -> ErrorCode:
+    def rejection_response(self, code: ErrorCode, detail: str) -> ErrorCode:
         """Return the error code unchanged."""
         del detail
         return code

@@ -51,7 +51,7 @@ class DescribeQuorum(Translation):
         topic = describe_quorum.ResponseTopicData(_TOPIC, (partition,))
         return describe_quorum.DescribeQuorumResponse(0, None, (topic,))
 
-    def refused(self, code: ErrorCode, detail: str) -> Any:
+    def rejection_response(self, code: ErrorCode, detail: str) -> Any:
         """Build the response for an error."""
         denied = code is ErrorCode.NOT_ALLOWED
         error = KafkaErrorCode.CLUSTER_AUTHORIZATION_FAILED if denied else kafka_code(code)

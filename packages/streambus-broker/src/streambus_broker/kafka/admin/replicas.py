@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from streambus_broker.kafka.group.classic_requests import GroupRequest
+from streambus_broker.kafka.group.classic_requests import DirectHandler
 from streambus_broker.kafka.translation import Translation, kafka_code
 from streambus_protocol import (
     ApiKey,
@@ -39,8 +39,8 @@ _PREFERRED = 0
 
 def _record(node: Node, topic: str, partition: int) -> PartitionRecord | None:
     known = node.state.topics.get(topic)
-    there = known is not None and 0 <= partition < len(known.partitions)
-    return known.partitions[partition] if known is not None and there else None
+    exists = known is not None and 0 <= partition < len(known.partitions)
+    return known.partitions[partition] if known is not None and exists else None
 
 
 class AlterReassignments(Translation):
@@ -54,22 +54,22 @@ class AlterReassignments(Translation):
         moves = []
         for topic in request.topics:
             for one in topic.partitions:
-                refusal = self._refusal(topic.name, one)
+                refusal = self._validate(topic.name, one)
                 if refusal is None:
                     moves.append(PartitionMove(topic.name, one.partition_index, one.replicas))
                 else:
                     self._refused[topic.name, one.partition_index] = refusal
         self.native = ReassignRequest(tuple(moves))
 
-    def _refusal(self, topic: str, wanted: Any) -> _Refusal | None:
+    def _validate(self, topic: str, wanted: Any) -> _Refusal | None:
         """Validate one partition's reassignment; return the error, or None."""
         record = _record(self.node, topic, wanted.partition_index)
         if record is None:
             detail = f"there is no partition {wanted.partition_index} of {topic[:300]!r}"
             return KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION, detail
         if wanted.replicas is None:
-            under_way = record.adding or record.removing
-            return None if under_way else (KafkaErrorCode.NO_REASSIGNMENT_IN_PROGRESS, None)
+            in_progress = record.adding or record.removing
+            return None if in_progress else (KafkaErrorCode.NO_REASSIGNMENT_IN_PROGRESS, None)
         replicas, brokers = wanted.replicas, self.node.state.brokers
         if not replicas or len(set(replicas)) != len(replicas) or not set(replicas) <= set(brokers):
             detail = f"replicas {list(replicas)} must be distinct brokers from {sorted(brokers)}"
@@ -104,13 +104,13 @@ class AlterReassignments(Translation):
             ),
         )
 
-    def refused(self, code: ErrorCode, detail: str) -> ReassignResponse:
+    def rejection_response(self, code: ErrorCode, detail: str) -> ReassignResponse:
         """Build a response that rejects every requested reassignment."""
         self._refused.clear()
         return ReassignResponse(code, detail)
 
 
-class ListReassignments(GroupRequest):
+class ListReassignments(DirectHandler):
     """Lists the reassignments in progress."""
 
     api = ApiKey.DESCRIBE_CLUSTER
@@ -125,7 +125,7 @@ class ListReassignments(GroupRequest):
             names = {one.name: one.partition_indexes for one in wanted}
         topics = (
             list_partition_reassignments.OngoingTopicReassignment(
-                name, tuple(self._moving(name, numbers))
+                name, tuple(self._ongoing_reassignments(name, numbers))
             )
             for name, numbers in names.items()
         )
@@ -137,7 +137,7 @@ class ListReassignments(GroupRequest):
     def _topics(self) -> dict[str, Any]:
         return self.node.state.topics
 
-    def _moving(
+    def _ongoing_reassignments(
         self, name: str, numbers: Any
     ) -> Iterator[list_partition_reassignments.OngoingPartitionReassignment]:
         for number in numbers:
@@ -174,7 +174,7 @@ class ElectLeaders(Translation):
                 for number in topic.partitions
             ]
         needed = [one for one in self._requested if self._is_needed(*one)]
-        self._needless = set(self._requested) - set(needed)
+        self._not_needed = set(self._requested) - set(needed)
         chosen = tuple(TopicPartition(*one) for one in needed)
         self.native = ElectLeadersRequest(chosen, self._unclean)
 
@@ -208,7 +208,7 @@ class ElectLeaders(Translation):
             return kafka_code(found.error), found.detail
         if _record(self.node, topic, partition) is None:
             return KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION, "there is no such partition"
-        if (topic, partition) in self._needless:
+        if (topic, partition) in self._not_needed:
             return KafkaErrorCode.ELECTION_NOT_NEEDED, "the partition already has that leader"
         if found.error:
             return kafka_code(found.error), found.detail
@@ -219,9 +219,9 @@ class ElectLeaders(Translation):
         detail = "the preferred leader is not in sync, or is not eligible"
         return KafkaErrorCode.PREFERRED_LEADER_NOT_AVAILABLE, detail
 
-    def refused(self, code: ErrorCode, detail: str) -> ElectLeadersResponse:
+    def rejection_response(self, code: ErrorCode, detail: str) -> ElectLeadersResponse:
         """Refuse every election."""
-        self._needless.clear()
+        self._not_needed.clear()
         if code is ErrorCode.NOT_ALLOWED and self.request.topic_partitions is None:
             self._requested = []  # the caller has not named these topics, and may not see them
         return ElectLeadersResponse(code, detail, 0, ())

@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING, Any
 from streambus_broker.controller.commands import LEVEL_OF, AlterCredentials
 from streambus_broker.controller.users import as_set_password
 from streambus_broker.errors import RefusedError, UncertainError
-from streambus_broker.kafka.group.classic_requests import GroupRequest
+from streambus_broker.kafka.group.classic_requests import DirectHandler
 from streambus_broker.kafka.translation import kafka_code
-from streambus_broker.network.calls import Turn
+from streambus_broker.network.calls import TimeSlice
 from streambus_broker.requests.authorizer import Operation
 from streambus_protocol import AlterUserRequest, ApiKey, ErrorCode
 from streambus_protocol.kafka import KafkaErrorCode
@@ -35,10 +35,10 @@ if TYPE_CHECKING:
 _MECHANISMS = {1: SCRAM_SHA_256, 2: SCRAM_SHA_512}
 _NUMBERS = {name: number for number, name in _MECHANISMS.items()}
 _SECRET_BYTES = 32
-_EVERYBODY = AlterUserRequest("list", "", ())
+_LIST_USERS = AlterUserRequest("list", "", ())
 
 
-class DescribeScramUsers(GroupRequest):
+class DescribeScramUsers(DirectHandler):
     """Lists the SCRAM mechanisms of users."""
 
     api = ApiKey.ALTER_USER
@@ -46,7 +46,7 @@ class DescribeScramUsers(GroupRequest):
 
     def __init__(self, request: Any, version: int, node: Node) -> None:
         super().__init__(request, version, node)
-        self.native = _EVERYBODY
+        self.native = _LIST_USERS
 
     def serve(self, call: Any) -> Any:
         """Respond immediately from the local metadata."""
@@ -69,12 +69,12 @@ class DescribeScramUsers(GroupRequest):
         """Build the error response for the whole request."""
         return DescribeUserScramCredentialsResponse(error_code=code)
 
-    def refused(self, code: ErrorCode, detail: str) -> Any:
+    def rejection_response(self, code: ErrorCode, detail: str) -> Any:
         """Build the response for a refused request."""
         return DescribeUserScramCredentialsResponse(0, _code(code), detail)
 
 
-class AlterScramUsers(GroupRequest):
+class AlterScramUsers(DirectHandler):
     """Sets and deletes passwords."""
 
     api = ApiKey.ALTER_USER
@@ -83,25 +83,25 @@ class AlterScramUsers(GroupRequest):
         super().__init__(request, version, node)
         alterations = (*request.deletions, *request.upsertions)
         self._names = tuple(dict.fromkeys(each.name for each in alterations))
-        self._given: dict[str, list[Any]] = {name: [] for name in self._names}
+        self._upsertions: dict[str, list[Any]] = {name: [] for name in self._names}
         self._deleted: dict[str, set[int]] = {name: set() for name in self._names}
         for upsertion in request.upsertions:
-            self._given[upsertion.name].append(upsertion)
+            self._upsertions[upsertion.name].append(upsertion)
         for deletion in request.deletions:
             self._deleted[deletion.name].add(deletion.mechanism)
-        self.native = _EVERYBODY
+        self.native = _LIST_USERS
         if len(self._names) == 1:
             self.native = AlterUserRequest("password", self._names[0], ())
 
     async def serve(self, call: Any) -> Any:
         """Change each user's credentials in turn, and report a separate result for each user."""
-        results, turn = [], Turn(self.node.server, self.node.steady_s)
+        results, turn = [], TimeSlice(self.node.server, self.node.steady_s)
         for name in self._names:
-            await turn.wait_if_over()  # a refused change would never yield otherwise
+            await turn.yield_if_expired()  # a refused change would never yield otherwise
             code, text = KafkaErrorCode.NONE, None
             native = AlterUserRequest("password", name, ())
             try:
-                await self.pipeline.carry_out(call, native, partial(self._change, name))
+                await self.pipeline.execute_change(call, native, partial(self._change, name))
             except RefusedError as error:
                 code, text = _code(error.code), error.detail
             except UncertainError as error:
@@ -116,18 +116,18 @@ class AlterScramUsers(GroupRequest):
             RefusedError: A mechanism is unknown, or the change is invalid.
             UncertainError: The outcome of the change is unknown.
         """
-        given, deleted = self._given[name], self._deleted[name]
-        if not {*deleted, *(each.mechanism for each in given)} <= set(_MECHANISMS):
+        upsertions, deleted = self._upsertions[name], self._deleted[name]
+        if not {*deleted, *(each.mechanism for each in upsertions)} <= set(_MECHANISMS):
             detail = "the mechanism must be SCRAM-SHA-256 or SCRAM-SHA-512"
             raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
-        if deleted.intersection(each.mechanism for each in given):
+        if deleted.intersection(each.mechanism for each in upsertions):
             detail = f"{name:.300} cannot have the same credential set and deleted in one request"
             raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
         credentials = {
             _MECHANISMS[each.mechanism]: keys_of_salted(
                 _MECHANISMS[each.mechanism], each.salted_password, each.salt, each.iterations
             )
-            for each in given
+            for each in upsertions
         }
         command = AlterCredentials(
             name,
@@ -147,7 +147,7 @@ class AlterScramUsers(GroupRequest):
         results = tuple(AlterUserScramCredentialsResult(name, code, None) for name in self._names)
         return AlterUserScramCredentialsResponse(0, results)
 
-    def refused(self, code: ErrorCode, detail: str) -> Any:
+    def rejection_response(self, code: ErrorCode, detail: str) -> Any:
         """Return the same error and message for every user."""
         results = tuple(
             AlterUserScramCredentialsResult(name, _code(code), detail) for name in self._names

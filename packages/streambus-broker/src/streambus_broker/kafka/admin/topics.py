@@ -42,17 +42,17 @@ class CreateTopicsTranslation(Translation):
         self._ids: list[bytes] = []
         topics = []
         counts = Counter(topic.name for topic in request.topics)
-        for place, topic in enumerate(request.topics):
+        for index, topic in enumerate(request.topics):
             if counts[topic.name] > 1:
-                self._refused[place] = (KafkaErrorCode.INVALID_REQUEST, "duplicate topic name")
-            elif topic.assignments and not self._is_natural(topic.assignments):
+                self._refused[index] = (KafkaErrorCode.INVALID_REQUEST, "duplicate topic name")
+            elif topic.assignments and not self._is_single_broker_assignment(topic.assignments):
                 detail = "replicas are placed by the cluster: create the topic, then reassign it"
-                self._refused[place] = (KafkaErrorCode.INVALID_REPLICA_ASSIGNMENT, detail)
+                self._refused[index] = (KafkaErrorCode.INVALID_REPLICA_ASSIGNMENT, detail)
             else:
                 try:
                     config = to_native((one.name, one.value) for one in topic.configs)
                 except RefusedError as error:
-                    self._refused[place] = (kafka_code(error.code), error.detail)
+                    self._refused[index] = (kafka_code(error.code), error.detail)
                     continue
                 given = {name: value for name, value in config.items() if value is not None}
                 self._ids.append(node.random.randbytes(16))
@@ -69,7 +69,7 @@ class CreateTopicsTranslation(Translation):
             tuple(topics), max(0, request.timeout_ms), request.validate_only
         )
 
-    def _is_natural(self, assignments: Any) -> bool:
+    def _is_single_broker_assignment(self, assignments: Any) -> bool:
         """Whether an assignment puts all replicas on the cluster's only broker."""
         numbers = sorted(one.partition_index for one in assignments)
         replicas = {one.broker_ids for one in assignments}
@@ -85,10 +85,10 @@ class CreateTopicsTranslation(Translation):
         return create_topics.CreateTopicsResponse(
             throttle_ms,
             tuple(
-                _failed(topic.name, *self._refused[place])
-                if place in self._refused
+                _failed(topic.name, *self._refused[index])
+                if index in self._refused
                 else self._created(topic.name, next(ids), next(outcomes))
-                for place, topic in enumerate(self.request.topics)
+                for index, topic in enumerate(self.request.topics)
             ),
         )
 
@@ -108,13 +108,13 @@ class CreateTopicsTranslation(Translation):
             replication_factor=topic.replication_factor,
         )
 
-    def refused(self, code: ErrorCode, detail: str) -> Any:
+    def rejection_response(self, code: ErrorCode, detail: str) -> Any:
         """Return the same error for every topic.
 
         Other problems with the request are not revealed to an unauthorised caller.
         """
-        everyone = range(len(self.request.topics))
-        self._refused = dict.fromkeys(everyone, (kafka_code(code), detail))
+        indexes = range(len(self.request.topics))
+        self._refused = dict.fromkeys(indexes, (kafka_code(code), detail))
         return CreateTopicsResponse(())
 
 
@@ -152,7 +152,7 @@ class CreatePartitionsTranslation(Translation):
             ),
         )
 
-    def refused(self, code: ErrorCode, detail: str) -> Any:
+    def rejection_response(self, code: ErrorCode, detail: str) -> Any:
         """Refuse every topic."""
         return AlterTopicsResponse((TopicResult(code, detail),) * len(self.native.topics))
 
@@ -193,7 +193,7 @@ class DeleteTopicsTranslation(Translation):
             responses.append(delete_topics.DeletableTopicResult(name, topic_id, code, detail))
         return delete_topics.DeleteTopicsResponse(throttle_ms, tuple(responses))
 
-    def refused(self, code: ErrorCode, detail: str) -> Any:
+    def rejection_response(self, code: ErrorCode, detail: str) -> Any:
         """Return the same error for every topic.
 
         The name of a topic requested by id is not revealed to an unauthorised caller.

@@ -13,12 +13,12 @@ from typing import TYPE_CHECKING, Any
 from streambus_broker.controller.acl_checks import is_allowed
 from streambus_broker.coordinators.entries import State
 from streambus_broker.errors import RefusedError
-from streambus_broker.kafka.group.classic_requests import GroupRequest
+from streambus_broker.kafka.group.classic_requests import DirectHandler
 from streambus_broker.kafka.group.service import group_code
 from streambus_broker.kafka.patterns import Pattern, PatternError
 from streambus_broker.kafka.translation import kafka_code
-from streambus_broker.network.calls import Turn
-from streambus_broker.network.steps import Steps, at_once
+from streambus_broker.network.calls import TimeSlice
+from streambus_broker.network.steps import Steps, run_to_completion
 from streambus_protocol import ApiKey, FetchPartition, FetchRequest, MetadataRequest
 from streambus_protocol.kafka import KafkaErrorCode
 from streambus_protocol.kafka.messages import (
@@ -50,7 +50,7 @@ def _state(value: TransactionValue | None) -> str:
     return phase + ("Commit" if value.state is State.COMMITTED else "Abort")
 
 
-class _FilteredRequest(GroupRequest):
+class _FilteredRequest(DirectHandler):
     """A request that every client may send; the response holds only what the caller may see."""
 
     api = ApiKey.METADATA
@@ -59,7 +59,7 @@ class _FilteredRequest(GroupRequest):
         super().__init__(request, version, node)
         self.native = MetadataRequest(())
 
-    def _shows(self, call: Any, kind: str, name: str) -> bool:
+    def _may_describe(self, call: Any, kind: str, name: str) -> bool:
         return is_allowed(self.node.state, call.connection.principal, "describe", kind, name)
 
 
@@ -81,13 +81,13 @@ class ListTransactions(_FilteredRequest):
             for name, producer in known.producers.items():
                 number = producer.transaction_id
                 value = known.by_id.get(number)
-                age_ms = 0 if value is None else max(0, self.node.own_time_ms() - value.began_ms)
+                age_ms = 0 if value is None else max(0, self.node.local_time_ms() - value.began_ms)
                 if (
                     (not states or _state(value) in states)
                     and (not ids or number in ids)
                     and age_ms > request.duration_filter
                     and (pattern is None or pattern.matches(name))
-                    and self._shows(call, "transaction", name)
+                    and self._may_describe(call, "transaction", name)
                 ):
                     found.append(list_transactions.TransactionState(name, number, _state(value)))
             await coordinator.committed()
@@ -106,9 +106,9 @@ class DescribeTransactions(_FilteredRequest):
 
     async def serve(self, call: Any) -> Any:
         """Return the transaction state, or an error, for each requested transactional id."""
-        found, turn = [], Turn(self.node.server, self.node.steady_s)
+        found, turn = [], TimeSlice(self.node.server, self.node.steady_s)
         for name in self.request.transactional_ids:
-            await turn.wait_if_over()
+            await turn.yield_if_expired()
             try:
                 found.append(await self._describe(call, name))
             except RefusedError as error:
@@ -117,7 +117,7 @@ class DescribeTransactions(_FilteredRequest):
 
     async def _describe(self, call: Any, name: str) -> describe_transactions.TransactionState:
         described = describe_transactions.TransactionState
-        if not self._shows(call, "transaction", name):
+        if not self._may_describe(call, "transaction", name):
             return described(KafkaErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, name)
         coordinator = self.groups.coordinators.of(name)
         producer = coordinator.shard.transactions.producers.get(name)
@@ -127,7 +127,7 @@ class DescribeTransactions(_FilteredRequest):
         await coordinator.committed()
         topics: dict[str, tuple[int, ...]] = {}
         for _, topic, partition in () if value is None else value.partitions:
-            if self._shows(call, "topic", topic):
+            if self._may_describe(call, "topic", topic):
                 topics[topic] = (*topics.get(topic, ()), partition)
         return described(
             transactional_id=name,
@@ -146,7 +146,7 @@ class DescribeTransactions(_FilteredRequest):
         return describe_transactions.DescribeTransactionsResponse(0, states)
 
 
-class DescribeProducers(GroupRequest):
+class DescribeProducers(DirectHandler):
     """Lists the producers known to local replicas; requires read permission on the topic."""
 
     api = ApiKey.FETCH
@@ -159,11 +159,11 @@ class DescribeProducers(GroupRequest):
     def serve(self, call: Any) -> Any:
         """Return the producers, or an error, for each requested partition."""
         del call
-        return Turn(self.node.server, self.node.steady_s).start(self._response(None))
+        return TimeSlice(self.node.server, self.node.steady_s).start(self._response(None))
 
-    def refused(self, code: ErrorCode, detail: str) -> Any:
+    def rejection_response(self, code: ErrorCode, detail: str) -> Any:
         """Refuse every partition."""
-        return at_once(self._response((code, detail)))
+        return run_to_completion(self._response((code, detail)))
 
     def _response(self, refusal: tuple[ErrorCode, str] | None) -> Steps[Any]:
         topics = []
@@ -184,7 +184,7 @@ class DescribeProducers(GroupRequest):
                 return describe_producers.PartitionResponse(number, 0, None, self._producers(log))
             except StorageError as error:
                 refusal = self.node.storage.failed("read", error)
-        code, detail = refusal or self.node.why_not(topic, number)
+        code, detail = refusal or self.node.partition_error(topic, number)
         return describe_producers.PartitionResponse(number, kafka_code(code), detail)
 
     def _producers(self, log: PartitionLog) -> tuple[describe_producers.ProducerState, ...]:

@@ -6,12 +6,12 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.controller.acl_checks import is_allowed
-from streambus_broker.coordinators.entries import Kept
+from streambus_broker.coordinators.entries import OffsetUpdate
 from streambus_broker.errors import RefusedError
 from streambus_broker.kafka.group.classic import ClassicGroup, State
-from streambus_broker.kafka.group.classic_requests import GroupRequest, NamedGroups
+from streambus_broker.kafka.group.classic_requests import DirectHandler, NamedGroups
 from streambus_broker.kafka.group.service import group_code
-from streambus_broker.network.calls import Turn
+from streambus_broker.network.calls import TimeSlice
 from streambus_broker.requests.authorizer import Operation
 from streambus_protocol import NO_OFFSET, AlterGroupRequest, ApiKey, GroupOffset
 from streambus_protocol.kafka import KafkaErrorCode
@@ -29,13 +29,13 @@ if TYPE_CHECKING:
     from streambus_broker.partitions.node import Node
 
 _CONSUMER = "consumer"
-_CLASSIC, _OWN = "Classic", "Consumer"
+_CLASSIC_TYPE, _CONSUMER_TYPE = "Classic", "Consumer"
 """Kafka's group types: Classic uses client-side assignment, Consumer server-side assignment."""
 _DEAD = "Dead"
-_NOT_FOUND_FROM = 6
+_NOT_FOUND_VERSION = 6
 
 
-class DescribeGroups(GroupRequest):
+class DescribeGroups(DirectHandler):
     """Describes groups and their members."""
 
     api = ApiKey.DESCRIBE_GROUPS
@@ -47,10 +47,10 @@ class DescribeGroups(GroupRequest):
     async def serve(self, call: Any) -> Any:
         """Describe each group."""
         del call
-        groups = await self.described(self.request.groups, self._one)
+        groups = await self.describe_each(self.request.groups, self._describe_group)
         return describe_groups.DescribeGroupsResponse(groups=groups)
 
-    def _one(self, name: str) -> describe_groups.DescribedGroup:
+    def _describe_group(self, name: str) -> describe_groups.DescribedGroup:
         try:
             group = self.groups.of(name)
         except RefusedError as error:
@@ -65,7 +65,7 @@ class DescribeGroups(GroupRequest):
                 group_id=name, group_state=State.STABLE, protocol_type=_CONSUMER, members=members
             )
         if native is None and not classic.members:
-            if self.version < _NOT_FOUND_FROM:
+            if self.version < _NOT_FOUND_VERSION:
                 return describe_groups.DescribedGroup(group_id=name, group_state=_DEAD)
             detail = f"there is no group {name!r}"
             return describe_groups.DescribedGroup(
@@ -96,7 +96,7 @@ def _members(classic: ClassicGroup) -> Iterable[describe_groups.DescribedGroupMe
         )
 
 
-class ListGroups(GroupRequest):
+class ListGroups(DirectHandler):
     """The groups that this broker coordinates."""
 
     api = ApiKey.DESCRIBE_GROUPS
@@ -108,7 +108,7 @@ class ListGroups(GroupRequest):
     async def serve(self, call: Any) -> Any:
         """List the groups visible to the caller, including groups that only have offsets."""
         await self.groups.coordinators.all()  # wait until they have loaded their logs
-        return await Turn(self.node.server, self.node.steady_s).run(self._list(call))
+        return await TimeSlice(self.node.server, self.node.steady_s).run(self._list(call))
 
     def _list(self, call: Any) -> Steps[Any]:
         metadata, caller = self.node.state, call.connection.principal
@@ -116,12 +116,14 @@ class ListGroups(GroupRequest):
         found: dict[str, list_groups.ListedGroup] = {}
         for group in self.groups.coordinators.groups():
             yield
-            state, kind = (State.STABLE, _OWN) if group.members else (State.EMPTY, _CLASSIC)
+            state, kind = (
+                (State.STABLE, _CONSUMER_TYPE) if group.members else (State.EMPTY, _CLASSIC_TYPE)
+            )
             protocol = _CONSUMER if group.value is None else group.value.kind
             found[group.name] = list_groups.ListedGroup(group.name, protocol, state, kind)
         for name, classic in self.groups.all():
             yield
-            found[name] = list_groups.ListedGroup(name, classic.kind, classic.state, _CLASSIC)
+            found[name] = list_groups.ListedGroup(name, classic.kind, classic.state, _CLASSIC_TYPE)
         states = {one.lower() for one in self.request.states_filter}
         kinds = {one.lower() for one in self.request.types_filter}
         listed = []
@@ -140,7 +142,7 @@ class ListGroups(GroupRequest):
         return list_groups.ListGroupsResponse(error_code=code)
 
 
-class DeleteGroups(GroupRequest):
+class DeleteGroups(DirectHandler):
     """Deletes empty groups."""
 
     api = ApiKey.ALTER_GROUP
@@ -152,13 +154,13 @@ class DeleteGroups(GroupRequest):
 
     async def serve(self, call: Any) -> Any:
         """Delete each group, and respond once the deletions are committed."""
-        results, turn = [], Turn(self.node.server, self.node.steady_s)
+        results, turn = [], TimeSlice(self.node.server, self.node.steady_s)
         for name in self.request.groups_names:
-            await turn.wait_if_over()
+            await turn.yield_if_expired()
             code = KafkaErrorCode.NONE
             native = AlterGroupRequest(name, (), delete=True, validate_only=False)
             try:
-                await self.pipeline.carry_out(call, native, partial(self._delete, name))
+                await self.pipeline.execute_change(call, native, partial(self._delete, name))
             except RefusedError as error:
                 code = group_code(error.code)
             results.append(delete_groups.DeletableGroupResult(name, code))
@@ -176,7 +178,7 @@ class DeleteGroups(GroupRequest):
         return delete_groups.DeleteGroupsResponse(results=results)
 
 
-class DeleteOffsets(GroupRequest):
+class DeleteOffsets(DirectHandler):
     """Deletes a group's offsets of topics that none of its members reads (KIP-496)."""
 
     api = ApiKey.ALTER_GROUP
@@ -192,23 +194,23 @@ class DeleteOffsets(GroupRequest):
         native = AlterGroupRequest(
             self.request.group_id, offsets, delete=False, validate_only=False
         )
-        return await self.pipeline.carry_out(call, native, self._forget)
+        return await self.pipeline.execute_change(call, native, self._delete_offsets)
 
-    async def _forget(self) -> Any:
+    async def _delete_offsets(self) -> Any:
         name, topics = self.request.group_id, self.request.topics
         group = self.groups.of(name)
         known = group.coordinator.shard.groups.get(name)
         if known is None:
             return self.failed(KafkaErrorCode.GROUP_ID_NOT_FOUND)
-        read = group.classic.subscribed_topics()
-        if read is None:
+        subscribed = group.classic.subscribed_topics()
+        if subscribed is None:
             return self.failed(KafkaErrorCode.NON_EMPTY_GROUP)
-        read.update(topic for member in known.members.values() for topic in member.topics)
+        subscribed.update(topic for member in known.members.values() for topic in member.topics)
         wanted = {(topic.name, one.partition_index) for topic in topics for one in topic.partitions}
         offsets = [
-            Kept(partition_id, claim.topic, claim.partition, NO_OFFSET, -1, "")
+            OffsetUpdate(partition_id, claim.topic, claim.partition, NO_OFFSET, -1, "")
             for partition_id, claim in known.claims.items()
-            if (claim.topic, claim.partition) in wanted and claim.topic not in read
+            if (claim.topic, claim.partition) in wanted and claim.topic not in subscribed
         ]
         group.coordinator.keep(name, offsets)
         refusal = KafkaErrorCode.GROUP_SUBSCRIBED_TO_TOPIC
@@ -219,7 +221,7 @@ class DeleteOffsets(GroupRequest):
                     topic.name,
                     tuple(
                         offset_delete.OffsetDeleteResponsePartition(
-                            one.partition_index, refusal if topic.name in read else 0
+                            one.partition_index, refusal if topic.name in subscribed else 0
                         )
                         for one in topic.partitions
                     ),

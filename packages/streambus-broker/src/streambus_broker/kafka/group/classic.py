@@ -26,7 +26,7 @@ from streambus_protocol.kafka import KafkaErrorCode as Code
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
-FIRST_WAIT_S = 0.2
+INITIAL_REBALANCE_DELAY_S = 0.2
 """The initial rebalance delay: how long a new group waits for more members."""
 SESSION_S_MIN, SESSION_S_MAX = 0.1, 1800.0
 MEMBERS_MAX = 10_000
@@ -41,7 +41,7 @@ class State(StrEnum):
     STABLE = "Stable"
 
 
-class Joined(NamedTuple):
+class JoinResult(NamedTuple):
     """The result of JoinGroup.
 
     Attributes:
@@ -63,14 +63,14 @@ class Joined(NamedTuple):
     skips_assignment: bool = False
 
 
-class Synced(NamedTuple):
+class SyncResult(NamedTuple):
     """The result of SyncGroup."""
 
     error: int
     assignment: bytes = b""
 
 
-class Joining(NamedTuple):
+class JoinRequest(NamedTuple):
     """The fields of a member's request to join.
 
     Attributes:
@@ -108,7 +108,7 @@ class Joining(NamedTuple):
             return None
         return topics
 
-    def wants_the_same(self, other: Joining) -> bool:
+    def has_same_subscription(self, other: JoinRequest) -> bool:
         """Whether a restarted member can keep its predecessor's assignment.
 
         A consumer's metadata cannot be compared byte for byte, because it includes the owned
@@ -123,17 +123,17 @@ class Joining(NamedTuple):
 class Member:
     """A member: its request to join, its last contact, and its pending requests."""
 
-    def __init__(self, join_request: Joining, now_s: float) -> None:
+    def __init__(self, join_request: JoinRequest, now_s: float) -> None:
         self.join_request = join_request
-        self.heard_s = now_s
+        self.last_heartbeat_s = now_s
         self.assignment = b""
-        self.joins: Callable[[Joined], None] | None = None
-        self.syncs: Callable[[Synced], None] | None = None
+        self.join_callback: Callable[[JoinResult], None] | None = None
+        self.sync_callback: Callable[[SyncResult], None] | None = None
 
-    def dies_at(self) -> float:
+    def expires_at(self) -> float:
         """When the member expires; it does not expire while it waits for a response."""
-        waits = self.joins is not None or self.syncs is not None
-        return float("inf") if waits else self.heard_s + self.join_request.session_s
+        waits = self.join_callback is not None or self.sync_callback is not None
+        return float("inf") if waits else self.last_heartbeat_s + self.join_request.session_s
 
 
 class ClassicGroup:
@@ -159,17 +159,26 @@ class ClassicGroup:
         self.has_updates = False
         self._pending_ids: dict[str, float] = {}  # issued member ids and their expiry times
         self._deadline_s = 0.0
-        self._waits_for_more = False
+        self._in_initial_delay = False
 
     @classmethod
-    def restored(cls, kind: str, last: ClassicValue, now_s: float) -> Self:
+    def restore(cls, kind: str, last: ClassicValue, now_s: float) -> Self:
         """Restore the last stored generation; each member gets a full session timeout."""
         group = cls()
         group.state, group.kind = State.STABLE, kind
         group.generation, group.protocol, group.leader, members = last
-        for member_id, name, client_id, host, session_ms, rebalance_ms, protocols, part in members:
-            join_request = Joining(
-                member_id, name, client_id, host, session_ms / 1000, rebalance_ms / 1000, kind,
+        for (
+            member_id,
+            instance_id,
+            client_id,
+            host,
+            session_ms,
+            rebalance_ms,
+            protocols,
+            part,
+        ) in members:
+            join_request = JoinRequest(
+                member_id, instance_id, client_id, host, session_ms / 1000, rebalance_ms / 1000, kind,
                 dict(protocols),
             )  # fmt: skip
             group.members[member_id] = Member(join_request, now_s)
@@ -199,9 +208,9 @@ class ClassicGroup:
 
     def join(
         self,
-        join_request: Joining,
+        join_request: JoinRequest,
         now_s: float,
-        response: Callable[[Joined], None],
+        respond: Callable[[JoinResult], None],
         *,
         new_id: str,
         asks_twice: bool,
@@ -212,7 +221,7 @@ class ClassicGroup:
         Args:
             join_request: the member's request to join.
             now_s: the current time.
-            response: called exactly once, with the result.
+            respond: called exactly once, with the result.
             new_id: an unused id, for a new member.
             asks_twice: whether a new member first gets its id, and then joins with it (KIP-394). A
                 client that never reads the response then leaves no ghost member.
@@ -221,45 +230,51 @@ class ClassicGroup:
         member_id = join_request.member_id
         problem = self._problem(join_request)
         if problem:
-            response(Joined(problem, member_id))
+            respond(JoinResult(problem, member_id))
             return
-        duplicate = self._named(join_request.name)
+        duplicate = self._static_member_id(join_request.name)
         if duplicate is not None and duplicate != member_id:
             if member_id:
-                response(Joined(Code.FENCED_INSTANCE_ID, member_id))
+                respond(JoinResult(Code.FENCED_INSTANCE_ID, member_id))
                 return
             self._replace(
-                duplicate, join_request._replace(member_id=new_id), now_s, response, can_skip
+                duplicate, join_request._replace(member_id=new_id), now_s, respond, can_skip
             )
             return
         if not member_id:
             if asks_twice and join_request.name is None:
                 self._pending_ids[new_id] = now_s + join_request.session_s
-                response(Joined(Code.MEMBER_ID_REQUIRED, new_id))
+                respond(JoinResult(Code.MEMBER_ID_REQUIRED, new_id))
                 return
             member_id = new_id
         elif member_id not in self.members and self._pending_ids.pop(member_id, None) is None:
-            response(Joined(Code.UNKNOWN_MEMBER_ID, member_id))
+            respond(JoinResult(Code.UNKNOWN_MEMBER_ID, member_id))
             return
         join_request = join_request._replace(member_id=member_id)
-        known = self.members.get(member_id)
-        same = known is not None and known.join_request.protocols == join_request.protocols
-        if known is not None and same and member_id != self.leader and self.state is State.STABLE:
-            known.heard_s = now_s  # its last response was lost; nothing has changed
-            response(self._reported(member_id))
+        member = self.members.get(member_id)
+        same = member is not None and member.join_request.protocols == join_request.protocols
+        if member is not None and same and member_id != self.leader and self.state is State.STABLE:
+            member.last_heartbeat_s = now_s  # its last response was lost; nothing has changed
+            respond(self._join_result(member_id))
             return
-        if known is not None and same and self.state is State.COMPLETING:
-            known.heard_s = now_s
-            response(self._reported(member_id))
+        if member is not None and same and self.state is State.COMPLETING:
+            member.last_heartbeat_s = now_s
+            respond(self._join_result(member_id))
             return
         self.kind = join_request.kind
-        if known is None:
-            known = self.members[member_id] = Member(join_request, now_s)
-        elif known.joins is not None:  # an unanswered request would keep its connection forever
-            known.joins(Joined(Code.REBALANCE_IN_PROGRESS, member_id))
-        known.join_request, known.heard_s, known.joins = join_request, now_s, response
-        self._prepare(now_s)
-        self._try_to_complete(now_s)
+        if member is None:
+            member = self.members[member_id] = Member(join_request, now_s)
+        elif (
+            member.join_callback is not None
+        ):  # an unanswered request would keep its connection forever
+            member.join_callback(JoinResult(Code.REBALANCE_IN_PROGRESS, member_id))
+        member.join_request, member.last_heartbeat_s, member.join_callback = (
+            join_request,
+            now_s,
+            respond,
+        )
+        self._prepare_rebalance(now_s)
+        self._try_complete_join(now_s)
 
     def sync(
         self,
@@ -267,23 +282,23 @@ class ClassicGroup:
         generation: int,
         assignments: Mapping[str, bytes],
         now_s: float,
-        response: Callable[[Synced], None],
+        respond: Callable[[SyncResult], None],
     ) -> None:
         """Handle SyncGroup; the response is sent once the leader has sent the assignment."""
-        problem = self.check(member_id, generation)
+        problem = self.validate_member(member_id, generation)
         if problem:
-            response(Synced(problem))
+            respond(SyncResult(problem))
             return
         member = self.members[member_id]
-        member.heard_s = now_s
+        member.last_heartbeat_s = now_s
         if self.state is State.PREPARING:
-            response(Synced(Code.REBALANCE_IN_PROGRESS))
+            respond(SyncResult(Code.REBALANCE_IN_PROGRESS))
         elif self.state is State.STABLE:
-            response(Synced(0, member.assignment))
+            respond(SyncResult(0, member.assignment))
         else:
-            if member.syncs is not None:
-                member.syncs(Synced(Code.REBALANCE_IN_PROGRESS))
-            member.syncs = response
+            if member.sync_callback is not None:
+                member.sync_callback(SyncResult(Code.REBALANCE_IN_PROGRESS))
+            member.sync_callback = respond
             if member_id == self.leader:
                 self.state, self.has_updates = State.STABLE, True
                 for each_id, each in self.members.items():
@@ -292,15 +307,15 @@ class ClassicGroup:
 
     def heartbeat(self, member_id: str, generation: int, now_s: float) -> int:
         """Record a member's heartbeat; tell it whether it must rejoin."""
-        problem = self.check(member_id, generation)
+        problem = self.validate_member(member_id, generation)
         if problem:
             return problem
-        self.members[member_id].heard_s = now_s
+        self.members[member_id].last_heartbeat_s = now_s
         return Code.REBALANCE_IN_PROGRESS if self.state is State.PREPARING else 0
 
     def leave(self, member_id: str, name: str | None, now_s: float) -> int:
         """Remove a member; a static member may be identified by its instance id alone."""
-        found = self._named(name) if name is not None and not member_id else member_id
+        found = self._static_member_id(name) if name is not None and not member_id else member_id
         if found is None or (found not in self.members and found not in self._pending_ids):
             return Code.UNKNOWN_MEMBER_ID
         self._pending_ids.pop(found, None)
@@ -322,9 +337,9 @@ class ClassicGroup:
 
         The replaced member must stop. If it joined again, the two would replace each other forever.
         """
-        return member_id not in self.members and self._named(name) is not None
+        return member_id not in self.members and self._static_member_id(name) is not None
 
-    def check(self, member_id: str, generation: int) -> int:
+    def validate_member(self, member_id: str, generation: int) -> int:
         """Validate a member id and generation; return an error code, or 0."""
         if member_id not in self.members:
             return Code.UNKNOWN_MEMBER_ID
@@ -332,9 +347,9 @@ class ClassicGroup:
 
     # --- time ----------------------------------------------------------------------------------
 
-    def next_due(self) -> float:
+    def next_deadline(self) -> float:
         """The next deadline at which `tick` must run."""
-        times = [member.dies_at() for member in self.members.values()]
+        times = [member.expires_at() for member in self.members.values()]
         if self.state in (State.PREPARING, State.COMPLETING):
             times.append(self._deadline_s)
         return min([*times, *self._pending_ids.values()], default=float("inf"))
@@ -344,27 +359,29 @@ class ClassicGroup:
         self._pending_ids = {
             each: until for each, until in self._pending_ids.items() if until > now_s
         }
-        silent = [each for each, member in self.members.items() if member.dies_at() <= now_s]
+        expired = [each for each, member in self.members.items() if member.expires_at() <= now_s]
         if self.state is State.COMPLETING and self._deadline_s <= now_s:  # KAFKA-12890: no sync
-            silent = [each for each, member in self.members.items() if member.syncs is None]
-        if silent:
-            self._remove(silent, now_s)
-        self._try_to_complete(now_s)
+            expired = [
+                each for each, member in self.members.items() if member.sync_callback is None
+            ]
+        if expired:
+            self._remove(expired, now_s)
+        self._try_complete_join(now_s)
 
     def end(self) -> None:
         """Fail all pending requests: this broker is no longer the coordinator."""
         for member_id, member in self.members.items():
-            joins, member.joins = member.joins, None
-            syncs, member.syncs = member.syncs, None
-            if joins is not None:
-                joins(Joined(Code.NOT_COORDINATOR, member_id))
-            if syncs is not None:
-                syncs(Synced(Code.NOT_COORDINATOR))
+            join_callback, member.join_callback = member.join_callback, None
+            sync_callback, member.sync_callback = member.sync_callback, None
+            if join_callback is not None:
+                join_callback(JoinResult(Code.NOT_COORDINATOR, member_id))
+            if sync_callback is not None:
+                sync_callback(SyncResult(Code.NOT_COORDINATOR))
         self.members.clear()
 
     # --- rebalancing ---------------------------------------------------------------------------
 
-    def _problem(self, join_request: Joining) -> int:
+    def _problem(self, join_request: JoinRequest) -> int:
         if not SESSION_S_MIN <= join_request.session_s <= SESSION_S_MAX:
             return Code.INVALID_SESSION_TIMEOUT
         others = [each for each in self.members if each != join_request.member_id]
@@ -372,19 +389,19 @@ class ClassicGroup:
             return Code.GROUP_MAX_SIZE_REACHED
         if not join_request.protocols or (others and join_request.kind != self.kind):
             return Code.INCONSISTENT_GROUP_PROTOCOL
-        shared = self._shared(others)
+        shared = self._common_protocols(others)
         return (
             0
             if not others or shared & set(join_request.protocols)
             else Code.INCONSISTENT_GROUP_PROTOCOL
         )
 
-    def _shared(self, member_ids: list[str]) -> set[str]:
+    def _common_protocols(self, member_ids: list[str]) -> set[str]:
         """The assignment protocols that all the given members support."""
         known = [set(self.members[each].join_request.protocols) for each in member_ids]
         return set.intersection(*known) if known else set()
 
-    def _named(self, name: str | None) -> str | None:
+    def _static_member_id(self, name: str | None) -> str | None:
         """The id of the static member with this instance id."""
         if name is None:
             return None
@@ -395,36 +412,36 @@ class ClassicGroup:
     def _replace(
         self,
         old_id: str,
-        join_request: Joining,
+        join_request: JoinRequest,
         now_s: float,
-        response: Callable[[Joined], None],
+        respond: Callable[[JoinResult], None],
         can_skip: bool,
     ) -> None:
         """Replace a static member with its restarted instance (KIP-345)."""
         old, new_id = self.members.pop(old_id), join_request.member_id
-        if old.joins is not None:
-            old.joins(Joined(Code.FENCED_INSTANCE_ID, old_id))
-        if old.syncs is not None:
-            old.syncs(Synced(Code.FENCED_INSTANCE_ID))
+        if old.join_callback is not None:
+            old.join_callback(JoinResult(Code.FENCED_INSTANCE_ID, old_id))
+        if old.sync_callback is not None:
+            old.sync_callback(SyncResult(Code.FENCED_INSTANCE_ID))
         member = self.members[new_id] = Member(join_request, now_s)
         member.assignment = old.assignment
         if self.leader == old_id:
             self.leader = new_id
-        if self.state is State.STABLE and join_request.wants_the_same(old.join_request):
+        if self.state is State.STABLE and join_request.has_same_subscription(old.join_request):
             self.has_updates = True
             # No rebalance is needed. A leader has to know its role, because it watches for added
             # partitions. An older client is told that another member leads, so that it assigns
             # nothing.
             if can_skip:
-                response(self._reported(new_id)._replace(skips_assignment=self.leader == new_id))
+                respond(self._join_result(new_id)._replace(skips_assignment=self.leader == new_id))
             else:
-                response(Joined(0, new_id, self.generation, self.protocol, old_id))
+                respond(JoinResult(0, new_id, self.generation, self.protocol, old_id))
             return
-        member.joins = response
-        self._prepare(now_s)
-        self._try_to_complete(now_s)
+        member.join_callback = respond
+        self._prepare_rebalance(now_s)
+        self._try_complete_join(now_s)
 
-    def _prepare(self, now_s: float) -> None:
+    def _prepare_rebalance(self, now_s: float) -> None:
         """Start a rebalance, unless one is in progress."""
         if self.state is State.PREPARING:
             return
@@ -434,17 +451,17 @@ class ClassicGroup:
         longest_s = max(
             (each.join_request.rebalance_s for each in self.members.values()), default=0.0
         )
-        self._deadline_s = now_s + (FIRST_WAIT_S if first else longest_s)
-        self._waits_for_more = first
+        self._deadline_s = now_s + (INITIAL_REBALANCE_DELAY_S if first else longest_s)
+        self._in_initial_delay = first
         self.state = State.PREPARING
 
-    def _try_to_complete(self, now_s: float) -> None:
+    def _try_complete_join(self, now_s: float) -> None:
         """Complete the join phase if all members have joined or the deadline has passed."""
         if self.state is not State.PREPARING:
             return
-        missing = [each for each, member in self.members.items() if member.joins is None]
+        missing = [each for each, member in self.members.items() if member.join_callback is None]
         # Do not wait for issued member ids: they may never be used (librdkafka#5570).
-        if now_s < self._deadline_s and (missing or self._waits_for_more):
+        if now_s < self._deadline_s and (missing or self._in_initial_delay):
             return
         for member_id in missing:
             del self.members[member_id]
@@ -454,7 +471,7 @@ class ClassicGroup:
             return
         if self.leader not in self.members:
             self.leader = next(iter(self.members))
-        self.protocol = self._chosen()
+        self.protocol = self._select_protocol()
         self.state = State.COMPLETING
         wait_limit_s = (
             max(one.join_request.rebalance_s, one.join_request.session_s)
@@ -462,46 +479,46 @@ class ClassicGroup:
         )
         self._deadline_s = now_s + max(wait_limit_s)
         for member_id, member in self.members.items():
-            joins, member.joins = member.joins, None
-            member.heard_s = now_s
-            if joins is not None:
-                joins(self._reported(member_id))
+            join_callback, member.join_callback = member.join_callback, None
+            member.last_heartbeat_s = now_s
+            if join_callback is not None:
+                join_callback(self._join_result(member_id))
 
-    def _chosen(self) -> str:
+    def _select_protocol(self) -> str:
         """The common assignment protocol that most members prefer."""
-        shared = self._shared(list(self.members))
+        shared = self._common_protocols(list(self.members))
         votes: dict[str, int] = {}
         for member in self.members.values():
             best = next(each for each in member.join_request.protocols if each in shared)
             votes[best] = votes.get(best, 0) + 1
         return max(votes, key=lambda each: votes[each])
 
-    def _reported(self, member_id: str) -> Joined:
+    def _join_result(self, member_id: str) -> JoinResult:
         members: tuple[tuple[str, str | None, bytes], ...] = ()
         if member_id == self.leader:
             members = tuple(
                 (each_id, each.join_request.name, each.join_request.protocols[self.protocol])
                 for each_id, each in self.members.items()
             )
-        return Joined(0, member_id, self.generation, self.protocol, self.leader, members)
+        return JoinResult(0, member_id, self.generation, self.protocol, self.leader, members)
 
     def _complete_syncs(self, error: int, now_s: float) -> None:
         for member in self.members.values():
-            syncs, member.syncs = member.syncs, None
-            if syncs is not None:
-                member.heard_s = now_s
-                syncs(Synced(error, b"" if error else member.assignment))
+            sync_callback, member.sync_callback = member.sync_callback, None
+            if sync_callback is not None:
+                member.last_heartbeat_s = now_s
+                sync_callback(SyncResult(error, b"" if error else member.assignment))
 
     def _remove(self, member_ids: list[str], now_s: float) -> None:
         for member_id in member_ids:
             member = self.members.pop(member_id)
-            if member.joins is not None:
-                member.joins(Joined(Code.UNKNOWN_MEMBER_ID, member_id))
-            if member.syncs is not None:
-                member.syncs(Synced(Code.UNKNOWN_MEMBER_ID))
+            if member.join_callback is not None:
+                member.join_callback(JoinResult(Code.UNKNOWN_MEMBER_ID, member_id))
+            if member.sync_callback is not None:
+                member.sync_callback(SyncResult(Code.UNKNOWN_MEMBER_ID))
         if self.members:
-            self._prepare(now_s)
-            self._try_to_complete(now_s)
+            self._prepare_rebalance(now_s)
+            self._try_complete_join(now_s)
         else:
             self.generation += 1
             self._become_empty()

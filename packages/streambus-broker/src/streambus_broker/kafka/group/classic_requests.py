@@ -5,10 +5,10 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from streambus_broker.kafka.group.classic import Joined, Joining, State, Synced
+from streambus_broker.kafka.group.classic import JoinRequest, JoinResult, State, SyncResult
 from streambus_broker.kafka.group.service import group_code
 from streambus_broker.kafka.translation import Translation
-from streambus_broker.network.calls import Later, Turn
+from streambus_broker.network.calls import DeferredResponse, TimeSlice
 from streambus_protocol import ApiKey, NamedTuple
 from streambus_protocol.kafka import KafkaErrorCode
 from streambus_protocol.kafka.messages import heartbeat, join_group, leave_group, sync_group
@@ -22,10 +22,10 @@ if TYPE_CHECKING:
     from streambus_broker.requests.pipeline import Pipeline
     from streambus_protocol import ErrorCode
 
-_REBALANCE_FROM = 1
-_REQUIRES_MEMBER_ID_FROM = 4
-_SKIPS_FROM = 9
-_MEMBERS_FROM = 3
+_REBALANCE_TIMEOUT_VERSION = 1
+_MEMBER_ID_REQUIRED_VERSION = 4
+_SKIP_ASSIGNMENT_VERSION = 9
+_BATCH_LEAVE_VERSION = 3
 _PROTOCOL_TYPE_FROM = 7
 
 
@@ -35,7 +35,7 @@ class NamedGroups(NamedTuple):
     groups: tuple[str, ...] | None
 
 
-class GroupRequest(Translation):
+class DirectHandler(Translation):
     """A request that the Kafka listener serves itself, without a native handler.
 
     Attributes:
@@ -66,7 +66,7 @@ class GroupRequest(Translation):
             response = found._replace(throttle_time_ms=throttle_ms)
         return response
 
-    def refused(self, code: ErrorCode, detail: str) -> Any:
+    def rejection_response(self, code: ErrorCode, detail: str) -> Any:
         """Build an error response for the whole request."""
         del detail
         return self.failed(group_code(code))
@@ -75,18 +75,20 @@ class GroupRequest(Translation):
         """Build an error response."""
         raise NotImplementedError
 
-    async def described(self, names: Iterable[str], one: Callable[[str], Any]) -> tuple[Any, ...]:
-        """Call ``one`` to describe each group, yielding to the event loop between groups."""
+    async def describe_each(
+        self, names: Iterable[str], describe: Callable[[str], Any]
+    ) -> tuple[Any, ...]:
+        """Call ``describe`` to describe each group, yielding to the event loop between groups."""
         requested = self.request.include_authorized_operations
-        groups, turn = [], Turn(self.node.server, self.node.steady_s)
+        groups, turn = [], TimeSlice(self.node.server, self.node.steady_s)
         for name in names:
-            await turn.wait_if_over()
-            operations = self.operations("group", name, asked=requested)
-            groups.append(one(name)._replace(authorized_operations=operations))
+            await turn.yield_if_expired()
+            operations = self.authorized_operations("group", name, asked=requested)
+            groups.append(describe(name)._replace(authorized_operations=operations))
         return tuple(groups)
 
 
-class JoinGroup(GroupRequest):
+class JoinGroup(DirectHandler):
     """Handles JoinGroup: adds a new member to a classic group, or lets a member rejoin."""
 
     def serve(self, call: Any) -> Any:
@@ -97,10 +99,10 @@ class JoinGroup(GroupRequest):
         if known is not None and known.members:  # the group uses server-side assignment
             return self.failed(KafkaErrorCode.INCONSISTENT_GROUP_PROTOCOL)
         rebalance_ms = request.rebalance_timeout_ms
-        if self.version < _REBALANCE_FROM:
+        if self.version < _REBALANCE_TIMEOUT_VERSION:
             rebalance_ms = request.session_timeout_ms
         client_id = call.client_id
-        join_request = Joining(
+        join_request = JoinRequest(
             request.member_id,
             request.group_instance_id,
             client_id,
@@ -110,30 +112,32 @@ class JoinGroup(GroupRequest):
             request.protocol_type,
             {one.name: one.metadata for one in request.protocols},
         )
-        later = Later(call)
+        deferred = DeferredResponse(call)
         group.classic.join(
             join_request,
             groups.now_s,
-            partial(self._notify, later, group.classic),
+            partial(self._notify, deferred, group.classic),
             new_id=groups.new_member_id(client_id),
-            asks_twice=self.version >= _REQUIRES_MEMBER_ID_FROM,
-            can_skip=self.version >= _SKIPS_FROM,
+            asks_twice=self.version >= _MEMBER_ID_REQUIRED_VERSION,
+            can_skip=self.version >= _SKIP_ASSIGNMENT_VERSION,
         )
-        groups.changed(group)
+        groups.on_group_changed(group)
         return None
 
-    def _notify(self, later: Later, classic: ClassicGroup, joined: Joined) -> None:
+    def _notify(
+        self, deferred: DeferredResponse, classic: ClassicGroup, joined: JoinResult
+    ) -> None:
         response = self._build_response(joined, classic.kind)
         if joined.error or not (classic.has_updates and classic.state is State.STABLE):
-            later.respond(response)
+            deferred.respond(response)
             return
         # A static member has a new id. A coordinator that does not know the id would fence it.
         unknown = self.failed(KafkaErrorCode.COORDINATOR_NOT_AVAILABLE)
-        self.groups.respond_later(
-            lambda problem: later.respond(response if problem is None else unknown)
+        self.groups.when_stored(
+            lambda problem: deferred.respond(response if problem is None else unknown)
         )
 
-    def _build_response(self, joined: Joined, kind: str) -> join_group.JoinGroupResponse:
+    def _build_response(self, joined: JoinResult, kind: str) -> join_group.JoinGroupResponse:
         return join_group.JoinGroupResponse(
             error_code=joined.error,
             generation_id=joined.generation,
@@ -150,7 +154,7 @@ class JoinGroup(GroupRequest):
         return join_group.JoinGroupResponse(error_code=code, member_id=self.request.member_id)
 
 
-class SyncGroup(GroupRequest):
+class SyncGroup(DirectHandler):
     """Handles SyncGroup: distributes the group leader's assignment to the members."""
 
     def serve(self, call: Any) -> Any:
@@ -162,18 +166,20 @@ class SyncGroup(GroupRequest):
         classic = group.classic
         if request.protocol_name not in (None, classic.protocol) and classic.protocol:
             return self.failed(KafkaErrorCode.INCONSISTENT_GROUP_PROTOCOL)
-        later = Later(call)
+        deferred = DeferredResponse(call)
         classic.sync(
             request.member_id,
             request.generation_id,
             {one.member_id: one.assignment for one in request.assignments},
             self.groups.now_s,
-            partial(self._notify, later, classic.kind, classic.protocol),
+            partial(self._notify, deferred, classic.kind, classic.protocol),
         )
-        self.groups.changed(group)
+        self.groups.on_group_changed(group)
         return None
 
-    def _notify(self, later: Later, kind: str, protocol: str, synced: Synced) -> None:
+    def _notify(
+        self, deferred: DeferredResponse, kind: str, protocol: str, synced: SyncResult
+    ) -> None:
         response = sync_group.SyncGroupResponse(
             error_code=synced.error,
             protocol_type=kind,
@@ -181,11 +187,11 @@ class SyncGroup(GroupRequest):
             assignment=synced.assignment,
         )
         if synced.error:
-            later.respond(response)
+            deferred.respond(response)
             return
         unknown = self.failed(KafkaErrorCode.COORDINATOR_NOT_AVAILABLE)
-        self.groups.respond_later(
-            lambda problem: later.respond(response if problem is None else unknown)
+        self.groups.when_stored(
+            lambda problem: deferred.respond(response if problem is None else unknown)
         )
 
     def failed(self, code: KafkaErrorCode) -> Any:
@@ -195,7 +201,7 @@ class SyncGroup(GroupRequest):
         return sync_group.SyncGroupResponse(error_code=code)
 
 
-class Heartbeat(GroupRequest):
+class Heartbeat(DirectHandler):
     """Keeps a member's session alive."""
 
     def serve(self, call: Any) -> Any:
@@ -215,7 +221,7 @@ class Heartbeat(GroupRequest):
         return heartbeat.HeartbeatResponse(error_code=code)
 
 
-class LeaveGroup(GroupRequest):
+class LeaveGroup(DirectHandler):
     """Removes members from their group."""
 
     def serve(self, call: Any) -> Any:
@@ -223,9 +229,9 @@ class LeaveGroup(GroupRequest):
         del call
         request, now_s = self.request, self.groups.now_s
         group = self.groups.of(request.group_id)
-        if self.version < _MEMBERS_FROM:
+        if self.version < _BATCH_LEAVE_VERSION:
             code = group.classic.leave(request.member_id, None, now_s)
-            self.groups.changed(group)
+            self.groups.on_group_changed(group)
             return leave_group.LeaveGroupResponse(error_code=code)
         responses = tuple(
             leave_group.MemberResponse(
@@ -235,7 +241,7 @@ class LeaveGroup(GroupRequest):
             )
             for one in request.members
         )
-        self.groups.changed(group)
+        self.groups.on_group_changed(group)
         return leave_group.LeaveGroupResponse(members=responses)
 
     def failed(self, code: KafkaErrorCode) -> Any:

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 from streambus_broker.controller.acl_checks import is_allowed
 from streambus_broker.errors import RefusedError
 from streambus_broker.kafka.group.classic import State
-from streambus_broker.kafka.group.classic_requests import GroupRequest, NamedGroups
+from streambus_broker.kafka.group.classic_requests import DirectHandler, NamedGroups
 from streambus_broker.kafka.group.service import group_code
 from streambus_broker.kafka.patterns import PatternError
 from streambus_broker.kafka.topic_ids import names_by_id
@@ -34,12 +34,12 @@ if TYPE_CHECKING:
     from streambus_broker.kafka.group.service import KafkaGroup
     from streambus_broker.partitions.node import Node
 
-_JOINS, _LEAVES, _COMES_BACK = 0, -1, -2
+_JOIN_EPOCH, _LEAVE_EPOCH, _STATIC_LEAVE_EPOCH = 0, -1, -2
 INTERVAL_MS = 1000
 """The heartbeat interval; moving a partition takes two or three heartbeats."""
 _UNIFORM, _RANGE = _ASSIGNORS = ("uniform", "range")
 EPOCH_MAX = 2**31 - 1
-_NOTHING = ""
+_NO_TOPIC = ""
 """A placeholder topic name for an empty subscription."""
 _CODES = {
     ErrorCode.UNKNOWN_MEMBER: KafkaErrorCode.UNKNOWN_MEMBER_ID,
@@ -56,7 +56,7 @@ class _Subscription(NamedTuple):
     topics: tuple[str, ...]
 
 
-class ConsumerHeartbeat(GroupRequest):
+class ConsumerHeartbeat(DirectHandler):
     """A member's heartbeat, which is answered with its assignment."""
 
     api = ApiKey.GROUP_HEARTBEAT
@@ -74,22 +74,22 @@ class ConsumerHeartbeat(GroupRequest):
             return self.failed(KafkaErrorCode.UNSUPPORTED_ASSIGNOR)
         group = self._group = self.groups.of(request.group_id)
         member_id = self._member_id = request.member_id or self.groups.new_member_id(call.client_id)
-        if epoch == _COMES_BACK:
+        if epoch == _STATIC_LEAVE_EPOCH:
             self.groups.expect_rejoin(group, member_id)
             return consumer_group_heartbeat.ConsumerGroupHeartbeatResponse(
                 member_id=member_id, member_epoch=epoch
             )
         assignment = self.groups.assignment(group, member_id)
         was_partial, assignment.is_partial = assignment.is_partial, False
-        if was_partial and epoch > _JOINS and request.rebalance_timeout_ms < 0:
+        if was_partial and epoch > _JOIN_EPOCH and request.rebalance_timeout_ms < 0:
             # Clients omit unchanged fields, and send all of them again after this error.
             self.groups.set_timeouts(group, member_id, assignment.rebalance_s)
             return self.failed(KafkaErrorCode.NOT_COORDINATOR)
-        if epoch == _JOINS:
+        if epoch == _JOIN_EPOCH:
             assignment.begin()
-        self._note(assignment)
+        self._update_member(assignment)
         try:
-            topics = self._wanted(assignment, call)
+            topics = self._subscribed_topics(assignment, call)
         except PatternError as error:
             code = KafkaErrorCode.INVALID_REGULAR_EXPRESSION
             return self.failed(code)._replace(error_message=str(error))
@@ -105,14 +105,14 @@ class ConsumerHeartbeat(GroupRequest):
             call,
             GroupHeartbeatRequest(
                 request.group_id, "consumer", member_id, int(self.groups.now_s * 1e6),
-                epoch == _JOINS, epoch == _LEAVES, assignment.name, call.client_id, assignment.rack,
+                epoch == _JOIN_EPOCH, epoch == _LEAVE_EPOCH, assignment.name, call.client_id, assignment.rack,
                 topics, *assignment.epochs(owned), takes_more=True, busy_ms=0, wait_max_ms=0,
             ),
         )  # fmt: skip
         self.groups.set_timeouts(group, member_id, assignment.rebalance_s)
         return None
 
-    def _note(self, assignment: MemberAssignment) -> None:
+    def _update_member(self, assignment: MemberAssignment) -> None:
         """Copy the heartbeat's fields to the member's state; a None field means unchanged."""
         request = self.request
         if request.rebalance_timeout_ms >= 0:
@@ -126,21 +126,21 @@ class ConsumerHeartbeat(GroupRequest):
         if request.subscribed_topic_regex is not None:
             assignment.pattern = request.subscribed_topic_regex
 
-    def _wanted(self, assignment: MemberAssignment, call: Any) -> tuple[str, ...]:
+    def _subscribed_topics(self, assignment: MemberAssignment, call: Any) -> tuple[str, ...]:
         """The names of the topics that a member reads now.
 
         Raises:
             PatternError: Its regular expression is invalid.
         """
         if not assignment.pattern:
-            return assignment.topics or (_NOTHING,)
+            return assignment.topics or (_NO_TOPIC,)
         state, caller = self.node.state, call.connection.principal
         matching = (
             name
-            for name in self.groups.matching(assignment.pattern)
+            for name in self.groups.matching_topics(assignment.pattern)
             if is_allowed(state, caller, "read", "topic", name)
         )
-        return tuple(dict.fromkeys((*assignment.topics, *matching))) or (_NOTHING,)
+        return tuple(dict.fromkeys((*assignment.topics, *matching))) or (_NO_TOPIC,)
 
     def to_response(self, found: Any, throttle_ms: int) -> Any:
         """Build the response with the member's assignment."""
@@ -151,16 +151,16 @@ class ConsumerHeartbeat(GroupRequest):
         response = consumer_group_heartbeat.ConsumerGroupHeartbeatResponse(
             throttle_ms, member_id=self._member_id, member_epoch=epoch
         )
-        if epoch == _LEAVES:
-            self.groups.forget(group, self._member_id)
+        if epoch == _LEAVE_EPOCH:
+            self.groups.drop_assignment(group, self._member_id)
             return response
         known = group.coordinator.shard.groups.get(group.name)
         request = self.request
-        wants_all = epoch == _JOINS or (
+        send_full = epoch == _JOIN_EPOCH or (
             request.topic_partitions is not None and request.rebalance_timeout_ms >= 0
         )
         assignment = self.groups.assignment(group, self._member_id)
-        partitions = assignment.learn(found, wants_all=wants_all)
+        partitions = assignment.apply_response(found, wants_all=send_full)
         return response._replace(
             member_epoch=epoch_of(known),
             heartbeat_interval_ms=INTERVAL_MS,
@@ -180,7 +180,7 @@ class ConsumerHeartbeat(GroupRequest):
             )
         )
 
-    def refused(self, code: ErrorCode, detail: str) -> Any:
+    def rejection_response(self, code: ErrorCode, detail: str) -> Any:
         """Build the error response, with its message."""
         found = _CODES.get(ErrorCode(code)) or group_code(code)
         return self.failed(found)._replace(error_message=detail)
@@ -196,7 +196,7 @@ def epoch_of(group: Group | None) -> int:
     return 1 if value is None else min(max(1, value.epoch), EPOCH_MAX)
 
 
-class DescribeConsumerGroups(GroupRequest):
+class DescribeConsumerGroups(DirectHandler):
     """Describes the groups whose coordinator assigns the partitions."""
 
     api = ApiKey.DESCRIBE_GROUPS
@@ -208,10 +208,10 @@ class DescribeConsumerGroups(GroupRequest):
     async def serve(self, call: Any) -> Any:
         """Describe each group."""
         del call
-        groups = await self.described(self.request.group_ids, self._one)
+        groups = await self.describe_each(self.request.group_ids, self._describe_group)
         return consumer_group_describe.ConsumerGroupDescribeResponse(groups=groups)
 
-    def _one(self, name: str) -> consumer_group_describe.DescribedGroup:
+    def _describe_group(self, name: str) -> consumer_group_describe.DescribedGroup:
         kind = consumer_group_describe.DescribedGroup
         try:
             group = self.groups.of(name)
@@ -226,9 +226,9 @@ class DescribeConsumerGroups(GroupRequest):
             return kind(KafkaErrorCode.TOPIC_AUTHORIZATION_FAILED, detail, name)
         epoch = epoch_of(known)
         sessions = group.coordinator.sessions(name)
-        state = "Reconciling" if sessions.asked_back else State.STABLE
+        state = "Reconciling" if sessions.revocation_deadlines else State.STABLE
         return kind(
-            0, None, name, state, epoch, epoch, _RANGE if sessions.by_range else _UNIFORM,
+            0, None, name, state, epoch, epoch, _RANGE if sessions.uses_range_assignor else _UNIFORM,
             tuple(self._member(known, member_id, epoch) for member_id in known.members),
         )  # fmt: skip
 
@@ -246,7 +246,7 @@ class DescribeConsumerGroups(GroupRequest):
             claim = group.claims[partition_id]
             topics.setdefault(claim.topic, []).append(claim.partition)
         known = self.node.state.topics
-        reads = consumer_group_describe.Assignment(
+        assignment = consumer_group_describe.Assignment(
             tuple(
                 consumer_group_describe.TopicPartitions(
                     known[name].topic_id, name, tuple(sorted(numbers))
@@ -257,7 +257,7 @@ class DescribeConsumerGroups(GroupRequest):
         )
         return consumer_group_describe.Member(
             member_id, member.name, member.rack, epoch, member.client_id, member.host,
-            member.topics, None, reads, reads, member_type=1,
+            member.topics, None, assignment, assignment, member_type=1,
         )  # fmt: skip
 
     def failed(self, code: KafkaErrorCode) -> Any:

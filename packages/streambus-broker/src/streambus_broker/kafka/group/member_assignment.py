@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from streambus_broker.coordinators.group.sessions import RETURN_S
+from streambus_broker.coordinators.group.sessions import REVOCATION_TIMEOUT_S
 from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
@@ -50,14 +50,14 @@ class MemberAssignment:
         self.pattern = ""
         self.name: str | None = None
         self.rack: str | None = None
-        self.rebalance_s = RETURN_S
+        self.rebalance_s = REVOCATION_TIMEOUT_S
         self.is_partial = False
         self._claims: dict[int, Partition] = {}
-        self._requested: set[int] = set()
-        self._reported: dict[int, Partition] | None = None
+        self._revoking: set[int] = set()
+        self._last_sent: dict[int, Partition] | None = None
         self._may_read: set[Partition] = set()  # reported by the member, or sent to it
 
-    def inherit(self, claims: Mapping[int, Partition]) -> None:
+    def restore(self, claims: Mapping[int, Partition]) -> None:
         """Restore the partition ownerships that a previous coordinator gave this member.
 
         The member may already have received that assignment.
@@ -68,9 +68,9 @@ class MemberAssignment:
     def begin(self) -> None:
         """Clear the member's partition ownerships when it joins or rejoins the group."""
         self._claims.clear()
-        self._requested.clear()
+        self._revoking.clear()
         self._may_read.clear()
-        self._reported = None
+        self._last_sent = None
 
     def epochs(self, owned: Collection[Partition] | None) -> Epochs:
         """Map the partitions that the member owns to the epochs of its claims (ownerships).
@@ -81,14 +81,14 @@ class MemberAssignment:
         that was never sent to the member is released immediately.
         """
         if owned is not None:
-            self._may_read = {*owned, *(self._reported or {}).values()}
-        held = tuple(epoch for epoch in self._claims if epoch not in self._requested)
+            self._may_read = {*owned, *(self._last_sent or {}).values()}
+        held = tuple(epoch for epoch in self._claims if epoch not in self._revoking)
         returned = tuple(
-            epoch for epoch in self._requested if self._claims.get(epoch) not in self._may_read
+            epoch for epoch in self._revoking if self._claims.get(epoch) not in self._may_read
         )
-        return Epochs(held, tuple(self._requested), returned)
+        return Epochs(held, tuple(self._revoking), returned)
 
-    def learn(
+    def apply_response(
         self, response: GroupHeartbeatResponse, *, wants_all: bool
     ) -> frozenset[Partition] | None:
         """Apply the coordinator's response; return the partitions that the member may now read.
@@ -97,14 +97,16 @@ class MemberAssignment:
         """
         for claim in response.gained:
             self._claims[claim.epoch] = (claim.topic, claim.partition)
-        self._requested.update(response.asked_back)
+        self._revoking.update(response.asked_back)
         for epoch in response.taken:
             self._claims.pop(epoch, None)
-            self._requested.discard(epoch)
+            self._revoking.discard(epoch)
         # Compare ownership epochs too: a recreated topic has the same name, but a new id.
-        now = {epoch: each for epoch, each in self._claims.items() if epoch not in self._requested}
-        if now == self._reported and not wants_all:
+        current = {
+            epoch: each for epoch, each in self._claims.items() if epoch not in self._revoking
+        }
+        if current == self._last_sent and not wants_all:
             return None
-        self._reported = now
-        self._may_read.update(now.values())
-        return frozenset(now.values())
+        self._last_sent = current
+        self._may_read.update(current.values())
+        return frozenset(current.values())

@@ -7,18 +7,18 @@ from itertools import repeat
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.controller.acl_checks import is_allowed
-from streambus_broker.controller.truncations import lost_from
-from streambus_broker.coordinators.entries import Draft, Kept
-from streambus_broker.coordinators.group.offsets import keep
-from streambus_broker.coordinators.recovery import surviving_offset
+from streambus_broker.controller.truncations import first_lost_offset
+from streambus_broker.coordinators.entries import EncodedEntries, OffsetUpdate
+from streambus_broker.coordinators.group.offsets import store_offsets
+from streambus_broker.coordinators.recovery import clamp_update
 from streambus_broker.errors import RefusedError
 from streambus_broker.kafka.group.classic import ClassicGroup, State
-from streambus_broker.kafka.group.classic_requests import GroupRequest, NamedGroups
+from streambus_broker.kafka.group.classic_requests import DirectHandler, NamedGroups
 from streambus_broker.kafka.group.consumer_requests import EPOCH_MAX
 from streambus_broker.kafka.large_responses import LARGE_REQUEST_BYTES, SlicedTranslation
 from streambus_broker.kafka.topic_ids import NO_ID
-from streambus_broker.network.calls import Later, Turn
-from streambus_broker.network.steps import Steps, collected, optimistically
+from streambus_broker.network.calls import DeferredResponse, TimeSlice
+from streambus_broker.network.steps import Steps, collect_in_steps, run_optimistically
 from streambus_broker.requests.authorizer import Operation
 from streambus_protocol import (
     COORDINATION_TOPIC,
@@ -40,8 +40,8 @@ if TYPE_CHECKING:
     from streambus_broker.security.principal import Principal
 
 _GROUP, _TRANSACTION = 0, 1
-_BATCH_FROM = 4
-_GROUPS_FROM = 8
+_BATCHED_KEYS_VERSION = 4
+_MULTI_GROUP_VERSION = 8
 _METADATA_CHARACTERS_MAX = 4096
 _NO_GENERATION = -1
 _EARLIEST = -2
@@ -61,13 +61,15 @@ class FindCoordinator(SlicedTranslation):
         super().__init__(request, version, node)
         self.native = MetadataRequest((COORDINATION_TOPIC,))
 
-    def steps(
+    def response_steps(
         self, found: Any, throttle_ms: int
     ) -> Steps[find_coordinator.FindCoordinatorResponse]:
         """Return the coordinator of each key."""
-        is_batch = self.version >= _BATCH_FROM
+        is_batch = self.version >= _BATCHED_KEYS_VERSION
         keys = self.request.coordinator_keys if is_batch else (self.request.key,)
-        responses = tuple((yield from collected(self._one(key, found) for key in keys)))
+        responses = tuple(
+            (yield from collect_in_steps(self._find_coordinator(key, found) for key in keys))
+        )
         if is_batch:
             return find_coordinator.FindCoordinatorResponse(throttle_ms, coordinators=responses)
         _, node_id, host, port, code, detail = responses[0]
@@ -75,7 +77,7 @@ class FindCoordinator(SlicedTranslation):
             throttle_ms, code, detail, node_id, host, port
         )
 
-    def _one(self, key: str, found: Any) -> find_coordinator.Coordinator:
+    def _find_coordinator(self, key: str, found: Any) -> find_coordinator.Coordinator:
         if self.request.key_type not in (_GROUP, _TRANSACTION):
             detail = "only groups and transactions have coordinators here"
             code = KafkaErrorCode.INVALID_REQUEST
@@ -92,13 +94,13 @@ class FindCoordinator(SlicedTranslation):
             key, leader, broker.kafka_host, broker.kafka_port, 0, None
         )
 
-    def refused(self, code: ErrorCode, detail: str) -> Any:
+    def rejection_response(self, code: ErrorCode, detail: str) -> Any:
         """Return empty metadata, so that no coordinator is available."""
         del code, detail
         return MetadataResponse("", -1, (), ())
 
 
-class OffsetCommit(GroupRequest):
+class OffsetCommit(DirectHandler):
     """Commits the offsets of a group member or a standalone consumer."""
 
     def serve(self, call: Any) -> Any:
@@ -113,9 +115,9 @@ class OffsetCommit(GroupRequest):
             self.pipeline.find(call, self._serve_large(call, group.coordinator))
             call.connection.hold_requests()
             return None
-        codes, kept = self._chosen(call, known)
-        group.coordinator.keep(group.name, kept)
-        group.coordinator.when_committed(partial(self._notify, Later(call), codes))
+        codes, updates = self._validate_offsets(call, known)
+        group.coordinator.keep(group.name, updates)
+        group.coordinator.when_committed(partial(self._notify, DeferredResponse(call), codes))
         return None
 
     async def _serve_large(self, call: Any, coordinator: Coordinator) -> Any:
@@ -123,7 +125,7 @@ class OffsetCommit(GroupRequest):
 
         The connection's later requests wait until the offsets are written.
         """
-        turn = Turn(self.node.server, self.node.steady_s)
+        turn = TimeSlice(self.node.server, self.node.steady_s)
         try:
             await turn.wait()  # decoding has used up the first time slice
             steps = self._store_large(call, coordinator)
@@ -134,31 +136,37 @@ class OffsetCommit(GroupRequest):
             await coordinator.committed()
         except RefusedError:
             return self.failed(KafkaErrorCode.COORDINATOR_NOT_AVAILABLE)
-        await turn.wait_if_over()
+        await turn.yield_if_expired()
         return self._response(codes)
 
     def _store_large(self, call: Any, coordinator: Coordinator) -> Steps[Iterable[int]]:
         """Store the offsets in one batch; return an error code for each partition."""
         name, groups = self.request.group_id, coordinator.shard.groups
 
-        def prepare() -> Steps[tuple[list[int], list[Kept], Draft]]:
-            codes, kept = self._chosen(call, groups.get(name))
-            return codes, kept, (yield from coordinator.draft(keep, name, kept))
+        def prepare() -> Steps[tuple[list[int], list[OffsetUpdate], EncodedEntries]]:
+            codes, updates = self._validate_offsets(call, groups.get(name))
+            return (
+                codes,
+                updates,
+                (yield from coordinator.prepare_offsets(store_offsets, name, updates)),
+            )
 
-        version = partial(coordinator.version_of, name)
-        codes, kept, draft = yield from optimistically(prepare, version)
+        version = partial(coordinator.group_version, name)
+        codes, updates, draft = yield from run_optimistically(prepare, version)
         # The sender may have been fenced meanwhile.
         if problem := self._problem(self.groups.of(name).classic, groups.get(name)):
             return repeat(problem)
-        coordinator.store_draft(name, draft, kept)
+        coordinator.store_prepared(name, draft, updates)
         yield  # freeing the draft takes time, too
         return codes
 
-    def _chosen(self, call: Any, known: Group | None) -> tuple[list[int], list[Kept]]:
+    def _validate_offsets(
+        self, call: Any, known: Group | None
+    ) -> tuple[list[int], list[OffsetUpdate]]:
         """Return an error code for each partition, and the offsets to store."""
         request = self.request
         codes: list[int] = []
-        kept = []
+        updates = []
         catalogue = self.groups.coordinators.catalogue()
         state, caller = self.node.state, call.connection.principal
         for topic in request.topics:
@@ -166,29 +174,29 @@ class OffsetCommit(GroupRequest):
                 codes += [KafkaErrorCode.UNKNOWN_TOPIC_ID] * len(topic.partitions)
                 continue
             if not is_allowed(state, caller, "read", "topic", topic.name):
-                call.note_refusal(f"topic {topic.name}")
+                call.audit_denial(f"topic {topic.name}")
                 codes += [KafkaErrorCode.TOPIC_AUTHORIZATION_FAILED] * len(topic.partitions)
                 continue
-            name, placed = topic.name, catalogue.topics.get(topic.name, ())
+            name, topic_partitions = topic.name, catalogue.topics.get(topic.name, ())
             for one in topic.partitions:
                 number, metadata = one.partition_index, one.committed_metadata or ""
                 if len(metadata) > _METADATA_CHARACTERS_MAX:
                     codes.append(KafkaErrorCode.OFFSET_METADATA_TOO_LARGE)
                     continue
-                if not 0 <= number < len(placed):
+                if not 0 <= number < len(topic_partitions):
                     codes.append(KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
                     continue
-                partition_id = placed[number].partition_id
+                partition_id = topic_partitions[number].partition_id
                 if known is not None and known.members and self._is_stale(known, partition_id):
                     codes.append(KafkaErrorCode.STALE_MEMBER_EPOCH)
                     continue
                 codes.append(0)
                 offset = max(-1, one.committed_offset)
-                epoch = _kept_epoch(one.committed_offset, one.committed_leader_epoch)
-                kept.append(Kept(partition_id, name, number, offset, epoch, metadata))
+                epoch = _epoch_to_store(one.committed_offset, one.committed_leader_epoch)
+                updates.append(OffsetUpdate(partition_id, name, number, offset, epoch, metadata))
         if state.truncations:
-            kept = [surviving_offset(each, state.truncations) for each in kept]
-        return codes, kept
+            updates = [clamp_update(each, state.truncations) for each in updates]
+        return codes, updates
 
     def _is_stale(self, group: Group, partition_id: int) -> bool:
         """Whether the partition has changed its owner since the sender's epoch (KIP-1251)."""
@@ -212,18 +220,18 @@ class OffsetCommit(GroupRequest):
             return 0  # `_is_stale` checks a KIP-848 member's ownership of each partition
         if classic.is_replaced(request.member_id, request.group_instance_id):
             return KafkaErrorCode.FENCED_INSTANCE_ID
-        problem = classic.check(request.member_id, generation)
+        problem = classic.validate_member(request.member_id, generation)
         if not problem:
-            classic.members[request.member_id].heard_s = self.groups.now_s
+            classic.members[request.member_id].last_heartbeat_s = self.groups.now_s
             if classic.state is State.COMPLETING:
                 return KafkaErrorCode.REBALANCE_IN_PROGRESS
         return problem
 
-    def _notify(self, later: Later, codes: list[int], problem: str | None) -> None:
+    def _notify(self, deferred: DeferredResponse, codes: list[int], problem: str | None) -> None:
         if problem is not None:
-            later.respond(self.failed(KafkaErrorCode.COORDINATOR_NOT_AVAILABLE))
+            deferred.respond(self.failed(KafkaErrorCode.COORDINATOR_NOT_AVAILABLE))
         else:
-            later.respond(self._response(iter(codes)))
+            deferred.respond(self._response(iter(codes)))
 
     def _response(self, codes: Iterable[int]) -> offset_commit.OffsetCommitResponse:
         code = iter(codes)
@@ -247,7 +255,7 @@ class OffsetCommit(GroupRequest):
         return self._response([code] * count)
 
 
-def _kept_epoch(offset: int, leader_epoch: int) -> int:
+def _epoch_to_store(offset: int, leader_epoch: int) -> int:
     """The leader epoch to store with a committed offset.
 
     Epoch 0 is treated as unknown: no partition has that epoch, and Sarama and kafka-go send it when
@@ -259,14 +267,14 @@ def _kept_epoch(offset: int, leader_epoch: int) -> int:
     return leader_epoch if leader_epoch > 0 else -1
 
 
-class OffsetFetch(GroupRequest):
+class OffsetFetch(DirectHandler):
     """Fetches committed offsets. The response includes every requested partition."""
 
     operation = Operation.DESCRIBE
 
     def __init__(self, request: Any, version: int, node: Node) -> None:
         super().__init__(request, version, node)
-        if version >= _GROUPS_FROM:
+        if version >= _MULTI_GROUP_VERSION:
             self.native = NamedGroups(tuple(each.group_id for each in request.groups))
         self._caller: Principal | None = None
         self._coordinators: dict[str, Coordinator] = {}
@@ -280,25 +288,29 @@ class OffsetFetch(GroupRequest):
         self._caller = call.connection.principal
         self._coordinators = {name: self.groups.of(name).coordinator for name in self.native.groups}
         waiting = dict.fromkeys(self._coordinators.values())
-        response = self._one() if self.version < _GROUPS_FROM else self._several()
-        later, missing = Later(call), len(waiting)
+        response = (
+            self._single_group_response()
+            if self.version < _MULTI_GROUP_VERSION
+            else self._multi_group_response()
+        )
+        deferred, missing = DeferredResponse(call), len(waiting)
 
         def on_done(problem: str | None) -> None:
             nonlocal missing
             missing -= 1
             if problem and missing >= 0:
                 missing = -1
-                later.respond(self.failed(KafkaErrorCode.NOT_COORDINATOR))
+                deferred.respond(self.failed(KafkaErrorCode.NOT_COORDINATOR))
             elif missing == 0:
-                later.respond(response)
+                deferred.respond(response)
 
         for coordinator in waiting:
             coordinator.when_committed(on_done)
         if not waiting:
-            later.respond(response)
+            deferred.respond(response)
         return None
 
-    def _one(self) -> offset_fetch.OffsetFetchResponse:
+    def _single_group_response(self) -> offset_fetch.OffsetFetchResponse:
         found = self._offsets(self.request.group_id, self.request.topics)
         topics = tuple(
             offset_fetch.OffsetFetchResponseTopic(
@@ -308,7 +320,7 @@ class OffsetFetch(GroupRequest):
         )
         return offset_fetch.OffsetFetchResponse(topics=topics)
 
-    def _several(self) -> offset_fetch.OffsetFetchResponse:
+    def _multi_group_response(self) -> offset_fetch.OffsetFetchResponse:
         return offset_fetch.OffsetFetchResponse(
             groups=tuple(
                 offset_fetch.OffsetFetchResponseGroup(
@@ -335,7 +347,7 @@ class OffsetFetch(GroupRequest):
         A client might otherwise repeat the stale epoch in all its later commits.
         """
         known = self.node.state.truncations
-        return -1 if known and lost_from(known, partition_id, epoch) is not None else epoch
+        return -1 if known and first_lost_offset(known, partition_id, epoch) is not None else epoch
 
     def _offsets(
         self, name: str, topics: Any
@@ -349,7 +361,9 @@ class OffsetFetch(GroupRequest):
         shard = self._coordinators[name].shard
         group = shard.groups.get(name)
         claims = {} if group is None else group.claims
-        unstable = shard.transactions.unstable(name) if self.request.require_stable else set()
+        unstable = (
+            shard.transactions.unstable_partitions(name) if self.request.require_stable else set()
+        )
         known = self.groups.coordinators.catalogue().topics
         if topics is None:
             wanted = [
@@ -365,21 +379,23 @@ class OffsetFetch(GroupRequest):
             ]
         found = []
         for topic, topic_id, partitions in wanted:
-            placed = known.get(topic, ())
+            topic_partitions = known.get(topic, ())
             rows = []
             if topic and not is_allowed(self.node.state, self._caller, "describe", "topic", topic):
                 denied = int(KafkaErrorCode.TOPIC_AUTHORIZATION_FAILED)
                 found.append((topic, topic_id, [(each, -1, -1, "", denied) for each in partitions]))
                 continue
             for partition in partitions:
-                there = 0 <= partition < len(placed)
-                if there and placed[partition].partition_id in unstable:
+                exists = 0 <= partition < len(topic_partitions)
+                if exists and topic_partitions[partition].partition_id in unstable:
                     row = (partition, -1, -1, "", int(KafkaErrorCode.UNSTABLE_OFFSET_COMMIT))
                     rows.append(row)
                     continue
-                claim = claims.get(placed[partition].partition_id) if there else None
+                claim = claims.get(topic_partitions[partition].partition_id) if exists else None
                 if claim is not None and claim.offset >= 0:
-                    epoch = self._reported_epoch(placed[partition].partition_id, claim.leader_epoch)
+                    epoch = self._reported_epoch(
+                        topic_partitions[partition].partition_id, claim.leader_epoch
+                    )
                     rows.append((partition, claim.offset, epoch, claim.metadata, 0))
                 elif claim is not None and claim.leader_epoch == _EARLIEST:
                     rows.append((partition, _EARLIEST, -1, claim.metadata, 0))
@@ -393,7 +409,7 @@ class OffsetFetch(GroupRequest):
 
     def failed(self, code: KafkaErrorCode) -> Any:
         """Build a response with the same error for every group."""
-        if self.version < _GROUPS_FROM:
+        if self.version < _MULTI_GROUP_VERSION:
             topics = tuple(  # version 1 has no other place for an error
                 offset_fetch.OffsetFetchResponseTopic(
                     topic.name,

@@ -11,14 +11,14 @@ from weakref import WeakKeyDictionary
 
 from streambus_broker.controller.commands import TakeProducerIds
 from streambus_broker.coordinators.group.membership import check_name
-from streambus_broker.coordinators.group.offsets import keep_generation
+from streambus_broker.coordinators.group.offsets import store_generation
 from streambus_broker.coordinators.group.sessions import MemberTimeouts
 from streambus_broker.errors import RefusedError
 from streambus_broker.kafka.group.classic import ClassicGroup
 from streambus_broker.kafka.group.member_assignment import MemberAssignment
-from streambus_broker.kafka.offsets_topic import other_name
+from streambus_broker.kafka.offsets_topic import map_topic_name
 from streambus_broker.kafka.patterns import Pattern
-from streambus_broker.requests.producer_ids import ProducerIds
+from streambus_broker.requests.producer_ids import ProducerIdAllocator
 from streambus_protocol import ErrorCode, NamedTuple
 from streambus_protocol.kafka import KafkaErrorCode
 
@@ -27,13 +27,13 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
     from streambus_broker.coordinators.coordinator import Coordinator
-    from streambus_broker.coordinators.group.membership import Catalogue
-    from streambus_broker.coordinators.service import Coordinators
+    from streambus_broker.coordinators.group.membership import TopicCatalog
+    from streambus_broker.coordinators.service import CoordinatorService
     from streambus_broker.partitions.node import Node
 
-SESSION_S = 45.0
+SESSION_TIMEOUT_S = 45.0
 """Kafka's default session timeout; Kafka applications pause for longer than native ones."""
-BROKEN_S = 6.0
+RECONNECT_TIMEOUT_S = 6.0
 """How long a disconnected member has to reconnect.
 
 Clients reconnect at their next heartbeat, with backoff.
@@ -80,19 +80,23 @@ class KafkaGroups:
         producer_ids: Gives ids to producers.
     """
 
-    def __init__(self, node: Node, coordinators: Coordinators) -> None:
+    def __init__(self, node: Node, coordinators: CoordinatorService) -> None:
         self.coordinators = coordinators
         self._node = node
-        self._known: WeakKeyDictionary[Coordinator, dict[str, ClassicGroup]] = WeakKeyDictionary()
+        self._classic_groups: WeakKeyDictionary[Coordinator, dict[str, ClassicGroup]] = (
+            WeakKeyDictionary()
+        )
         self._timers: dict[tuple[Coordinator, str], asyncio.TimerHandle] = {}
         self._responses: list[Callable[[str | None], None]] = []
         self._assignments: WeakKeyDictionary[
             Coordinator, dict[tuple[str, str], MemberAssignment]
         ] = WeakKeyDictionary()
-        self._kept: WeakKeyDictionary[Coordinator, int] = WeakKeyDictionary()  # size after pruning
-        self._patterns: dict[str, tuple[Catalogue, list[str]]] = {}
-        coordinators.on_read = self._meet
-        self.producer_ids = ProducerIds(
+        self._size_after_prune: WeakKeyDictionary[Coordinator, int] = (
+            WeakKeyDictionary()
+        )  # size after pruning
+        self._patterns: dict[str, tuple[TopicCatalog, list[str]]] = {}
+        coordinators.on_loaded = self._load_groups
+        self.producer_ids = ProducerIdAllocator(
             lambda count: node.propose(TakeProducerIds(count)),
             lambda: node.state.next_producer_id,
             node.random,
@@ -115,38 +119,38 @@ class KafkaGroups:
         """
         check_name(name)
         coordinator = self.coordinators.of(name)
-        classic = self._meet(coordinator).get(name) or ClassicGroup()
+        classic = self._load_groups(coordinator).get(name) or ClassicGroup()
         return KafkaGroup(coordinator, name, classic)
 
-    def _meet(self, coordinator: Coordinator) -> dict[str, ClassicGroup]:
+    def _load_groups(self, coordinator: Coordinator) -> dict[str, ClassicGroup]:
         """Return a coordinator's classic groups, restoring them from its log on first use."""
-        known = self._known.get(coordinator)
+        known = self._classic_groups.get(coordinator)
         if known is None:
-            known = self._known[coordinator] = {}
+            known = self._classic_groups[coordinator] = {}
             for name, group in list(coordinator.shard.groups.items()):
                 if group.classic is not None:
                     kind = "consumer" if group.value is None else group.value.kind
-                    classic = ClassicGroup.restored(kind, group.classic, self.now_s)
-                    self.changed(KafkaGroup(coordinator, name, classic))
+                    classic = ClassicGroup.restore(kind, group.classic, self.now_s)
+                    self.on_group_changed(KafkaGroup(coordinator, name, classic))
         return known
 
     def all(self) -> Iterator[tuple[str, ClassicGroup]]:
         """Every group that has members."""
-        for coordinator, groups in list(self._known.items()):
+        for coordinator, groups in list(self._classic_groups.items()):
             if coordinator.is_leader:
                 yield from list(groups.items())
 
-    def respond_later(self, response: Callable[[str | None], None]) -> None:
+    def when_stored(self, response: Callable[[str | None], None]) -> None:
         """Call ``response`` once the next group change is stored.
 
         The callback's argument is None on success, or an error message.
         """
         self._responses.append(response)
 
-    def changed(self, group: KafkaGroup) -> None:
+    def on_group_changed(self, group: KafkaGroup) -> None:
         """Persist a changed group, and keep the group in memory while it has members."""
         coordinator, name, classic = group
-        known = self._known.setdefault(coordinator, {})
+        known = self._classic_groups.setdefault(coordinator, {})
         responses, self._responses = self._responses, []
         try:
             self._store_generation(group)
@@ -156,7 +160,7 @@ class KafkaGroups:
         else:
             for response in responses:
                 coordinator.when_committed(response)
-        due_s = classic.next_due()
+        due_s = classic.next_deadline()
         if classic.members or classic.has_updates or due_s != float("inf"):
             known[name] = classic
             coordinator.foreign.add(name)
@@ -187,7 +191,7 @@ class KafkaGroups:
                     member_id
                 ]
                 claims = (entries.claims[each] for each in entries.owned.get(member_id, ()))
-                assignment.inherit({each.epoch: (each.topic, each.partition) for each in claims})
+                assignment.restore({each.epoch: (each.topic, each.partition) for each in claims})
         return assignment
 
     def _drop_departed(self, coordinator: Coordinator) -> None:
@@ -196,36 +200,36 @@ class KafkaGroups:
         This runs only when the number of cached assignments has doubled.
         """
         known, groups = self._assignments[coordinator], coordinator.shard.groups
-        if len(known) > 2 * self._kept.get(coordinator, 0):
+        if len(known) > 2 * self._size_after_prune.get(coordinator, 0):
             for name, member_id in list(known):
                 if name not in groups or member_id not in groups[name].members:
                     del known[name, member_id]
-            self._kept[coordinator] = len(known)
+            self._size_after_prune[coordinator] = len(known)
 
     def set_timeouts(self, group: KafkaGroup, member_id: str, rebalance_s: float) -> None:
         """Apply the timeouts that Kafka applications expect to a member's session."""
-        session = group.coordinator.sessions(group.name).present.get(member_id)
+        session = group.coordinator.sessions(group.name).by_member.get(member_id)
         if session is not None:
-            session.timeouts = MemberTimeouts(SESSION_S, BROKEN_S, rebalance_s)
+            session.timeouts = MemberTimeouts(SESSION_TIMEOUT_S, RECONNECT_TIMEOUT_S, rebalance_s)
 
     def set_assignor(self, group: KafkaGroup, *, by_range: bool) -> None:
         """Set a group's assignor; the most recent request of any member takes effect."""
         sessions = group.coordinator.sessions(group.name)
-        if sessions.by_range is not by_range:
-            sessions.by_range, sessions.settled = by_range, False
+        if sessions.uses_range_assignor is not by_range:
+            sessions.uses_range_assignor, sessions.is_stable = by_range, False
 
-    def forget(self, group: KafkaGroup, member_id: str) -> None:
+    def drop_assignment(self, group: KafkaGroup, member_id: str) -> None:
         """Drop the assignment of a member that has left."""
         self._assignments.setdefault(group.coordinator, {}).pop((group.name, member_id), None)
 
     def expect_rejoin(self, group: KafkaGroup, member_id: str) -> None:
         """Record that a static member has stopped and will rejoin with a new id (KIP-345)."""
-        session = group.coordinator.sessions(group.name).present.get(member_id)
+        session = group.coordinator.sessions(group.name).by_member.get(member_id)
         if session is not None:
-            session.broken_s = self.now_s
-        self.forget(group, member_id)
+            session.disconnected_s = self.now_s
+        self.drop_assignment(group, member_id)
 
-    def matching(self, pattern: str) -> list[str]:
+    def matching_topics(self, pattern: str) -> list[str]:
         """The topics that a regular expression matches; internal ones too, as in Kafka.
 
         Raises:
@@ -237,7 +241,7 @@ class KafkaGroups:
             if len(self._patterns) >= _PATTERNS_MAX:
                 self._patterns.clear()
             matches = Pattern(pattern).matches
-            found = [name for name in catalogue.topics if matches(other_name(name))]
+            found = [name for name in catalogue.topics if matches(map_topic_name(name))]
             known = self._patterns[pattern] = (catalogue, found)
         return known[1]
 
@@ -247,10 +251,10 @@ class KafkaGroups:
         self._timers.pop((group.coordinator, group.name), None)
         if not group.coordinator.is_leader or self._node.closing:
             group.classic.end()
-            self._known.pop(group.coordinator, None)
+            self._classic_groups.pop(group.coordinator, None)
             return
         group.classic.tick(self.now_s)
-        self.changed(group)
+        self.on_group_changed(group)
 
     def _store_generation(self, group: KafkaGroup) -> None:
         """Store the group's current generation, if it has changed.
@@ -261,8 +265,8 @@ class KafkaGroups:
         coordinator, name, classic = group
         if not classic.has_updates:
             return
-        known, now_ms = coordinator.shard.groups.get(name), self._node.own_time_ms()
+        known, now_ms = coordinator.shard.groups.get(name), self._node.local_time_ms()
         coordinator.store(
-            keep_generation(known, name, classic.kind, classic.last_generation(), now_ms)
+            store_generation(known, name, classic.kind, classic.last_generation(), now_ms)
         )
         classic.has_updates = False

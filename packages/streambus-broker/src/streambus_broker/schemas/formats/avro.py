@@ -78,7 +78,7 @@ def _read(text: str, names: _Names) -> AvroSchema:
         )
         defined = list(names.names.values())[known_count:]
         for each in defined:
-            _write_aliases_in_full(each)
+            _qualify_aliases(each)
     except RecursionError:
         raise InvalidSchemaError("the schema is nested too deeply") from None
     except AvroException as error:
@@ -107,11 +107,13 @@ def _normalized_spelling(schema: Any) -> Any:
     return schema if kind in avro.constants.VALID_TYPES else kind
 
 
-def _write_aliases_in_full(schema: avro.schema.NamedSchema) -> None:
+def _qualify_aliases(schema: avro.schema.NamedSchema) -> None:
     """Qualify aliases, because the library compares them only with full names."""
     if aliases := schema.get_prop("aliases"):
-        space = schema.fullname.rpartition(".")[0]
-        schema.set_prop("aliases", [_full(str(each), space).removeprefix(".") for each in aliases])
+        namespace = schema.fullname.rpartition(".")[0]
+        schema.set_prop(
+            "aliases", [_full_name(str(each), namespace).removeprefix(".") for each in aliases]
+        )
 
 
 def objection(parsed: AvroSchema) -> str:
@@ -123,42 +125,50 @@ def objection(parsed: AvroSchema) -> str:
         for field in schema.fields if isinstance(schema, avro.schema.RecordSchema) else ():
             if not _NAME.fullmatch(field.name):
                 return f"{field.name!r:.200} is not a valid field name: use A-Z a-z 0-9 _"
-            if field.has_default and not _takes(field.type, field.default):
+            if field.has_default and not _accepts_value(field.type, field.default):
                 return (
                     f"the default of field {field.name!r:.200}, {json.dumps(field.default):.200},"
-                    f" is not a valid {_named(field.type)}"
+                    f" is not a valid {_type_name(field.type)}"
                 )
             types.append(field.type)
-    return "a union must not contain the same type twice" if any(map(_repeats, types)) else ""
+    return (
+        "a union must not contain the same type twice"
+        if any(map(_has_duplicate_branches, types))
+        else ""
+    )
 
 
-def _repeats(schema: avro.schema.Schema) -> bool:
+def _has_duplicate_branches(schema: avro.schema.Schema) -> bool:
     """Whether a union in this type has duplicate branches.
 
     The Avro library does not detect duplicates of named types.
     """
     if isinstance(schema, avro.schema.UnionSchema):
         branches = schema.schemas
-        return len(set(map(id, branches))) < len(branches) or any(map(_repeats, branches))
+        return len(set(map(id, branches))) < len(branches) or any(
+            map(_has_duplicate_branches, branches)
+        )
     if isinstance(schema, avro.schema.ArraySchema):
-        return _repeats(schema.items)
-    return isinstance(schema, avro.schema.MapSchema) and _repeats(schema.values)
+        return _has_duplicate_branches(schema.items)
+    return isinstance(schema, avro.schema.MapSchema) and _has_duplicate_branches(schema.values)
 
 
-def _takes(schema: avro.schema.Schema, value: Any) -> bool:
+def _accepts_value(schema: avro.schema.Schema, value: Any) -> bool:
     """Whether a JSON value has this type; a union accepts any branch (since Avro 1.12)."""
     kind = schema.type
     if kind == "union":
-        return any(_takes(each, value) for each in schema.schemas)
+        return any(_accepts_value(each, value) for each in schema.schemas)
     if kind in ("record", "error"):
         return isinstance(value, dict) and all(
-            _takes(each.type, value[each.name]) if each.name in value else each.has_default
+            _accepts_value(each.type, value[each.name]) if each.name in value else each.has_default
             for each in schema.fields
         )
     if kind == "array":
-        return isinstance(value, list) and all(_takes(schema.items, each) for each in value)
+        return isinstance(value, list) and all(_accepts_value(schema.items, each) for each in value)
     if kind == "map":
-        return isinstance(value, dict) and all(_takes(schema.values, e) for e in value.values())
+        return isinstance(value, dict) and all(
+            _accepts_value(schema.values, e) for e in value.values()
+        )
     if kind == "enum":
         return value in schema.symbols
     if kind in ("bytes", "string", "fixed"):
@@ -173,42 +183,44 @@ def _takes(schema: avro.schema.Schema, value: Any) -> bool:
     return type(value) in (int, float) or value in ("NaN", "Infinity", "-Infinity")
 
 
-def _named(schema: avro.schema.Schema) -> str:
+def _type_name(schema: avro.schema.Schema) -> str:
     return str(getattr(schema, "fullname", None) or schema.type)
 
 
 def normal(parsed: AvroSchema) -> bytes:
     """Return the canonical form: full names, ordered keys, and every meaningful attribute."""
-    plain = _normal(parsed.written, "")
+    plain = _canonicalize(parsed.written, "")
     return json.dumps(plain, sort_keys=True, separators=(",", ":")).encode()
 
 
-def _normal(schema: Any, space: str) -> Any:
+def _canonicalize(schema: Any, namespace: str) -> Any:
     if isinstance(schema, list):
-        return [_normal(each, space) for each in schema]
+        return [_canonicalize(each, namespace) for each in schema]
     if isinstance(schema, str):
-        return schema if schema in PRIMITIVE else _full(schema, space)
+        return schema if schema in PRIMITIVE else _full_name(schema, namespace)
     kind = schema["type"]
     if not isinstance(kind, str):  # {"type": {"type": ...}}
-        return _normal(kind, space)
+        return _canonicalize(kind, namespace)
     if kind in PRIMITIVE and len(schema) == 1:
         return kind
-    made = dict(schema)
+    result = dict(schema)
     if kind in _NAMED:
-        made["name"] = name = _full(made["name"], made.pop("namespace", space))
-        space = name.rpartition(".")[0]
-        if "aliases" in made:
-            made["aliases"] = [_full(each, space) for each in made["aliases"]]
-    if "fields" in made:
-        made["fields"] = [each | {"type": _normal(each["type"], space)} for each in made["fields"]]
+        result["name"] = name = _full_name(result["name"], result.pop("namespace", namespace))
+        namespace = name.rpartition(".")[0]
+        if "aliases" in result:
+            result["aliases"] = [_full_name(each, namespace) for each in result["aliases"]]
+    if "fields" in result:
+        result["fields"] = [
+            each | {"type": _canonicalize(each["type"], namespace)} for each in result["fields"]
+        ]
     for inner in ("items", "values"):
-        if inner in made:
-            made[inner] = _normal(made[inner], space)
-    return made
+        if inner in result:
+            result[inner] = _canonicalize(result[inner], namespace)
+    return result
 
 
-def _full(name: str, space: str) -> str:
-    return name if "." in name or not space else f"{space}.{name}"
+def _full_name(name: str, namespace: str) -> str:
+    return name if "." in name or not namespace else f"{namespace}.{name}"
 
 
 def shown(parsed: AvroSchema, text: str) -> str:
@@ -223,9 +235,9 @@ def differences(reader: AvroSchema, writer: AvroSchema) -> list[str]:
     found = checker.get_compatibility(reader.schema, writer.schema)
     if found.compatibility is avro.compatibility.SchemaCompatibilityType.compatible:
         return []
-    places = ", ".join(sorted(found.locations))
+    locations = ", ".join(sorted(found.locations))
     kinds = dict.fromkeys(each.value.replace("_", " ") for each in found.incompatibilities)
-    return [f"{', '.join(kinds)}: {'; '.join(sorted(found.messages))} (at {places})"]
+    return [f"{', '.join(kinds)}: {'; '.join(sorted(found.messages))} (at {locations})"]
 
 
 class _Reader(avro.io.DatumReader):  # type: ignore[misc]  # the library has no types

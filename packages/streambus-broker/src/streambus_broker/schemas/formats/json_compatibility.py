@@ -21,26 +21,29 @@ from streambus_broker.schemas.formats.json_parts import (
     Equality,
     Node,
     matches,
+    missing_values,
     types_of,
-    unlisted,
 )
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-_OPEN = (
+_OPEN_CONTENT_MODEL = (
     "the property is new, and old records may have anything under its name: close the schema with"
     ' "additionalProperties": false before properties are added'
 )
 _PAIRS_MAX = 20_000
 """The most subschema pairs to compare; larger schemas are reported as incompatible."""
 
-_Found = list[tuple[str, str]]
+_Differences = list[tuple[str, str]]
 
 
-def unread(reader: Node, writer: Node) -> list[str]:
+def find_incompatibilities(reader: Node, writer: Node) -> list[str]:
     """List the values that the writer allows and the reader refuses; empty if compatible."""
-    return [f"{why} (at {path or '/'})" for path, why in _Comparison().check(reader, (writer,), "")]
+    return [
+        f"{reason} (at {path or '/'})"
+        for path, reason in _Comparison().check(reader, (writer,), "")
+    ]
 
 
 def _text(value: Any) -> str:
@@ -53,12 +56,12 @@ class _Comparison:
 
     def __init__(self) -> None:
         self._seen: set[tuple[int, ...]] = set()
-        self._kept: list[object] = []  # keeps objects alive, so their id() is not reused
-        self._left = _PAIRS_MAX
+        self._pinned: list[object] = []  # keeps objects alive, so their id() is not reused
+        self._remaining_pairs = _PAIRS_MAX
         self._is_same = Equality().is_same
-        self._conditions = Conditions(self._fits, self._is_same)
+        self._conditions = Conditions(self._is_compatible, self._is_same)
 
-    def check(self, reader: Node, writer: tuple[Node, ...], path: str) -> _Found:
+    def check(self, reader: Node, writer: tuple[Node, ...], path: str) -> _Differences:
         """List the incompatibilities between a reader's schema and a writer's subschemas.
 
         The writer's data satisfies all subschemas in ``writer`` at once.
@@ -75,72 +78,76 @@ class _Comparison:
         if pair in self._seen:
             return []
         self._seen.add(pair)
-        self._kept.append((reader, writer))
+        self._pinned.append((reader, writer))
         changed = self._changed(reader, writer)
-        for way in self._ways(writer) if changed else ():
-            self._left -= 1
-            if self._left < 0:
+        for alternative in self._expand_alternatives(writer) if changed else ():
+            self._remaining_pairs -= 1
+            if self._remaining_pairs < 0:
                 return [(path, "the schemas are too large to be compared")]
-            found = [each for part in changed for each in self._admits(part, way, path)]
+            found = [
+                each
+                for part in changed
+                for each in self._check_alternative(part, alternative, path)
+            ]
             if found:
                 return found
         return []
 
     def _changed(self, reader: Node, writer: tuple[Node, ...]) -> list[Node]:
         """The reader's subschemas that have no identical counterpart in the writer."""
-        theirs = [part for each in writer for part in each.conjuncts() if part.contents]
+        writer_parts = [part for each in writer for part in each.conjuncts() if part.contents]
         return [
             part
             for part in reader.conjuncts()
-            if part.contents and not any(self._is_same(part, each) for each in theirs)
+            if part.contents and not any(self._is_same(part, each) for each in writer_parts)
         ]
 
-    def _ways(self, writer: tuple[Node, ...]) -> Iterator[Alternative]:
+    def _expand_alternatives(self, writer: tuple[Node, ...]) -> Iterator[Alternative]:
         """Expand a writer's schema into every combination of ``anyOf`` and ``oneOf`` branches."""
         parts = tuple(part for each in writer for part in each.conjuncts() if part.contents)
-        for place, part in enumerate(parts):
+        for child_path, part in enumerate(parts):
             for key in ("anyOf", "oneOf"):
                 if key in part.contents:
                     rest = part.part({k: v for k, v in part.contents.items() if k != key})
-                    others = (*parts[:place], rest, *parts[place + 1 :])
+                    others = (*parts[:child_path], rest, *parts[child_path + 1 :])
                     for branch in part.contents[key]:
-                        yield from self._ways((*others, part.part(branch)))
+                        yield from self._expand_alternatives((*others, part.part(branch)))
                     return
         yield Alternative(parts)
 
     # --- one reader subschema against one writer alternative -------------------------------------
 
-    def _admits(self, reader: Node, way: Alternative, path: str) -> _Found:
-        types = way.types()
+    def _check_alternative(self, reader: Node, alternative: Alternative, path: str) -> _Differences:
+        types = alternative.types()
         if not types:
             return []  # this alternative of the writer's schema allows no values
-        found = [(path, why) for why in self._simple(reader, way, types)]
-        found = found or self._alternatives(reader, way, types, path)
+        found = [(path, reason) for reason in self._check_keywords(reader, alternative, types)]
+        found = found or self._check_branches(reader, alternative, types, path)
         if not found and "object" in types:
-            found = self._objects(reader, way, path)
+            found = self._check_objects(reader, alternative, path)
         if not found and "array" in types:
-            found = self._arrays(reader, way, path)
+            found = self._check_arrays(reader, alternative, path)
         return found
 
-    def _alternatives(
-        self, reader: Node, way: Alternative, types: frozenset[str], path: str
-    ) -> _Found:
+    def _check_branches(
+        self, reader: Node, alternative: Alternative, types: frozenset[str], path: str
+    ) -> _Differences:
         """Check that, for each type, one reader branch accepts all of the writer's values."""
         kinds = types - {"integer"} if "number" in types else types
         for key in ("anyOf", "oneOf"):
             branches = [reader.part(each) for each in reader.contents.get(key, ())]
             for kind in sorted(kinds) if branches else ():
-                written = (*way.parts, reader.part({"type": kind}))
+                written = (*alternative.parts, reader.part({"type": kind}))
                 if not all(self._changed(branch, written) for branch in branches):
                     continue
-                tries = (self._try(branch, written, path) for branch in branches)
+                tries = (self._try_branch(branch, written, path) for branch in branches)
                 tried = list(takewhile(bool, tries))
                 if len(tried) == len(branches):
-                    why = f"no branch of {key} admits every {kind} that was allowed"
-                    return tried[0] if len(tried) == 1 else [(path, why)]
+                    reason = f"no branch of {key} admits every {kind} that was allowed"
+                    return tried[0] if len(tried) == 1 else [(path, reason)]
         return []
 
-    def _try(self, reader: Node, writer: tuple[Node, ...], path: str) -> _Found:
+    def _try_branch(self, reader: Node, writer: tuple[Node, ...], path: str) -> _Differences:
         """Check whether one branch of the reader's schema accepts the writer's data.
 
         On failure, the subschema pairs visited in the branch are discarded, so that they are not
@@ -152,104 +159,128 @@ class _Comparison:
             self._seen = before
         return found
 
-    def _fits(self, reader: Node, writer: tuple[Node, ...]) -> bool:
-        return not self._try(reader, writer, "")
+    def _is_compatible(self, reader: Node, writer: tuple[Node, ...]) -> bool:
+        return not self._try_branch(reader, writer, "")
 
-    def _simple(self, reader: Node, way: Alternative, types: frozenset[str]) -> Iterator[str]:
+    def _check_keywords(
+        self, reader: Node, alternative: Alternative, types: frozenset[str]
+    ) -> Iterator[str]:
         """The checks that involve neither properties nor items."""
-        wanted, values = reader.contents, way.values()
-        if "type" in wanted and types - types_of(wanted["type"]):
-            gone = ", ".join(sorted(types - types_of(wanted["type"])))
-            yield f"type is {_text(wanted['type'])}, but {gone} was allowed before"
+        keywords, values = reader.contents, alternative.values()
+        if "type" in keywords and types - types_of(keywords["type"]):
+            gone = ", ".join(sorted(types - types_of(keywords["type"])))
+            yield f"type is {_text(keywords['type'])}, but {gone} was allowed before"
         own = Alternative((reader,))
         for listed in (*own.all("enum"), *([each] for each in own.all("const"))):
-            lost = None if values is None else unlisted(values, listed)
+            lost = None if values is None else missing_values(values, listed)
             if lost is None:
                 yield f"only {_text(listed)} is allowed, but other values were allowed before"
             elif lost:
                 yield f"{_text(lost)} is no longer allowed"
         for key, (kind, _) in BOUNDS.items():
-            limit = wanted.get(key)
+            limit = keywords.get(key)
             counts = kind in types or (kind == "number" and "integer" in types)
-            if counts and type(limit) in (int, float) and not way.keeps(key, limit):
+            if (
+                counts
+                and type(limit) in (int, float)
+                and not alternative.satisfies_bound(key, limit)
+            ):
                 yield f"{key} is {limit}, which is stricter than before"
-        pattern = wanted.get("pattern")
-        if "string" in types and pattern is not None and pattern not in way.all("pattern"):
+        pattern = keywords.get("pattern")
+        if "string" in types and pattern is not None and pattern not in alternative.all("pattern"):
             texts = [each for each in values or () if isinstance(each, str)]
             if values is None or not all(matches(pattern, each) for each in texts):
                 yield f"pattern is {_text(pattern)}, which is new or has changed"
-        step = wanted.get("multipleOf")
+        step = keywords.get("multipleOf")
         if step and types & {"number", "integer"}:
-            steps = way.all("multipleOf") + [1] * ("number" not in types)
+            steps = alternative.all("multipleOf") + [1] * ("number" not in types)
             if not any(abs(each / step - round(each / step)) < 1e-9 for each in steps):
                 yield f"multipleOf is {step}, which is new or has changed"
-        if "array" in types and wanted.get("uniqueItems") and True not in way.all("uniqueItems"):
+        if (
+            "array" in types
+            and keywords.get("uniqueItems")
+            and True not in alternative.all("uniqueItems")
+        ):
             yield "items have to be unique now"
-        for key in self._conditions.broken(reader, way, types):
+        for key in self._conditions.broken(reader, alternative, types):
             yield f"{key} is new or has changed, which may exclude old records"
-        if EVALUATED in wanted:
-            lost = sorted({*chain(*way.all(EVALUATED))} - {*wanted[EVALUATED]})
+        if EVALUATED in keywords:
+            lost = sorted({*chain(*alternative.all(EVALUATED))} - {*keywords[EVALUATED]})
             if lost:
                 yield f"{_text(lost)} is no longer declared, so it now counts as unevaluated"
 
-    def _objects(self, reader: Node, way: Alternative, path: str) -> _Found:
-        wanted = reader.contents
-        properties = wanted.get("properties", {})
-        always = {name for each in way.all("required") for name in each}
+    def _check_objects(self, reader: Node, alternative: Alternative, path: str) -> _Differences:
+        keywords = reader.contents
+        properties = keywords.get("properties", {})
+        required = {name for each in alternative.all("required") for name in each}
         found = [
             (f"{path}/required", f"{name!r} is now required, and has no default")
-            for name in wanted.get("required", ())
-            if name not in always and "default" not in _object(properties.get(name))
+            for name in keywords.get("required", ())
+            if name not in required and "default" not in _object(properties.get(name))
         ]
-        for name, needed in wanted.get("dependentRequired", {}).items():
-            declared = [each.get(name, ()) for each in way.all("dependentRequired")]
-            if not any(set(needed) <= {*always, *each} for each in [*declared, ()]):
+        for name, needed in keywords.get("dependentRequired", {}).items():
+            declared = [each.get(name, ()) for each in alternative.all("dependentRequired")]
+            if not any(set(needed) <= {*required, *each} for each in [*declared, ()]):
                 found.append((path, f"{name!r} now requires {_text(needed)}"))
-        known = {name for each in way.all("properties") for name in each}
+        known = {name for each in alternative.all("properties") for name in each}
         for name in dict.fromkeys([*properties, *sorted(known)]):
-            theirs = tuple(each for part in way.parts for each in part.property(name))
-            place = f"{path}/properties/{name}"
-            for mine in reader.property(name):
-                if not mine.is_open and name not in known and all(each.is_open for each in theirs):
-                    found.append((place, _OPEN))
-                elif mine.contents is False and not any(each.contents is False for each in theirs):
-                    found.append((place, "the property is gone, and additionalProperties is false"))
+            writer_parts = tuple(each for part in alternative.parts for each in part.property(name))
+            child_path = f"{path}/properties/{name}"
+            for reader_part in reader.property(name):
+                if (
+                    not reader_part.is_open
+                    and name not in known
+                    and all(each.is_open for each in writer_parts)
+                ):
+                    found.append((child_path, _OPEN_CONTENT_MODEL))
+                elif reader_part.contents is False and not any(
+                    each.contents is False for each in writer_parts
+                ):
+                    found.append(
+                        (child_path, "the property is gone, and additionalProperties is false")
+                    )
                 else:
-                    found += self.check(mine, theirs, place)
-        return found + self._unnamed(reader, way, path)
+                    found += self.check(reader_part, writer_parts, child_path)
+        return found + self._check_additional_properties(reader, alternative, path)
 
-    def _unnamed(self, reader: Node, way: Alternative, path: str) -> _Found:
+    def _check_additional_properties(
+        self, reader: Node, alternative: Alternative, path: str
+    ) -> _Differences:
         """Compare the properties that neither schema names."""
-        wanted = reader.contents
-        found: _Found = []
-        for pattern, inner in wanted.get("patternProperties", {}).items():
-            theirs = tuple(
+        keywords = reader.contents
+        found: _Differences = []
+        for pattern, inner in keywords.get("patternProperties", {}).items():
+            writer_parts = tuple(
                 part.part(part.contents["patternProperties"][pattern])
-                for part in way.parts
+                for part in alternative.parts
                 if pattern in part.contents.get("patternProperties", {})
             )
-            closed = False in way.all("additionalProperties") and not way.all("patternProperties")
-            if theirs:
-                place = f"{path}/patternProperties/{pattern}"
-                found += self.check(reader.part(inner), theirs, place)
+            closed = False in alternative.all("additionalProperties") and not alternative.all(
+                "patternProperties"
+            )
+            if writer_parts:
+                child_path = f"{path}/patternProperties/{pattern}"
+                found += self.check(reader.part(inner), writer_parts, child_path)
             elif not closed:
                 found.append((path, f"patternProperties {pattern!r} is new or has changed"))
-        rest = reader.part(wanted.get("additionalProperties", True))
-        for part in way.parts:
+        rest = reader.part(keywords.get("additionalProperties", True))
+        for part in alternative.parts:
             for pattern, inner in part.contents.get("patternProperties", {}).items():
-                if pattern not in wanted.get("patternProperties", {}):
-                    place = f"{path}/patternProperties/{pattern}"
-                    found += self.check(rest, (part.part(inner),), place)
-        others = tuple(e.part(e.contents.get("additionalProperties", True)) for e in way.parts)
+                if pattern not in keywords.get("patternProperties", {}):
+                    child_path = f"{path}/patternProperties/{pattern}"
+                    found += self.check(rest, (part.part(inner),), child_path)
+        others = tuple(
+            e.part(e.contents.get("additionalProperties", True)) for e in alternative.parts
+        )
         return found + self.check(rest, others, f"{path}/additionalProperties")
 
-    def _arrays(self, reader: Node, way: Alternative, path: str) -> _Found:
-        found: _Found = []
-        count = max(len(e.contents.get("prefixItems", ())) for e in (reader, *way.parts))
+    def _check_arrays(self, reader: Node, alternative: Alternative, path: str) -> _Differences:
+        found: _Differences = []
+        count = max(len(e.contents.get("prefixItems", ())) for e in (reader, *alternative.parts))
         for number in range(count + 1):  # the last index covers all remaining items
-            theirs = tuple(each.item(number) for each in way.parts)
-            place = f"{path}/items" if number == count else f"{path}/items/{number}"
-            found += self.check(reader.item(number), theirs, place)
+            writer_parts = tuple(each.item(number) for each in alternative.parts)
+            child_path = f"{path}/items" if number == count else f"{path}/items/{number}"
+            found += self.check(reader.item(number), writer_parts, child_path)
         return found
 
 

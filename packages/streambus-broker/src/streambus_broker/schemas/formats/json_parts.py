@@ -40,7 +40,7 @@ _COMPOSING = frozenset({
 })  # fmt: skip
 _TYPES = frozenset({"null", "boolean", "integer", "number", "string", "array", "object"})
 """The JSON types. Here ``number`` means only numbers that are not integers."""
-_SILENT = frozenset({
+_ANNOTATIONS = frozenset({
     "$schema", "$id", "id", "$anchor", "$comment", "$defs", "definitions", "title", "description",
     "default", "examples", "deprecated", "readOnly", "writeOnly", "format", "contentEncoding",
     "contentMediaType",
@@ -89,18 +89,18 @@ class Node(NamedTuple):
 
     def conjuncts(self) -> Iterator[Node]:
         """Yield the subschemas that must all hold, dereferenced and in draft 2020-12 form."""
-        waiting, left = [self], REFERENCES_MAX
-        while waiting:
-            each = waiting.pop()
+        stack, left = [self], REFERENCES_MAX
+        while stack:
+            each = stack.pop()
             if isinstance(each.contents, bool):
                 yield each.part({} if each.contents else {"enum": []})
                 continue
             target = each.target()
             if target is not None and left:
                 left -= 1
-                waiting.append(target)
-            waiting += map(each.part, each.contents.get("allOf", ()))
-            modern = _modern(each.contents)
+                stack.append(target)
+            stack += map(each.part, each.contents.get("allOf", ()))
+            modern = _to_draft_2020(each.contents)
             if not modern.keys().isdisjoint(UNEVALUATED):
                 modern[EVALUATED] = sorted(each.evaluated())
             yield each.part(modern)
@@ -108,14 +108,14 @@ class Node(NamedTuple):
     def evaluated(self) -> set[str]:
         """List the properties and items evaluated by this subschema or those combined with it."""
         found: set[str] = set()
-        waiting, seen = [self], set()
-        while waiting:
-            each = waiting.pop()
+        stack, seen = [self], set()
+        while stack:
+            each = stack.pop()
             contents = each.contents
             if not isinstance(contents, dict) or id(contents) in seen:
                 continue
             seen.add(id(contents))
-            modern = _modern(contents)
+            modern = _to_draft_2020(contents)
             found |= modern.keys() & {"additionalProperties", "items", "contains"}
             for key in ("properties", "patternProperties"):
                 found |= {f"{key}/{name}" for name in modern.get(key, ())}
@@ -123,7 +123,7 @@ class Node(NamedTuple):
             inner = [one for key in ("allOf", "anyOf", "oneOf") for one in contents.get(key, ())]
             inner += [contents.get(key) for key in ("if", "then", "else")]
             inner += contents.get("dependentSchemas", {}).values()
-            waiting += filter(None, (*map(each.part, inner), each.target()))
+            stack += filter(None, (*map(each.part, inner), each.target()))
         return found
 
     def property(self, name: str) -> list[Node]:
@@ -141,55 +141,55 @@ class Node(NamedTuple):
         return self.part(first[number] if number < len(first) else self.contents.get("items", True))
 
 
-def _modern(schema: dict[str, Any]) -> dict[str, Any]:
+def _to_draft_2020(schema: dict[str, Any]) -> dict[str, Any]:
     """Rewrite keywords of older drafts as in draft 2020-12; omit keywords without effect."""
-    made = {key: value for key, value in schema.items() if key not in _SILENT}
-    made.pop("allOf", None)
-    made.pop("$ref", None)
-    if isinstance(made.get("items"), list):
-        made["prefixItems"] = made.pop("items")
-        if "additionalItems" in made:
-            made["items"] = made["additionalItems"]
-    made.pop("additionalItems", None)
+    result = {key: value for key, value in schema.items() if key not in _ANNOTATIONS}
+    result.pop("allOf", None)
+    result.pop("$ref", None)
+    if isinstance(result.get("items"), list):
+        result["prefixItems"] = result.pop("items")
+        if "additionalItems" in result:
+            result["items"] = result["additionalItems"]
+    result.pop("additionalItems", None)
     for unevaluated, rest in UNEVALUATED.items():
-        if unevaluated in made and _COMPOSING.isdisjoint(schema):
-            made.setdefault(rest, made.pop(unevaluated))
+        if unevaluated in result and _COMPOSING.isdisjoint(schema):
+            result.setdefault(rest, result.pop(unevaluated))
     for bound, exclusive in (("minimum", "exclusiveMinimum"), ("maximum", "exclusiveMaximum")):
-        if isinstance(made.get(exclusive), bool) and made.pop(exclusive) and bound in made:
-            made[exclusive] = made.pop(bound)
-    for name, needed in made.pop("dependencies", {}).items():
+        if isinstance(result.get(exclusive), bool) and result.pop(exclusive) and bound in result:
+            result[exclusive] = result.pop(bound)
+    for name, needed in result.pop("dependencies", {}).items():
         key = "dependentRequired" if isinstance(needed, list) else "dependentSchemas"
-        made[key] = {name: needed, **made.get(key, {})}
-    return made
+        result[key] = {name: needed, **result.get(key, {})}
+    return result
 
 
 class Equality:
     """Memoized equality of subschemas; large schemas usually change in few places."""
 
     def __init__(self) -> None:
-        self._known: dict[_Pair, bool] = {}
-        self._kept: list[object] = []  # keeps objects alive, so their id() is not reused
+        self._cache: dict[_Pair, bool] = {}
+        self._pinned: list[object] = []  # keeps objects alive, so their id() is not reused
 
     def is_same(self, one: Node, other: Node) -> bool:
         """Whether two subschemas are equal, following references and ignoring descriptions."""
         parents: dict[_Pair, _Pair | None] = {}
-        waiting: list[tuple[Node, Node, _Pair | None]] = [(one, other, None)]
-        while waiting:
-            left, right, parent = waiting.pop()
+        stack: list[tuple[Node, Node, _Pair | None]] = [(one, other, None)]
+        while stack:
+            left, right, parent = stack.pop()
             pair = (id(left.contents), id(right.contents))
-            if pair in parents or self._known.get(pair):
+            if pair in parents or self._cache.get(pair):
                 continue
             parents[pair] = parent
-            self._kept.append((left, right))
-            inner = None if pair in self._known else _inner_pairs(left, right)
+            self._pinned.append((left, right))
+            inner = None if pair in self._cache else _inner_pairs(left, right)
             if inner is None:
                 different: _Pair | None = pair
                 while different is not None:
-                    self._known[different] = False
+                    self._cache[different] = False
                     different = parents[different]
                 return False
-            waiting += [(mine, theirs, pair) for mine, theirs in inner]
-        self._known |= dict.fromkeys(parents, True)
+            stack += [(mine, theirs, pair) for mine, theirs in inner]
+        self._cache |= dict.fromkeys(parents, True)
         return True
 
 
@@ -200,8 +200,8 @@ def _inner_pairs(one: Node, other: Node) -> list[tuple[Node, Node]] | None:
         return list(zip(map(one.part, mine), map(other.part, theirs), strict=True))
     if not isinstance(mine, dict) or not isinstance(theirs, dict):
         return [] if mine == theirs else None
-    keys = mine.keys() - _SILENT
-    if keys != theirs.keys() - _SILENT:
+    keys = mine.keys() - _ANNOTATIONS
+    if keys != theirs.keys() - _ANNOTATIONS:
         return None
     found = []
     for key in sorted(keys):
@@ -245,7 +245,7 @@ class Alternative(NamedTuple):
             found &= types_of(wanted)
         return found
 
-    def keeps(self, key: str, limit: float) -> bool:
+    def satisfies_bound(self, key: str, limit: float) -> bool:
         """Whether every allowed value satisfies a reader's bound."""
         kind, sign = BOUNDS[key]
         if kind != "number" and sign > 0 and limit <= 0:
@@ -259,7 +259,7 @@ class Alternative(NamedTuple):
             return True
         values = self.values()
         if values is not None:
-            sizes = [e if kind == "number" else len(e) for e in values if _is(e, kind)]
+            sizes = [e if kind == "number" else len(e) for e in values if _has_type(e, kind)]
             return all((e - limit) * sign > (-1 if inclusive is None else 0) for e in sizes) and (
                 inclusive is not None or all((e - limit) * sign >= 0 for e in sizes)
             )
@@ -283,7 +283,7 @@ def types_of(named: Any) -> frozenset[str]:
     return found | {"integer"} if "number" in found else found
 
 
-def unlisted(values: list[Any], listed: list[Any]) -> list[Any]:
+def missing_values(values: list[Any], listed: list[Any]) -> list[Any]:
     """The values that a list lacks. As in JSON, ``1.0`` equals ``1``, and ``true`` does not."""
     known = {*map(_comparable, listed)}
     return [each for each in values if _comparable(each) not in known]
@@ -297,19 +297,19 @@ def _comparable(value: Any) -> tuple[str, object]:
     return type_of(value), value
 
 
-def _is(value: Any, kind: str) -> bool:
+def _has_type(value: Any, kind: str) -> bool:
     found = type_of(value)
     return found == kind or (found == "integer" and kind == "number")
 
 
 def matches(pattern: str, text: str) -> bool:
     """Whether a pattern matches within a text; False if the pattern is invalid."""
-    search = searcher(pattern)
+    search = compile_pattern(pattern)
     return search is not None and bool(search(text))
 
 
 @lru_cache(maxsize=512)
-def searcher(pattern: str) -> Callable[[str], object] | None:
+def compile_pattern(pattern: str) -> Callable[[str], object] | None:
     r"""Compile a pattern; None if it is invalid.
 
     Java and JavaScript allow more than Python does, such as ``\p{L}``, ``(?<name>…)`` and

@@ -13,8 +13,8 @@ from referencing.exceptions import Unresolvable
 from referencing.jsonschema import specification_with
 
 from streambus_broker.schemas.formats import InvalidSchemaError
-from streambus_broker.schemas.formats.json_compatibility import unread
-from streambus_broker.schemas.formats.json_parts import Node, searcher
+from streambus_broker.schemas.formats.json_compatibility import find_incompatibilities
+from streambus_broker.schemas.formats.json_parts import Node, compile_pattern
 from streambus_broker.schemas.formats.plain import to_json
 from streambus_protocol import NamedTuple
 
@@ -33,7 +33,7 @@ _DIALECTS = (
     "https://json-schema.org/draft/2019-09/schema",
     "https://json-schema.org/draft/2020-12/schema",
 )
-_BY_ADDRESS = {each.partition("://")[2]: each for each in _DIALECTS} | {
+_DIALECT_BY_URI = {each.partition("://")[2]: each for each in _DIALECTS} | {
     "json-schema.org/schema": _DRAFT_7
 }
 """The dialects by their ``$schema`` URI without the scheme, since both http and https occur."""
@@ -55,10 +55,12 @@ def parse(source: Source) -> JsonSchema:
 
 
 def _parse(source: Source) -> JsonSchema:
-    root = _resource(source.text)
-    others = [(name, _resource(text)) for name, text in source.others]
+    root = _parse_resource(source.text)
+    others = [(name, _parse_resource(text)) for name, text in source.others]
     registry: Registry[Any] = Registry().with_resources(others)
-    registry = registry.with_resources((own, each) for _, each in others if (own := each.id()))
+    registry = registry.with_resources(
+        (resource_id, each) for _, each in others if (resource_id := each.id())
+    )
     base = root.id()
     if base:  # relative references are resolved against the schema's own id
         registry = registry.with_resources((urljoin(base, name), each) for name, each in others)
@@ -67,27 +69,27 @@ def _parse(source: Source) -> JsonSchema:
     return JsonSchema(root.contents, Node(root.contents, resolver))
 
 
-def _resource(text: str) -> SchemaResource:
+def _parse_resource(text: str) -> SchemaResource:
     """Parse and validate one schema document."""
     try:
-        written = json.loads(text)
+        document = json.loads(text)
     except ValueError as error:
         raise InvalidSchemaError(f"not valid JSON: {error}") from error
-    if not isinstance(written, (dict, bool)):
+    if not isinstance(document, (dict, bool)):
         raise InvalidSchemaError("a JSON Schema must be an object, true or false")
-    named = written.get("$schema") if isinstance(written, dict) else None
-    dialect = _BY_ADDRESS.get(str(named or _DRAFT_7).rstrip("#").partition("://")[2])
+    schema_uri = document.get("$schema") if isinstance(document, dict) else None
+    dialect = _DIALECT_BY_URI.get(str(schema_uri or _DRAFT_7).rstrip("#").partition("://")[2])
     if dialect is None:
         known = "only drafts 4, 6, 7, 2019-09 and 2020-12 are supported"
-        raise InvalidSchemaError(f"$schema is {named!r:.200}; {known}")
+        raise InvalidSchemaError(f"$schema is {schema_uri!r:.200}; {known}")
     try:
-        _meta_schema(dialect).validate(written)
+        _meta_schema(dialect).validate(document)
     except jsonschema_rs.ValidationError as error:
         where = ".".join(map(str, ("$", *error.instance_path)))
         raise InvalidSchemaError(f"{error.message:.500} (at {where:.500})") from error
     except ValueError as error:
         raise InvalidSchemaError(f"the schema cannot be checked: {error}") from error
-    return Resource(written, _specification(dialect))
+    return Resource(document, _specification(dialect))
 
 
 @cache
@@ -115,40 +117,40 @@ def _meta_schema(dialect: str) -> jsonschema_rs.Validator:
 
     Any string is accepted as a URI: generators write ``#/definitions/Map<String,Order>``.
     """
-    formats = {"regex": _is_pattern, "uri": _is_address, "uri-reference": _is_address}
+    formats = {"regex": _is_pattern, "uri": _is_uri, "uri-reference": _is_uri}
     return jsonschema_rs.validator_for(
         {"$schema": dialect, "$ref": dialect}, formats=formats, validate_formats=True, offline=True
     )
 
 
-def _is_address(_text: str) -> bool:
+def _is_uri(_text: str) -> bool:
     return True
 
 
 def _is_pattern(text: str) -> bool:
     """Whether a regular expression can be compiled for compatibility checks."""
-    return searcher(text) is not None
+    return compile_pattern(text) is not None
 
 
 def _check_references(root: SchemaResource, resolver: Any) -> None:
     """Check that every reference in a schema resolves."""
-    waiting = [(root, resolver)]
-    while waiting:
-        resource, base = waiting.pop()
+    pending = [(root, resolver)]
+    while pending:
+        resource, base = pending.pop()
         contents = resource.contents
-        wanted = contents.get("$ref") if isinstance(contents, dict) else None
-        if isinstance(wanted, str):
+        ref = contents.get("$ref") if isinstance(contents, dict) else None
+        if isinstance(ref, str):
             try:
-                base.lookup(wanted)
+                base.lookup(ref)
             except (Unresolvable, ValueError) as error:
-                detail = f"$ref {wanted!r:.300} cannot be resolved"
-                if not wanted.startswith("#"):
+                detail = f"$ref {ref!r:.300} cannot be resolved"
+                if not ref.startswith("#"):
                     detail += (
                         ": nothing is fetched; register that schema, and name it in the"
                         " references of this one"
                     )
                 raise InvalidSchemaError(detail) from error
-        waiting += [(each, base.in_subresource(each)) for each in resource.subresources()]
+        pending += [(each, base.in_subresource(each)) for each in resource.subresources()]
 
 
 def objection(parsed: JsonSchema) -> str:
@@ -159,26 +161,31 @@ def objection(parsed: JsonSchema) -> str:
 
 def normal(parsed: JsonSchema) -> bytes:
     """Return the canonical form of a schema; see `Format`."""
-    plain = _normal(parsed.written, is_schema=True)
+    plain = _canonicalize(parsed.written, is_schema=True)
     return json.dumps(plain, sort_keys=True, separators=(",", ":")).encode()
 
 
-def _normal(value: Any, *, is_schema: bool) -> Any:
+def _canonicalize(value: Any, *, is_schema: bool) -> Any:
     """Sort unordered lists, without mistaking property names for keywords."""
     if isinstance(value, list):
-        return [_normal(each, is_schema=is_schema) for each in value]
+        return [_canonicalize(each, is_schema=is_schema) for each in value]
     if not isinstance(value, dict):
         return value
-    made = {}
+    result = {}
     for key, each in value.items():
         if is_schema and key in _UNORDERED and isinstance(each, list):
-            made[key] = sorted(each, key=lambda one: json.dumps(one, sort_keys=True))
+            result[key] = sorted(each, key=lambda one: json.dumps(one, sort_keys=True))
         elif is_schema and key in ("const", "default", "examples"):
-            made[key] = each
+            result[key] = each
         else:
-            named = is_schema and key in ("properties", "patternProperties", "definitions", "$defs")
-            made[key] = _normal(each, is_schema=not named)
-    return made
+            has_property_names = is_schema and key in (
+                "properties",
+                "patternProperties",
+                "definitions",
+                "$defs",
+            )
+            result[key] = _canonicalize(each, is_schema=not has_property_names)
+    return result
 
 
 def shown(parsed: JsonSchema, text: str) -> str:
@@ -189,7 +196,7 @@ def shown(parsed: JsonSchema, text: str) -> str:
 
 def differences(reader: JsonSchema, writer: JsonSchema) -> list[str]:
     """List why the reader's schema cannot read the writer's data; see `Format`."""
-    return unread(reader.node, writer.node)
+    return find_incompatibilities(reader.node, writer.node)
 
 
 def decode(parsed: JsonSchema, data: bytes) -> str:

@@ -10,15 +10,15 @@ from typing import Any
 
 def to_json(value: Any) -> str:
     """Write a value as JSON text."""
-    return json.dumps(_plain(value), ensure_ascii=False)
+    return json.dumps(_to_json_value(value), ensure_ascii=False)
 
 
-def _plain(value: Any) -> Any:
+def _to_json_value(value: Any) -> Any:
     """Convert a value to JSON types; bytes become one character each, as in Avro's JSON."""
     if isinstance(value, dict):
-        return {str(key): _plain(each) for key, each in value.items()}
+        return {str(key): _to_json_value(each) for key, each in value.items()}
     if isinstance(value, (list, tuple)):
-        return [_plain(each) for each in value]
+        return [_to_json_value(each) for each in value]
     if isinstance(value, bytes):
         return value.decode("latin-1")
     if isinstance(value, (dt.datetime, dt.date, dt.time)):

@@ -21,7 +21,7 @@ from google.protobuf.descriptor_pool import DescriptorPool
 from google.protobuf.message import DecodeError
 
 from streambus_broker.schemas.formats import InvalidSchemaError
-from streambus_broker.schemas.formats.protobuf_compatibility import unread
+from streambus_broker.schemas.formats.protobuf_compatibility import find_incompatibilities
 from streambus_broker.schemas.formats.protobuf_text import to_text
 from streambus_broker.schemas.formats.protoc import MAIN, compile_schema
 
@@ -34,15 +34,16 @@ if TYPE_CHECKING:
 
 _BASE64 = re.compile(r"[A-Za-z0-9+/\s]+={0,2}\s*")
 _NAME = re.compile(r"[A-Za-z0-9_.-]+(?:/[A-Za-z0-9_.-]+)*\.proto")
-_OWN_NAME = FileDescriptorProto(name=MAIN).SerializeToString()
+_FILE_NAME_FIELD = FileDescriptorProto(name=MAIN).SerializeToString()
 """The serialized file name field with which every compiled descriptor begins."""
-_NO_CODE = r"""("(?:\\.|[^"\\])*+"?|'(?:\\.|[^'\\])*+'?|//[^\n]*|/\*.*?(?:\*/|\Z))"""
+_STRING_OR_COMMENT = r"""("(?:\\.|[^"\\])*+"?|'(?:\\.|[^'\\])*+'?|//[^\n]*|/\*.*?(?:\*/|\Z))"""
 """A pattern that captures string literals and comments, so that substitutions can skip them."""
-_ENTRY_OPTION = re.compile(rf"{_NO_CODE}|\boption\s+map_entry\s*=\s*true\s*;", re.DOTALL)
+_ENTRY_OPTION = re.compile(rf"{_STRING_OR_COMMENT}|\boption\s+map_entry\s*=\s*true\s*;", re.DOTALL)
 _CONFLUENT_NAME = re.compile(
-    rf"{_NO_CODE}|(?<![\w.])(?=confluent\.(?:\w+_meta|type\.(?:Decimal|Variant))\b)", re.DOTALL
+    rf"{_STRING_OR_COMMENT}|(?<![\w.])(?=confluent\.(?:\w+_meta|type\.(?:Decimal|Variant))\b)",
+    re.DOTALL,
 )
-_ENTRY_MARK = "StreambusMapEntryMark"
+_MAP_ENTRY_MARKER = "StreambusMapEntryMark"
 _POOLS_MAX = 32
 _CONFLUENT = {
     "confluent/meta.proto": """\
@@ -116,15 +117,15 @@ class ProtobufSchema:
 
 def parse(source: Source) -> ProtobufSchema:
     """Parse and validate a schema; see `Format`."""
-    sent = _descriptor(source.text)
-    if sent is None:
+    descriptor = _decode_descriptor(source.text)
+    if descriptor is None:
         return _compile(source.text, source.others)
     # Validate the descriptor by compiling its text form.
-    return _compile(to_text(_with_options(sent, source.others)), source.others)
+    return _compile(to_text(_decode_custom_options(descriptor, source.others)), source.others)
 
 
-def _with_options(
-    sent: FileDescriptorProto, others: Sequence[tuple[str, str]]
+def _decode_custom_options(
+    sent: FileDescriptorProto, references: Sequence[tuple[str, str]]
 ) -> FileDescriptorProto:
     """Decode a descriptor's custom options, using the imported files that define them.
 
@@ -136,7 +137,7 @@ def _with_options(
     if known.ByteSize() == sent.ByteSize():
         return sent
     imports = "".join(f'import "{name}";\n' for name in sent.dependency)
-    pool = _compile(f'syntax = "proto3";\n{imports}', others).pool()
+    pool = _compile(f'syntax = "proto3";\n{imports}', references).pool()
     sent.name = f"sent-{MAIN}"
     try:
         pool.Add(sent)
@@ -149,7 +150,7 @@ def _with_options(
     return read
 
 
-def _descriptor(text: str) -> FileDescriptorProto | None:
+def _decode_descriptor(text: str) -> FileDescriptorProto | None:
     """Decode a base64-encoded file descriptor; None if the text is not one."""
     if not _BASE64.fullmatch(text):
         return None
@@ -159,37 +160,41 @@ def _descriptor(text: str) -> FileDescriptorProto | None:
         return None
 
 
-def _compile(text: str, others: Iterable[tuple[str, str]]) -> ProtobufSchema:
+def _compile(text: str, references: Iterable[tuple[str, str]]) -> ProtobufSchema:
     """Compile a schema with the files that it may import."""
-    known = _CONFLUENT.items() if "confluent/" in f"{text}{others}" else ()
+    known = _CONFLUENT.items() if "confluent/" in f"{text}{references}" else ()
     imports = {}
-    for name, content in (*known, *others):
+    for name, content in (*known, *references):
         if not _NAME.fullmatch(name) or ".." in name:
             raise InvalidSchemaError(f"{name!r:.200} is not a valid import path: use a/b.proto")
-        descriptor = _descriptor(content)
-        written = _rooted(content) if descriptor is None else to_text(descriptor)
+        descriptor = _decode_descriptor(content)
+        written = _qualify_confluent_names(content) if descriptor is None else to_text(descriptor)
         imports[os.path.normpath(name)] = written
     if "map_entry" in text or any("map_entry" in each for each in imports.values()):
-        return _compile_entries(text, imports)
-    files = FileDescriptorSet.FromString(compile_schema(_rooted(text), imports)).file
+        return _compile_with_map_entries(text, imports)
+    files = FileDescriptorSet.FromString(
+        compile_schema(_qualify_confluent_names(text), imports)
+    ).file
     return ProtobufSchema(files[-1], files[:-1], text)
 
 
-def _compile_entries(text: str, imports: Mapping[str, str]) -> ProtobufSchema:
+def _compile_with_map_entries(text: str, imports: Mapping[str, str]) -> ProtobufSchema:
     """Compile files that declare map entry messages explicitly, as Java's serializer does.
 
     The compiler refuses ``option map_entry``. So an empty message stands in for the option, which
     is then set in the descriptor.
     """
     marked = {name: _mark_entries(each) for name, each in imports.items()}
-    files = FileDescriptorSet.FromString(compile_schema(_mark_entries(_rooted(text)), marked)).file
-    waiting = [message for file in files for message in file.message_type]
-    while waiting:
-        message = waiting.pop()
-        if [each.name for each in message.nested_type] == [_ENTRY_MARK]:
+    files = FileDescriptorSet.FromString(
+        compile_schema(_mark_entries(_qualify_confluent_names(text)), marked)
+    ).file
+    pending = [message for file in files for message in file.message_type]
+    while pending:
+        message = pending.pop()
+        if [each.name for each in message.nested_type] == [_MAP_ENTRY_MARKER]:
             message.ClearField("nested_type")
             message.options.map_entry = True
-        waiting += message.nested_type
+        pending += message.nested_type
     parsed = ProtobufSchema(files[-1], files[:-1], text)
     try:
         parsed.pool()
@@ -200,7 +205,7 @@ def _compile_entries(text: str, imports: Mapping[str, str]) -> ProtobufSchema:
     return parsed
 
 
-def _rooted(text: str) -> str:
+def _qualify_confluent_names(text: str) -> str:
     """Fully qualify the names from Confluent's built-in files with a leading dot.
 
     Java's serializer omits the dot. In a package such as ``io.confluent.examples``, the compiler
@@ -212,7 +217,7 @@ def _rooted(text: str) -> str:
 
 
 def _mark_entries(text: str) -> str:
-    return _ENTRY_OPTION.sub(lambda found: found[1] or f"message {_ENTRY_MARK} {{}}", text)
+    return _ENTRY_OPTION.sub(lambda found: found[1] or f"message {_MAP_ENTRY_MARKER} {{}}", text)
 
 
 def objection(parsed: ProtobufSchema) -> str:
@@ -224,7 +229,7 @@ def objection(parsed: ProtobufSchema) -> str:
 def normal(parsed: ProtobufSchema) -> bytes:
     """Return the canonical descriptor, which is equal for source text and for generated code."""
     encoded: bytes = parsed.file.SerializeToString(deterministic=True)
-    return encoded.removeprefix(_OWN_NAME)
+    return encoded.removeprefix(_FILE_NAME_FIELD)
 
 
 def shown(parsed: ProtobufSchema, text: str) -> str:
@@ -233,21 +238,21 @@ def shown(parsed: ProtobufSchema, text: str) -> str:
     return parsed.text
 
 
-def serialized(parsed: ProtobufSchema) -> str:
+def serialize_descriptor(parsed: ProtobufSchema) -> str:
     """Return the descriptor in base64, the format that Python's deserializer requires."""
     return base64.b64encode(parsed.file.SerializeToString()).decode()
 
 
 def differences(reader: ProtobufSchema, writer: ProtobufSchema) -> list[str]:
     """List why the reader's schema cannot read the writer's data; see `Format`."""
-    return unread((reader.file, *reader.others), (writer.file, *writer.others))
+    return find_incompatibilities((reader.file, *reader.others), (writer.file, *writer.others))
 
 
 def decode(parsed: ProtobufSchema, data: bytes) -> str:
     """Decode a payload to JSON; it starts with the index of its message type in the schema."""
-    place, indexes = _indexes(data)
+    position, indexes = _read_message_indexes(data)
     kind: Descriptor
-    pool = _kept_pool(parsed)
+    pool = _cached_pool(parsed)
     file = pool.FindFileByName(parsed.file.name)
     messages = list(file.message_types_by_name.values())
     try:
@@ -255,7 +260,7 @@ def decode(parsed: ProtobufSchema, data: bytes) -> str:
             kind = messages[index]
             messages = list(kind.nested_types)
         message = message_factory.GetMessageClass(kind)()
-        message.ParseFromString(data[place:])
+        message.ParseFromString(data[position:])
     except (IndexError, DecodeError) as error:
         raise ValueError(f"the message does not match the schema: {error}") from error
     text: str = json_format.MessageToJson(
@@ -270,34 +275,34 @@ def decode(parsed: ProtobufSchema, data: bytes) -> str:
 
 
 @lru_cache(maxsize=_POOLS_MAX)
-def _kept_pool(parsed: ProtobufSchema) -> DescriptorPool:
+def _cached_pool(parsed: ProtobufSchema) -> DescriptorPool:
     """Return the schema's cached descriptor pool; building it costs far more than decoding."""
     return parsed.pool()
 
 
-def _indexes(data: bytes) -> tuple[int, list[int]]:
+def _read_message_indexes(data: bytes) -> tuple[int, list[int]]:
     """Read the message index path; a single 0 means the first message."""
-    place, count = _varint(data, 0)
+    position, count = _read_varint(data, 0)
     if not 0 <= count <= len(data):
         raise ValueError("the message index is invalid")
     found = []
     for _ in range(count):
-        place, index = _varint(data, place)
+        position, index = _read_varint(data, position)
         if index < 0:
             raise ValueError("the message index is invalid")
         found.append(index)
-    return place, found or [0]
+    return position, found or [0]
 
 
-def _varint(data: bytes, place: int) -> tuple[int, int]:
+def _read_varint(data: bytes, position: int) -> tuple[int, int]:
     """Read a zigzag varint of up to 10 bytes; return the next position and the value."""
     value = 0
     for shift in range(0, 70, 7):
-        if place >= len(data):
+        if position >= len(data):
             break
-        byte = data[place]
-        place += 1
+        byte = data[position]
+        position += 1
         value |= (byte & 0x7F) << shift
         if byte < 0x80:
-            return place, value >> 1 ^ -(value & 1)
+            return position, value >> 1 ^ -(value & 1)
     raise ValueError("the message index is invalid")

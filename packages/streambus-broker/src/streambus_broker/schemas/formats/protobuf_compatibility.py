@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     Messages = dict[str, DescriptorProto]
 
 _F = FieldDescriptorProto
-_FORMS = {
+_WIRE_ENCODINGS = {
     _F.TYPE_INT32: "varint", _F.TYPE_INT64: "varint", _F.TYPE_UINT32: "varint",
     _F.TYPE_UINT64: "varint", _F.TYPE_BOOL: "varint", _F.TYPE_ENUM: "varint",
     _F.TYPE_SINT32: "zigzag", _F.TYPE_SINT64: "zigzag",
@@ -35,11 +35,11 @@ _FORMS = {
     _F.TYPE_MESSAGE: "message", _F.TYPE_GROUP: "group",
 }  # fmt: skip
 """The wire encoding of each field type. Types with the same encoding are interchangeable."""
-_LAST_COUNTS = frozenset({"text", "message"})
+_LAST_VALUE_WINS = frozenset({"text", "message"})
 """Encodings that may switch between repeated and singular; the last value wins."""
 
 
-def unread(
+def find_incompatibilities(
     reader: Sequence[FileDescriptorProto], writer: Sequence[FileDescriptorProto]
 ) -> list[str]:
     """List the data that the reader would miss or misinterpret.
@@ -51,61 +51,64 @@ def unread(
     if reader[0].package != writer[0].package:
         was, now = (each[0].package or "none" for each in (writer, reader))
         return [f"the package changed from {was} to {now}"]
-    mine, theirs = _messages(reader), _messages(writer)
-    waiting = [(name, name) for name in _messages(writer[:1])]
-    seen, found = set(waiting), []
-    while waiting:
-        names = waiting.pop(0)
-        now, was = mine.get(names[0]), theirs.get(names[1])
+    reader_messages, writer_messages = _index_messages(reader), _index_messages(writer)
+    pending = [(name, name) for name in _index_messages(writer[:1])]
+    seen, found = set(pending), []
+    while pending:
+        names = pending.pop(0)
+        now, was = reader_messages.get(names[0]), writer_messages.get(names[1])
         if now is None or was is None:
             found.append(f"message {names[1]} is gone")
             continue
-        found += _message(now, was, names[1])
+        found += _compare_messages(now, was, names[1])
         numbers = {each.number: each for each in now.field}
         for field in was.field:
-            same = numbers.get(field.number)
-            if same is not None and same.type == field.type == _F.TYPE_MESSAGE:
-                pair = (same.type_name[1:], field.type_name[1:])
+            reader_field = numbers.get(field.number)
+            if reader_field is not None and reader_field.type == field.type == _F.TYPE_MESSAGE:
+                pair = (reader_field.type_name[1:], field.type_name[1:])
                 if pair not in seen:
                     seen.add(pair)
-                    waiting.append(pair)
+                    pending.append(pair)
     return found
 
 
-def _messages(files: Iterable[FileDescriptorProto]) -> Messages:
+def _index_messages(files: Iterable[FileDescriptorProto]) -> Messages:
     """All messages by their full names."""
     found: Messages = {}
     for file in files:
-        waiting = [(f"{file.package}." if file.package else "", each) for each in file.message_type]
-        while waiting:
-            prefix, message = waiting.pop(0)
+        pending = [(f"{file.package}." if file.package else "", each) for each in file.message_type]
+        while pending:
+            prefix, message = pending.pop(0)
             found[f"{prefix}{message.name}"] = message
-            waiting += [(f"{prefix}{message.name}.", each) for each in message.nested_type]
+            pending += [(f"{prefix}{message.name}.", each) for each in message.nested_type]
     return found
 
 
-def _message(reader: DescriptorProto, writer: DescriptorProto, name: str) -> Iterator[str]:
+def _compare_messages(reader: DescriptorProto, writer: DescriptorProto, name: str) -> Iterator[str]:
     """Compare the fields of a message."""
-    mine, theirs = _Oneofs(reader), _Oneofs(writer)
+    reader_oneofs, writer_oneofs = _Oneofs(reader), _Oneofs(writer)
     numbers = {each.number: each for each in reader.field}
     known = {each.number for each in writer.field}
-    staying = {*mine.members, *(theirs.of[each] for each in mine.of if each in theirs.of)}
+    retained_oneofs = {
+        *reader_oneofs.members,
+        *(writer_oneofs.of[each] for each in reader_oneofs.of if each in writer_oneofs.of),
+    }
     for field in writer.field:
-        same, choice = numbers.get(field.number), theirs.of.get(field.number)
-        place = f"{name}.{field.name} = {field.number}"
-        if same is not None:
-            yield from _field(same, field, place)
+        reader_field, oneof = numbers.get(field.number), writer_oneofs.of.get(field.number)
+        location = f"{name}.{field.name} = {field.number}"
+        if reader_field is not None:
+            yield from _compare_fields(reader_field, field, location)
         elif field.label == _F.LABEL_REQUIRED:
-            yield f"{place}: a required field is gone"
-        if choice in staying and field.number not in mine.of:
-            yield f"{place}: the field left oneof {choice}"
+            yield f"{location}: a required field is gone"
+        if oneof in retained_oneofs and field.number not in reader_oneofs.of:
+            yield f"{location}: the field left oneof {oneof}"
     for field in reader.field:
         if field.label == _F.LABEL_REQUIRED and field.number not in known:
             yield f"{name}.{field.name} = {field.number}: a required field is new"
-    for choice, members in mine.members.items():
-        met = [each for each in members if each in known]
-        if len(met) > 1 and len({theirs.of.get(each, each) for each in met}) > 1:
-            yield f"{name}: fields that could be set together share oneof {choice} now"
+    for oneof, members in reader_oneofs.members.items():
+        shared = [each for each in members if each in known]
+        if len(shared) > 1 and len({writer_oneofs.of.get(each, each) for each in shared}) > 1:
+            yield f"{name}: fields that could be set together share oneof {oneof} now"
 
 
 class _Oneofs:
@@ -126,21 +129,23 @@ class _Oneofs:
                 self.members.setdefault(name, []).append(field.number)
 
 
-def _field(reader: FieldDescriptorProto, writer: FieldDescriptorProto, place: str) -> Iterator[str]:
+def _compare_fields(
+    reader: FieldDescriptorProto, writer: FieldDescriptorProto, location: str
+) -> Iterator[str]:
     """Yield the incompatibilities between the reader's and the writer's version of a field."""
-    form = _FORMS[writer.type]
-    if form != _FORMS[reader.type]:
-        yield f"{place}: the type changed from {_type(writer)} to {_type(reader)}"
+    encoding = _WIRE_ENCODINGS[writer.type]
+    if encoding != _WIRE_ENCODINGS[reader.type]:
+        yield f"{location}: the type changed from {_type_name(writer)} to {_type_name(reader)}"
         return
-    if form == "message" and _type(reader) != _type(writer):
-        yield f"{place}: the message type changed from {_type(writer)} to {_type(reader)}"
+    if encoding == "message" and _type_name(reader) != _type_name(writer):
+        yield f"{location}: the message type changed from {_type_name(writer)} to {_type_name(reader)}"
     was, now = (each.label == _F.LABEL_REPEATED for each in (writer, reader))
-    if was != now and form not in _LAST_COUNTS:
-        yield f"{place}: the field is {'no longer' if was else 'now'} repeated"
+    if was != now and encoding not in _LAST_VALUE_WINS:
+        yield f"{location}: the field is {'no longer' if was else 'now'} repeated"
     was, now = (each.label == _F.LABEL_REQUIRED for each in (writer, reader))
     if was != now:
-        yield f"{place}: the field is {'no longer' if was else 'now'} required"
+        yield f"{location}: the field is {'no longer' if was else 'now'} required"
 
 
-def _type(field: FieldDescriptorProto) -> str:
+def _type_name(field: FieldDescriptorProto) -> str:
     return str(field.type_name[1:] or _F.Type.Name(field.type).removeprefix("TYPE_").lower())

@@ -37,30 +37,30 @@ def _file(file: FileDescriptorProto) -> Iterator[str]:
         yield f'syntax = "{file.syntax or "proto2"}";'
     if file.package:
         yield f"package {file.package};"
-    for place, name in enumerate(file.dependency):
-        kind = "public " if place in file.public_dependency else ""
-        kind = "weak " if place in file.weak_dependency else kind
-        yield f"import {kind}{_quoted(name)};"
-    yield from (f"option {each};" for each in _options(file.options))
-    scope = _Scope(file.syntax)
+    for index, name in enumerate(file.dependency):
+        kind = "public " if index in file.public_dependency else ""
+        kind = "weak " if index in file.weak_dependency else kind
+        yield f"import {kind}{_quote(name)};"
+    yield from (f"option {each};" for each in _format_options(file.options))
+    printer = _MessagePrinter(file.syntax)
     for message in file.message_type:
-        yield from scope.message(message, "")
+        yield from printer.message(message, "")
     for enum in file.enum_type:
-        yield from _enum(enum, "", scope)
-    yield from scope.extensions(file.extension, "")
+        yield from _format_enum(enum, "", printer)
+    yield from printer.extensions(file.extension, "")
     for service in file.service:
-        yield from _service(service)
+        yield from _format_service(service)
 
 
-def _quoted(text: str | bytes) -> str:
+def _quote(text: str | bytes) -> str:
     data = text.encode() if isinstance(text, str) else text
-    shown = "".join(
+    escaped = "".join(
         chr(each) if 32 <= each < 127 and each not in b'"\\' else f"\\{each:03o}" for each in data
     )
-    return f'"{shown}"'
+    return f'"{escaped}"'
 
 
-def _options(options: Any, extra: Iterable[str] = ()) -> list[str]:
+def _format_options(options: Any, extra: Iterable[str] = ()) -> list[str]:
     """Format options as ``name = value``; ``extra`` has those stored in other descriptor fields."""
     found = list(extra)
     for field, value in options.ListFields():
@@ -74,17 +74,17 @@ def _options(options: Any, extra: Iterable[str] = ()) -> list[str]:
             elif isinstance(each, bool):
                 found.append(f"{name} = {str(each).lower()}")
             elif isinstance(each, (str, bytes)):
-                found.append(f"{name} = {_quoted(each)}")
+                found.append(f"{name} = {_quote(each)}")
             else:
                 found.append(f"{name} = {each}")
     return found
 
 
-def _listed(options: list[str]) -> str:
+def _bracket_options(options: list[str]) -> str:
     return f" [{', '.join(options)}]" if options else ""
 
 
-def _ranges(ranges: Iterable[tuple[int, int]], end: int) -> str:
+def _format_ranges(ranges: Iterable[tuple[int, int]], end: int) -> str:
     """Format inclusive ranges."""
     return ", ".join(
         str(first) if first == last else f"{first} to {'max' if last >= end - 1 else last}"
@@ -98,7 +98,7 @@ def _json_name(name: str) -> str:
     return first + "".join(each[:1].upper() + each[1:] for each in others)
 
 
-class _Scope:
+class _MessagePrinter:
     """Writes messages of a file.
 
     Args:
@@ -106,12 +106,12 @@ class _Scope:
     """
 
     def __init__(self, syntax: str) -> None:
-        self._explicit = syntax not in ("proto3", "editions")  # proto2 requires field labels
+        self._is_proto2 = syntax not in ("proto3", "editions")  # proto2 requires field labels
         self._is_edition = syntax == "editions"
 
     def reserved(self, names: Iterable[str]) -> str:
         """Format a ``reserved`` statement; Protobuf editions require unquoted names."""
-        return f"reserved {', '.join(names if self._is_edition else map(_quoted, names))};"
+        return f"reserved {', '.join(names if self._is_edition else map(_quote, names))};"
 
     def message(self, message: DescriptorProto, indent: str) -> Iterator[str]:
         """Write a message."""
@@ -125,36 +125,40 @@ class _Scope:
         Records identify a nested message by its index, and maps and groups also take an index. So
         nested messages keep their original order relative to those fields.
         """
-        yield from (f"{indent}option {each};" for each in _options(message.options))
+        yield from (f"{indent}option {each};" for each in _format_options(message.options))
         for enum in message.enum_type:
-            yield from _enum(enum, indent, self)
-        left = list(message.nested_type)
-        made = {each.type_name.split(".")[-1] for each in message.field if _makes_type(each, left)}
+            yield from _format_enum(enum, indent, self)
+        remaining = list(message.nested_type)
+        generated = {
+            each.type_name.split(".")[-1]
+            for each in message.field
+            if _generates_nested_type(each, remaining)
+        }
         done: set[int] = set()
         for field in message.field:
-            if field.type_name.split(".")[-1] in made:
-                while left and left[0].name not in made:
-                    yield from self.message(left.pop(0), indent)
-                del left[:1]
+            if field.type_name.split(".")[-1] in generated:
+                while remaining and remaining[0].name not in generated:
+                    yield from self.message(remaining.pop(0), indent)
+                del remaining[:1]
             if not field.HasField("oneof_index") or field.proto3_optional:
                 yield from self._field(field, indent, message)
             elif field.oneof_index not in done:
                 done.add(field.oneof_index)
                 oneof = message.oneof_decl[field.oneof_index]
                 yield f"{indent}oneof {oneof.name} {{"
-                yield from (f"{indent}  option {each};" for each in _options(oneof.options))
+                yield from (f"{indent}  option {each};" for each in _format_options(oneof.options))
                 for each in message.field:
                     if each.HasField("oneof_index") and each.oneof_index == field.oneof_index:
                         yield from self._field(each, f"{indent}  ", message)
                 yield f"{indent}}}"
-        for nested in left:
+        for nested in remaining:
             yield from self.message(nested, indent)
         for each in message.extension_range:
-            text = _ranges([(each.start, each.end - 1)], _FIELD_END)
-            yield f"{indent}extensions {text}{_listed(_options(each.options))};"
+            text = _format_ranges([(each.start, each.end - 1)], _FIELD_END)
+            yield f"{indent}extensions {text}{_bracket_options(_format_options(each.options))};"
         if message.reserved_range:
             pairs = [(each.start, each.end - 1) for each in message.reserved_range]
-            yield f"{indent}reserved {_ranges(pairs, _FIELD_END)};"
+            yield f"{indent}reserved {_format_ranges(pairs, _FIELD_END)};"
         if message.reserved_name:
             yield f"{indent}{self.reserved(message.reserved_name)}"
         yield from self.extensions(message.extension, indent)
@@ -173,21 +177,21 @@ class _Scope:
         if field.HasField("default_value"):
             value = field.default_value
             if field.type == _F.TYPE_STRING:
-                value = _quoted(value)
+                value = _quote(value)
             elif field.type == _F.TYPE_BYTES:  # escaped already
                 value = f'"{value}"'
             extra.append(f"default = {value}")
         if field.HasField("json_name") and field.json_name != _json_name(field.name):
-            extra.append(f"json_name = {_quoted(field.json_name)}")
-        end = f" = {field.number}{_listed(_options(field.options, extra))}"
-        entry = None if message is None else _entry(field, message.nested_type)
+            extra.append(f"json_name = {_quote(field.json_name)}")
+        end = f" = {field.number}{_bracket_options(_format_options(field.options, extra))}"
+        entry = None if message is None else _find_map_entry(field, message.nested_type)
         if entry is not None:
-            key, kept = map(_type, entry.field)
-            yield f"{indent}map<{key}, {kept}> {field.name}{end};"
+            key, value_type = map(_type_name, entry.field)
+            yield f"{indent}map<{key}, {value_type}> {field.name}{end};"
             return
         label = _LABELS.get(field.label, "")
         in_oneof = field.HasField("oneof_index") and not field.proto3_optional
-        if field.proto3_optional or (self._explicit and not label and not in_oneof):
+        if field.proto3_optional or (self._is_proto2 and not label and not in_oneof):
             label = "optional "
         if field.type == _F.TYPE_GROUP and message is not None:
             name = field.type_name.split(".")[-1]
@@ -197,10 +201,10 @@ class _Scope:
             )
             yield f"{indent}}}"
             return
-        yield f"{indent}{label}{_type(field)} {field.name}{end};"
+        yield f"{indent}{label}{_type_name(field)} {field.name}{end};"
 
 
-def _entry(
+def _find_map_entry(
     field: FieldDescriptorProto, nested: Iterable[DescriptorProto]
 ) -> DescriptorProto | None:
     """Return the generated entry message of a map field; None for other fields."""
@@ -208,35 +212,35 @@ def _entry(
     return next((each for each in nested if each.options.map_entry and each.name == name), None)
 
 
-def _makes_type(field: FieldDescriptorProto, nested: Iterable[DescriptorProto]) -> bool:
+def _generates_nested_type(field: FieldDescriptorProto, nested: Iterable[DescriptorProto]) -> bool:
     """Whether the compiler makes a nested message for a field."""
-    return field.type == _F.TYPE_GROUP or _entry(field, nested) is not None
+    return field.type == _F.TYPE_GROUP or _find_map_entry(field, nested) is not None
 
 
-def _type(field: FieldDescriptorProto) -> str:
+def _type_name(field: FieldDescriptorProto) -> str:
     return str(field.type_name or _F.Type.Name(field.type).removeprefix("TYPE_").lower())
 
 
-def _enum(enum: EnumDescriptorProto, indent: str, scope: _Scope) -> Iterator[str]:
+def _format_enum(enum: EnumDescriptorProto, indent: str, scope: _MessagePrinter) -> Iterator[str]:
     yield f"{indent}enum {enum.name} {{"
-    yield from (f"{indent}  option {each};" for each in _options(enum.options))
+    yield from (f"{indent}  option {each};" for each in _format_options(enum.options))
     for value in enum.value:
-        yield f"{indent}  {value.name} = {value.number}{_listed(_options(value.options))};"
+        yield f"{indent}  {value.name} = {value.number}{_bracket_options(_format_options(value.options))};"
     if enum.reserved_range:
         pairs = [(each.start, each.end) for each in enum.reserved_range]
-        yield f"{indent}  reserved {_ranges(pairs, _ENUM_END)};"
+        yield f"{indent}  reserved {_format_ranges(pairs, _ENUM_END)};"
     if enum.reserved_name:
         yield f"{indent}  {scope.reserved(enum.reserved_name)}"
     yield f"{indent}}}"
 
 
-def _service(service: ServiceDescriptorProto) -> Iterator[str]:
+def _format_service(service: ServiceDescriptorProto) -> Iterator[str]:
     yield f"service {service.name} {{"
-    yield from (f"  option {each};" for each in _options(service.options))
+    yield from (f"  option {each};" for each in _format_options(service.options))
     for method in service.method:
-        takes = f"{'stream ' if method.client_streaming else ''}{method.input_type}"
-        gives = f"{'stream ' if method.server_streaming else ''}{method.output_type}"
-        yield f"  rpc {method.name} ({takes}) returns ({gives}) {{"
-        yield from (f"    option {each};" for each in _options(method.options))
+        input_type = f"{'stream ' if method.client_streaming else ''}{method.input_type}"
+        output_type = f"{'stream ' if method.server_streaming else ''}{method.output_type}"
+        yield f"  rpc {method.name} ({input_type}) returns ({output_type}) {{"
+        yield from (f"    option {each};" for each in _format_options(method.options))
         yield "  }"
     yield "}"

@@ -39,7 +39,7 @@ _PROBLEMS_MAX = 5
 _SHARED_MEMORY = "/dev/shm"  # noqa: S108 - `tempfile` makes the files in it
 
 
-def _open_nameless() -> int:
+def _open_anonymous() -> int:
     """Create an anonymous file, in memory if possible; return its descriptor.
 
     Builds of Python for an old C library, such as conda's, lack `os.memfd_create`. A file on ext4
@@ -55,11 +55,11 @@ def _open_nameless() -> int:
     return fd
 
 
-class _File:
+class _AnonymousFile:
     """An open file without a name."""
 
     def __init__(self) -> None:
-        self.fd = _open_nameless()
+        self.fd = _open_anonymous()
         self.path = b"/dev/fd/%d" % self.fd
 
     def write(self, data: bytes) -> None:
@@ -76,12 +76,12 @@ class _File:
 
 
 @cache
-def _kept() -> tuple[_File, _File]:
+def _scratch_files() -> tuple[_AnonymousFile, _AnonymousFile]:
     """Return the reusable input and output files of the compiler.
 
     Creating them for every schema would cost half as much time as compiling.
     """
-    return _File(), _File()
+    return _AnonymousFile(), _AnonymousFile()
 
 
 def compile_schema(text: str, imports: Mapping[str, str]) -> bytes:
@@ -94,12 +94,12 @@ def compile_schema(text: str, imports: Mapping[str, str]) -> bytes:
     Raises:
         InvalidSchemaError: The compiler refuses it; the message has the first errors.
     """
-    source, output = _kept()
+    source, output = _scratch_files()
     source.write(text.encode())
     files = {}
     try:
         for name, content in imports.items():
-            files[name] = _File()
+            files[name] = _AnonymousFile()
             files[name].write(content.encode())
         return _run({**files, MAIN: source}, output, has_imports="import" in text)
     finally:
@@ -107,7 +107,9 @@ def compile_schema(text: str, imports: Mapping[str, str]) -> bytes:
             os.close(file.fd)
 
 
-def _run(files: Mapping[str, _File], output: _File, *, has_imports: bool) -> bytes:
+def _run(
+    files: Mapping[str, _AnonymousFile], output: _AnonymousFile, *, has_imports: bool
+) -> bytes:
     arguments = [b"protoc", b"-o" + output.path, MAIN.encode()]
     arguments += [b"-I%b=%b" % (name.encode(), file.path) for name, file in files.items()]
     if has_imports:
@@ -119,10 +121,10 @@ def _run(files: Mapping[str, _File], output: _File, *, has_imports: bool) -> byt
     for file in files.values():
         os.lseek(file.fd, 0, os.SEEK_SET)
     names = {file.path.decode(): name for name, file in files.items()}
-    raise InvalidSchemaError(_problems(_errors(arguments, output), names))
+    raise InvalidSchemaError(_format_errors(_capture_stderr(arguments, output), names))
 
 
-def _errors(arguments: list[bytes], file: _File) -> str:
+def _capture_stderr(arguments: list[bytes], file: _AnonymousFile) -> str:
     """Run the compiler again; return the beginning of its stderr output."""
     file.write(b"")
     sys.stderr.flush()
@@ -136,7 +138,7 @@ def _errors(arguments: list[bytes], file: _File) -> str:
     return os.pread(file.fd, 4000, 0).decode("utf-8", "replace")
 
 
-def _problems(text: str, names: Mapping[str, str]) -> str:
+def _format_errors(text: str, names: Mapping[str, str]) -> str:
     """Return the compiler's first errors, with the files' names instead of their paths."""
     text = re.sub(r"/dev/fd/\d+", lambda found: names.get(found[0], found[0]), text)
     lines = [each for each in text.replace(f"{MAIN}:", "").splitlines() if not _NOISE.match(each)]

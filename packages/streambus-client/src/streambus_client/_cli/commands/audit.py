@@ -7,11 +7,11 @@ from typing import Annotated, Any
 
 import typer
 
-from streambus_client._cli._admin import admin_of
+from streambus_client._cli._admin import open_admin
 from streambus_client._cli._lines import LINE_BYTES_MAX
 from streambus_client._cli._options import DEFAULT_BROKERS, Brokers, Output, OutputOption, TimeoutS
 from streambus_client._cli._output import write_rows
-from streambus_client._cli._runner import say
+from streambus_client._cli._runner import print_message
 from streambus_client.inputs import options
 from streambus_client.inputs.paths import read_chunks, source_name, too_large
 from streambus_protocol import AuditReader
@@ -42,7 +42,7 @@ def list_(
 
     The caller needs the grant 'audit'.
     """
-    with admin_of(brokers, timeout_s) as admin:
+    with open_admin(brokers, timeout_s) as admin:
         entries = admin.audit_log(last)
     chosen = [each for each in entries if who in ("", str(each.get("who", "")).partition(" ")[2])]
     if output is Output.table:
@@ -73,11 +73,14 @@ def verify(
     if files:
         reader = AuditReader()
         count = sum(
-            1 for each in sorted(files) for piece in _pieces(each) for _ in reader.read(piece)
+            1
+            for each in sorted(files)
+            for chunk in _read_line_chunks(each)
+            for _ in reader.read(chunk)
         )
         found = [("files", count, tuple(reader.finish()))]
     else:
-        with admin_of(brokers, timeout_s) as admin:
+        with open_admin(brokers, timeout_s) as admin:
             found = [(f"broker {each[0]}", *each[1:]) for each in admin.verify_audit()]
     rows = [
         {"log": name, "entries": count, "problems": list(problems)}
@@ -85,7 +88,7 @@ def verify(
     ]
     write_rows(rows, output)
     if any(problems for _, _, problems in found):
-        say("the audit log failed verification")
+        print_message("the audit log failed verification")
         raise typer.Exit(EXIT_CHECK_FAILED)
 
 
@@ -94,14 +97,14 @@ def _row(entry: dict[str, Any]) -> dict[str, Any]:
     names = ("broker", "number", "time", "event", "who", "from")
     row = {name: entry.get(name) for name in names}
     row["time"] = str(row["time"])[:19].replace("T", " ")
-    left_out = {*names, "what", "follows", "hash"}
-    rest = {name: value for name, value in entry.items() if name not in left_out}
+    omitted = {*names, "what", "follows", "hash"}
+    rest = {name: value for name, value in entry.items() if name not in omitted}
     details = json.dumps(rest, separators=(", ", ": ")) if rest else ""
     row["what"] = f"{entry.get('what', '')} {details}".strip()
     return row
 
 
-def _pieces(path: Path) -> Iterator[bytes]:
+def _read_line_chunks(path: Path) -> Iterator[bytes]:
     """Read a file in chunks of whole lines, without decoding: the hashes cover the exact bytes."""
     rest = b""
     for chunk in read_chunks(path):

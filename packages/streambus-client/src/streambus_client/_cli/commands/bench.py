@@ -10,11 +10,11 @@ from streambus_client import Admin, Consumer, Producer
 from streambus_client._cli._options import DEFAULT_BROKERS, Brokers, Output, OutputOption
 from streambus_client._cli._output import write_rows
 from streambus_client._cli._profile import profile
-from streambus_client._cli._runner import say
+from streambus_client._cli._runner import print_message
 from streambus_client._options import Acks
 from streambus_client.inputs import options
 
-_COLUMN = 10_000
+_BATCH_RECORDS = 10_000
 
 
 def bench(
@@ -53,10 +53,10 @@ def bench(
     value = os.urandom(size_bytes)
     with Admin(brokers, client_id="streambus-bench", security=profile()) as admin:
         admin.create_topic(topic, partitions=partitions)
-        say(f"topic {topic}, {records} records of {size_bytes} bytes, acks={acks}")
+        print_message(f"topic {topic}, {records} records of {size_bytes} bytes, acks={acks}")
         try:
             rows = [
-                *_sends(brokers, topic, value, wanted, sends),
+                *_measure_sends(brokers, topic, value, wanted, sends),
                 _produce(brokers, topic, value, wanted, records),
                 _consume(brokers, topic, records),
             ]
@@ -68,7 +68,7 @@ def bench(
         write_rows([{**each._asdict(), "figure": each.text()} for each in rows], output)
 
 
-class Figure(NamedTuple):
+class Measurement(NamedTuple):
     """One measurement."""
 
     what: str
@@ -80,7 +80,9 @@ class Figure(NamedTuple):
         return f"{self.value:,.0f} {self.unit}"
 
 
-def _sends(brokers: str, topic: str, value: bytes, acks: Acks, count: int) -> list[Figure]:
+def _measure_sends(
+    brokers: str, topic: str, value: bytes, acks: Acks, count: int
+) -> list[Measurement]:
     times_ns = []
     with Producer(brokers, acks=acks, security=profile()) as producer:
         producer.send(topic, value)
@@ -89,25 +91,28 @@ def _sends(brokers: str, topic: str, value: bytes, acks: Acks, count: int) -> li
             producer.send(topic, value)
             times_ns.append(time.perf_counter_ns() - began)
     times_ns.sort()
-    return [Figure(f"send p{percent}", _at(times_ns, percent) / 1000, "us") for percent in (50, 99)]
+    return [
+        Measurement(f"send p{percent}", _percentile(times_ns, percent) / 1000, "us")
+        for percent in (50, 99)
+    ]
 
 
-def _at(ascending: list[int], percent: int) -> int:
+def _percentile(ascending: list[int], percent: int) -> int:
     return ascending[min(len(ascending) - 1, len(ascending) * percent // 100)]
 
 
-def _produce(brokers: str, topic: str, value: bytes, acks: Acks, count: int) -> Figure:
+def _produce(brokers: str, topic: str, value: bytes, acks: Acks, count: int) -> Measurement:
     with Producer(brokers, acks=acks, security=profile()) as producer:
         producer.partition_count(topic)
         began = time.perf_counter()
-        for start in range(0, count, _COLUMN):
-            producer.submit_many(topic, [value] * min(_COLUMN, count - start))
+        for start in range(0, count, _BATCH_RECORDS):
+            producer.submit_many(topic, [value] * min(_BATCH_RECORDS, count - start))
         producer.flush()
         took_s = time.perf_counter() - began
-    return Figure("produce, batched", round(count / took_s), "records/s")
+    return Measurement("produce, batched", round(count / took_s), "records/s")
 
 
-def _consume(brokers: str, topic: str, count: int) -> Figure:
+def _consume(brokers: str, topic: str, count: int) -> Measurement:
     seen = 0
     with Consumer(brokers, topic, start="earliest", security=profile()) as consumer:
         began = time.perf_counter()
@@ -116,4 +121,4 @@ def _consume(brokers: str, topic: str, count: int) -> Figure:
             if seen >= count:
                 break
         took_s = time.perf_counter() - began
-    return Figure("consume, batches", round(seen / took_s), "records/s")
+    return Measurement("consume, batches", round(seen / took_s), "records/s")

@@ -9,8 +9,8 @@ import typer
 from streambus_client import Admin, ClusterMember, ReplicaMove, TopicPartition
 from streambus_client._admin.cluster import MemberAction
 from streambus_client._cli import _cluster_health as checking
-from streambus_client._cli._admin import admin_of
-from streambus_client._cli._copy_progress import copy_facts, copy_rows, summary
+from streambus_client._cli._admin import open_admin
+from streambus_client._cli._copy_progress import copies_as_json, copy_rows, summarize_progress
 from streambus_client._cli._options import (
     DEFAULT_BROKERS,
     Brokers,
@@ -23,13 +23,13 @@ from streambus_client._cli._options import (
     parse_settings,
 )
 from streambus_client._cli._output import (
-    explained,
-    typed,
-    without_empty,
-    write_one,
+    drop_empty_columns,
+    format_setting,
+    to_json_value,
+    write_object,
     write_rows,
 )
-from streambus_client._cli._runner import ExitCode, say
+from streambus_client._cli._runner import ExitCode, print_message
 from streambus_client._cli.commands import upgrade as upgrading
 from streambus_client.inputs import options
 
@@ -52,7 +52,7 @@ def info(
     timeout_s: TimeoutS = 10.0,
 ) -> None:
     """Show brokers, controller and totals."""
-    with admin_of(brokers, timeout_s) as admin:
+    with open_admin(brokers, timeout_s) as admin:
         cluster = admin.cluster()
     members = [
         {
@@ -73,9 +73,9 @@ def info(
         "under_replicated": [str(where) for where in cluster.under_replicated],
     }
     if output is not Output.table:
-        write_one({**totals, "brokers": members}, output)
+        write_object({**totals, "brokers": members}, output)
         return
-    write_one(totals, output)
+    write_object(totals, output)
     typer.echo()
     write_rows(members, output)
 
@@ -94,7 +94,7 @@ def members(
     Shows each broker's state, its role in the metadata quorum, and its leader and replica counts.
     Metadata lag, rack and pending changes are shown if present.
     """
-    with admin_of(brokers, timeout_s) as admin:
+    with open_admin(brokers, timeout_s) as admin:
         described = admin.describe_cluster()
     if output is Output.table:
         write_rows(member_rows(described.members), output)
@@ -104,7 +104,7 @@ def members(
 
 def member_rows(members: Iterable[ClusterMember]) -> list[dict[str, object]]:
     """Format brokers as table rows; the table of a healthy cluster fits in 60 columns."""
-    return without_empty(
+    return drop_empty_columns(
         [
             {
                 "node": each.node_id, "address": f"{each.host}:{each.port}", "rack": each.rack,
@@ -132,14 +132,14 @@ def copies(
 
     Shows the progress, rate and remaining time of each replica that is being copied.
     """
-    with admin_of(brokers, timeout_s) as admin:
+    with open_admin(brokers, timeout_s) as admin:
         progress = admin.copy_progress()
     if output is not Output.table:
         facts = {**asdict(progress), "seconds_left": progress.seconds_left}
-        write_one({**facts, "copies": copy_facts(progress.copies)}, output)
+        write_object({**facts, "copies": copies_as_json(progress.copies)}, output)
         return
     write_rows(copy_rows(progress.copies), output)
-    say(summary(progress))
+    print_message(summarize_progress(progress))
 
 
 @app.command()
@@ -160,12 +160,12 @@ def settings(
     Changes apply to all brokers immediately, without a restart.
     """
     changes: dict[str, object | None] = {**parse_settings(config), **dict.fromkeys(unset or [])}
-    with admin_of(brokers, timeout_s) as admin:
+    with open_admin(brokers, timeout_s) as admin:
         found = admin.alter_cluster(changes)
     rows = [asdict(each) for each in found]
     for row in rows:
-        shown = explained(row["key"], row["value"])
-        row["value"] = shown if output is Output.table else typed(row["value"])
+        shown = format_setting(row["key"], row["value"])
+        row["value"] = shown if output is Output.table else to_json_value(row["value"])
     write_rows(rows, output)
 
 
@@ -180,7 +180,7 @@ def promote(
     The promotion takes effect once the broker has caught up.
     """
     outcome = "becomes a voter once it has caught up"
-    _alter(node, "promote", outcome, output, admin_of(brokers, timeout_s))
+    _alter(node, "promote", outcome, output, open_admin(brokers, timeout_s))
 
 
 def demote(
@@ -193,7 +193,7 @@ def demote(
 
     A learner replicates the metadata, but does not count towards the quorum.
     """
-    _alter(node, "demote", "becomes a learner", output, admin_of(brokers, timeout_s))
+    _alter(node, "demote", "becomes a learner", output, open_admin(brokers, timeout_s))
 
 
 def remove(
@@ -207,10 +207,10 @@ def remove(
 
     The broker must not hold any replicas: see `streambus cluster replace`.
     """
-    with admin_of(brokers, timeout_s) as admin:
+    with open_admin(brokers, timeout_s) as admin:
         _warn_of_ca_key(admin, node)
     confirm(f"Remove broker {node} from the cluster?", yes=yes)
-    _alter(node, "remove", "is removed", output, admin_of(brokers, timeout_s))
+    _alter(node, "remove", "is removed", output, open_admin(brokers, timeout_s))
 
 
 def transfer_leader(
@@ -223,7 +223,7 @@ def transfer_leader(
 
     The controller leads the metadata; partitions keep their leaders.
     """
-    _alter(node, "transfer", "is the controller", output, admin_of(brokers, timeout_s))
+    _alter(node, "transfer", "is the controller", output, open_admin(brokers, timeout_s))
 
 
 def maintenance(
@@ -239,7 +239,7 @@ def maintenance(
     """
     action: MemberAction = "maintenance_off" if off else "maintenance_on"
     outcome = f"is {'out of' if off else 'in'} maintenance"
-    _alter(node, action, outcome, output, admin_of(brokers, timeout_s))
+    _alter(node, action, outcome, output, open_admin(brokers, timeout_s))
 
 
 def rebalance(
@@ -256,7 +256,7 @@ def rebalance(
     Uses the fewest moves, and respects racks. Replicas are copied in the background: see
     `streambus cluster copies`.
     """
-    with admin_of(brokers, timeout_s) as admin:
+    with open_admin(brokers, timeout_s) as admin:
         moves = admin.rebalance(dry_run=dry_run, leaders_only=leaders_only)
     _show_moves(moves, output, begun=not dry_run)
 
@@ -285,36 +285,36 @@ def add(
     """
     import time
 
-    ends_s, reported, desired = time.monotonic() + timeout_s, "", False
+    deadline, reported, requested = time.monotonic() + timeout_s, "", False
     first = brokers.split(",")[0]
-    with admin_of(brokers, min(timeout_s, 30.0)) as admin:
+    with open_admin(brokers, min(timeout_s, 30.0)) as admin:
         while True:
             found = {each.node_id: each for each in admin.describe_cluster().members}
             member = found.get(node)
             if member is not None and member.role == "voter":
                 _report_change(node, output, action="add", outcome="is a voter")
-                say("`streambus cluster rebalance` moves replicas to it")
+                print_message("`streambus cluster rebalance` moves replicas to it")
                 return
             if member is None or member.role == "none":
                 status = f"broker {node} to join: start it with --node-id {node} --join {first}"
             elif member.state != "alive":
                 status = f"broker {node} to be alive; it is {member.state}"
             else:
-                if not desired:
+                if not requested:
                     admin.alter_member(node, "promote")
-                    desired = True
+                    requested = True
                     continue
                 status = f"broker {node}: {member.pending or 'to be promoted'}"
             if status != reported:
-                say(f"waiting for {status}")
+                print_message(f"waiting for {status}")
                 reported = status
-            if not wait and desired:
+            if not wait and requested:
                 _report_change(
                     node, output, action="add", outcome="becomes a voter once it has caught up"
                 )
                 return
-            if time.monotonic() > ends_s:
-                say(f"timed out after {timeout_s:g} s")
+            if time.monotonic() > deadline:
+                print_message(f"timed out after {timeout_s:g} s")
                 raise typer.Exit(int(ExitCode.UNREACHABLE))
             time.sleep(0.25)
 
@@ -343,7 +343,7 @@ def replace(
     """
     if (new is None) != cancel:
         raise typer.BadParameter("pass OLD and NEW, or OLD and --cancel")
-    with admin_of(brokers, timeout_s) as admin:
+    with open_admin(brokers, timeout_s) as admin:
         if new is None:
             moves = admin.cancel_replacement(old)
             outcome = f"stays; the moves of {len(moves)} partition(s) are undone"
@@ -359,7 +359,7 @@ def replace(
         if wait:
             _watch(admin, old)
         else:
-            say(f"broker {old} is being replaced; see `streambus cluster copies`")
+            print_message(f"broker {old} is being replaced; see `streambus cluster copies`")
 
 
 def _warn_of_ca_key(admin: Admin, leaving: int) -> None:
@@ -368,7 +368,7 @@ def _warn_of_ca_key(admin: Admin, leaving: int) -> None:
     if holders is None or set(holders) - {leaving}:
         return
     fact = f"only broker {leaving} has ca.key" if holders else "no broker is known to have ca.key"
-    say(
+    print_message(
         f"WARNING: {fact}. Without it the brokers cannot renew their certificates: copy"
         " security/ca.key into the data directory of a broker that stays"
     )
@@ -383,17 +383,17 @@ def _watch(admin: Admin, old: int) -> None:
         found = {each.node_id: each for each in admin.describe_cluster().members}
         member = found.get(old)
         if member is None:
-            say(f"broker {old} is removed")
+            print_message(f"broker {old} is removed")
             return
         if member.replaced_by < 0:
-            say(f"broker {old} is not being replaced any more")
+            print_message(f"broker {old} is not being replaced any more")
             raise typer.Exit(int(ExitCode.FAILED))
         status = f"broker {old} {member.pending or 'is being replaced'}"
         progress = admin.copy_progress()
         if progress.copies:
-            status += "; " + summary(progress)
+            status += "; " + summarize_progress(progress)
         if status != reported:
-            say(status)
+            print_message(status)
             reported = status
         time.sleep(1.0)
 
@@ -406,11 +406,11 @@ def _show_moves(moves: Sequence[ReplicaMove], output: Output, *, begun: bool) ->
     ]  # fmt: skip
     write_rows(rows, output)
     if not rows:
-        say("no partition has to be moved")
+        print_message("no partition has to be moved")
         return
     copied = sum(bool(row["copied_to"]) for row in rows)
     verb = "are moved" if begun else "would be moved"
-    say(f"{len(rows)} partition(s) {verb}, {copied} of them by copying data")
+    print_message(f"{len(rows)} partition(s) {verb}, {copied} of them by copying data")
 
 
 def elect_unclean(
@@ -428,16 +428,16 @@ def elect_unclean(
     """
     where = TopicPartition(topic, partition)
     confirm(f"Accept that acknowledged records of {where} may be lost?", yes=yes)
-    with admin_of(brokers, timeout_s) as admin:
+    with open_admin(brokers, timeout_s) as admin:
         election = admin.elect_leaders([where], unclean=True)
     if output is not Output.table:
-        write_one(asdict(election), output)
+        write_object(asdict(election), output)
     for warning in election.warnings:
-        say(f"WARNING: {warning}")
+        print_message(f"WARNING: {warning}")
     if election.elected:
-        say(f"{where} has a leader again")
+        print_message(f"{where} has a leader again")
     else:
-        say(f"nothing is changed: {where} has a leader, or has no live replica")
+        print_message(f"nothing is changed: {where} has a leader, or has no live replica")
 
 
 def _alter(node: int, action: MemberAction, outcome: str, output: Output, admin: Admin) -> None:
@@ -449,9 +449,9 @@ def _alter(node: int, action: MemberAction, outcome: str, output: Output, admin:
 def _report_change(node: int, output: Output, **facts: object) -> None:
     """Report a change to a broker, as a sentence or as JSON."""
     if output is Output.table:
-        say(f"broker {node} {facts['outcome']}")
+        print_message(f"broker {node} {facts['outcome']}")
     else:
-        write_one({"broker": node, **facts}, output)
+        write_object({"broker": node, **facts}, output)
 
 
 for command in (

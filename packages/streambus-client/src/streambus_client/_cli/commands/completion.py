@@ -10,7 +10,7 @@ from typing import Annotated
 
 import typer
 
-from streambus_client._cli._runner import say
+from streambus_client._cli._runner import print_message
 
 _BASH = r"""# Tab completion of streambus for bash
 _streambus() {
@@ -85,11 +85,11 @@ def completion(
         path = settings / "fish" / "completions" / "streambus.fish"
     path.parent.mkdir(parents=True, exist_ok=True)
     path.write_text(SCRIPTS[chosen], encoding="utf-8")
-    say(f"wrote {path}")
+    print_message(f"wrote {path}")
     if chosen is not Shell.fish:  # fish loads that directory automatically
         home = os.environ.get("ZDOTDIR") if chosen is Shell.zsh else None
-        _load_from(Path(home or Path.home()) / f".{chosen.value}rc", path)
-    say("open a new terminal, and press Tab")
+        _add_source_line(Path(home or Path.home()) / f".{chosen.value}rc", path)
+    print_message("open a new terminal, and press Tab")
 
 
 def _login_shell() -> Shell:
@@ -99,7 +99,7 @@ def _login_shell() -> Shell:
     return Shell(name)
 
 
-def _load_from(rc: Path, script: Path) -> None:
+def _add_source_line(rc: Path, script: Path) -> None:
     """Add a line that loads the script to a shell's start-up file, unless it is already there."""
     line = f'source "{script}"\n'
     present = rc.read_text(encoding="utf-8", errors="replace") if rc.exists() else ""
@@ -107,4 +107,4 @@ def _load_from(rc: Path, script: Path) -> None:
         return
     with rc.open("a", encoding="utf-8") as file:
         file.write(("" if present.endswith("\n") or not present else "\n") + line)
-    say(f"added to {rc}: {line.strip()}")
+    print_message(f"added to {rc}: {line.strip()}")

@@ -10,36 +10,36 @@ from typing import Annotated, NamedTuple
 import typer
 
 from streambus_client import Consumer, RecordColumns, TopicPartition
-from streambus_client._cli._admin import admin_of
-from streambus_client._cli._decoding import decoded
+from streambus_client._cli._admin import open_admin
+from streambus_client._cli._decoding import decode_batches
 from streambus_client._cli._lines import Format
 from streambus_client._cli._options import (
     DEFAULT_BROKERS,
     RACK_VARIABLE,
     Brokers,
     TimeoutS,
-    place_of,
-    time_of,
+    parse_position_option,
+    parse_time_option,
     unescape,
 )
-from streambus_client._cli._positions import Last, Place
+from streambus_client._cli._positions import LastRecords, StartPosition
 from streambus_client._cli._profile import profile
 from streambus_client._cli._record_reader import (
-    as_member,
     batches_until,
     first_records,
-    go_back,
+    poll_group,
+    seek_from_end,
     tail_first,
 )
 from streambus_client._cli._record_writer import (
     FormatOutput,
     JsonOutput,
     Output,
-    Shape,
+    RecordFormat,
     ValueOutput,
 )
-from streambus_client._cli._runner import say
-from streambus_client._cli._signals import delaying_interrupts, interrupted_by_sigterm
+from streambus_client._cli._runner import print_message
+from streambus_client._cli._signals import defer_interrupts, interrupted_by_sigterm
 from streambus_client._cli._topics import is_pattern, resolve
 from streambus_client._types import Timestamp
 from streambus_client.errors import ClientError
@@ -112,7 +112,7 @@ def consume(
         ),
     ] = None,
     output: Annotated[
-        Shape | None,
+        RecordFormat | None,
         typer.Option(metavar="lines|json|jsonl", help="Print values, a JSON array, or JSON lines."),
     ] = None,
     decode: Annotated[
@@ -130,12 +130,12 @@ def consume(
 
     A line that `produce` read without a newline at the end of its input is printed without one.
     """
-    requested = _requested(offset or [], output, from_beginning=from_beginning, tail=tail)
+    requested = _parse_read_options(offset or [], output, from_beginning=from_beginning, tail=tail)
     ending, missing = unescape(delimiter), b"NULL" if null else b""
     writer = _writer(requested.shape, format_, ending, missing)
-    stop_at = None if until is None else _past(until)
-    start = "latest" if isinstance(requested.place, Last) else requested.place
-    opened = partial(
+    stop_at = None if until is None else _parse_until(until)
+    start = "latest" if isinstance(requested.place, LastRecords) else requested.place
+    open_consumer = partial(
         Consumer,
         brokers,
         start=start,  # type: ignore[arg-type]  # a str is one of the two ends
@@ -145,92 +145,95 @@ def consume(
         security=profile(),
     )
     if group is not None:
-        if partition or until or isinstance(requested.place, Last):
+        if partition or until or isinstance(requested.place, LastRecords):
             problem = "cannot be combined with -p, -N, --tail or --until"
             raise typer.BadParameter(problem, param_hint="--group")
-        with admin_of(brokers, timeout_s) as admin:
+        with open_admin(brokers, timeout_s) as admin:
             for name in topics:
                 if not is_pattern(name):
                     admin.describe_topic(name)  # fail now if the topic does not exist
-        with opened(topics=topics, group=group) as consumer, admin_of(brokers, timeout_s) as admin:
-            batches = as_member(consumer, count, exit_at_end=exit_at_end)
-            _print(decoded(batches, admin) if decode else batches, writer)
+        with (
+            open_consumer(topics=topics, group=group) as consumer,
+            open_admin(brokers, timeout_s) as admin,
+        ):
+            batches = poll_group(consumer, count, exit_at_end=exit_at_end)
+            _print(decode_batches(batches, admin) if decode else batches, writer)
             consumer.commit()
         return
-    with admin_of(brokers, timeout_s) as admin:
+    with open_admin(brokers, timeout_s) as admin:
         names = resolve(topics, admin)
     with contextlib.ExitStack() as stack:
-        consumer = stack.enter_context(opened())
-        on_idle = _nothing
+        consumer = stack.enter_context(open_consumer())
+        on_idle = _noop
         if partition:
             consumer.assign(TopicPartition(name, each) for name in names for each in partition)
         else:
             consumer.subscribe(names)
             if any(map(is_pattern, topics)):
-                on_idle = _NewTopics(consumer, topics, names, brokers, timeout_s)
+                on_idle = _TopicWatcher(consumer, topics, names, brokers, timeout_s)
         ends = consumer.latest() if stop_at is None else consumer.offsets_at(stop_at)
         if isinstance(requested.place, int):
             _warn_if_beyond(requested.place, ends)
-        if isinstance(requested.place, Last):
-            go_back(consumer, ends, requested.place.records)
+        if isinstance(requested.place, LastRecords):
+            seek_from_end(consumer, ends, requested.place.records)
         bounded = ends if exit_at_end or stop_at is not None else None
         batches = batches_until(consumer, bounded, on_idle)
         if tail is not None:
             batches = tail_first(consumer, ends, tail, batches)
         batches = first_records(batches, count)
         if decode:
-            batches = decoded(batches, stack.enter_context(admin_of(brokers, timeout_s)))
+            batches = decode_batches(batches, stack.enter_context(open_admin(brokers, timeout_s)))
         _print(batches, writer)
 
 
-class _Requested(NamedTuple):
+class _ReadOptions(NamedTuple):
     """The requested start position and output format."""
 
-    place: Place
-    shape: Shape
+    place: StartPosition
+    shape: RecordFormat
 
 
-def _requested(
-    given: list[str], output: Shape | None, *, from_beginning: bool, tail: int | None
-) -> _Requested:
+def _parse_read_options(
+    given: list[str], output: RecordFormat | None, *, from_beginning: bool, tail: int | None
+) -> _ReadOptions:
     """Separate the values of ``-o`` into start positions and output formats.
 
     Raises:
         typer.BadParameter: a value is neither a position nor a format, or there are several start
         positions.
     """
-    places: list[Place] = ["earliest"] * from_beginning
+    positions: list[StartPosition] = ["earliest"] * from_beginning
     if tail is not None:
-        places.append(Last(tail))
+        positions.append(LastRecords(tail))
     shape = output
     for text in given:
-        if text in set(Shape):
-            shape = Shape(text)
+        if text in set(RecordFormat):
+            shape = RecordFormat(text)
             continue
-        places.append(place_of(text, "--offset"))
-    if len(places) > 1:
+        positions.append(parse_position_option(text, "--offset"))
+    if len(positions) > 1:
         raise typer.BadParameter("more than one start position was given", param_hint="--offset")
-    return _Requested(places[0] if places else "earliest", shape or Shape.lines)
+    return _ReadOptions(positions[0] if positions else "earliest", shape or RecordFormat.lines)
 
 
-def _writer(shape: Shape, template: str | None, ending: bytes, missing: bytes) -> Output:
+def _writer(shape: RecordFormat, template: str | None, ending: bytes, missing: bytes) -> Output:
     if template is not None:
         try:
             return FormatOutput(Format(unescape(template), missing))
         except ValueError as error:
             raise typer.BadParameter(str(error), param_hint="--format") from error
-    if shape is Shape.lines:
+    if shape is RecordFormat.lines:
         return ValueOutput(ending, missing)
-    return JsonOutput(array=shape is Shape.json)
+    return JsonOutput(array=shape is RecordFormat.json)
 
 
-def _past(text: str) -> Timestamp:
+def _parse_until(text: str) -> Timestamp:
     """Parse the time given by ``--until``.
 
     Raises:
         typer.BadParameter: the text is not a time, or is in the future.
     """
-    found = time_of(text.removeprefix("@"), "--until")
+    found = parse_time_option(text.removeprefix("@"), "--until")
     if found.ms > time.time() * 1000:
         raise typer.BadParameter(f"{text} is in the future", param_hint="--until")
     return found
@@ -240,13 +243,13 @@ def _warn_if_beyond(start: int, ends: dict[TopicPartition, int]) -> None:
     """Warn of a start offset beyond the log end, which is probably a mistake."""
     for where, end in sorted(ends.items()):
         if start > end:
-            say(f"{where} ends at offset {end}; there is no record at {start} yet")
+            print_message(f"{where} ends at offset {end}; there is no record at {start} yet")
 
 
 def _print(batches: Iterable[RecordColumns], writer: Output) -> None:
     out = sys.stdout.buffer
     try:
-        with delaying_interrupts() as delay:
+        with defer_interrupts() as delay:
             for columns in batches:
                 with delay:  # a reader would mistake a partial record for a complete one
                     data = memoryview(writer.records(columns))
@@ -258,11 +261,11 @@ def _print(batches: Iterable[RecordColumns], writer: Output) -> None:
         out.flush()
 
 
-def _nothing() -> None:
+def _noop() -> None:
     """Do nothing: without patterns there are no new topics to discover."""
 
 
-class _NewTopics:
+class _TopicWatcher:
     """Periodically subscribes to newly created topics that match the patterns."""
 
     def __init__(
@@ -285,7 +288,7 @@ class _NewTopics:
             return
         self._checked_at = time.monotonic()
         try:
-            with admin_of(self._brokers, self._timeout_s) as admin:
+            with open_admin(self._brokers, self._timeout_s) as admin:
                 found = resolve(self._patterns, admin)
         except ClientError:
             return  # the next check may succeed; known topics are still read

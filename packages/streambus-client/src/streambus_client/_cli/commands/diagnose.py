@@ -18,11 +18,11 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from streambus_client._cli._admin import admin_of
+from streambus_client._cli._admin import open_admin
 from streambus_client._cli._options import DEFAULT_BROKERS, Brokers, TimeoutS
 from streambus_client._cli._profile import profile
 from streambus_client._cli._redaction import redact
-from streambus_client._cli._runner import say
+from streambus_client._cli._runner import print_message
 from streambus_client._security import authorization_of
 from streambus_client._version import __version__
 from streambus_client.errors import ClientError
@@ -92,16 +92,18 @@ def diagnose(
     handle = os.open(target, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
     count = 0
     with os.fdopen(handle, "wb") as raw, closing(tarfile.open(fileobj=raw, mode="w:gz")) as packed:
-        for name, text in _parts(brokers, timeout_s, log or [], config or [], http or []):
+        for name, text in _collect_files(brokers, timeout_s, log or [], config or [], http or []):
             data = redact(text).encode()
             entry = tarfile.TarInfo(f"streambus/{name}")
             entry.size, entry.mtime, entry.mode = len(data), int(time.time()), 0o600
             packed.addfile(entry, io.BytesIO(data))
             count += 1
-    say(f"{target}: {count} files, {target.stat().st_size:,} bytes; review it before you send it")
+    print_message(
+        f"{target}: {count} files, {target.stat().st_size:,} bytes; review it before you send it"
+    )
 
 
-def _parts(
+def _collect_files(
     brokers: str, timeout_s: float, logs: list[Path], configs: list[Path], http: list[str]
 ) -> Iterator[tuple[str, str]]:
     """Yield the name and text of each file in the archive.
@@ -110,31 +112,31 @@ def _parts(
     """
     about = {"client": __version__, "python": sys.version, "platform": platform.platform()}
     yield "about.json", json.dumps(about, indent=2)
-    with admin_of(brokers, timeout_s) as admin:
-        for name, ask in _QUESTIONS.items():
+    with open_admin(brokers, timeout_s) as admin:
+        for name, collect in _COLLECTORS.items():
             try:
-                yield f"{name}.json", json.dumps(ask(admin), indent=2, default=str)
+                yield f"{name}.json", json.dumps(collect(admin), indent=2, default=str)
             except ClientError as error:
                 yield f"{name}.error.txt", str(error)
     for address in http:
         for page in _PAGES:
             name = f"{address.replace(':', '-')}/{page.replace('/', '-')}.txt"
             try:
-                yield name, _page(f"{address}/{page}", timeout_s)
+                yield name, _fetch_page(f"{address}/{page}", timeout_s)
             except (OSError, HTTPException) as error:
                 yield name, f"cannot be read: {error}"
     for number, path in enumerate(configs, 1):
-        yield f"settings/{number}-{path.name}", _settings_in(path)
+        yield f"settings/{number}-{path.name}", _read_settings(path)
     for number, path in enumerate(logs, 1):
         for each in (path, *sorted(path.parent.glob(f"{path.name}.[0-9]*"))):
-            yield f"logs/{number}-{each.name}", _end_of(each)
+            yield f"logs/{number}-{each.name}", _read_tail(each)
 
 
-def _page(place: str, timeout_s: float) -> str:
+def _fetch_page(url: str, timeout_s: float) -> str:
     """Fetch the URL ``HOST:PORT/PATH`` with the credentials of the current security profile."""
     security = profile()
     if security is not None:
-        request = urllib.request.Request(f"https://{place}")
+        request = urllib.request.Request(f"https://{url}")
         if security.logs_in:
             request.add_unredirected_header("Authorization", authorization_of(security))
         try:
@@ -143,7 +145,7 @@ def _page(place: str, timeout_s: float) -> str:
             # A cluster that is migrating to certificates still serves HTTP without TLS.
             if getattr(error.reason, "reason", "") not in _NO_TLS:
                 raise
-    return _read(urllib.request.Request(f"http://{place}"), timeout_s, None)
+    return _read(urllib.request.Request(f"http://{url}"), timeout_s, None)
 
 
 def _read(request: urllib.request.Request, timeout_s: float, tls: ssl.SSLContext | None) -> str:
@@ -156,17 +158,17 @@ def _read(request: urllib.request.Request, timeout_s: float, tls: ssl.SSLContext
     return text
 
 
-def _settings_in(path: Path) -> str:
+def _read_settings(path: Path) -> str:
     """Read a settings file, valid or not. UTF-16 must be decoded, or redaction would miss it."""
     content = b"".join(with_lf(to_utf8((read_bytes(path),), source_name(path))))
     return content.decode(errors="replace")
 
 
-def _end_of(path: Path) -> str:
+def _read_tail(path: Path) -> str:
     """Read the last complete lines of a log."""
     end = bytearray()
-    is_cut = path.is_file() and path.stat().st_size > LOG_BYTES_MAX
-    if is_cut:
+    is_truncated = path.is_file() and path.stat().st_size > LOG_BYTES_MAX
+    if is_truncated:
         with path.open("rb") as file:
             encoding, _ = detect_encoding(file.read(4))
             file.seek(-LOG_BYTES_MAX, os.SEEK_END)
@@ -174,10 +176,10 @@ def _end_of(path: Path) -> str:
     else:  # also a pipe, whose size is unknown
         for chunk in to_utf8(read_chunks(path), source_name(path)):
             end += chunk
-            is_cut = is_cut or len(end) > LOG_BYTES_MAX
+            is_truncated = is_truncated or len(end) > LOG_BYTES_MAX
             del end[:-LOG_BYTES_MAX]
         text = end.decode(errors="replace")
-    return text.partition("\n")[2] if is_cut else text
+    return text.partition("\n")[2] if is_truncated else text
 
 
 def _topics(admin: Admin) -> Any:
@@ -192,7 +194,7 @@ def _groups(admin: Admin) -> Any:
     ]
 
 
-_QUESTIONS: dict[str, Callable[[Admin], Any]] = {
+_COLLECTORS: dict[str, Callable[[Admin], Any]] = {
     "cluster": lambda admin: asdict(admin.describe_cluster()),
     "health": lambda admin: [asdict(each) for each in admin.health()],
     "settings": lambda admin: [asdict(each) for each in admin.alter_cluster({})],

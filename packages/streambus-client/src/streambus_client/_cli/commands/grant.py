@@ -4,7 +4,7 @@ from typing import Annotated
 
 import typer
 
-from streambus_client._cli._admin import admin_of
+from streambus_client._cli._admin import open_admin
 from streambus_client._cli._options import (
     DEFAULT_BROKERS,
     Brokers,
@@ -17,14 +17,14 @@ from streambus_client._cli._output import write_rows
 _ROLE = "role:"
 _LIMITS = ("bytes_in_per_s", "bytes_out_per_s", "handler_percent", "changes_per_min")
 
-Right = Annotated[
+Permission = Annotated[
     str,
     typer.Argument(
         metavar="[RIGHT]",
         help="read, write or manage; monitor, operate, audit or admin; or role:NAME.",
     ),
 ]
-On = Annotated[
+Resource = Annotated[
     str,
     typer.Argument(
         metavar="[TOPIC]",
@@ -36,8 +36,8 @@ Remove = Annotated[bool, typer.Option("--remove", help="Revoke the grant.")]
 
 def grant(
     user: Annotated[str, typer.Argument(metavar="[USER]", help="User name.")] = "",
-    right: Right = "",
-    on: On = "",
+    right: Permission = "",
+    on: Resource = "",
     remove: Remove = False,
     output: OutputOption = Output.table,
     brokers: Brokers = DEFAULT_BROKERS,
@@ -46,7 +46,7 @@ def grant(
 
     Nothing is allowed without a grant, except to the user 'admin'. Changes apply immediately.
     """
-    grants = _changed(user, right, on, remove, brokers)
+    grants = _alter_grants(user, right, on, remove, brokers)
     rows = [
         {"user": name, "grant": each}
         for name, held in sorted(grants.items())
@@ -58,8 +58,8 @@ def grant(
 
 def role(
     name: Annotated[str, typer.Argument(metavar="[ROLE]", help="Role name.")] = "",
-    right: Right = "",
-    on: On = "",
+    right: Permission = "",
+    on: Resource = "",
     remove: Remove = False,
     output: OutputOption = Output.table,
     brokers: Brokers = DEFAULT_BROKERS,
@@ -70,7 +70,7 @@ def role(
     Revoking its last grant deletes the role, and removes it from its users.
     """
     holder = name and _ROLE + name
-    grants = _changed(holder, right, on, remove, brokers)
+    grants = _alter_grants(holder, right, on, remove, brokers)
     rows = [
         {
             "role": each.removeprefix(_ROLE),
@@ -106,7 +106,7 @@ def quota(
     limits set for that user.
     """
     wanted: dict[str, object | None] = {**parse_settings(limits, "LIMIT=VALUE")}
-    with admin_of(brokers, 30.0) as admin:
+    with open_admin(brokers, 30.0) as admin:
         if remove:
             wanted |= dict.fromkeys(admin.alter_quota().get(holder, ()))
         quotas = admin.alter_quota(holder, wanted)
@@ -118,7 +118,7 @@ def quota(
     write_rows(rows, output)
 
 
-def _changed(
+def _alter_grants(
     holder: str, right: str, on: str, remove: bool, brokers: str
 ) -> dict[str, tuple[str, ...]]:
     """Add or remove a grant if the arguments specify one; return all grants.
@@ -132,7 +132,7 @@ def _changed(
             "a change needs a name and a permission, such as: alice read orders"
         )
     wanted = [f"{right} {on}".strip()] if right else []
-    with admin_of(brokers, 30.0) as admin:
+    with open_admin(brokers, 30.0) as admin:
         if remove:
             return admin.alter_grants(holder, remove=wanted)
         return admin.alter_grants(holder, add=wanted)

@@ -8,7 +8,7 @@ from typing import Annotated, Any
 import typer
 
 from streambus_client import Admin, GroupInfo, TopicPartition
-from streambus_client._cli._admin import admin_of
+from streambus_client._cli._admin import open_admin
 from streambus_client._cli._offsets_file import read_offsets
 from streambus_client._cli._options import (
     DEFAULT_BROKERS,
@@ -19,11 +19,11 @@ from streambus_client._cli._options import (
     TimeoutS,
     Yes,
     confirm,
-    place_of,
+    parse_position_option,
 )
-from streambus_client._cli._output import format_duration, write_one, write_rows
-from streambus_client._cli._positions import Last
-from streambus_client._cli._runner import say
+from streambus_client._cli._output import format_duration, write_object, write_rows
+from streambus_client._cli._positions import LastRecords
+from streambus_client._cli._runner import print_message
 from streambus_client._types import Timestamp
 from streambus_client.errors import GroupNotFoundError
 from streambus_client.inputs import options
@@ -45,7 +45,7 @@ def list_(
     timeout_s: TimeoutS = 10.0,
 ) -> None:
     """List the groups."""
-    with admin_of(brokers, timeout_s) as admin:
+    with open_admin(brokers, timeout_s) as admin:
         groups = admin.list_groups()
     rows = [
         {
@@ -67,8 +67,8 @@ def describe(
     timeout_s: TimeoutS = 10.0,
 ) -> None:
     """Show a group's members, assignments, offsets and lag."""
-    with admin_of(brokers, timeout_s) as admin:
-        group = _described(admin, name)
+    with open_admin(brokers, timeout_s) as admin:
+        group = _describe_group(admin, name)
     members = [
         {
             "member": each.member_id,
@@ -93,9 +93,9 @@ def describe(
             "members": members,
             "partitions": partitions,
         }
-        write_one(facts, output)
+        write_object(facts, output)
         return
-    write_one({"group": group.name, "state": group.state, "lag": group.lag}, output)
+    write_object({"group": group.name, "state": group.state, "lag": group.lag}, output)
     for rows in (members, _for_display(partitions)):
         if rows:
             typer.echo()
@@ -110,16 +110,18 @@ def offsets(
     timeout_s: TimeoutS = 10.0,
 ) -> None:
     """Show a group's offset in each partition; `reset --from-file` reads the JSON output."""
-    with admin_of(brokers, timeout_s) as admin:
-        rows = _rows(_described(admin, name), with_member=False)
+    with open_admin(brokers, timeout_s) as admin:
+        rows = _rows(_describe_group(admin, name), with_member=False)
     write_rows(_for_display(rows) if output is Output.table else rows, output)
 
 
-def _described(admin: Admin, name: str) -> GroupInfo:
+def _describe_group(admin: Admin, name: str) -> GroupInfo:
     """Describe a group, and warn if its offsets and its lag are incomplete."""
     group = admin.describe_group(name)
     if len(group.partitions) < group.partition_count:
-        say(f"group {name} also reads a topic that you may not see; that topic is left out")
+        print_message(
+            f"group {name} also reads a topic that you may not see; that topic is left out"
+        )
     return group
 
 
@@ -191,15 +193,17 @@ def reset(
     """Reset the offsets of a group that has no members."""
     if (to is None) == (from_file is None):
         raise typer.BadParameter("pass either --to or --from-file")
-    with admin_of(brokers, timeout_s) as admin:
-        before, is_whole = _offsets_of(admin, name)
+    with open_admin(brokers, timeout_s) as admin:
+        before, is_complete = _offsets_of(admin, name)
         if from_file is not None:
             wanted = _read(from_file, topic)
             if not wanted:
                 of_topics = f" for {', '.join(topic)}" if topic else ""
                 raise typer.BadParameter(f"{from_file} has no offsets{of_topics}")
-        elif topic or is_whole:
-            wanted = _find(admin, str(to), _named(admin, topic) if topic else before)
+        elif topic or is_complete:
+            wanted = _resolve_offsets(
+                admin, str(to), _parse_partitions(admin, topic) if topic else before
+            )
         else:
             raise typer.BadParameter(
                 f"group {name!r} reads a topic that you may not see: name topics with --topic"
@@ -223,11 +227,11 @@ def reset(
             output,
         )
         if dry_run:
-            say(f"group {name} could be reset")
+            print_message(f"group {name} could be reset")
             return
         confirm(f"Reset group {name} to these offsets?", yes=yes)
         admin.reset_group(name, wanted)
-    say(f"group {name} reset")
+    print_message(f"group {name} reset")
 
 
 def _offsets_of(admin: Admin, name: str) -> tuple[dict[TopicPartition, int | None], bool]:
@@ -243,7 +247,7 @@ def _offsets_of(admin: Admin, name: str) -> tuple[dict[TopicPartition, int | Non
     return seen, len(seen) == group.partition_count
 
 
-def _named(admin: Admin, topics: list[str]) -> Iterable[TopicPartition]:
+def _parse_partitions(admin: Admin, topics: list[str]) -> Iterable[TopicPartition]:
     """The partitions that the values of ``--topic`` name."""
     chosen: dict[TopicPartition, None] = {}
     for text in topics:
@@ -258,36 +262,36 @@ def _named(admin: Admin, topics: list[str]) -> Iterable[TopicPartition]:
     return chosen
 
 
-def _find(
+def _resolve_offsets(
     admin: Admin, to: str, partitions: Iterable[TopicPartition]
 ) -> dict[TopicPartition, int | None]:
     """Resolve a position to an offset in each partition, within the log's range."""
-    place = place_of(to, "--to")
-    time = place if isinstance(place, Timestamp) else None
+    position = parse_position_option(to, "--to")
+    time = position if isinstance(position, Timestamp) else None
     found: dict[TopicPartition, int | None] = {}
     ends: dict[str, dict[int, Any]] = {}
     for where in partitions:
         if where.topic not in ends:
-            several = admin.offsets(where.topic, time=time)
-            ends[where.topic] = {one.partition: one for one in several}
+            topic_offsets = admin.offsets(where.topic, time=time)
+            ends[where.topic] = {one.partition: one for one in topic_offsets}
         one = ends[where.topic].get(where.partition)
         if one is None:
             raise typer.BadParameter(f"{where} does not exist")
-        if place == "earliest":
+        if position == "earliest":
             found[where] = one.earliest
-        elif place == "latest":
+        elif position == "latest":
             found[where] = one.latest
         elif time is not None:
             found[where] = one.at_time
-        elif isinstance(place, Last):
-            found[where] = max(one.latest - place.records, one.earliest)
+        elif isinstance(position, LastRecords):
+            found[where] = max(one.latest - position.records, one.earliest)
         else:
-            assert isinstance(place, int)
-            if not one.earliest <= place <= one.latest:
+            assert isinstance(position, int)
+            if not one.earliest <= position <= one.latest:
                 raise typer.BadParameter(
-                    f"{where} has the offsets {one.earliest} to {one.latest}, not {place}"
+                    f"{where} has the offsets {one.earliest} to {one.latest}, not {position}"
                 )
-            found[where] = place
+            found[where] = position
     return found
 
 
@@ -314,11 +318,11 @@ def delete(
     timeout_s: TimeoutS = 10.0,
 ) -> None:
     """Delete an empty group and its offsets."""
-    with admin_of(brokers, timeout_s) as admin:
+    with open_admin(brokers, timeout_s) as admin:
         admin.delete_group(name, validate_only=True)
         if dry_run:
-            say(f"group {name} could be deleted")
+            print_message(f"group {name} could be deleted")
             return
         confirm(f"Delete group {name} with its offsets?", yes=yes)
         admin.delete_group(name)
-    say(f"group {name} deleted")
+    print_message(f"group {name} deleted")

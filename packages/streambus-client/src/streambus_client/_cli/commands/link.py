@@ -6,7 +6,7 @@ from typing import Annotated, Any
 import typer
 
 from streambus_client import LinkStatus, LinkTopic
-from streambus_client._cli._admin import admin_of
+from streambus_client._cli._admin import open_admin
 from streambus_client._cli._options import (
     DEFAULT_BROKERS,
     Brokers,
@@ -16,8 +16,8 @@ from streambus_client._cli._options import (
     Yes,
     confirm,
 )
-from streambus_client._cli._output import sized, write_one, write_rows
-from streambus_client._cli._runner import ExitCode, say
+from streambus_client._cli._output import format_size, write_object, write_rows
+from streambus_client._cli._runner import ExitCode, print_message
 from streambus_client.errors import RequestTimedOutError
 
 app = typer.Typer(
@@ -71,7 +71,7 @@ def create(
 
     By default all topics and groups are mirrored. The copies are read-only, and keep their offsets.
     """
-    with admin_of(brokers, timeout_s) as admin:
+    with open_admin(brokers, timeout_s) as admin:
         admin.create_link(
             name,
             source,
@@ -80,8 +80,10 @@ def create(
             profile=profile or "",
             atomic=atomic,
         )
-    say(f"link {name!r} copies from {source}; `streambus link status {name}` shows its progress")
-    say(f"{_NOT_COPIED}: set them up in this cluster before a failover")
+    print_message(
+        f"link {name!r} copies from {source}; `streambus link status {name}` shows its progress"
+    )
+    print_message(f"{_NOT_COPIED}: set them up in this cluster before a failover")
     if not atomic:
         _suggest_atomic(name)
 
@@ -93,7 +95,7 @@ def list_(
     timeout_s: TimeoutS = _REQUEST_S,
 ) -> None:
     """List the links of this cluster."""
-    with admin_of(brokers, timeout_s) as admin:
+    with open_admin(brokers, timeout_s) as admin:
         links = admin.list_links()
     write_rows([_link_row(each) for each in links], output)
 
@@ -114,7 +116,7 @@ def status(
 
     Exits with code 8 if a link or one of its topics has a problem.
     """
-    with admin_of(brokers, min(timeout_s, _REQUEST_S)) as admin:
+    with open_admin(brokers, min(timeout_s, _REQUEST_S)) as admin:
         links = admin.list_links() if name is None else [admin.link_status(name)]
         if wait:
             links = [admin.wait_for_link(each.name, timeout=timeout_s) for each in links]
@@ -122,11 +124,13 @@ def status(
         for link in links:
             _show(link)
         if not links:
-            say("this cluster has no links; a link is listed only on its destination cluster")
+            print_message(
+                "this cluster has no links; a link is listed only on its destination cluster"
+            )
     elif name is None:
         write_rows([asdict(each) for each in links], output)
     else:
-        write_one(asdict(links[0]), output)
+        write_object(asdict(links[0]), output)
     if any(link.problems for link in links):
         raise typer.Exit(int(ExitCode.CHECK_FAILED))
 
@@ -147,16 +151,16 @@ def alter(
         raise typer.BadParameter(
             "pass --from, --topics, --groups, --source-profile or --[no-]atomic"
         )
-    with admin_of(brokers, timeout_s) as admin:
+    with open_admin(brokers, timeout_s) as admin:
         admin.alter_link(
             name,
             source=source,
-            topics=_given(topics),
-            groups=_given(groups),
+            topics=_split_optional(topics),
+            groups=_split_optional(groups),
             profile=profile,
             atomic=atomic,
         )
-    say(f"link {name!r} changed")
+    print_message(f"link {name!r} changed")
 
 
 @app.command()
@@ -177,35 +181,37 @@ def promote(
     """
     if now and cancel:
         raise typer.BadParameter("cannot be combined with --now", param_hint="--cancel")
-    with admin_of(brokers, min(timeout_s, _REQUEST_S)) as admin:
+    with open_admin(brokers, min(timeout_s, _REQUEST_S)) as admin:
         if cancel:
             admin.cancel_promotion(name)
-            say(
+            print_message(
                 f"link {name!r} follows; if the source rejects producers, run there: `streambus "
                 "topic alter TOPIC --unset importing`"
             )
             return
         before = admin.link_status(name)
         _show(before)
-        say(f"{_NOT_COPIED}: this cluster uses its own")
+        print_message(f"{_NOT_COPIED}: this cluster uses its own")
         if now:
-            _announce_loss(before)
+            _warn_of_loss(before)
             confirm("Promote the copies, even though records may be missing?", yes=yes)
         else:
             confirm(f"Close the topics at {before.source} to producers, and promote?", yes=yes)
         try:
             after = admin.promote_link(name, now=now, timeout=timeout_s)
         except RequestTimedOutError:
-            say("the promotion continues on the brokers; pass --cancel to stop it")
+            print_message("the promotion continues on the brokers; pass --cancel to stop it")
             raise
-    say(f"link {name!r} is promoted: producers may write to its {len(after.topics)} topic(s) here")
+    print_message(
+        f"link {name!r} is promoted: producers may write to its {len(after.topics)} topic(s) here"
+    )
     if now and after.atomic:
         _show_dropped(after)
         if not any(each.dropped_records for each in after.topics):
-            say("no copied record was dropped")
+            print_message("no copied record was dropped")
         _warn_of_uncovered(after)
     for problem in after.problems:
-        say(problem)
+        print_message(problem)
 
 
 @app.command()
@@ -227,16 +233,16 @@ def reverse(
     status` lists.
     """
     confirm(f"Truncate the topics at {brokers}, and have them follow {source}?", yes=yes)
-    with admin_of(brokers, timeout_s) as admin:
+    with open_admin(brokers, timeout_s) as admin:
         admin.reverse_link(
             name,
             source,
-            topics=_given(topics),
-            groups=_given(groups),
+            topics=_split_optional(topics),
+            groups=_split_optional(groups),
             profile=profile or "",
             atomic=atomic,
         )
-    say(
+    print_message(
         f"link {name!r} copies from {source}; `streambus link status {name}` shows the truncated "
         "records"
     )
@@ -256,27 +262,27 @@ def delete(
     Copies that were not promoted stay read-only. A new link resumes at their end offsets.
     """
     confirm(f"Delete link {name!r}?", yes=yes)
-    with admin_of(brokers, timeout_s) as admin:
+    with open_admin(brokers, timeout_s) as admin:
         admin.delete_link(name)
-    say(f"link {name!r} deleted")
+    print_message(f"link {name!r} deleted")
 
 
 def _suggest_atomic(name: str) -> None:
-    say(
+    print_message(
         "`link promote --now` may leave transactions partial; to prevent that, run"
         f" `streambus link alter {name} --atomic`"
     )
 
 
-def _announce_loss(link: LinkStatus) -> None:
+def _warn_of_loss(link: LinkStatus) -> None:
     if not link.atomic:
-        say(
+        print_message(
             "a transaction within the lag may have reached only some partitions, because the link"
             " is not --atomic; `streambus link reverse` on the source saves the rest to files"
         )
         return
     if link.checkpoint_age_ms is not None:
-        say(
+        print_message(
             "transactions after the checkpoint are dropped, and saved to files; to keep their"
             f" copied parts instead, first run `streambus link alter {link.name} --no-atomic`"
         )
@@ -285,21 +291,23 @@ def _announce_loss(link: LinkStatus) -> None:
 
 def _warn_of_uncovered(link: LinkStatus) -> None:
     if names := [each.topic for each in link.topics if each.partition_count and not each.atomic]:
-        say(f"no checkpoint covers {', '.join(names)}: transactions there may be partial")
+        print_message(f"no checkpoint covers {', '.join(names)}: transactions there may be partial")
 
 
 def _show_dropped(link: LinkStatus) -> None:
     for topic in link.topics:
         if count := topic.dropped_records:
             files = "".join(f"\n  {file}" for file in topic.dropped_files)
-            say(f"{count} record(s) were dropped from {topic.topic!r}, and saved to:{files}")
+            print_message(
+                f"{count} record(s) were dropped from {topic.topic!r}, and saved to:{files}"
+            )
 
 
 def _split(options: list[str]) -> list[str]:
     return [part.strip() for option in options for part in option.split(",") if part.strip()]
 
 
-def _given(options: list[str] | None) -> list[str] | None:
+def _split_optional(options: list[str] | None) -> list[str] | None:
     return _split(options) if options else None
 
 
@@ -320,7 +328,7 @@ def _topic_row(topic: LinkTopic) -> dict[str, Any]:
         "state": topic.state,
         "partitions": topic.partition_count,
         "lag_records": topic.lag_records,
-        "lag_bytes": None if topic.lag_bytes is None else sized(topic.lag_bytes),
+        "lag_bytes": None if topic.lag_bytes is None else format_size(topic.lag_bytes),
         "lag_seconds": None
         if topic.lag_ms is None
         else "~" * (not topic.measured) + f"{topic.lag_ms / 1000:.1f}",
@@ -329,23 +337,27 @@ def _topic_row(topic: LinkTopic) -> dict[str, Any]:
 
 def _show(link: LinkStatus) -> None:
     groups = "" if link.group_count is None else f", with {link.group_count} group(s)"
-    say(f"link {link.name!r} from {link.source}: {link.state}{groups}")
+    print_message(f"link {link.name!r} from {link.source}: {link.state}{groups}")
     write_rows([_topic_row(each) for each in link.topics], Output.table)
     if link.atomic and link.state != "promoted":
         age_ms = link.checkpoint_age_ms
-        say(
+        print_message(
             "atomic: no checkpoint yet"
             if age_ms is None
             else f"atomic: the checkpoint is {age_ms / 1000:.1f} s old"
         )
     _show_dropped(link)
     if not link.topics:
-        say(f"no topic that the link may read matches {', '.join(link.topic_patterns)} so far")
+        print_message(
+            f"no topic that the link may read matches {', '.join(link.topic_patterns)} so far"
+        )
     for topic in link.topics:
         if topic.state == "local":
-            say(f"topic {topic.topic!r} exists only here, and still accepts records")
+            print_message(f"topic {topic.topic!r} exists only here, and still accepts records")
         if topic.cut_records:
             files = "".join(f"\n  {file}" for file in topic.cut_files)
-            say(f"{topic.cut_records} record(s) truncated from {topic.topic!r}, saved to:{files}")
+            print_message(
+                f"{topic.cut_records} record(s) truncated from {topic.topic!r}, saved to:{files}"
+            )
     for problem in link.problems:
-        say(problem)
+        print_message(problem)

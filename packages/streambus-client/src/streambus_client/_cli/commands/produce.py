@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from streambus_client import Producer
-from streambus_client._cli._admin import admin_of
+from streambus_client._cli._admin import open_admin
 from streambus_client._cli._csv_rows import QuoteError, RowSplitter, split_row
-from streambus_client._cli._line_sender import BadLineError, Sender, Tally
+from streambus_client._cli._line_sender import BadLineError, LineSender, SendTracker
 from streambus_client._cli._lines import (
     LINE_BYTES_MAX,
     Lines,
@@ -24,7 +24,7 @@ from streambus_client._cli._options import (
     unescape,
 )
 from streambus_client._cli._profile import profile
-from streambus_client._cli._runner import ExitCode, exit_code_for, say
+from streambus_client._cli._runner import ExitCode, exit_code_for, print_message
 from streambus_client.errors import BrokerError, ClientError, InputError
 from streambus_client.inputs import options
 from streambus_client.inputs.paths import (
@@ -44,7 +44,7 @@ _BATCH_OVERHEAD_BYTES = 128
 _DEFAULT_MESSAGE_BYTES_MAX = 1024 * 1024
 
 
-class Form(StrEnum):
+class InputFormat(StrEnum):
     """The unit of input that becomes a record."""
 
     lines = "lines"
@@ -88,14 +88,14 @@ def produce(
         typer.Argument(metavar="FILE", help="Files to read; - is stdin. [stdin]"),
     ] = None,
     form: Annotated[
-        Form,
+        InputFormat,
         typer.Option(
             *("--input", "-i"),
             metavar="lines|csv|jsonl|whole",
             help="The unit of a record: a line; a CSV row, newlines within quotes included; a JSON"
             " object as `consume -o jsonl` writes it; a whole file.",
         ),
-    ] = Form.lines,
+    ] = InputFormat.lines,
     delimiter: Annotated[
         str, typer.Option("--delimiter", "-D", metavar="TEXT", help="The line delimiter.")
     ] = r"\n",
@@ -170,15 +170,15 @@ def produce(
     for path in sources:
         check_readable(path)  # before anything is sent
     wanted_acks: Acks = "all" if acks is AcksChoice.all else 1 if acks is AcksChoice.leader else 0
-    chosen: Compression = compression.value
+    codec: Compression = compression.value
     limit_bytes = _limit_bytes(brokers, topic, timeout_s)
     batch_bytes_max = min(_BATCH_BYTES_MAX, limit_bytes - _BATCH_OVERHEAD_BYTES)
-    tally = Tally(limit_bytes)
+    tracker = SendTracker(limit_bytes)
     stop: BadLineError | ClientError | None = None
     with Producer(
         brokers,
         acks=wanted_acks,
-        compression=chosen,
+        compression=codec,
         partitioner=partitioner.value,
         batch_bytes_max=batch_bytes_max,
         delivery_timeout_ms=timeout_s * 1000,
@@ -186,14 +186,14 @@ def produce(
         client_id="streambus-cli",
         security=profile(),
     ) as producer:
-        sender = Sender(
+        sender = LineSender(
             producer,
             topic,
-            tally,
+            tracker,
             batch_bytes_max=batch_bytes_max,
             key=None if key is None else unescape(key),
             separator=separator,
-            split=split_row if form is Form.csv else bytes.partition,
+            split=split_row if form is InputFormat.csv else bytes.partition,
             null=null,
             headers=headers,
             partition=partition,
@@ -202,17 +202,22 @@ def produce(
         producer.partition_count(topic)  # report a missing topic before reading any input
         try:
             for path in sources:
-                _pump(sender, path, form, ending, separator, keep_partitions=keep_partitions)
+                _send_file(sender, path, form, ending, separator, keep_partitions=keep_partitions)
         except (BadLineError, ClientError) as error:  # the lines before it are still counted
             stop = error
-        tally.reap(in_flight_max=0)
-    if form is Form.csv and sender.keyless:
-        say(f"{sender.keyless} row(s) have no {key_separator!r}, and so no key")
-    _conclude(topic, tally, stop, quiet=quiet)
+        tracker.reap(in_flight_max=0)
+    if form is InputFormat.csv and sender.keyless:
+        print_message(f"{sender.keyless} row(s) have no {key_separator!r}, and so no key")
+    _report_result(topic, tracker, stop, quiet=quiet)
 
 
 def _check(
-    form: Form, ending: bytes, separator: bytes | None, key: str | None, *, keep_partitions: bool
+    form: InputFormat,
+    ending: bytes,
+    separator: bytes | None,
+    key: str | None,
+    *,
+    keep_partitions: bool,
 ) -> None:
     """Refuse options that contradict each other.
 
@@ -227,29 +232,29 @@ def _check(
         raise typer.BadParameter("is empty", param_hint="--key-separator")
     if separator is not None and key is not None:
         raise typer.BadParameter("cannot be combined with --key-separator", param_hint="--key")
-    if form is not Form.lines and ending != b"\n":
+    if form is not InputFormat.lines and ending != b"\n":
         raise typer.BadParameter("requires -i lines", param_hint="--delimiter")
-    if form in (Form.jsonl, Form.whole) and separator is not None:
+    if form in (InputFormat.jsonl, InputFormat.whole) and separator is not None:
         raise typer.BadParameter("requires -i lines or -i csv", param_hint="--key-separator")
-    if form is Form.jsonl and key is not None:
+    if form is InputFormat.jsonl and key is not None:
         raise typer.BadParameter(
             "cannot be combined with -i jsonl, which has keys", param_hint="--key"
         )
-    if keep_partitions and form is not Form.jsonl:
+    if keep_partitions and form is not InputFormat.jsonl:
         raise typer.BadParameter("requires -i jsonl", param_hint="--keep-partitions")
 
 
 def _limit_bytes(brokers: str, topic: str, timeout_s: float) -> int:
     """The largest batch that a topic accepts."""
-    with suppress(BrokerError), admin_of(brokers, timeout_s) as admin:
+    with suppress(BrokerError), open_admin(brokers, timeout_s) as admin:
         return int(admin.describe_topic(topic).config["max_message_bytes"])
     return _DEFAULT_MESSAGE_BYTES_MAX  # the topic may be created by the first record
 
 
-def _pump(
-    sender: Sender,
+def _send_file(
+    sender: LineSender,
     path: str,
-    form: Form,
+    form: InputFormat,
     ending: bytes,
     separator: bytes | None,
     *,
@@ -262,12 +267,12 @@ def _pump(
     """
     source = "" if path == STDIN else f"{path} "
     if path == STDIN and sys.stdin.isatty():
-        say("reading from the terminal; Ctrl-D ends it")
-    if form is Form.whole:
-        sender.lines(source, _whole(path))
-    elif form is Form.csv:
+        print_message("reading from the terminal; Ctrl-D ends it")
+    if form is InputFormat.whole:
+        sender.lines(source, _read_whole(path))
+    elif form is InputFormat.csv:
         _send_rows(sender, source, to_utf8(read_chunks(path), source_name(path)), separator)
-    elif form is Form.jsonl:
+    elif form is InputFormat.jsonl:
         splitter = LineSplitter()
         for chunk in with_lf(to_utf8(read_chunks(path), source_name(path))):
             sender.objects(source, splitter.feed(chunk), keep_partitions=keep_partitions)
@@ -276,13 +281,13 @@ def _pump(
         splitter = LineSplitter(ending)
         for index, chunk in enumerate(read_chunks(path)):
             if index == 0:
-                _warn_of_mark(path, chunk, has_keys=separator is not None)
+                _warn_of_bom(path, chunk, has_keys=separator is not None)
             sender.lines(source, splitter.feed(chunk))
         sender.lines(source, splitter.last(), open_ended=True)
 
 
 def _send_rows(
-    sender: Sender, source: str, chunks: Iterator[bytes], separator: bytes | None
+    sender: LineSender, source: str, chunks: Iterator[bytes], separator: bytes | None
 ) -> None:
     splitter = RowSplitter(separator)
     try:
@@ -296,37 +301,39 @@ def _send_rows(
     sender.lines(source, open_ended, open_ended=True)
 
 
-def _warn_of_mark(path: str, head: bytes, *, has_keys: bool) -> None:
+def _warn_of_bom(path: str, head: bytes, *, has_keys: bool) -> None:
     """Warn of a byte order mark, which would end up in a record: lines are never decoded."""
-    encoding, mark_bytes = detect_encoding(head)
-    if mark_bytes and (has_keys or encoding != UTF_8):
-        say(
+    encoding, bom_bytes = detect_encoding(head)
+    if bom_bytes and (has_keys or encoding != UTF_8):
+        print_message(
             f"{source_name(path)} starts with a byte order mark ({encoding.upper()}); lines are"
             " sent byte for byte, while -i csv and -i jsonl decode their input"
         )
 
 
-def _whole(path: str) -> Lines:
+def _read_whole(path: str) -> Lines:
     try:
         return Lines((1,), [read_bytes(path, LINE_BYTES_MAX)])
     except InputError:  # the path was checked before, so the content is too large
         return Lines((), [], (1,))
 
 
-def _conclude(topic: str, tally: Tally, stop: Exception | None, *, quiet: bool) -> None:
+def _report_result(
+    topic: str, tracker: SendTracker, stop: Exception | None, *, quiet: bool
+) -> None:
     """Report how many input lines were sent, and which failed.
 
     Raises:
         typer.Exit: some lines were not sent.
     """
-    for text in tally.said:
-        say(text)
+    for text in tracker.messages:
+        print_message(text)
     if stop is not None:
-        say(f"{stop}; the remaining input was not sent")
-    if not quiet or tally.failed or stop:
-        say(f"{tally.sent} record(s) sent to {topic}, {tally.failed} failed")
-    if tally.first_error is not None or stop is not None:
-        reasons = (tally.first_error, stop, stop and stop.__cause__)
+        print_message(f"{stop}; the remaining input was not sent")
+    if not quiet or tracker.failed or stop:
+        print_message(f"{tracker.sent} record(s) sent to {topic}, {tracker.failed} failed")
+    if tracker.first_error is not None or stop is not None:
+        reasons = (tracker.first_error, stop, stop and stop.__cause__)
         codes = (exit_code_for(each) for each in reasons if isinstance(each, ClientError))
         code = next(codes, ExitCode.USAGE)
-        raise typer.Exit(int(ExitCode.PARTLY_DONE if tally.sent else code))
+        raise typer.Exit(int(ExitCode.PARTLY_DONE if tracker.sent else code))

@@ -8,7 +8,7 @@ from urllib.parse import quote
 import typer
 
 from streambus_client import Admin
-from streambus_client._cli._admin import admin_of
+from streambus_client._cli._admin import open_admin
 from streambus_client._cli._options import (
     DEFAULT_BROKERS,
     Brokers,
@@ -18,15 +18,15 @@ from streambus_client._cli._options import (
     Yes,
     confirm,
 )
-from streambus_client._cli._output import write_one, write_rows
-from streambus_client._cli._runner import say
+from streambus_client._cli._output import write_object, write_rows
+from streambus_client._cli._runner import print_message
 from streambus_client.errors import SchemaNotFoundError
 from streambus_client.inputs import options
 from streambus_client.inputs.text import read_text
 
 EXIT_CHECK_FAILED = 8
 _SCHEMA_BYTES_MAX = 16 * 1024 * 1024  # no request is larger; the registry has its own limit
-_HIDDEN = 40404, 40406
+_SOFT_DELETED = 40404, 40406
 """The registry's error codes for a subject and a version that are already soft-deleted."""
 _NOT_SET = 40408, 40409
 """The registry's error codes for a subject without its own compatibility rule or mode."""
@@ -81,7 +81,7 @@ def list_(
 ) -> None:
     """Show the subjects with their newest versions."""
     query = f"latestOnly=true&deleted={str(deleted).lower()}&subjectPrefix={quote(prefix, '')}"
-    with admin_of(brokers, timeout_s) as admin:
+    with open_admin(brokers, timeout_s) as admin:
         found = admin.schema_registry("GET", f"/schemas?{query}")
     names = ("subject", "version", "id")
     rows = [
@@ -108,12 +108,12 @@ def show(
     path = (
         f"/schemas/ids/{subject}" if by_id else f"{_path(subject)}/versions/{version or 'latest'}"
     )
-    with admin_of(brokers, timeout_s) as admin:
+    with open_admin(brokers, timeout_s) as admin:
         found = admin.schema_registry("GET", path)
     if output is Output.table:
         sys.stdout.write(f"{found['schema']}\n")
     else:
-        write_one(found, output)
+        write_object(found, output)
 
 
 @app.command()
@@ -129,7 +129,7 @@ def register(
 
     Exits with code 8 if the schema is incompatible with earlier versions.
     """
-    with admin_of(brokers, timeout_s) as admin:
+    with open_admin(brokers, timeout_s) as admin:
         body = _read(file, kind, reference)
         found = admin.schema_registry("POST", f"{_path(subject)}/versions", body)
     sys.stdout.write(f"{found['id']}\n")
@@ -148,14 +148,14 @@ def check(
 
     Exits with code 8 if the schema is incompatible with earlier versions, and says why.
     """
-    with admin_of(brokers, timeout_s) as admin:
+    with open_admin(brokers, timeout_s) as admin:
         path = f"/compatibility{_path(subject)}/versions?verbose=true"
         found = admin.schema_registry("POST", path, _read(file, kind, reference))
     if found["is_compatible"]:
-        say(f"{file} is compatible with {subject}")
+        print_message(f"{file} is compatible with {subject}")
         return
     for each in found["messages"]:
-        say(each)
+        print_message(each)
     raise typer.Exit(EXIT_CHECK_FAILED)
 
 
@@ -178,10 +178,10 @@ def delete(
     """Soft-delete a subject or a version. Records can be decoded until you use --permanent."""
     what = subject if version is None else f"version {version} of {subject}"
     path = _path(subject) + ("" if version is None else f"/versions/{version}")
-    with admin_of(brokers, timeout_s) as admin:
+    with open_admin(brokers, timeout_s) as admin:
         if permanent:
             confirm(f"Permanently delete {what}? Its records can no longer be decoded.", yes=yes)
-            _delete(admin, path, _HIDDEN)  # a hard delete requires a soft delete first
+            _delete(admin, path, _SOFT_DELETED)  # a hard delete requires a soft delete first
             admin.schema_registry("DELETE", f"{path}?permanent=true")
         else:
             admin.schema_registry("DELETE", path)
@@ -222,7 +222,7 @@ def config(
 ) -> None:
     """Show or set the compatibility rule and the write mode."""
     end = "" if subject is None else f"/{quote(subject, '')}"
-    with admin_of(brokers, timeout_s) as admin:
+    with open_admin(brokers, timeout_s) as admin:
         if reset:
             for kind in ("config", "mode"):
                 _delete(admin, f"/{kind}{end}", _NOT_SET)
@@ -235,7 +235,7 @@ def config(
             for kind in ("config", "mode")
         )
     body = {"compatibility": rule["compatibilityLevel"].lower(), "mode": state["mode"].lower()}
-    write_one(body, output)
+    write_object(body, output)
 
 
 def _path(subject: str) -> str:
@@ -258,8 +258,8 @@ def _read(file: Path, kind: str | None, references: list[str] | None) -> dict[st
         text = read_text(file, _SCHEMA_BYTES_MAX)
     parsed = []
     for each in references or ():
-        name, _, place = each.partition("=")
-        subject, _, version = place.rpartition(":")
+        name, _, target = each.partition("=")
+        subject, _, version = target.rpartition(":")
         if not name or not subject or not version.isdecimal():
             problem = f"{each!r} is not NAME=SUBJECT:VERSION"
             raise typer.BadParameter(problem, param_hint="--reference")

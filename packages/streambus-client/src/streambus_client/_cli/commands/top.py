@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from streambus_client._cli._admin import admin_of
+from streambus_client._cli._admin import open_admin
 from streambus_client._cli._options import (
     DEFAULT_BROKERS,
     Brokers,
@@ -22,7 +22,7 @@ from streambus_client._cli._options import (
     OutputOption,
     TimeoutS,
 )
-from streambus_client._cli._output import cell, write_one
+from streambus_client._cli._output import format_cell, write_object
 from streambus_client.errors import ClientError
 from streambus_client.inputs import options
 
@@ -84,8 +84,8 @@ def take_sample(admin: Admin, pattern: str) -> Sample:
     leaders: dict[tuple[str, int], int] = {}
     for name in [each for each in names if fnmatchcase(each, pattern)][:TOPICS_MAX]:
         with suppress(ClientError):
-            for place in admin.describe_topic(name).partitions:
-                leaders[name, place.partition] = place.leader
+            for partition in admin.describe_topic(name).partitions:
+                leaders[name, partition.partition] = partition.leader
             for offsets in admin.offsets(name):
                 ends[name, offsets.partition] = offsets.latest
     groups = {}
@@ -98,12 +98,12 @@ def take_sample(admin: Admin, pattern: str) -> Sample:
 
 def compare(before: Sample, now: Sample) -> Screen:
     """Compute a screen from two samples."""
-    passed_s = max(now.time_s - before.time_s, 1e-3)
+    elapsed_s = max(now.time_s - before.time_s, 1e-3)
     by_broker: dict[int, float] = {}
     by_topic: dict[str, float] = {}
     parts: dict[str, int] = {}
     for (topic, number), end in now.ends.items():
-        rate = max(0, end - before.ends.get((topic, number), end)) / passed_s
+        rate = max(0, end - before.ends.get((topic, number), end)) / elapsed_s
         by_topic[topic] = by_topic.get(topic, 0.0) + rate
         parts[topic] = parts.get(topic, 0) + 1
         leader = now.leaders.get((topic, number), -1)
@@ -121,8 +121,8 @@ def compare(before: Sample, now: Sample) -> Screen:
     ]
     groups: list[Row] = []
     for name, (members, lag) in now.groups.items():
-        grown = (lag - before.groups.get(name, (0, lag))[1]) / passed_s
-        groups.append({"group": name, "members": members, "lag": lag, "lag/s": round(grown)})
+        lag_rate = (lag - before.groups.get(name, (0, lag))[1]) / elapsed_s
+        groups.append({"group": name, "members": members, "lag": lag, "lag/s": round(lag_rate)})
     topics.sort(key=lambda row: (-row["records/s"], row["topic"]))
     groups.sort(key=lambda row: (-row["lag"], row["group"]))
     return Screen(_summary(now, sum(by_topic.values())), brokers, topics, groups)
@@ -161,7 +161,7 @@ def top(
     """
     from rich.console import Console
 
-    with admin_of(brokers, timeout_s) as admin:
+    with open_admin(brokers, timeout_s) as admin:
         before = take_sample(admin, topic)
         time.sleep(every_s)
         now = take_sample(admin, topic)
@@ -169,7 +169,7 @@ def top(
         if output is not Output.table:
             screen = compare(before, now)
             rows = {"brokers": screen.brokers, "topics": screen.topics, "groups": screen.groups}
-            write_one({"summary": screen.summary, **rows}, output)
+            write_object({"summary": screen.summary, **rows}, output)
         elif once or not console.is_terminal:
             console.print(render(compare(before, now), None))
         else:
@@ -220,5 +220,5 @@ def _table(rows: Sequence[Row], rows_max: int | None) -> RenderableType:
         table.add_column(name.upper(), justify="right" if isinstance(value, int) else "left")
     for row in rows[:rows_max]:
         style = "red" if row.get("state") == "fenced" else None
-        table.add_row(*map(cell, row.values()), style=style)
+        table.add_row(*map(format_cell, row.values()), style=style)
     return table

@@ -8,8 +8,8 @@ from typing import Annotated
 import typer
 
 from streambus_client import Admin, TopicPartition
-from streambus_client._cli._admin import admin_of
-from streambus_client._cli._copy_progress import copy_facts, copy_rows
+from streambus_client._cli._admin import open_admin
+from streambus_client._cli._copy_progress import copies_as_json, copy_rows
 from streambus_client._cli._options import (
     DEFAULT_BROKERS,
     Brokers,
@@ -21,10 +21,10 @@ from streambus_client._cli._options import (
     Yes,
     confirm,
     parse_settings,
-    time_of,
+    parse_time_option,
 )
-from streambus_client._cli._output import explained, typed, write_one, write_rows
-from streambus_client._cli._runner import ExitCode, exit_code_for, say
+from streambus_client._cli._output import format_setting, to_json_value, write_object, write_rows
+from streambus_client._cli._runner import ExitCode, exit_code_for, print_message
 from streambus_client._cli._topics import resolve
 from streambus_client.errors import (
     ClientError,
@@ -73,7 +73,7 @@ def create(
     timeout_s: TimeoutS = 10.0,
 ) -> None:
     """Create a topic."""
-    with admin_of(brokers, timeout_s) as admin:
+    with open_admin(brokers, timeout_s) as admin:
         try:
             admin.create_topic(
                 name,
@@ -85,9 +85,9 @@ def create(
         except TopicExistsError:
             if not if_not_exists:
                 raise
-            say(f"topic {name} exists already")
+            print_message(f"topic {name} exists already")
             return
-    say(f"topic {name} could be created" if dry_run else f"topic {name} created")
+    print_message(f"topic {name} could be created" if dry_run else f"topic {name} created")
 
 
 @app.command(name="list")
@@ -97,7 +97,7 @@ def list_(
     timeout_s: TimeoutS = 10.0,
 ) -> None:
     """List the topics."""
-    with admin_of(brokers, timeout_s) as admin:
+    with open_admin(brokers, timeout_s) as admin:
         topics = admin.list_topics()
     rows = [
         {
@@ -118,7 +118,7 @@ def describe(
     timeout_s: TimeoutS = 10.0,
 ) -> None:
     """Show a topic's partitions, replicas, reassignments, offsets and settings."""
-    with admin_of(brokers, timeout_s) as admin:
+    with open_admin(brokers, timeout_s) as admin:
         topic = admin.describe_topic(name)
         moving = {
             each.partition: each for each in admin.describe_cluster().troubles
@@ -128,7 +128,7 @@ def describe(
         found = admin.copy_progress().copies if incomplete else ()
     copies = [each for each in found if each.partition.topic == name]
     if any(one.latest < 0 for one in topic.partitions):
-        say("an offset of -1 is unknown at present; `streambus cluster health` says why")
+        print_message("an offset of -1 is unknown at present; `streambus cluster health` says why")
     partitions = [
         {
             "partition": one.partition,
@@ -147,13 +147,13 @@ def describe(
             row["adding"] = [] if move is None else list(move.adding)
             row["removing"] = [] if move is None else list(move.removing)
     if output is not Output.table:
-        write_one(
+        write_object(
             {
                 "topic": topic.name,
                 "replication_factor": topic.replication_factor,
                 "partitions": partitions,
-                "copies": copy_facts(copies),
-                "config": {key: typed(value) for key, value in topic.config.items()},
+                "copies": copies_as_json(copies),
+                "config": {key: to_json_value(value) for key, value in topic.config.items()},
                 "config_sources": dict(topic.config_sources),
             },
             output,
@@ -170,7 +170,7 @@ def describe(
         [
             {
                 "setting": key,
-                "value": explained(key, value),
+                "value": format_setting(key, value),
                 "source": topic.config_sources[key],
             }
             for key, value in sorted(topic.config.items())
@@ -179,7 +179,7 @@ def describe(
     )
 
 
-def _move(topic: str, text: str) -> tuple[TopicPartition, tuple[int, ...] | None]:
+def _parse_assignment(topic: str, text: str) -> tuple[TopicPartition, tuple[int, ...] | None]:
     """Read ``PARTITION:NODE,NODE,...`` or ``PARTITION:cancel``."""
     number, _, nodes = text.partition(":")
     try:
@@ -235,12 +235,14 @@ def alter(
             raise typer.BadParameter(
                 "--replication-factor and --assignment must each be used alone"
             )
-        with admin_of(brokers, timeout_s) as admin:
+        with open_admin(brokers, timeout_s) as admin:
             if replication_factor is not None:
                 admin.set_replication_factor(name, replication_factor)
             else:
-                admin.reassign(dict(_move(name, text) for text in assignment or []))
-        say(f"replicas of topic {name} are being moved; see `streambus topic describe {name}`")
+                admin.reassign(dict(_parse_assignment(name, text) for text in assignment or []))
+        print_message(
+            f"replicas of topic {name} are being moved; see `streambus topic describe {name}`"
+        )
         return
     changes: dict[str, object | None] = {**parse_settings(config), **dict.fromkeys(unset or [])}
     if partitions is None and not changes:
@@ -248,9 +250,9 @@ def alter(
             "nothing to change; pass --partitions, --config, --unset, --replication-factor or"
             " --assignment"
         )
-    with admin_of(brokers, timeout_s) as admin:
+    with open_admin(brokers, timeout_s) as admin:
         admin.alter_topic(name, partitions=partitions, config=changes, validate_only=dry_run)
-    say(f"topic {name} could be altered" if dry_run else f"topic {name} altered")
+    print_message(f"topic {name} could be altered" if dry_run else f"topic {name} altered")
 
 
 Names = Annotated[
@@ -271,7 +273,7 @@ def delete(
     timeout_s: TimeoutS = 10.0,
 ) -> None:
     """Delete topics with all their records."""
-    with admin_of(brokers, timeout_s) as admin:
+    with open_admin(brokers, timeout_s) as admin:
         found = []
         for pattern in names:
             try:
@@ -281,11 +283,13 @@ def delete(
             except TopicNotFoundError as error:
                 if not if_exists:
                     raise
-                say(str(error))
+                print_message(str(error))
         found = list(dict.fromkeys(found))
         if not dry_run and found:
-            confirm(f"Delete {_listed(found)} with all records?", yes=yes)
-        _each(found, "could be deleted" if dry_run else "deleted", dry_run or admin.delete_topic)
+            confirm(f"Delete {_format_names(found)} with all records?", yes=yes)
+        _apply_to_topics(
+            found, "could be deleted" if dry_run else "deleted", dry_run or admin.delete_topic
+        )
 
 
 @app.command()
@@ -301,20 +305,22 @@ def purge(
     A topic is re-created with its partitions, replicas and settings; its offsets restart at 0.
     A link that mirrors the topic stops. A link's read-only copies cannot be purged.
     """
-    with admin_of(brokers, timeout_s) as admin:
+    with open_admin(brokers, timeout_s) as admin:
         found = resolve(names, admin)
-        _refuse_copies(admin, found)
+        _reject_mirrors(admin, found)
         for name in found:
             admin.delete_topic(name, validate_only=True)
         if not dry_run:
-            confirm(f"Delete all records of {_listed(found)}?", yes=yes)
-        _each(found, "could be emptied" if dry_run else "is empty", dry_run or _purger(admin))
+            confirm(f"Delete all records of {_format_names(found)}?", yes=yes)
+        _apply_to_topics(
+            found, "could be emptied" if dry_run else "is empty", dry_run or _purger(admin)
+        )
 
 
 app.command(name="truncate", hidden=True)(purge)
 
 
-def _refuse_copies(admin: Admin, names: list[str]) -> None:
+def _reject_mirrors(admin: Admin, names: list[str]) -> None:
     """Refuse to purge a topic that is a link's read-only mirror.
 
     A purge re-creates the topic, and the link could not write to the new one.
@@ -323,12 +329,12 @@ def _refuse_copies(admin: Admin, names: list[str]) -> None:
         for link in admin.list_links():
             for each in link.topics:
                 if each.topic in names and each.state in ("following", "rewinding", "stopped"):
-                    say(f"topic {each.topic} is a copy of link {link.name!r}; to copy it again: "
+                    print_message(f"topic {each.topic} is a copy of link {link.name!r}; to copy it again: "
 f"streambus topic delete {each.topic}")  # fmt: skip
                     raise typer.Exit(int(ExitCode.FAILED))
 
 
-def _leaving(admin: Admin, name: str) -> dict[int, int]:
+def _count_removing(admin: Admin, name: str) -> dict[int, int]:
     """Count the replicas that a reassignment is removing from each partition."""
     with suppress(NotAllowedError):  # the caller may manage topics, but not see the cluster
         problems = admin.describe_cluster().troubles
@@ -339,8 +345,10 @@ def _leaving(admin: Admin, name: str) -> dict[int, int]:
 def _purger(admin: Admin) -> Callable[[str], None]:
     def purge_one(name: str) -> None:
         topic = admin.describe_topic(name)
-        own = {key: topic.config[key] for key, of in topic.config_sources.items() if of == "topic"}
-        leaving = _leaving(admin, name)
+        overrides = {
+            key: topic.config[key] for key, of in topic.config_sources.items() if of == "topic"
+        }
+        leaving = _count_removing(admin, name)
         partitions = len(topic.partitions)
         factor = max(len(one.replicas) - leaving.get(one.partition, 0) for one in topic.partitions)
 
@@ -349,7 +357,7 @@ def _purger(admin: Admin) -> Callable[[str], None]:
                 new_name,
                 partitions=partitions,
                 replication_factor=factor,
-                config=own,
+                config=overrides,
                 validate_only=validate_only,
             )
 
@@ -358,15 +366,15 @@ def _purger(admin: Admin) -> Callable[[str], None]:
         try:
             make(name, validate_only=False)
         except BaseException:
-            settings = "".join(f" -c {key}={value}" for key, value in own.items())
-            say(f"topic {name} is deleted but not re-created; run: "
+            settings = "".join(f" -c {key}={value}" for key, value in overrides.items())
+            print_message(f"topic {name} is deleted but not re-created; run: "
                 f"streambus topic create {name} -p {partitions} -r {factor}{settings}")  # fmt: skip
             raise
 
     return purge_one
 
 
-def _each(names: list[str], outcome: str, change: Callable[[str], None] | bool) -> None:
+def _apply_to_topics(names: list[str], outcome: str, change: Callable[[str], None] | bool) -> None:
     """Change one topic after the other, and report each outcome.
 
     Args:
@@ -384,15 +392,15 @@ def _each(names: list[str], outcome: str, change: Callable[[str], None] | bool) 
                 change(name)
         except ClientError as error:
             failures.append(error)
-            say(str(error))
+            print_message(str(error))
         else:
-            say(f"topic {name} {outcome}")
+            print_message(f"topic {name} {outcome}")
     if failures:
         partly = len(failures) < len(names)
         raise typer.Exit(int(ExitCode.PARTLY_DONE if partly else exit_code_for(failures[0])))
 
 
-def _listed(names: list[str]) -> str:
+def _format_names(names: list[str]) -> str:
     return f"topic {names[0]}" if len(names) == 1 else f"{len(names)} topics ({', '.join(names)})"
 
 
@@ -412,8 +420,8 @@ def offsets(
     timeout_s: TimeoutS = 10.0,
 ) -> None:
     """Show the first and the next offset of every partition."""
-    time = time_of(at, "--at") if at is not None else None
-    with admin_of(brokers, timeout_s) as admin:
+    time = parse_time_option(at, "--at") if at is not None else None
+    with open_admin(brokers, timeout_s) as admin:
         found = admin.offsets(name, time=time)
     rows: list[dict[str, object]] = []
     for one in found:

@@ -6,7 +6,7 @@ from typing import Annotated, Any
 import typer
 
 from streambus_client import TransactionInfo
-from streambus_client._cli._admin import admin_of
+from streambus_client._cli._admin import open_admin
 from streambus_client._cli._options import (
     DEFAULT_BROKERS,
     Brokers,
@@ -17,8 +17,8 @@ from streambus_client._cli._options import (
     Yes,
     confirm,
 )
-from streambus_client._cli._output import format_duration, write_one, write_rows
-from streambus_client._cli._runner import say
+from streambus_client._cli._output import format_duration, write_object, write_rows
+from streambus_client._cli._runner import print_message
 
 app = typer.Typer(
     help="List, describe and abort transactions.",
@@ -37,7 +37,7 @@ def list_(
     timeout_s: TimeoutS = 10.0,
 ) -> None:
     """List open transactions, which block read-committed consumers of their partitions."""
-    with admin_of(brokers, timeout_s) as admin:
+    with open_admin(brokers, timeout_s) as admin:
         found = admin.list_transactions()
     write_rows([_row(each, output) for each in found], output)
 
@@ -50,9 +50,9 @@ def describe(
     timeout_s: TimeoutS = 10.0,
 ) -> None:
     """Show a transaction that is open, or that ended within the last hour."""
-    with admin_of(brokers, timeout_s) as admin:
+    with open_admin(brokers, timeout_s) as admin:
         found = admin.describe_transaction(number)
-    write_one(_row(found, output), output)
+    write_object(_row(found, output), output)
 
 
 @app.command()
@@ -64,18 +64,18 @@ def abort(
     timeout_s: TimeoutS = 10.0,
 ) -> None:
     """Abort a hanging transaction, discarding its records."""
-    with admin_of(brokers, timeout_s) as admin:
+    with open_admin(brokers, timeout_s) as admin:
         found = admin.describe_transaction(number)
         if found.state != "open":
-            say(f"transaction {number} is {found.state} already")
+            print_message(f"transaction {number} is {found.state} already")
             return
         where = ", ".join(map(str, found.partitions))
         if dry_run:
-            say(f"would abort transaction {number} of {found.client}, in {where}")
+            print_message(f"would abort transaction {number} of {found.client}, in {where}")
             return
         confirm(f"Abort transaction {number} of {found.client}, in {where}?", yes=yes)
         admin.abort_transaction(number)
-    say(f"aborted transaction {number}")
+    print_message(f"aborted transaction {number}")
 
 
 def _row(each: TransactionInfo, output: Output) -> dict[str, Any]:

@@ -8,7 +8,7 @@ from typing import Annotated
 import typer
 
 from streambus_client import Admin, ClusterDescription, ClusterMember
-from streambus_client._cli._admin import admin_of
+from streambus_client._cli._admin import open_admin
 from streambus_client._cli._options import (
     DEFAULT_BROKERS,
     Brokers,
@@ -18,13 +18,13 @@ from streambus_client._cli._options import (
     Yes,
     confirm,
 )
-from streambus_client._cli._output import write_one, write_rows
-from streambus_client._cli._runner import ExitCode, say
+from streambus_client._cli._output import write_object, write_rows
+from streambus_client._cli._runner import ExitCode, print_message
 from streambus_client.errors import ClientError
 from streambus_client.inputs import options
 
 _POLL_INTERVAL_S = 0.2
-_GOOD = ("alive", "maintenance")
+_HEALTHY_STATES = ("alive", "maintenance")
 
 
 def restart(
@@ -57,7 +57,7 @@ def restart(
     send fails. The controller restarts last. By default a broker restarts itself with the currently
     installed release. To use a command instead: --run 'ssh {host} systemctl restart streambus'.
     """
-    with admin_of(brokers, min(timeout_s, 10.0)) as admin:
+    with open_admin(brokers, min(timeout_s, 10.0)) as admin:
         cluster = _wait_until_healthy(admin, timeout_s)
         known = {each.node_id: each for each in cluster.members}
         for node in nodes or ():
@@ -67,13 +67,13 @@ def restart(
         for done, node in enumerate(chosen, 1):
             # Use the broker's current epoch: it may have re-registered since the command began.
             member = next((each for each in cluster.members if each.node_id == node), known[node])
-            say(f"restarting broker {node} ({done} of {len(chosen)})")
+            print_message(f"restarting broker {node} ({done} of {len(chosen)})")
             if run is None:
                 admin.alter_member(node, "restart")
             else:
                 _run(run, member)
             cluster = _wait_until_healthy(admin, timeout_s, member)
-    say(f"{len(chosen)} broker(s) restarted; all replicas are in sync")
+    print_message(f"{len(chosen)} broker(s) restarted; all replicas are in sync")
 
 
 def _run(template: str, member: ClusterMember) -> None:
@@ -92,7 +92,9 @@ def _run(template: str, member: ClusterMember) -> None:
     except OSError as error:
         raise typer.BadParameter(f"--run: {error}") from error
     if done.returncode:
-        say(f"{shlex.join(command)} exited with code {done.returncode}; nothing more is restarted")
+        print_message(
+            f"{shlex.join(command)} exited with code {done.returncode}; nothing more is restarted"
+        )
         raise typer.Exit(int(ExitCode.FAILED))
 
 
@@ -100,7 +102,7 @@ def _wait_until_healthy(
     admin: Admin, timeout_s: float, restarted: ClusterMember | None = None
 ) -> ClusterDescription:
     """Wait until the cluster is healthy and the restarted broker has registered again."""
-    ends_s, reported, reported_s = time.monotonic() + timeout_s, "", time.monotonic()
+    deadline, reported, reported_s = time.monotonic() + timeout_s, "", time.monotonic()
     while True:
         try:
             cluster = admin.describe_cluster()
@@ -111,10 +113,10 @@ def _wait_until_healthy(
             return cluster
         now_s = time.monotonic()
         if problem != reported and now_s - reported_s > 1:
-            say(f"waiting: {problem}")
+            print_message(f"waiting: {problem}")
             reported, reported_s = problem, now_s
-        if now_s > ends_s:
-            say(f"timed out after {timeout_s:g} s: {problem}; nothing more is restarted")
+        if now_s > deadline:
+            print_message(f"timed out after {timeout_s:g} s: {problem}; nothing more is restarted")
             raise typer.Exit(int(ExitCode.CHECK_FAILED))
         time.sleep(_POLL_INTERVAL_S)
 
@@ -124,7 +126,7 @@ def _problem(cluster: ClusterDescription, restarted: ClusterMember | None) -> st
     for each in cluster.members:
         if restarted and each.node_id == restarted.node_id and each.epoch == restarted.epoch:
             return f"broker {each.node_id} has not restarted yet"
-        if each.state not in _GOOD:
+        if each.state not in _HEALTHY_STATES:
             return f"broker {each.node_id} is {each.state}"
     for failure in cluster.troubles:
         if failure.problem != "reassigning":
@@ -147,7 +149,7 @@ def upgrade(
     features are enabled when the upgrade is finalized, by --finalize or automatically after a day.
     --finalize exits with code 8 if a broker's release blocks the upgrade.
     """
-    with admin_of(brokers, timeout_s) as admin:
+    with open_admin(brokers, timeout_s) as admin:
         cluster = admin.describe_cluster()
         releases = {each.node_id: each.release for each in admin.health()}
         target = min((each.level_max for each in cluster.members), default=-1)
@@ -167,17 +169,17 @@ def upgrade(
         }
         for each in cluster.members
     ]  # fmt: skip
-    verdict = _verdict(cluster)
+    verdict = _upgrade_status(cluster)
     if output is Output.table:
         write_rows(rows, output)
-        say(verdict)
+        print_message(verdict)
     else:
-        write_one({"level": cluster.level, "verdict": verdict, "brokers": rows}, output)
+        write_object({"level": cluster.level, "verdict": verdict, "brokers": rows}, output)
     if finalize and not 0 < max(each.level_max for each in cluster.members) <= cluster.level:
         raise typer.Exit(int(ExitCode.CHECK_FAILED))
 
 
-def _verdict(cluster: ClusterDescription) -> str:
+def _upgrade_status(cluster: ClusterDescription) -> str:
     """Describe the state of the upgrade in one sentence."""
     if cluster.level < 1:
         return "the controller runs a release without cluster levels: upgrade it, too"

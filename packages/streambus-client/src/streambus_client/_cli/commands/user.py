@@ -10,7 +10,7 @@ import typer
 
 from streambus_client import Security
 from streambus_client._admin.users import new_password
-from streambus_client._cli._admin import admin_of
+from streambus_client._cli._admin import open_admin
 from streambus_client._cli._options import (
     DEFAULT_BROKERS,
     Brokers,
@@ -60,7 +60,7 @@ def add(
     """
     password = _password(user, password_file, ask)
     folder = _folder(user, to)
-    with admin_of(brokers, _TIMEOUT_S) as admin:
+    with open_admin(brokers, _TIMEOUT_S) as admin:
         admin.add_user(user, password)
     _deliver_credentials(user, password, folder, made=not (password_file or ask))
 
@@ -76,7 +76,7 @@ def password(
     """Change a user's password; sessions that used the old one end at once."""
     secret = _password(user, password_file, ask)
     folder = _folder(user, to)
-    with admin_of(brokers, _TIMEOUT_S) as admin:
+    with open_admin(brokers, _TIMEOUT_S) as admin:
         admin.change_password(user, secret)
     _deliver_credentials(user, secret, folder, made=not (password_file or ask))
 
@@ -84,7 +84,7 @@ def password(
 @app.command(name="list")
 def list_(output: OutputOption = Output.table, brokers: Brokers = DEFAULT_BROKERS) -> None:
     """List all users who have a password or a grant."""
-    with admin_of(brokers, _TIMEOUT_S) as admin:
+    with open_admin(brokers, _TIMEOUT_S) as admin:
         rows = [
             {
                 "user": each.name,
@@ -100,7 +100,7 @@ def list_(output: OutputOption = Output.table, brokers: Brokers = DEFAULT_BROKER
 def remove(user: Name, yes: Yes = False, brokers: Brokers = DEFAULT_BROKERS) -> None:
     """Remove a user's password and grants, and close the user's connections immediately."""
     confirm(f"Remove {user}, and close all of this user's connections?", yes=yes)
-    with admin_of(brokers, _TIMEOUT_S) as admin:
+    with open_admin(brokers, _TIMEOUT_S) as admin:
         admin.remove_user(user)
 
 
