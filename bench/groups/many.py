@@ -164,7 +164,7 @@ class _Members(asyncio.Protocol):
                 raise RuntimeError(decode_message(ErrorResponse, frame.body, frame.version))
             answer = decode_message(GroupHeartbeatResponse, frame.body, frame.version)
             membership = self._members[number]
-            membership.answered(self._sent[number][0], answer, self._sent[number][1])
+            membership.on_response(self._sent[number][0], answer, self._sent[number][1])
             self._crowd.answered(number, membership)
             self._send_heartbeat(number)
 

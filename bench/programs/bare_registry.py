@@ -39,7 +39,7 @@ class BareRegistry:
         if scope["method"] == "POST":
             sent = json.loads(body)
             kind = sent["schemaType"]
-            await self._judge.ask([kind], "read", kind, (sent["schema"], ()))
+            await self._judge.run_task([kind], "read", kind, (sent["schema"], ()))
             os.write(self._file, body)
             sync = getattr(os, "fdatasync", os.fsync)
             await asyncio.get_running_loop().run_in_executor(None, sync, self._file)

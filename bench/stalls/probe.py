@@ -106,8 +106,8 @@ class Probe:
         for count, name in enumerate(names):
             number = count % len(partitions)
             offset = OffsetReset(partitions[number].partition_id, topic, number, 0)
-            coordinator = self._broker.coordinators.of(name)
-            run_to_completion(coordinator.reset(name, [offset], dry_run=False))
+            coordinator = self._broker.coordinators.for_group(name)
+            run_to_completion(coordinator.reset_offsets(name, [offset], dry_run=False))
             if count % 100 == 0:
                 await coordinator.committed()
 

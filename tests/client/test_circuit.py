@@ -25,14 +25,14 @@ def test_a_circuit_opens_after_failures_in_a_row_and_tries_one_connection() -> N
     circuits = make()
     for _ in range(FAILURES_MAX):
         assert circuits.rejection_reason(HERE, 0.0) is None
-        circuits.failed(HERE, "refused", 0.0)
+        circuits.record_failure(HERE, "refused", 0.0)
     assert "refused" in (circuits.rejection_reason(HERE, 0.05) or "")
     assert circuits.rejection_reason(THERE, 0.05) is None
     assert circuits.states(0.05)[0].state == "open"
     assert circuits.states(0.2)[0].state == "half_open"
     assert circuits.rejection_reason(HERE, 0.2) is None, "the trial"
     assert circuits.rejection_reason(HERE, 0.2), "others wait for its end"
-    circuits.answered(HERE)
+    circuits.record_success(HERE)
     assert circuits.rejection_reason(HERE, 0.2) is None
     assert not circuits.failing
     assert circuits.states(0.2) == ()
@@ -42,10 +42,10 @@ def test_failed_probe_keeps_circuit_open_longer() -> None:
     circuits = make()
     now, pauses = 0.0, []
     for _ in range(FAILURES_MAX - 1):
-        circuits.failed(HERE, "x", now)
+        circuits.record_failure(HERE, "x", now)
     for _ in range(6):
         assert circuits.rejection_reason(HERE, now) is None
-        circuits.failed(HERE, "x", now)
+        circuits.record_failure(HERE, "x", now)
         pauses.append(circuits.states(now)[0].retry_in_s)
         now += pauses[-1]
     assert pauses == sorted(pauses)
@@ -55,7 +55,7 @@ def test_failed_probe_keeps_circuit_open_longer() -> None:
 def test_interrupted_probe_does_not_block_forever() -> None:
     circuits = make()
     for _ in range(FAILURES_MAX):
-        circuits.failed(HERE, "x", 0.0)
+        circuits.record_failure(HERE, "x", 0.0)
     assert circuits.rejection_reason(HERE, 1.0) is None
     assert circuits.rejection_reason(HERE, 1.0)
     circuits.cancel_trial(HERE)
@@ -68,14 +68,14 @@ def test_the_address_that_failed_last_is_tried_last(silent: list[int]) -> None:
     endpoints = Endpoints()
     found = [(2, 1, 6, "", (f"10.0.0.{number}", 1)) for number in range(5)]
     for number in silent:
-        endpoints.silent(found[number][4])
+        endpoints.mark_unresponsive(found[number][4])
     order = [found.index(each) for each in endpoints.ordered(found)]
     assert sorted(order) == list(range(5))
     well = [number for number in range(5) if number not in silent]
     assert order[: len(well)] == well
     if silent:
         assert order[-1] == silent[-1]
-    endpoints.answered(found[order[-1]][4])
+    endpoints.mark_responsive(found[order[-1]][4])
     assert endpoints.ordered(found)[: len(well) + 1].count(found[order[-1]]) == 1
 
 

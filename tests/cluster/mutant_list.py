@@ -109,8 +109,8 @@ _DURABILITY = [
         "end-of-later-append-is-synced",
         "partitions.node",
         "schedule_sync",
-        "leader_state.synced(written.end)",
-        "leader_state.synced(written.end + 5)",
+        "leader_state.record_sync(written.end)",
+        "leader_state.record_sync(written.end + 5)",
         "a leader's sync counts for records that it has not appended yet",
     ),
 ]
@@ -190,7 +190,7 @@ _COMMIT = [
     Mutant(
         "lost-follower-still-counts",
         "partitions.leader",
-        "LeaderReplication.lost",
+        "LeaderReplication.reset_follower",
         "progress.fetch_offset = progress.durable = UNKNOWN",
         "progress.fetch_offset = progress.durable = self.log_end",
         "a follower whose session ended counts as if it had everything",
@@ -384,7 +384,7 @@ _LOGS = [
     Mutant(
         "epochs-not-noted",
         "partitions.epochs",
-        "LeaderEpochs.begin",
+        "LeaderEpochs.assign",
         "if epoch <= self.latest:",
         "if epoch <= self.latest or self.epochs:",
         "only the first leader epoch of a log is noted",
@@ -442,7 +442,7 @@ _LOGS = [
     Mutant(
         "answer-of-old-position-appended",
         "partitions.follower",
-        "FollowerFetchSession.received",
+        "FollowerFetchSession.handle_response",
         "if response.partition_id in self._changed:",
         "if False:",
         "an answer to a position that was left is carried out",
@@ -451,7 +451,7 @@ _LOGS = [
     Mutant(
         "answer-of-old-epoch-appended",
         "partitions.follower",
-        "FollowerFetchSession.received",
+        "FollowerFetchSession.handle_response",
         "if partition is None or partition.leader_epoch != response.leader_epoch:",
         "if partition is None:",
         "an answer of an earlier leader epoch is carried out",

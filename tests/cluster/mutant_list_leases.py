@@ -32,7 +32,7 @@ LEASES = [
     Mutant(
         "lease-without-a-margin",
         "controller.lease",
-        "Lease.granted",
+        "Lease.renew",
         "self.until_s = max(self.until_s, requested_s + lasts_s * (1 - DRIFT))",
         "self.until_s = max(self.until_s, requested_s + lasts_s)",
         "a lease is as long as the broker timeout, although clocks may run apart",
@@ -49,7 +49,7 @@ LEASES = [
     Mutant(
         "grants-while-it-fences",
         "controller.failure_detector",
-        "FailureDetector.observe",
+        "FailureDetector.record_keepalive",
         "if broker_id in self._fencing:",
         "if False:",
         "a registration whose end is decided gets a lease until that is carried out",

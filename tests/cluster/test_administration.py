@@ -115,7 +115,7 @@ def test_metrics_report_replication(cluster: Cluster) -> None:
     leader = cluster.record("t")[0]
     metrics = Metrics(cluster.broker(leader))
     small, detail, kafka = (
-        asyncio.run(metrics.page(name)).decode() for name in ("small", "detail", "kafka")
+        asyncio.run(metrics.render(name)).decode() for name in ("small", "detail", "kafka")
     )
     assert "streambus_partitions_led 1.0" in small
     assert 'streambus_brokers{state="alive"} 3.0' in small

@@ -40,7 +40,7 @@ def test_expired_change_is_not_applied() -> None:
             hosts.kill(host, power_loss=False)
         await cluster.until(lambda: group.controller is None, "it knows that it is alone")
         given_up = [
-            link.ask(
+            link.send_request(
                 AlterTopicsRequest(
                     (TopicAlteration("t", -1, {"retention_ms": f"{number}h"}),), _TIMEOUT_MS, False
                 ),

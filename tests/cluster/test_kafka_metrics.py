@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 def values(cluster: Cluster, name: str, topic: str | None = None) -> list[float]:
     """The values of one metric at all running brokers."""
-    pages = (asyncio.run(Metrics(cluster.broker(each)).page("kafka")) for each in cluster.brokers)
+    pages = (asyncio.run(Metrics(cluster.broker(each)).render("kafka")) for each in cluster.brokers)
     return sorted(
         sample.value
         for page in pages

@@ -62,7 +62,9 @@ def test_topic_requests_without_a_quorum_wait_in_a_bounded_queue() -> None:
         assert asked.broker is not None
         asked.node.leads_until_s = float("inf")
         link = await connect(asked.name, PORT, cluster_id=None, expect=None, timeout_s=5.0)
-        answers = [link.ask(MetadataRequest((f"n{n}",)), MetadataResponse) for n in range(1_100)]
+        answers = [
+            link.send_request(MetadataRequest((f"n{n}",)), MetadataResponse) for n in range(1_100)
+        ]
         await cluster.until(lambda: any(each.done() for each in answers), "some are refused")
         assert asked.broker.pipeline.task_count <= 1_000
         refused = [each for each in answers if each.done() and each.exception() is not None]

@@ -66,7 +66,7 @@ def test_late_response_to_an_earlier_membership_changes_nothing() -> None:
     assert isinstance(answer, GroupHeartbeatResponse)
     member.on_evicted(request)
     anew = member.request(world.now)
-    member.answered(request, answer, world.now)
+    member.on_response(request, answer, world.now)
     member.on_evicted(request)
     assert (member.joined, member.claims, member.member_id) == (False, {}, anew.member_id)
 

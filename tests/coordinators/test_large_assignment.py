@@ -28,7 +28,7 @@ def test_comparisons_grow_linearly_with_partitions() -> None:
     with Consumer("127.0.0.1:1", "t", group="g") as consumer:
         assert consumer._member is not None
         group = consumer._member.group
-        group.membership.answered(group.membership.request(0.0), answer, 0.0)
+        group.membership.on_response(group.membership.request(0.0), answer, 0.0)
         group.apply_assignment()
         assert len(group.assigned) == PARTITIONS
     assert comparisons < 20 * PARTITIONS

@@ -24,7 +24,7 @@ def with_coordinator(check, partitions=3):
             await admin.reset_group("g", {})
             coordinators = cluster.machines[1].broker.coordinators
             offsets = [OffsetReset(*each[:3], 5) for each in coordinators.catalogue().topics["t"]]
-            await check(admin, coordinators.of("g"), offsets)
+            await check(admin, coordinators.for_group("g"), offsets)
 
     cluster.run(program)
 

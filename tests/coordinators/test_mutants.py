@@ -88,7 +88,7 @@ OF_RECORDS = [
         "streambus_client._group.core",
         "GroupCore._mark_in_progress",
         "claim.progress.deliver(offsets)",
-        "claim.progress.deliver(offsets); claim.progress.done(start, stop)",
+        "claim.progress.deliver(offsets); claim.progress.mark_done(start, stop)",
         "the commit includes the record that the program works on",
     ),
     Mutant(

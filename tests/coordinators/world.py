@@ -77,7 +77,7 @@ class Coordinator:
             return error.code
         self.write(beat)
         if not request.leaving:
-            self.sessions.observe(request, now)
+            self.sessions.record_heartbeat(request, now)
         self.settle(now)
         told = groups.assignment_delta(
             self.group, self.sessions, request.member_id, request.held, request.returning
@@ -209,7 +209,7 @@ class World:
         if sent.answer is ErrorCode.UNKNOWN_MEMBER:
             self.members[number].on_evicted(sent.request)
         elif isinstance(sent.answer, GroupHeartbeatResponse):
-            self.members[number].answered(sent.request, sent.answer, sent.at)
+            self.members[number].on_response(sent.request, sent.answer, sent.at)
 
     def _break(self, number: int) -> None:
         """The connection ends: messages in flight are lost."""
@@ -276,11 +276,11 @@ class World:
                 continue
             progress = claim.progress
             if progress.done_to < 0:
-                progress.begin(0)
+                progress.reset(0)
             offset = progress.delivered_to
             assert not progress.is_finished(offset)
             progress.deliver_range(offset, offset + 1)
-            progress.done(offset, offset + 1)
+            progress.mark_done(offset, offset + 1)
             if claim.epoch in self.coordinator.group.by_epoch:  # a claim on the current topic
                 self.finished[where.partition].add(offset)
 
@@ -309,7 +309,7 @@ class World:
             ]
             by = (commit.member_id, commit.claim.epoch)
             assert by == (stored.owner, stored.epoch), f"{commit} moved the offset of {stored}"
-            commit.claim.progress.committed(commit.ready)
+            commit.claim.progress.on_committed(commit.ready)
 
     # --- invariants ---------------------------------------------------------------------------
 

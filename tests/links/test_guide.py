@@ -64,7 +64,7 @@ def test_a_stopped_copy_shows_in_status_check_and_metrics() -> None:
             assert b"created another" in done.stderr
         assert streambus("link", "status", "none", address=west.address).returncode == 5
         assert west.broker is not None
-        page = asyncio.run(Metrics(west.broker).page("small"))
+        page = asyncio.run(Metrics(west.broker).render("small"))
         assert b'streambus_link_stopped_topics{link="prod"} 1.0' in page
 
 

@@ -205,12 +205,12 @@ async def test_a_promotion_waits_for_offsets_in_transactions(east: Site, west: S
     await east.commit("g", 0)
     broker = east.machines[1].broker
     assert broker is not None
-    coordinator = broker.coordinators.of("g")
+    coordinator = broker.coordinators.for_group("g")
     held = OffsetUpdate(broker.node.logs[TOPIC, 0].partition_id, TOPIC, 0, 1, -1, "")
     coordinator.store(store_pending_offsets(coordinator.shard.transactions, "g", 5, 0, [held]))
     with pytest.raises(RequestTimedOutError, match="still hold offsets"):
         await west.admin.promote_link(LINK, timeout=4)
-    coordinator.transactor.release(TransactionMarker(0, 5, 0, True, True))
+    coordinator.transactor.apply_marker(TransactionMarker(0, 5, 0, True, True))
     await west.admin.promote_link(LINK)
     assert await west.offset("g") == 1
 

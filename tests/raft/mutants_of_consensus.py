@@ -265,10 +265,10 @@ MUTANTS = [
         "rejection-counts-as-match",
         "_core.replication",
         "handle_append_reply",
-        "if progress.rejected(message.index, hint):",
+        "if progress.record_rejection(message.index, hint):",
         (
             "progress.match = max(progress.match, min(hint, node.log.last))\n"
-            "        if progress.rejected(message.index, hint):"
+            "        if progress.record_rejection(message.index, hint):"
         ),
         "a hint where logs may meet is taken for a match",
     ),

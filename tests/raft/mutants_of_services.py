@@ -204,8 +204,8 @@ MUTANTS = [
         "snapshot-matches-too-much",
         "_core.snapshots",
         "handle_snapshot_reply",
-        "progress.accepted(meta.index)",
-        "progress.accepted(node.log.last)",
+        "progress.record_ack(meta.index)",
+        "progress.record_ack(node.log.last)",
         "an installed snapshot counts as the whole log",
     ),
     # Bugs that violate no safety property, and are caught by directed tests

@@ -88,7 +88,7 @@ def test_the_migration_finds_the_leader_epochs_of_each_log(single):
             scanned = LeaderEpochs()
             for _, value in data.scan(prefix=partition_prefix(record.partition_id)):
                 header = read_batch_header(value, TOTALS_BYTES)
-                scanned.begin(header.leader_epoch, header.base_offset)
+                scanned.assign(header.leader_epoch, header.base_offset)
             assert len(scanned.epochs) == 3
             assert scanned.latest < record.leader_epoch
             assert data.get(epochs_key(record.partition_id)) == scanned.encode()

@@ -94,7 +94,7 @@ def test_every_metric_exists() -> None:
         metrics = Metrics(running.broker)
         more = list(health_metrics(asyncio.run(cluster_health(running.broker))))
         text = b"".join(
-            asyncio.run(metrics.page(name, more)) for name in ("small", "kafka")
+            asyncio.run(metrics.render(name, more)) for name in ("small", "kafka")
         ).decode()
     assert not re.search(r'[{,](job|instance)="', text), "Prometheus sets these labels itself"
     # These exist only with certificates, or with a backup.

@@ -56,7 +56,7 @@ def test_an_error_names_the_imported_file_among_many() -> None:
 
     async def read() -> None:
         with contextlib.closing(WorkerClient()) as judge:
-            await judge.ask(["PROTOBUF"], "read", "PROTOBUF", (text, others))
+            await judge.run_task(["PROTOBUF"], "read", "PROTOBUF", (text, others))
 
     with pytest.raises(SchemaError, match=r"Invalid schema: a/bad\.proto:1:\d+: Expected message"):
         asyncio.run(read())
@@ -99,10 +99,10 @@ def test_worker_that_does_not_respond_is_killed() -> None:
 def test_worker_that_died_unnoticed_is_not_mistaken_for_missing_library() -> None:
     async def kill_and_ask() -> None:
         with contextlib.closing(WorkerClient()) as judge:
-            await judge.ask(["AVRO"], "read", "AVRO", ('"int"', ()))
+            await judge.run_task(["AVRO"], "read", "AVRO", ('"int"', ()))
             assert judge._worker is not None
             judge._worker.process.kill()
-            assert (await judge.ask(["JSON"], "read", "JSON", ("{}", ())))[1] == "{}"
+            assert (await judge.run_task(["JSON"], "read", "JSON", ("{}", ())))[1] == "{}"
 
     asyncio.run(kill_and_ask())
 
@@ -110,7 +110,7 @@ def test_worker_that_died_unnoticed_is_not_mistaken_for_missing_library() -> Non
 def test_a_worker_that_is_starting_ends_with_the_broker() -> None:
     async def close_early() -> None:
         judge = WorkerClient()
-        asking = asyncio.create_task(judge.ask(["AVRO"], "read", "AVRO", ('"int"', ())))
+        asking = asyncio.create_task(judge.run_task(["AVRO"], "read", "AVRO", ('"int"', ())))
         await asyncio.sleep(0)
         judge.close()
         with pytest.raises(SchemaError, match="shutting down"):
@@ -124,11 +124,11 @@ def test_a_worker_that_is_starting_ends_with_the_broker() -> None:
 def test_cancelled_request_leaves_no_stale_response() -> None:
     async def cancel_and_ask() -> None:
         with contextlib.closing(WorkerClient()) as judge:
-            await judge.ask(["AVRO"], "read", "AVRO", ('"int"', ()))
-            first = asyncio.create_task(judge.ask(["AVRO"], "read", "AVRO", ('"long"', ())))
+            await judge.run_task(["AVRO"], "read", "AVRO", ('"int"', ()))
+            first = asyncio.create_task(judge.run_task(["AVRO"], "read", "AVRO", ('"long"', ())))
             await asyncio.sleep(0)
             assert first.cancel()
-            assert (await judge.ask(["AVRO"], "read", "AVRO", ('"bytes"', ())))[1] == '"bytes"'
+            assert (await judge.run_task(["AVRO"], "read", "AVRO", ('"bytes"', ())))[1] == '"bytes"'
 
     asyncio.run(cancel_and_ask())
 

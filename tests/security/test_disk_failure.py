@@ -47,7 +47,7 @@ def failed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Failed]:
         cluster.wait_ready()
         node = cluster.broker(2).node
         error = TreeFailedError(OSError("the sync failed"))
-        node.loop.call_soon_threadsafe(node.storage.failed, "append", error)
+        node.loop.call_soon_threadsafe(node.storage.record_failure, "append", error)
         wait_until(lambda: node.storage.is_final and node.is_lease_expired(), "its lease has ended")
         yield Failed(node, address, f"{address},{first}", certificates.user("admin"))
     finally:

@@ -30,7 +30,7 @@ def test_clients_and_metrics_count_only_records(restart):
             for node_id in cluster.machines if restart else ():
                 node = cluster.machines[node_id].broker.node
                 for log in node.logs.values():
-                    node.store.mark(log)  # so the start replays no batch
+                    node.store.snapshot_producers(log)  # so the start replays no batch
                 cluster.kill(node_id)
                 cluster.start(node_id)
                 await asyncio.sleep(5)

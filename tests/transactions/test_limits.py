@@ -94,7 +94,9 @@ def test_each_writer_leaves_room_for_the_next_also_after_a_replay():
         for transaction_id, value in transactor.known.by_id.items():
             entry = Entry(state.key_of(transaction_id), value)
             replayed.apply(decode_entry(*encode_entry(entry)))
-        assert [replayed.outcome_usage.of(f"client {each}") for each in "abc"] == accepted[:3]
+        assert [replayed.outcome_usage.count_for(f"client {each}") for each in "abc"] == accepted[
+            :3
+        ]
         for transaction_id in transactor.known.by_id:
             replayed.apply(Entry(state.key_of(transaction_id), None))
         assert replayed.outcome_usage.total == replayed.open_usage.total == 0

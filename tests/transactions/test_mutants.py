@@ -21,7 +21,7 @@ MUTANTS = [
     Mutant(
         "announced-is-enough",
         "partitions.announced",
-        "AddedTransactions.answered",
+        "AddedTransactions.record_response",
         "in_time = number in waiting",
         "in_time = True",
         "a batch is appended although a marker came in between",

@@ -154,7 +154,7 @@ class World:
         if number in partition.known.open or partition.announced.is_added(number):
             self._append(number, place)
             return
-        question = partition.announced.begin(number)
+        question = partition.announced.begin_request(number)
         self.messages.append(Message("enlist", number, place, (partition.era, question)))
 
     def _append(self, number: int, place: int) -> None:
@@ -169,7 +169,7 @@ class World:
     def _on_enlisted(self, message: Message) -> None:
         _, number, place, (era, question, accepted) = message
         partition = self.partitions[place]
-        if era == partition.era and partition.announced.answered(
+        if era == partition.era and partition.announced.record_response(
             number, question, accepted=accepted
         ):
             self._append(number, place)

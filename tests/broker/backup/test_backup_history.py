@@ -39,7 +39,9 @@ async def write_history(place: Repository, count: int) -> None:
     ledger = await read_ledger(place)
     for offset in range(ledger.number, count):
         start = max(0, offset - KEPT)
-        ledger.observe([PartitionEnds(1, 0, start, offset + 1, offset + 1, (EpochStart(0, 0),))])
+        ledger.update_end_offsets(
+            [PartitionEnds(1, 0, start, offset + 1, offset + 1, (EpochStart(0, 0),))]
+        )
         assert ledger.add_restore_point((offset + 1) * STEP_MS, state, {1: Leader(1, 0)})
         batch = encode_batch([b"%d" % offset], base_timestamp_ms=0, base_offset=offset)
         digest = await place.create(f"{DATA}/{offset:06}", batch)

@@ -76,7 +76,7 @@ class Model:
 
     def note(self) -> int:
         time_ms, logs = next(self.numbers), self.logs.items()
-        self.ledger.observe([log.ends(key) for key, log in logs if log.online])
+        self.ledger.update_end_offsets([log.ends(key) for key, log in logs if log.online])
         topics = {
             str(key): TopicRecord(str(key), bytes(16), (PartitionRecord(key, (1,), 1, 0, (1,)),))
             for key in self.logs

@@ -106,7 +106,9 @@ async def write(place):
             pieces.append(SavedPiece(key, first, ends[key], at, len(body) - at, epochs[key]))
         for key, end in ends.items():
             start, epoch = 2 * (key == EXPIRING and step >= 140), epochs[key]
-            ledger.observe([PartitionEnds(key, epoch, start, end, end, (EpochStart(epoch, 0),))])
+            ledger.update_end_offsets(
+                [PartitionEnds(key, epoch, start, end, end, (EpochStart(epoch, 0),))]
+            )
         topics = {
             str(key): TopicRecord(str(key), bytes(16), (PartitionRecord(key, (1,), 1, 0, (1,)),))
             for key in ends

@@ -37,10 +37,12 @@ def note(ledger: BackupState, time_ms: int, objects: tuple[SavedObject, ...] = (
 
 def test_unsaved_expired_records_do_not_block_later_restore_points() -> None:
     ledger = BackupState()
-    ledger.observe([ends(1, 0, 10), ends(2, 0, 0)])
+    ledger.update_end_offsets([ends(1, 0, 10), ends(2, 0, 0)])
     note(ledger, 1_000)  # the store is away: nothing is saved
     assert ledger.last_ms == -1
-    ledger.observe([ends(1, 10, 10), ends(2, 0, 5)])  # nobody writes to partition 1 any more
+    ledger.update_end_offsets(
+        [ends(1, 10, 10), ends(2, 0, 5)]
+    )  # nobody writes to partition 1 any more
     assert ledger.unsaved_ranges() == {2: (0, 5)}
     note(ledger, 2_000, (piece(2, 0, 5),))
     assert ledger.last_ms == 2_000
@@ -48,10 +50,10 @@ def test_unsaved_expired_records_do_not_block_later_restore_points() -> None:
 
 def test_a_clock_that_is_set_back_does_not_end_the_backup() -> None:
     ledger = BackupState()
-    ledger.observe([ends(1, 0, 0), ends(2, 0, 0)])
+    ledger.update_end_offsets([ends(1, 0, 0), ends(2, 0, 0)])
     note(ledger, 10**12)
     assert ledger.last_ms == 10**12
-    ledger.observe([ends(1, 0, 5)])
+    ledger.update_end_offsets([ends(1, 0, 5)])
     note(ledger, 10**9, (piece(1, 0, 5),))
     assert ledger.last_ms > 10**12
     assert ledger.build_manifest(()) is None
@@ -61,23 +63,23 @@ def test_backup_is_not_reported_complete_before_all_leaders_report() -> None:
     ledger = BackupState()
     topics = {1: "t", 2: "t", 3: "u"}
     assert lag_by_topic(ledger, topics) == {"t": -1, "u": -1}
-    ledger.observe([ends(1, 0, 5), ends(3, 0, 7)])
+    ledger.update_end_offsets([ends(1, 0, 5), ends(3, 0, 7)])
     assert lag_by_topic(ledger, topics) == {"t": -1, "u": 7}
-    ledger.observe([ends(2, 0, 1)])
+    ledger.update_end_offsets([ends(2, 0, 1)])
     assert lag_by_topic(ledger, topics) == {"t": 6, "u": 7}
 
 
 def test_a_piece_of_a_log_that_was_replaced_meanwhile_does_not_count() -> None:
     ledger = BackupState()
-    ledger.observe([ends(1, 0, 5)])
-    ledger.observe([PartitionEnds(1, 1, 0, 8, 8, (EpochStart(1, 0),))])
+    ledger.update_end_offsets([ends(1, 0, 5)])
+    ledger.update_end_offsets([PartitionEnds(1, 1, 0, 8, 8, (EpochStart(1, 0),))])
     ledger.build_manifest((piece(1, 0, 5),))
     assert ledger.unsaved_ranges() == {1: (0, 8)}
 
 
 def test_restore_point_before_a_topic_deletion_is_kept() -> None:
     ledger = BackupState()
-    ledger.observe([ends(1, 0, 5), ends(2, 0, 0)])
+    ledger.update_end_offsets([ends(1, 0, 5), ends(2, 0, 0)])
     note(ledger, 1_000)
     assert ledger.add_restore_point(2_000, b"without partition 2", {1: LEADERS[1]})
     manifest = ledger.build_manifest((piece(1, 0, 5),))
@@ -87,15 +89,17 @@ def test_restore_point_before_a_topic_deletion_is_kept() -> None:
 
 def test_new_leader_knows_all_commits_after_committing_inherited_log() -> None:
     ledger, elected = BackupState(), {1: Leader(2, 1)}
-    ledger.observe([ends(1, 0, 10)])
+    ledger.update_end_offsets([ends(1, 0, 10)])
     assert ledger.has_reliable_watermarks({1: Leader(1, 0)})
     assert not ledger.has_reliable_watermarks(elected)
     assert not ledger.has_reliable_watermarks({1: Leader(-1, 0)})
-    ledger.observe([PartitionEnds(1, 1, 0, 12, 15, (EpochStart(0, 0),))])
+    ledger.update_end_offsets([PartitionEnds(1, 1, 0, 12, 15, (EpochStart(0, 0),))])
     assert not ledger.has_reliable_watermarks(
         elected
     )  # its predecessor may have committed up to 15
-    ledger.observe([PartitionEnds(1, 1, 0, 15, 20, (EpochStart(0, 0), EpochStart(1, 15)))])
+    ledger.update_end_offsets(
+        [PartitionEnds(1, 1, 0, 15, 20, (EpochStart(0, 0), EpochStart(1, 15)))]
+    )
     assert ledger.has_reliable_watermarks(elected)
 
 

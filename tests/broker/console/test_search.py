@@ -56,7 +56,7 @@ class Topic:
     async def create(self) -> None:
         new = NewTopic("t", self.partitions, 1, {"max_message_bytes": "10485760"})
         request = CreateTopicsRequest((new,), 10_000, validate_only=False)
-        answer = await self.visitor.ask(request, CreateTopicsResponse)
+        answer = await self.visitor.request(request, CreateTopicsResponse)
         assert not answer.topics[0].error
 
     async def write(self, partition: int, count: int, size_bytes: int = 10, codec: int = 0) -> None:
@@ -67,7 +67,7 @@ class Topic:
         )
         self.count += count
         request = ProduceRequest(ACKS_LEADER, 10_000, (ProducePartition("t", partition, batch),))
-        answer = await self.visitor.ask(request, ProduceResponse)
+        answer = await self.visitor.request(request, ProduceResponse)
         assert not answer.partitions[0].error, answer
 
     async def page(
@@ -78,7 +78,7 @@ class Topic:
         count: int = 50,
     ) -> SearchResult:
         async with PartitionReader(self.broker, self.visitor) as reader:
-            extents = await reader.extents(self.broker.node.state.topics["t"])
+            extents = await reader.fetch_ranges(self.broker.node.state.topics["t"])
             return await find(
                 reader,
                 "t",

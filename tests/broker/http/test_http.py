@@ -177,7 +177,7 @@ def test_a_broker_serves_its_clients_while_metrics_are_written(serving: Embedded
     async def turns() -> int:
         """How often others had a turn until a page was there."""
         assert serving.broker is not None
-        page, count = asyncio.create_task(Metrics(serving.broker).page("detail")), 0
+        page, count = asyncio.create_task(Metrics(serving.broker).render("detail")), 0
         while not page.done():
             count += 1
             await asyncio.sleep(0)

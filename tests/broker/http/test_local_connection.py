@@ -43,13 +43,13 @@ def test_local_connection_creates_writes_and_reads(tmp_path: Path) -> None:
     async def visit() -> list[bytes | None]:
         async with Broker(config_for(tmp_path)) as broker:
             visitor = LocalConnection(broker, None, "127.0.0.1")
-            created = await visitor.ask(CREATE, CreateTopicsResponse)
+            created = await visitor.request(CREATE, CreateTopicsResponse)
             assert created.topics[0].error == 0
             batch = encode_batch([b"one", b"two"], base_timestamp_ms=1)
             produce = ProduceRequest(ACKS_ALL, 10_000, (ProducePartition("orders", 0, batch),))
-            produced = await visitor.ask(produce, ProduceResponse)
+            produced = await visitor.request(produce, ProduceResponse)
             assert (produced.partitions[0].error, produced.partitions[0].base_offset) == (0, 0)
-            fetched = await visitor.ask(FETCH, FetchResponse)
+            fetched = await visitor.request(FETCH, FetchResponse)
             return list(decode_columns(fetched.partitions[0].batches).values)
 
     assert asyncio.run(visit()) == [b"one", b"two"]
@@ -70,18 +70,18 @@ def test_local_connection_has_the_callers_permissions_and_is_audited(
             domain = broker.node.server.credentials.principal.domain
             admin = LocalConnection(broker, Principal(domain, "user", "admin"), "127.0.0.1")
             alice = LocalConnection(broker, Principal(domain, "user", "alice"), "127.0.0.2")
-            await admin.ask(CREATE, CreateTopicsResponse)
+            await admin.request(CREATE, CreateTopicsResponse)
             with pytest.raises(RefusedError, match="alice may not read topic orders") as refused:
-                await alice.ask(FETCH, FetchResponse)
+                await alice.request(FETCH, FetchResponse)
             assert refused.value.code is ErrorCode.NOT_ALLOWED
             with pytest.raises(RefusedError, match="streambus grant alice read orders"):
                 alice.authorize(FETCH)
             grant = AlterGrantsRequest("alice", ("read orders",), ())
-            await admin.ask(grant, AlterGrantsResponse)
-            assert (await alice.ask(FETCH, FetchResponse)).partitions[0].error == 0
+            await admin.request(grant, AlterGrantsResponse)
+            assert (await alice.request(FETCH, FetchResponse)).partitions[0].error == 0
             nobody = LocalConnection(broker, None, "127.0.0.3")
             with pytest.raises(RefusedError, match="the client is not authenticated"):
-                await nobody.ask(FETCH, FetchResponse)
+                await nobody.request(FETCH, FetchResponse)
 
     asyncio.run(visit())
     logs = sorted((tmp_path / "data" / "audit").glob("*.jsonl"))

@@ -23,11 +23,11 @@ def test_the_member_is_sent_to_the_next_coordinator() -> None:
         node, coordinators = broker.broker.node, broker.broker.coordinators
 
         def lapse() -> None:
-            coordinator, until_s = coordinators.of("g"), node.leads_until_s
+            coordinator, until_s = coordinators.for_group("g"), node.leads_until_s
             node.leads_until_s = 0.0
             assert not coordinator.is_leader
             node.leads_until_s = until_s
-            assert coordinators.of("g") is not coordinator
+            assert coordinators.for_group("g") is not coordinator
 
         node.loop.call_soon_threadsafe(lapse)
         second.socket.settimeout(20)

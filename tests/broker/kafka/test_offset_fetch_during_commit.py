@@ -34,7 +34,7 @@ def test_expired_lease_does_not_block_the_response(version: int) -> None:
         writer.create("t")
         assert broker.broker is not None
         node = broker.broker.node
-        durability, replica = node.durability, broker.broker.coordinators.of("g").replica
+        durability, replica = node.durability, broker.broker.coordinators.for_group("g").replica
         held, until_s = threading.Event(), node.leads_until_s
 
         def lease_after_the_sync(ends_s: float) -> None:

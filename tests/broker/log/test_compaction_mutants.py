@@ -25,8 +25,8 @@ MUTANTS = [
         "deletion-goes-early",
         "log.cleaner",
         "clean",
-        "log.compaction.mark(log.high_watermark).forget_to",
-        "log.compaction.mark(log.high_watermark).clean_to",
+        "log.compaction.committed_mark(log.high_watermark).forget_to",
+        "log.compaction.committed_mark(log.high_watermark).clean_to",
         "a deletion goes with the first run",
     ),
     Mutant(

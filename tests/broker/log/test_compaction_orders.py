@@ -94,11 +94,11 @@ def test_compaction_state_survives_encoding() -> None:
 def test_only_the_newest_committed_mark_and_later_ones_are_kept() -> None:
     known = NO_COMPACTION
     for offset in (10, 20, 30):
-        known = known.found(CompactionMark(offset, offset, 0, ()), high_watermark=25)
+        known = known.with_mark(CompactionMark(offset, offset, 0, ()), high_watermark=25)
     assert [each.offset for each in known.marks] == [20, 30]
-    assert known.mark(25).offset == 20
-    assert known.found(known.marks[0], 25) == known
-    assert known.cut(25).marks == known.marks[:1]
+    assert known.committed_mark(25).offset == 20
+    assert known.with_mark(known.marks[0], 25) == known
+    assert known.truncate(25).marks == known.marks[:1]
 
 
 def test_follower_that_missed_deletions_resets_once() -> None:

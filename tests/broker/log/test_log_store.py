@@ -36,7 +36,7 @@ def fill(store: LogStore, partition_id: int, *counts: int) -> PartitionLog:
     for count in counts:
         batch = encode_batch([b"v"] * count, base_timestamp_ms=1)
         header = check_produced_batch(batch, 1_000_000)
-        store.tree.put(*log.place(header, batch))
+        store.tree.put(*log.build_entry(header, batch))
         log.record_append(header)
     return log
 

@@ -30,7 +30,7 @@ def make_log(**settings: object) -> PartitionLog:
 def append(log: PartitionLog, count: int, timestamp_ms: int) -> tuple[bytes, bytes]:
     batch = encode_batch([b"v"] * count, base_timestamp_ms=timestamp_ms)
     header = check_produced_batch(batch, 1_000_000)
-    placed = log.place(header, batch)
+    placed = log.build_entry(header, batch)
     log.record_append(header)
     log.advance_high_watermark(log.next_offset)
     return placed
@@ -54,7 +54,7 @@ def test_nothing_changes_before_the_write_is_done() -> None:
     log = make_log()
     batch = encode_batch([b"v"], base_timestamp_ms=1)
     header = check_produced_batch(batch, 1_000_000)
-    assert log.place(header, batch) == log.place(header, batch)
+    assert log.build_entry(header, batch) == log.build_entry(header, batch)
     assert (log.next_offset, log.end_position, log.max_timestamp_ms) == (0, 0, -1)
 
 

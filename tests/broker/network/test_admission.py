@@ -10,7 +10,7 @@ def test_total_and_per_address_limits() -> None:
     assert admission.try_admit("a", 1) == "connections_per_address_max"
     assert admission.try_admit("b", 1) == ""
     assert admission.try_admit("c", 1) == "connections_max"
-    admission.leave("a")
+    admission.release("a")
     assert admission.try_admit("c", 1) == ""
 
 
@@ -20,7 +20,7 @@ def test_connection_rate_is_limited_but_allows_bursts() -> None:
     for step in range(1000):  # ten seconds
         if admission.try_admit("a", step / 100) == "":
             accepted += 1
-            admission.leave("a")
+            admission.release("a")
     assert 65 <= accepted <= 70
 
 
@@ -28,11 +28,11 @@ def test_idle_addresses_are_forgotten() -> None:
     admission = ConnectionQuotas(10, 2, 1)
     admission.try_admit("a", 0)
     admission.try_admit("b", 0)
-    admission.leave("b")
+    admission.release("b")
     admission.evict_idle(100)
     assert admission.try_admit("a", 100) == ""
     assert admission.open_count == 2
-    admission.leave("a")
-    admission.leave("a")
+    admission.release("a")
+    admission.release("a")
     admission.evict_idle(200)
     assert admission._addresses == {}

@@ -451,15 +451,15 @@ def test_invalid_user_is_refused(command: Any, problem: str) -> None:
 
 def test_password_guessing_is_delayed_without_affecting_others() -> None:
     attempts = LoginRateLimiter()
-    waits = [attempts.failed("10.0.0.1", now) for now in range(8)]
+    waits = [attempts.record_failure("10.0.0.1", now) for now in range(8)]
     assert waits == sorted(waits)
     assert waits[0] < 0.2 < 4 < waits[-1] <= 5
     for _ in range(SLOTS_PER_ADDRESS):
-        attempts.failed("10.0.0.1", 8.0)
+        attempts.record_failure("10.0.0.1", 8.0)
     assert not attempts.may_try("10.0.0.1", 8.1)
     assert attempts.may_try("10.0.0.2", 8.1)
     assert attempts.may_try("10.0.0.1", 14.0)
-    assert attempts.failed("10.0.0.1", 100.0) < 0.2
+    assert attempts.record_failure("10.0.0.1", 100.0) < 0.2
 
 
 def test_ipv6_addresses_are_grouped_by_prefix() -> None:

@@ -39,7 +39,7 @@ def test_split_lines_round_trip_exactly(
         lines += found.texts
         numbers += found.numbers
     open_ended = [False] * len(lines)
-    last = splitter.last()
+    last = splitter.finish()
     lines += last.texts
     numbers += last.numbers
     open_ended += [True] * len(last.texts)
@@ -78,7 +78,7 @@ def test_oversized_line_is_skipped_and_reported(monkeypatch: pytest.MonkeyPatch)
     found = splitter.feed(b"-b--c--")
     assert (list(found.numbers), found.texts, found.too_long) == ([3, 4], [b"b", b"c"], (2,))
     splitter.feed(b"x" * 11)
-    assert splitter.last() == Lines((), [], (5,))
+    assert splitter.finish() == Lines((), [], (5,))
 
 
 def test_keys_are_cut_at_the_first_separator() -> None:

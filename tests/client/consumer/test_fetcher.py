@@ -72,7 +72,7 @@ def make(
     fetcher.assign([TopicPartition("t", number) for number in range(count)], start)
     for reader in fetcher.readers.values():
         if isinstance(start, int):
-            reader.begin(start)
+            reader.seek(start)
     return fetcher
 
 
@@ -107,7 +107,7 @@ def test_position_tracks_delivered_records_while_prefetching() -> None:
     fetcher = make(1)
     call = only(fetcher)
     assert fetcher.plan(0.0) == [], "one request at a time for a broker"
-    fetcher.answered(call, answer((0, batch(0, 5) + batch(5, 5))), 0.0)
+    fetcher.on_response(call, answer((0, batch(0, 5) + batch(5, 5))), 0.0)
     assert only(fetcher).request.partitions[0].offset == 10
     reader = fetcher.readers[TopicPartition("t", 0)]
     assert [record.offset for record in fetcher.take_records(3)] == [0, 1, 2]
@@ -125,7 +125,7 @@ def test_position_tracks_delivered_records_while_prefetching() -> None:
 
 def test_batch_that_begins_before_the_position_is_cut() -> None:
     fetcher = make(1, start=7)
-    fetcher.answered(only(fetcher), answer((0, batch(5, 5))), 0.0)
+    fetcher.on_response(only(fetcher), answer((0, batch(5, 5))), 0.0)
     assert [record.offset for record in fetcher.take_records(9)] == [7, 8, 9]
 
 
@@ -136,11 +136,11 @@ def test_position_passes_control_batches_and_offsets_without_records() -> None:
         [b"mark"], base_timestamp_ms=0, flags=int(BatchFlags.CONTROL), base_offset=5
     )
     where = TopicPartition("t", 0)
-    fetcher.answered(only(fetcher), answer((0, control)), 0.0)
+    fetcher.on_response(only(fetcher), answer((0, control)), 0.0)
     assert fetcher.positions() == {where: 6}
     assert not fetcher.has_records()
     behind = stamp_batch(control, 20, 0)
-    fetcher.answered(only(fetcher), answer((0, batch(10, 2) + behind)), 0.0)
+    fetcher.on_response(only(fetcher), answer((0, batch(10, 2) + behind)), 0.0)
     assert [record.offset for record in fetcher.take_records(10)] == [10, 11]
     assert fetcher.positions() == {where: 21}
 
@@ -148,15 +148,15 @@ def test_position_passes_control_batches_and_offsets_without_records() -> None:
 def test_response_to_fetch_before_seek_is_dropped() -> None:
     fetcher = make(1)
     call = only(fetcher)
-    fetcher.readers[TopicPartition("t", 0)].begin(50)
-    fetcher.answered(call, answer((0, batch(0, 5))), 0.0)
+    fetcher.readers[TopicPartition("t", 0)].seek(50)
+    fetcher.on_response(call, answer((0, batch(0, 5))), 0.0)
     assert not fetcher.has_records()
     assert only(fetcher).request.partitions[0].offset == 50
 
 
 def test_full_buffer_stops_the_requests() -> None:
     fetcher = make(1, prefetch_bytes_max=200)
-    fetcher.answered(only(fetcher), answer((0, batch(0, 50))), 0.0)
+    fetcher.on_response(only(fetcher), answer((0, batch(0, 50))), 0.0)
     assert fetcher.plan(0.0) == []
     fetcher.take_columns()
     assert fetcher.plan(0.0)
@@ -165,7 +165,7 @@ def test_full_buffer_stops_the_requests() -> None:
 def test_partitions_take_turns() -> None:
     fetcher = make(3)
     data = [(0, b"".join(batch(offset, 1) for offset in range(3))) for _ in range(3)]
-    fetcher.answered(only(fetcher), answer(*data), 0.0)
+    fetcher.on_response(only(fetcher), answer(*data), 0.0)
     seen: dict[int, list[int]] = {}
     while (columns := fetcher.take_columns()) is not None:
         seen.setdefault(columns.partition, []).extend(columns.offsets)
@@ -175,7 +175,7 @@ def test_partitions_take_turns() -> None:
 def test_change_of_leader_is_followed() -> None:
     fetcher = make(2)
     session = fetcher._session
-    fetcher.answered(only(fetcher), answer((ErrorCode.NOT_LEADER, b""), (0, batch(0, 1))), 0.0)
+    fetcher.on_response(only(fetcher), answer((ErrorCode.NOT_LEADER, b""), (0, batch(0, 1))), 0.0)
     assert fetcher.topics_without_leader(5.0) == ["t"]
     learn(session, [2, 1], epoch=2)
     calls = fetcher.plan(5.0)
@@ -184,7 +184,7 @@ def test_change_of_leader_is_followed() -> None:
 
 def test_lost_connection_pauses_and_keeps_the_position() -> None:
     fetcher = make(1)
-    fetcher.failed(only(fetcher), ConnectionLostError("a", "gone"), 0.0)
+    fetcher.on_failure(only(fetcher), ConnectionLostError("a", "gone"), 0.0)
     learn(fetcher._session, [1])
     assert fetcher.plan(0.0) == []
     due = fetcher.next_due(0.0)
@@ -196,11 +196,11 @@ def test_lost_connection_pauses_and_keeps_the_position() -> None:
 def test_offset_out_of_range_is_reported_once() -> None:
     fetcher = make(1, start=50)
     refused = answer((ErrorCode.OFFSET_OUT_OF_RANGE, b""))
-    fetcher.answered(only(fetcher), refused, 0.0)
+    fetcher.on_response(only(fetcher), refused, 0.0)
     fetcher.raise_failure()
     assert fetcher.topics_without_leader(0.0) == ["t"], "it may be the offset of a deleted topic"
     learn(fetcher._session, [1])
-    fetcher.answered(only(fetcher), refused, 0.0)
+    fetcher.on_response(only(fetcher), refused, 0.0)
     with pytest.raises(OffsetOutOfRangeError, match="offset 50"):
         fetcher.raise_failure()
     fetcher.raise_failure()
@@ -210,7 +210,7 @@ def test_fetch_stops_before_corrupt_batch() -> None:
     fetcher = make(1)
     good, bad = batch(0, 2), bytearray(batch(2, 2))
     bad[-1] ^= 1
-    fetcher.answered(only(fetcher), answer((0, good + bytes(bad))), 0.0)
+    fetcher.on_response(only(fetcher), answer((0, good + bytes(bad))), 0.0)
     assert [record.offset for record in fetcher.take_records(9)] == [0, 1]
     with pytest.raises(ProtocolViolationError, match="offset 2"):
         fetcher.raise_failure()
@@ -235,7 +235,7 @@ def test_every_record_comes_once_and_in_order(data: st.DataObject, seed: int) ->
             for reader in fetcher.readers.values():
                 reader.paused = random.random() < 0.4
         elif step == 1 and calls:
-            fetcher.failed(calls.pop(), ConnectionLostError("a", "x"), now)
+            fetcher.on_failure(calls.pop(), ConnectionLostError("a", "x"), now)
         elif step in (2, 3):
             calls += fetcher.plan(now)
         elif step == 4 and calls:
@@ -245,7 +245,7 @@ def test_every_record_comes_once_and_in_order(data: st.DataObject, seed: int) ->
                 first = max(0, asked.offset - random.randrange(3))
                 count = asked.offset - first + random.randrange(1, 6)
                 parts.append((0, random.choice([b"", batch(first, count)])))
-            fetcher.answered(call, answer(*parts), now)
+            fetcher.on_response(call, answer(*parts), now)
         else:
             way = random.randrange(3)
             records = []

@@ -16,11 +16,11 @@ def test_ranges_hold_exactly_the_finished_offsets(seed):
         progress.deliver_range(0, 50)
         start = random.randrange(40)
         if start > progress.done_to and random.random() < 0.1:
-            progress.move(start)
+            progress.seek(start)
             finished &= set(range(start))
         else:
             stop = start + random.randrange(5)
-            progress.done(start, stop)
+            progress.mark_done(start, stop)
             finished |= set(range(start, stop))
         offset, ranges = progress.after(())
         bounds = [offset, *(bound for each in ranges for bound in each)]

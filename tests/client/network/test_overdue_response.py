@@ -107,9 +107,9 @@ def finish(
 def test_leader_checks_are_frequent_only_during_failover() -> None:
     looks = LeaderCheckSchedule(10.0)
     assert looks.at == 10.0
-    looks.done(10.1)
+    looks.schedule_next(10.1)
     assert looks.at == pytest.approx(10.1 + LEADER_CHECK_PAUSE_S)
-    looks.done(10.0 + FAILOVER_S)
+    looks.schedule_next(10.0 + FAILOVER_S)
     assert looks.at == pytest.approx(10.0 + FAILOVER_S + RESPONSE_TIMEOUT_S)
 
 

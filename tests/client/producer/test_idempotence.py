@@ -162,7 +162,7 @@ class LossyRun:
         if fate == "late":
             self.delayed += request
         if fate in ("lost", "late"):
-            self.core.sender.failed(call, ConnectionLostError("a:1", fate), now)
+            self.core.sender.on_failure(call, ConnectionLostError("a:1", fate), now)
             return
         if fate == "refused":
             refusals = [ProducedPartition(ErrorCode.NOT_LEADER, None, -1, -1, 0)] * len(request)
@@ -170,7 +170,7 @@ class LossyRun:
             return
         answers = tuple(self.logs[partition].produce(batch) for partition, batch in request)
         if fate == "unanswered":
-            self.core.sender.failed(call, ConnectionLostError("a:1", fate), now)
+            self.core.sender.on_failure(call, ConnectionLostError("a:1", fate), now)
         else:
             self.core.sender.on_response(call, ProduceResponse(0, answers), now)
 

@@ -84,7 +84,7 @@ def test_leader_of_new_partition_is_found(core: ConsumerCore) -> None:
 
 def test_consumer_can_be_assigned_new_partition(core: ConsumerCore) -> None:
     core.assign([NEW])
-    run(core.settle(inf))
+    run(core.update_positions(inf))
     core.fetcher.raise_failure()
 
 

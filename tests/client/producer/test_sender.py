@@ -165,7 +165,7 @@ def test_lost_connections_end_at_the_deadline_with_their_cause() -> None:
         call = core.sender.take(1, clock.now)
         if call is not None:
             attempts += 1
-            core.sender.failed(call, ConnectionLostError("a:1", "gone"), clock.now)
+            core.sender.on_failure(call, ConnectionLostError("a:1", "gone"), clock.now)
         core.sender.expire(clock.now)
         pause_s = core.sender.pause_s(clock.now)
         if pause_s is not None:
@@ -189,7 +189,7 @@ def test_idle_sender_does_not_busy_poll() -> None:
     call = core.sender.take(1, 0.0)
     assert call is not None
     assert core.sender.pause_s(0.0) == 10.0, "only the delivery deadline is left"
-    core.sender.failed(call, ConnectionLostError("a:1", "gone"), 0.0)
+    core.sender.on_failure(call, ConnectionLostError("a:1", "gone"), 0.0)
     assert batch.due_at > 0
     assert core.sender.pause_s(0.0) == pytest.approx(batch.due_at)
     # An earlier event is not missed.
@@ -206,7 +206,7 @@ def test_retries_are_counted() -> None:
         learn(core, [1])
         call = core.sender.take(1, clock.now)
         assert call is not None, attempt
-        core.sender.failed(call, ConnectionLostError("a:1", "gone"), clock.now)
+        core.sender.on_failure(call, ConnectionLostError("a:1", "gone"), clock.now)
         clock.now += 2.0
     assert isinstance(batch.outcome.error, ConnectionLostError)
 
@@ -256,7 +256,7 @@ def test_every_batch_completes_once_for_any_response(seed: int, data: st.DataObj
             clock.now += random.random() * 3
             core.sender.expire(clock.now)
         elif calls and step == 3:
-            core.sender.failed(
+            core.sender.on_failure(
                 calls.pop(random.randrange(len(calls))), ConnectionLostError("a", "x"), clock.now
             )
         elif calls and step == 4:
@@ -272,7 +272,7 @@ def test_every_batch_completes_once_for_any_response(seed: int, data: st.DataObj
                 if call_made is not None:
                     calls.append(call_made)
     for call in calls:
-        core.sender.failed(call, ConnectionLostError("a", "x"), clock.now)
+        core.sender.on_failure(call, ConnectionLostError("a", "x"), clock.now)
     clock.now += 100.0
     core.sender.expire(clock.now)
     assert all(batch.outcome.done for batch in batches), f"seed {seed}"

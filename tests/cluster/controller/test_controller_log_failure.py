@@ -35,7 +35,7 @@ def test_lease_expires_before_the_session_end_is_visible(seed: int) -> None:
         )
         await asyncio.sleep(0.13 * seed)  # at any moment of the session
         host.failing = True
-        node.storage.failed("append", TreeFailedError(OSError("input/output error")))
+        node.storage.record_failure("append", TreeFailedError(OSError("input/output error")))
         others = [each.node for each in cluster.hosts.all if each is not host]
 
         def is_fenced(other: Node | None) -> bool:

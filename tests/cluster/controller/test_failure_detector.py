@@ -11,7 +11,7 @@ from streambus_broker.partitions.throttle import UNLIMITED, Throttle
 def test_session_expires_after_silence() -> None:
     sessions = FailureDetector(2.0, 0.5)
     sessions.set_brokers({1: 5, 2: 6}, 0.0)
-    sessions.observe(1, 1.5)
+    sessions.record_keepalive(1, 1.5)
     assert sessions.expired_brokers(1.9) == []
     assert sessions.expired_brokers(2.0) == [2]
     assert sessions.expired_brokers(3.5) == [1, 2]
@@ -22,7 +22,7 @@ def test_disconnect_shortens_a_session_and_a_keepalive_restores_it() -> None:
     sessions.set_brokers({1: 5}, 0.0)
     sessions.suspect(1, 1.0)
     assert sessions.expired_brokers(1.5) == [1]
-    sessions.observe(1, 1.4)
+    sessions.record_keepalive(1, 1.4)
     assert sessions.expired_brokers(3.3) == []
 
 
@@ -30,7 +30,7 @@ def test_next_expiry_is_known() -> None:
     sessions = FailureDetector(2.0, 0.5)
     assert sessions.next_deadline_s() == math.inf
     sessions.set_brokers({1: 5, 2: 6}, 0.0)
-    sessions.observe(1, 1.0)
+    sessions.record_keepalive(1, 1.0)
     assert sessions.next_deadline_s() == 2.0
     sessions.suspect(1, 1.0)
     assert sessions.next_deadline_s() == 1.5
@@ -57,12 +57,12 @@ def test_ending_session_cannot_be_extended() -> None:
     sessions = FailureDetector(2.0, 0.5)
     sessions.set_brokers({1: 5}, 0.0)
     assert not sessions.end(1, 1.9)
-    assert sessions.observe(1, 1.9)
+    assert sessions.record_keepalive(1, 1.9)
     assert sessions.end(1, 3.9)
-    assert not sessions.observe(1, 4.0)
+    assert not sessions.record_keepalive(1, 4.0)
     assert sessions.expired_brokers(4.0) == [1]
-    sessions.spare(1, 4.0)  # it was refused
-    assert sessions.observe(1, 4.1)
+    sessions.cancel_fencing(1, 4.0)  # it was refused
+    assert sessions.record_keepalive(1, 4.1)
     assert sessions.expired_brokers(6.0) == []
 
 
@@ -71,7 +71,7 @@ def test_new_registration_resets_failure_detection() -> None:
     sessions.set_brokers({1: 5}, 0.0)
     assert sessions.end(1, 2.0)
     sessions.set_brokers({1: 9}, 2.1)
-    assert sessions.observe(1, 2.2)
+    assert sessions.record_keepalive(1, 2.2)
     sessions.suspect(1, 2.3)
     sessions.set_brokers({1: 12}, 2.4)
     assert sessions.expired_brokers(4.3) == []

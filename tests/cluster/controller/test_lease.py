@@ -15,33 +15,33 @@ SESSION_S = 1.8
 
 def test_a_lease_runs_from_the_sending_of_the_keepalive() -> None:
     lease = Lease()
-    assert not lease.holds(0.0)
-    lease.granted(10.0, 2.0)  # the arrival time of the response is irrelevant
-    assert lease.holds(11.7)
-    assert not lease.holds(11.8)
+    assert not lease.is_valid(0.0)
+    lease.renew(10.0, 2.0)  # the arrival time of the response is irrelevant
+    assert lease.is_valid(11.7)
+    assert not lease.is_valid(11.8)
 
 
 def test_late_keepalive_response_does_not_shorten_the_lease() -> None:
     lease = Lease()
-    lease.granted(10.0, 2.0)
-    lease.granted(9.0, 2.0)
-    lease.granted(10.5, 0.0)
-    assert lease.holds(11.7)
+    lease.renew(10.0, 2.0)
+    lease.renew(9.0, 2.0)
+    lease.renew(10.5, 0.0)
+    assert lease.is_valid(11.7)
 
 
 def test_new_controllers_lease_does_not_exceed_its_successors_timeout() -> None:
     lease, leadership = Lease(), ControllerLease(2.0)
-    lease.granted(10.0, 2.0)
+    lease.renew(10.0, 2.0)
     lease.shorten(10.1, leadership.own_lease_s)
-    assert lease.holds(10.9)
-    assert not lease.holds(11.0)
+    assert lease.is_valid(10.9)
+    assert not lease.is_valid(11.0)
 
 
 def test_lease_ends_with_its_session() -> None:
     lease = Lease()
-    lease.granted(10.0, 2.0)
+    lease.renew(10.0, 2.0)
     lease.revoke()
-    assert not lease.holds(10.0)
+    assert not lease.is_valid(10.0)
 
 
 def test_lease_does_not_outlast_confirmed_controller_leadership() -> None:
@@ -50,8 +50,8 @@ def test_lease_does_not_outlast_confirmed_controller_leadership() -> None:
     leadership.confirm(10.0)
     assert leadership.grant_duration_s(10.5) == pytest.approx(1.5)
     assert leadership.grant_duration_s(13.0) == 0.0
-    assert leadership.holds(10.9)
-    assert not leadership.holds(11.0)  # it has slept, perhaps: it must not fence
+    assert leadership.is_valid(10.9)
+    assert not leadership.is_valid(11.0)  # it has slept, perhaps: it must not fence
     leadership.on_step_down()
     assert leadership.grant_duration_s(10.0) == 0.0
 
@@ -93,9 +93,9 @@ def test_no_leader_is_elected_during_a_lease() -> None:
                 first = min(arriving)
                 arriving.remove(first)
                 judge, asked_s = controllers[first[1]], first[2]
-                if judge.sessions.observe(1, now_s):
-                    lease.granted(asked_s, judge.leadership.grant_duration_s(now_s))
-            holds = lease.holds(now_s)
+                if judge.sessions.record_keepalive(1, now_s):
+                    lease.renew(asked_s, judge.leadership.grant_duration_s(now_s))
+            holds = lease.is_valid(now_s)
             held += holds
             if present.sessions.end(1, now_s) and math.isinf(present.fences_s):
                 present.fences_s = now_s + 0.5 * rng.random()  # the command takes its time

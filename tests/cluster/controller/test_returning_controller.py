@@ -12,7 +12,7 @@ from tests.cluster.scenario import Scenario
 
 def test_broker_seen_in_this_term_is_not_considered_silent() -> None:
     sessions = FailureDetector(2.0, 0.5)
-    sessions.observe(2, 0.1)
+    sessions.record_keepalive(2, 0.1)
     sessions.set_brokers({2: 11, 3: 7}, 0.2)
     assert not sessions.is_uncontacted(2)
     assert sessions.is_uncontacted(3)

@@ -276,10 +276,12 @@ def test_a_stall_of_a_followers_storage_is_no_failure() -> None:
         broker = cluster.hosts.all[0].broker
         assert broker is not None
         stall = WriteStallError(1.0, "compaction is behind")
-        code, _ = broker.node.storage.failed("follow", stall)
+        code, _ = broker.node.storage.record_failure("follow", stall)
         assert code.retriable
         assert broker.health().ready
-        broker.node.storage.failed("read", StorageIOError("/x", "read", OSError(errno.EIO, "no")))
+        broker.node.storage.record_failure(
+            "read", StorageIOError("/x", "read", OSError(errno.EIO, "no"))
+        )
         assert not broker.health().ready
         await cluster.until(lambda: broker.health().ready, "a trial has passed")
 

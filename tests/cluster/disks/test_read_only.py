@@ -131,14 +131,14 @@ def test_the_state_survives_its_snapshot() -> None:
 def test_storage_is_retried_immediately_and_then_every_second() -> None:
     trials = WriteProbe()
     trials.on_write_failed(5.0)
-    assert trials.begin(5.0)
-    assert not trials.begin(9.0), "the first has no end yet"
+    assert trials.try_start(5.0)
+    assert not trials.try_start(9.0), "the first has no end yet"
     trials.finish(9.0, passed=False)
-    assert not trials.begin(9.9)
-    assert trials.begin(10.0)
+    assert not trials.try_start(9.9)
+    assert trials.try_start(10.0)
     trials.finish(10.0, passed=True)
     assert trials.is_healthy
-    assert not trials.begin(math.inf)
+    assert not trials.try_start(math.inf)
 
 
 def test_repeated_failures_back_off() -> None:
@@ -146,7 +146,7 @@ def test_repeated_failures_back_off() -> None:
     for _ in range(8):
         trials.on_write_failed(now_s)
         broke_s = now_s
-        while not trials.begin(now_s):
+        while not trials.try_start(now_s):
             now_s += 0.5
         waits.append(now_s - broke_s)
         trials.finish(now_s, passed=True)
@@ -155,5 +155,5 @@ def test_repeated_failures_back_off() -> None:
     now_s += 100.0
     trials.on_write_failed(now_s)
     trials.on_write_failed(now_s + 0.5)
-    assert not trials.begin(now_s + 0.9)
-    assert trials.begin(now_s + 1.0)
+    assert not trials.try_start(now_s + 0.9)
+    assert trials.try_start(now_s + 1.0)

@@ -13,7 +13,7 @@ def epochs_of(log: list[int]) -> LeaderEpochs:
     """The cache of a log that is given as the epoch of each record."""
     known = LeaderEpochs()
     for offset, epoch in enumerate(log):
-        known.begin(epoch, offset)
+        known.assign(epoch, offset)
     return known
 
 
@@ -29,8 +29,8 @@ def test_an_empty_log_has_no_epoch() -> None:
 
 def test_an_epoch_that_wrote_nothing_leaves_no_trace() -> None:
     known = epochs_of([1, 1])
-    known.begin(2, 2)
-    known.begin(3, 2)
+    known.assign(2, 2)
+    known.assign(3, 2)
     assert (known.epochs, known.starts) == ([1, 3], [0, 2])
 
 
@@ -64,7 +64,7 @@ def test_follower_ends_with_a_prefix_of_the_leaders_log(
             break
         assert diverging is not UNDEFINED_EPOCH_END or not common
         end = 0 if diverging.end_offset < 0 else mine.truncation_offset(diverging, end)
-        mine.cut(end)
+        mine.truncate_from_end(end)
     else:
         pytest.fail("it does not come to an end")
     assert follower[:end] == leader[:end]

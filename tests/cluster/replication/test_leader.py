@@ -29,7 +29,7 @@ def leader_of(
 def test_commit_waits_for_fsync_on_all_in_sync_replicas() -> None:
     leader = leader_of()
     leader.record_append(5)
-    assert leader.synced(5) == 0
+    assert leader.record_sync(5) == 0
     assert leader.record_fetch(2, 5, 0, 1.0) == 0
     assert leader.record_fetch(3, 5, 5, 1.0) == 0
     assert leader.record_follower_sync(2, 4, 1.1) == 4
@@ -41,13 +41,13 @@ def test_the_leaders_own_sync_counts_too() -> None:
     leader.record_append(5)
     leader.record_fetch(2, 5, 5, 1.0)
     assert leader.record_fetch(3, 5, 5, 1.0) == 0
-    assert leader.synced(3) == 3
+    assert leader.record_sync(3) == 3
 
 
 def test_below_the_minimum_nothing_is_committed() -> None:
     leader = leader_of(in_sync=(1,))
     leader.record_append(5)
-    assert leader.synced(5) == 0
+    assert leader.record_sync(5) == 0
     leader.record_fetch(2, 5, 5, 1.0)
     assert leader.update_isr((1, 2)) == 5
 
@@ -58,9 +58,9 @@ def test_a_requested_member_counts_until_the_controller_has_responded() -> None:
     leader.record_fetch(2, 5, 5, 1.0)
     leader.record_fetch(3, 3, 3, 1.0)
     leader.set_pending_isr((1, 2, 3))
-    assert leader.synced(5) == 3
+    assert leader.record_sync(5) == 3
     leader.clear_pending_isr()
-    assert leader.synced(5) == 5
+    assert leader.record_sync(5) == 5
 
 
 def test_a_follower_joins_when_it_has_everything_committed_and_the_epochs_beginning() -> None:
@@ -105,12 +105,12 @@ def test_a_follower_that_keeps_up_under_load_stays() -> None:
 def test_a_lost_session_counts_for_nothing_until_it_fetches_again() -> None:
     leader = leader_of()
     leader.record_append(5)
-    leader.synced(5)
+    leader.record_sync(5)
     for follower in (2, 3):
         leader.record_fetch(follower, 5, 5, 1.0)
-    leader.lost(3)
+    leader.reset_follower(3)
     leader.record_append(6)
-    leader.synced(6)
+    leader.record_sync(6)
     leader.record_fetch(2, 6, 6, 1.0)
     assert leader.record_follower_sync(3, 6, 1.0) == 5
     assert leader.record_fetch(3, 0, 0, 1.0) == 5, "never back"
@@ -119,7 +119,7 @@ def test_a_lost_session_counts_for_nothing_until_it_fetches_again() -> None:
 def test_unknown_replica_changes_nothing() -> None:
     leader = leader_of()
     leader.record_append(5)
-    leader.synced(5)
+    leader.record_sync(5)
     assert leader.record_fetch(9, 5, 5, 1.0) == 0
     assert leader.record_follower_sync(9, 5, 1.0) == 0
 
@@ -150,7 +150,7 @@ def test_watermark_is_monotonic_and_bounded_by_isr(
             leader.record_append(leader.log_end + value)
         elif what == "sync":
             held[1] = max(held[1], min(value, leader.log_end))
-            leader.synced(min(value, leader.log_end))
+            leader.record_sync(min(value, leader.log_end))
         elif what.startswith("fetch"):
             follower, position = int(what[-1]), min(value, leader.log_end)
             held[follower] = max(held[follower], position)
@@ -160,7 +160,7 @@ def test_watermark_is_monotonic_and_bounded_by_isr(
             held[follower] = max(held[follower], position)
             leader.record_follower_sync(follower, position, 0.0)
         elif what.startswith("lost"):
-            leader.lost(int(what[-1]))
+            leader.reset_follower(int(what[-1]))
         elif what == "in_sync":
             leader.update_isr(sets[value])
             grown = True

@@ -39,7 +39,7 @@ def test_write_is_durable_once_synced(replica: ReplicaLog) -> None:
     follow(replica, range(10), 1)
     written = replica.write_position()
     follow(replica, range(10, 15), 1)
-    assert replica.synced(written)
+    assert replica.mark_durable(written)
     assert replica.durable == 10
 
 
@@ -51,10 +51,10 @@ def test_earlier_sync_does_not_cover_records_written_after_truncation(
     before = replica.write_position()
     replica.truncate(6)
     follow(replica, range(6, 12), 2)
-    assert not replica.synced(before)
+    assert not replica.mark_durable(before)
     assert replica.durable == 0
     after = replica.write_position()
-    assert replica.synced(after)
+    assert replica.mark_durable(after)
     assert replica.durable == 12
 
 
@@ -63,7 +63,7 @@ def test_earlier_sync_does_not_cover_records_written_after_a_reset(replica: Repl
     before = replica.write_position()
     replica.truncate_fully(8)
     follow(replica, range(8, 12), 1)
-    assert not replica.synced(before)
+    assert not replica.mark_durable(before)
     assert replica.durable == 0
 
 

@@ -80,10 +80,10 @@ def in_step(session: FollowerFetchSession, now_s: float = 0.0) -> bool:
 
 def test_follower_is_current_once_it_learns_the_commit_offset() -> None:
     session = session_of(1)
-    session.received((), 0.0)
+    session.handle_response((), 0.0)
     assert not in_step(session)
-    session.request(0.0)
-    session.received((data_of(1, high_watermark=7),), 0.0)
+    session.build_request(0.0)
+    session.handle_response((data_of(1, high_watermark=7),), 0.0)
     assert in_step(session)
     assert not session.has_leader_contact(2, 0.0, 2.0)
 
@@ -91,7 +91,7 @@ def test_follower_is_current_once_it_learns_the_commit_offset() -> None:
 def told(*partitions: int, now_s: float = 0.0) -> FollowerFetchSession:
     """A session whose leader has answered about all its partitions."""
     session = session_of(*partitions)
-    session.received(tuple(data_of(each, high_watermark=7) for each in partitions), now_s)
+    session.handle_response(tuple(data_of(each, high_watermark=7) for each in partitions), now_s)
     assert in_step(session, now_s)
     return session
 
@@ -100,24 +100,24 @@ def test_follower_is_stale_after_silence_and_current_after_a_response() -> None:
     session = told(1, now_s=10.0)
     assert in_step(session, 12.0)
     assert not in_step(session, 12.1)
-    session.request(12.1)
-    session.received((), 12.2, 10.1)  # a delayed response with stale contents
+    session.build_request(12.1)
+    session.handle_response((), 12.2, 10.1)  # a delayed response with stale contents
     assert not in_step(session, 12.2)
-    session.received((), 12.2)
+    session.handle_response((), 12.2)
     assert in_step(session, 12.2)
 
 
 def test_refused_or_divergent_position_is_not_current() -> None:
     session = told(1)
-    session.received((data_of(1, error=ErrorCode.NOT_LEADER),), 0.0)
+    session.handle_response((data_of(1, error=ErrorCode.NOT_LEADER),), 0.0)
     assert not in_step(session)
     session = told(1)
-    session.received((data_of(1, diverging_epoch=1, diverging_end=6),), 0.0)
+    session.handle_response((data_of(1, diverging_epoch=1, diverging_end=6),), 0.0)
     assert not in_step(session)
     session.update_position(1, 6, 1)
-    session.request(0.1)
+    session.build_request(0.1)
     assert not in_step(session, 0.1)
-    session.received((data_of(1, batches=b"..."),), 0.2)
+    session.handle_response((data_of(1, batches=b"..."),), 0.2)
     assert in_step(session, 0.2)
 
 
@@ -125,23 +125,23 @@ def test_new_leader_epoch_or_connection_resets_the_state() -> None:
     session = told(1)
     session.follow(1, 4, 10, 2, 10)
     assert not in_step(session)
-    session.received((data_of(1, epoch=3),), 0.0)  # data from the previous leader
+    session.handle_response((data_of(1, epoch=3),), 0.0)  # data from the previous leader
     assert not in_step(session)
-    session.request(0.0)
-    session.received((data_of(1, epoch=4),), 0.0)
+    session.build_request(0.0)
+    session.handle_response((data_of(1, epoch=4),), 0.0)
     assert in_step(session)
-    session.lost()
+    session.on_disconnect()
     assert not in_step(session)
     session.restart()
-    session.request(0.0)
-    session.received((), 0.0)
+    session.build_request(0.0)
+    session.handle_response((), 0.0)
     assert not in_step(session)
-    session.received((data_of(1, epoch=4),), 0.0)
+    session.handle_response((data_of(1, epoch=4),), 0.0)
     assert in_step(session)
 
 
 def test_error_after_the_log_moved_makes_the_follower_stale() -> None:
     session = told(1)
     session.update_position(1, 5, 2)
-    session.received((data_of(1, error=ErrorCode.NOT_LEADER),), 0.0)
+    session.handle_response((data_of(1, error=ErrorCode.NOT_LEADER),), 0.0)
     assert not in_step(session)

@@ -122,6 +122,6 @@ def test_shutdown_distinguishes_sent_from_unsent_proposals() -> None:
     follower.refuse(NOT_LEADER)  # the second; the first is still with the leader
     callers.append(follower.propose(SessionRequest(5, 2, 1)))
     assert follower.relay.on_leader_change(Standing(Role.FOLLOWER, Term(2), NodeId(3)))
-    follower.relay.release(lambda: StoppedError("it was stopped"))
+    follower.relay.fail_queued(lambda: StoppedError("it was stopped"))
     told = [type(caller.told) for caller in callers]
     assert told == [type(None), StoppedError, ProposalUnknownError]

@@ -437,9 +437,9 @@ def test_entry_from_before_restart_completes_no_new_proposal() -> None:
     proposals.add(b"command", None, ResultSlot(ResultCollector(Nobody(), 1), 0))
     (group,) = proposals.take_groups()
     proposals.mark_appended(group, index=7, term=3)
-    assert proposals.applied(group.ticket, index=5, term=3) is None
-    assert proposals.applied(group.ticket, index=7, term=2) is None
-    assert proposals.applied(group.ticket, index=7, term=3) is group
+    assert proposals.take_applied(group.ticket, index=5, term=3) is None
+    assert proposals.take_applied(group.ticket, index=7, term=2) is None
+    assert proposals.take_applied(group.ticket, index=7, term=3) is group
 
 
 def test_two_servers_of_one_node_are_refused() -> None:

@@ -76,15 +76,17 @@ def test_throttle_delays_are_batched_and_match_rate() -> None:
     pace, now, waited = WriteLimit(Pressure.SLOW, 1e6), 100.0, 0.0
     throttle = WriteThrottle()
     for _ in range(1_000):
-        seconds = throttle.seconds(now)
+        seconds = throttle.delay_seconds(now)
         assert seconds == 0.0 or SLEEP_SECONDS_MIN <= seconds <= WAIT_SECONDS_MAX
         now += seconds
         waited += seconds
-        throttle.add(1_000 - WRITE_OVERHEAD_BYTES, pace, now)
+        throttle.charge(1_000 - WRITE_OVERHEAD_BYTES, pace, now)
     assert math.isclose(waited, 1.0, abs_tol=0.01)  # a megabyte at a megabyte a second
-    throttle.add(1 << 30, pace, now)
-    assert throttle.seconds(now) == WAIT_SECONDS_MAX
-    assert throttle.seconds(now + 2) == 0.0, "time that passed unused is no debt, and no credit"
+    throttle.charge(1 << 30, pace, now)
+    assert throttle.delay_seconds(now) == WAIT_SECONDS_MAX
+    assert throttle.delay_seconds(now + 2) == 0.0, (
+        "time that passed unused is no debt, and no credit"
+    )
 
 
 def test_load_at_full_speed_is_slowed_down_and_never_refused() -> None:

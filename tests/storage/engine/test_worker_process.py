@@ -226,12 +226,12 @@ def test_no_worker_process_without_executable(
         assert dict(tree.scan()) == expected
     monkeypatch.setattr(sys, "executable", "")
     with LSMTree.open(str(tmp_path / "tree")) as tree:
-        assert not helpers(tree)[0].takes(10**6)
+        assert not helpers(tree)[0].should_offload(10**6)
 
 
 def test_simulation_has_no_worker_process() -> None:
     with open_tree(new_world()) as tree:
-        assert not any(helper.takes(10**6) for helper in helpers(tree))
+        assert not any(helper.should_offload(10**6) for helper in helpers(tree))
 
 
 def test_corrupt_segment_is_flushed_from_memory(tmp_path: Path) -> None:

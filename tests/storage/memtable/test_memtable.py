@@ -57,7 +57,7 @@ def test_memtable_isolates_snapshots(
     order = table.order.snapshot()
     for moment, intervals, expected in moments:
         for key in expected:
-            known, value = table.at(key, moment, intervals)
+            known, value = table.get_at(key, moment, intervals)
             assert known
             assert value == expected[key]
         for reverse in (False, True):

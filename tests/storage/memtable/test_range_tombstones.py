@@ -45,7 +45,9 @@ def assert_sound(intervals: RangeTombstones) -> None:
 def test_tombstones_track_newest_delete_per_key(deletes: list[tuple[bytes, bytes]]) -> None:
     intervals, expected = built(deletes), model(deletes)
     assert_sound(intervals)
-    assert {key: intervals.at(key) for key in KEYS} == {k: expected.get(k, -1) for k in KEYS}
+    assert {key: intervals.covering_sequence(key) for key in KEYS} == {
+        k: expected.get(k, -1) for k in KEYS
+    }
     flat = flatten(intervals)
     assert all(contains_key(flat, key) == (key in expected) for key in KEYS)
     assert all(left[1] < right[0] for left, right in itertools.pairwise(flat))
@@ -59,7 +61,9 @@ def test_tombstone_overlay_matches_incremental_adds(
     overlaid = built(older).add_ranges(joined, 100)
     assert_sound(overlaid)
     expected = model(older) | dict.fromkeys(model(newer), 100)
-    assert {key: overlaid.at(key) for key in KEYS} == {k: expected.get(k, -1) for k in KEYS}
+    assert {key: overlaid.covering_sequence(key) for key in KEYS} == {
+        k: expected.get(k, -1) for k in KEYS
+    }
 
 
 @given(st.lists(ranges, max_size=10), edges, ranges)

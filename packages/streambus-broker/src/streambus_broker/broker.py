@@ -249,7 +249,7 @@ class Broker(BrokerAliases):
         with self._directory.errors():  # the scrubber reads tables that nothing has read before
             self._start_jobs()
         if self.quorum.is_sole_voter:  # no other broker is needed, so wait until ready
-            await self.jobs.until(self._is_startup_done)
+            await self.jobs.wait_until(self._is_startup_done)
             if isinstance(self.failure, DataDirectoryError):  # replay found corruption
                 raise self.failure
         self._logger.info(
@@ -264,12 +264,12 @@ class Broker(BrokerAliases):
         if self.kafka_address is not None:
             from streambus_broker.kafka.growth import disconnect_on_growth  # imported only if used
 
-            self.jobs.keep("announce_growth", lambda: disconnect_on_growth(self.node))
+            self.jobs.supervise("announce_growth", lambda: disconnect_on_growth(self.node))
         if listener is not None:
             self.history = History(self, self.jobs)
-            self.jobs.keep("http", lambda: self._serve_http(listener))
+            self.jobs.supervise("http", lambda: self._serve_http(listener))
         if config.tracing != OFF:
-            self.jobs.begin(trace_requests(self.node.server, self.pipeline, config.node_id))
+            self.jobs.spawn(trace_requests(self.node.server, self.pipeline, config.node_id))
 
     async def _open_trees(self, stack: contextlib.AsyncExitStack) -> None:
         """Open the metadata tree and the data tree concurrently.
@@ -346,7 +346,7 @@ class Broker(BrokerAliases):
         partition_adder = AddPartitionsManager(node, self.coordinators, quorum.transport)
         node.add_to_transaction, node.release_offsets = (
             partition_adder.add_to_transaction,
-            self.coordinators.release,
+            self.coordinators.apply_marker,
         )
         self.ends = LagTracker(node, self.coordinators, quorum.transport)
         self.logins = Authenticator(node, self.logger("network"))
@@ -387,34 +387,34 @@ class Broker(BrokerAliases):
         quorum.update_peer_addresses()
         if seed_addresses(self.config, quorum.name):
             joining = join_quorum(self.node, self.quorum, self.registration.own_record)
-            jobs.begin(self._run_membership_task(joining))
-        jobs.begin(self._run_membership_task(self.registration.run()))
-        jobs.begin(self._watch_metadata_log())
-        jobs.keep("watch_connections", node.server.enforce_timeouts)
-        jobs.keep(
+            jobs.spawn(self._run_membership_task(joining))
+        jobs.spawn(self._run_membership_task(self.registration.run()))
+        jobs.spawn(self._watch_metadata_log())
+        jobs.supervise("watch_connections", node.server.enforce_timeouts)
+        jobs.supervise(
             "watch_loop", lambda: self.lag.watch(lambda: node.server.bytes_in, self._sink.tick)
         )
-        jobs.keep("control", control.run)
-        jobs.keep("watch_office", self.registration.watch_leadership)
+        jobs.supervise("control", control.run)
+        jobs.supervise("watch_office", self.registration.watch_leadership)
         jobs.every(CHECK_S, "in_sync_sets", in_sync.check)
         jobs.every(COORDINATE_S, "coordinate", self.coordinators.check)
         hanging = HangingTransactions(node, self.coordinators, quorum.transport)
         jobs.every(HANGING_S, "hanging_transactions", hanging.check)
         jobs.every(EXPIRE_S, "expire_groups", self.coordinators.expire)
-        jobs.every(LAG_REFRESH_INTERVAL_S, "group_lag", self.ends.ask)
+        jobs.every(LAG_REFRESH_INTERVAL_S, "group_lag", self.ends.refresh)
         jobs.every(CHECK_INTERVAL_S, "watch_storage", storage.check)
         jobs.every(STALLS_S, "watch_stalls", self.status.stalls.check)
         jobs.every(STAMP_S, "stamp_directory", node.stamps.check)
         jobs.every(COMPARE_S, "compare_logs", LogComparison(node, quorum).check)
-        jobs.begin(stamp_periodically(node, quorum))
+        jobs.spawn(stamp_periodically(node, quorum))
         jobs.every(REPORT_S, "topic_defaults", DefaultsReporter(node, quorum).check)
         outage = OutageLogger(self._cluster_problem, node.cluster_logger, node.steady_s)
         jobs.every(OUTAGE_CHECK_S, "watch_outage", outage.check)
         jobs.every(CHECKPOINT_S, "checkpoints", housekeeping.checkpoint)
         jobs.every(CHECKPOINT_S, "addresses", quorum.update_peer_addresses)
         start_maintenance(jobs, node, quorum, self._logger)
-        self.conductor.begin(jobs)
-        self.links.begin(jobs)
+        self.conductor.schedule_jobs(jobs)
+        self.links.start(jobs)
         jobs.every(self.config.retention_check_ms / 1000, "retention", housekeeping.apply_retention)
         jobs.every(self.config.retention_check_ms / 1000, "compaction", compactor.compact)
 
@@ -537,7 +537,7 @@ class Broker(BrokerAliases):
 
         If the scrubber will not handle the error, it is passed to `_fail_on_corruption`.
         """
-        is_handled = self.scrubber is not None and self.scrubber.takes(error)
+        is_handled = self.scrubber is not None and self.scrubber.report_corruption(error)
         if not is_handled:
             self._fail_on_corruption(error)
         return is_handled

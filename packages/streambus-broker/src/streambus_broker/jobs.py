@@ -64,7 +64,7 @@ class Jobs:
 
     Args:
         logger: Logs failures.
-        on_fatal_error: Called when a task started by `begin` fails: the broker cannot continue
+        on_fatal_error: Called when a task started by `spawn` fails: the broker cannot continue
             without it.
 
     Attributes:
@@ -94,7 +94,7 @@ class Jobs:
         """
         self._start_job(Job(name, interval_s, work))
 
-    def keep(self, name: str, work: Callable[[], Awaitable[None]]) -> None:
+    def supervise(self, name: str, work: Callable[[], Awaitable[None]]) -> None:
         """Run a long-lived task until it returns; restart it if it fails."""
         self._start_job(Job(name, 0.0, work))
 
@@ -104,12 +104,12 @@ class Jobs:
         for job in self.jobs:
             job.wakeup.set()
 
-    async def until(self, holds: Callable[[], bool]) -> None:
+    async def wait_until(self, holds: Callable[[], bool]) -> None:
         """Wait until a condition holds; check it after each `wake_all`, and periodically."""
         while not holds():
             await wait_and_clear(self._wakeup, _PAUSE_S_MIN)
 
-    def begin(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+    def spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         """Run a one-off background task; the caller may cancel its task."""
         task = asyncio.get_running_loop().create_task(work)
         self._running.add(task)
@@ -138,7 +138,7 @@ class Jobs:
 
     def _start_job(self, job: Job) -> None:
         self.jobs.append(job)
-        self.begin(self._run(job))
+        self.spawn(self._run(job))
 
     async def _run(self, job: Job) -> None:
         pause_s = _PAUSE_S_MIN

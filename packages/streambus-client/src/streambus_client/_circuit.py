@@ -70,7 +70,7 @@ class CircuitBreakers:
         if circuit is not None:
             circuit.trial_until = 0.0
 
-    def failed(self, address: Address, reason: str, now: float) -> None:
+    def record_failure(self, address: Address, reason: str, now: float) -> None:
         """Record a failure to connect, or a disconnect while awaiting a response."""
         circuit = self.failing.get(address)
         if circuit is None:
@@ -81,7 +81,7 @@ class CircuitBreakers:
         if circuit.failures >= FAILURES_MAX:
             circuit.until = now + circuit.backoff.next_wait_s()
 
-    def answered(self, address: Address) -> None:
+    def record_success(self, address: Address) -> None:
         """Record a response from the broker, which closes its circuit."""
         self.failing.pop(address, None)
 

@@ -101,7 +101,7 @@ class ValueLogSegment:
         if getattr(self, "_is_obsolete", False):
             self._obsolete_files.append(self.path)
 
-    def hold(self) -> None:
+    def pin(self) -> None:
         """Open the file now, so that it stays readable after being unlinked. Raises as `file`."""
         self._pinned = True
         self.file()
@@ -112,7 +112,7 @@ class ValueLogSegment:
             raise CorruptionError(self.path, 0, MISSING_SEGMENT)
 
     def evict_handle(self) -> None:
-        """Release the file handle, unless `hold` pinned it. Reads in progress still finish."""
+        """Release the file handle, unless `pin` pinned it. Reads in progress still finish."""
         if not self._pinned:
             self._file = None
 

@@ -159,7 +159,7 @@ class BackupCoordinator:
         self.last_ms = self.exact_ms = self.verified_ms = -1
         self._restore_tests = RestoreTester(self._node, self._url)
 
-    def started(self) -> None:
+    def mark_started(self) -> None:
         """Record that an operator started the backup, so it may resume after a lost manifest."""
         self._is_started = True
 
@@ -169,17 +169,17 @@ class BackupCoordinator:
         self._tokens.clear()
         self._index, self._inexact_since_s = -1, None
 
-    def begin(self, jobs: Jobs) -> None:
+    def schedule_jobs(self, jobs: Jobs) -> None:
         """Schedule the backup jobs."""
         jobs.every(NOTE_S, "backup_moments", self.take_restore_point)
         jobs.every(SAVE_S, "backup", self.save)
         jobs.every(CHECK_S, "backup_check", self.check)
         jobs.every(RETENTION_INTERVAL_S, "backup_tidy", self.merge_manifests)
         jobs.every(RETENTION_INTERVAL_S, "backup_expiry", self.expire)
-        self._expiry.clear()
+        self._expiry.delete_scratch_file()
         interval_ms = self._node.config.backup_rehearsal_ms
         if self._is_real:
-            jobs.begin(delete_scratch_folder(self._node))
+            jobs.spawn(delete_scratch_folder(self._node))
         if self._is_real and interval_ms >= 0:
             jobs.every(
                 min(CHECK_INTERVAL_S, interval_ms / 1000), "backup_rehearsal", self.run_restore_test
@@ -291,7 +291,7 @@ class BackupCoordinator:
         for start in range(0, len(response.ends), _END_OFFSETS_PER_STEP):
             if start:
                 await turn.yield_if_expired()
-            ledger.observe(response.ends[start : start + _END_OFFSETS_PER_STEP])
+            ledger.update_end_offsets(response.ends[start : start + _END_OFFSETS_PER_STEP])
         for topic in self._node.state.topics.values():
             for drop in topic.copy.all_drops if topic.copy else ():
                 ledger.handle_dropped_records(
@@ -346,7 +346,7 @@ class BackupCoordinator:
         except OSError as error:
             repository = self._repository
             self._reset()
-            self._problem = str(error) if repository is None else str(repository.failed(error))
+            self._problem = str(error) if repository is None else str(repository.wrap_error(error))
             raise
 
     async def _upload_round(self) -> bool:

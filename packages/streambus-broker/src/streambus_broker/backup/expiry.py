@@ -37,7 +37,7 @@ class BackupExpirer:
         self._scratch = os.path.join(node.config.data_dir, "backup-keys") if is_real else None
         self._last_scanned = 0
 
-    def clear(self) -> None:
+    def delete_scratch_file(self) -> None:
         """Delete the scratch file; called after repacking, and at startup in case of a crash."""
         if self._scratch is not None:
             with contextlib.suppress(FileNotFoundError):
@@ -80,7 +80,7 @@ class BackupExpirer:
         except _StoppedError:
             return
         finally:
-            self.clear()
+            self.delete_scratch_file()
         ended = ManifestPosition(horizon.number, now_ms + int((node.steady_s() - began_s) * 1000))
         await repository.create(ended.name(PASSES), b"")
         if repacker.damage:

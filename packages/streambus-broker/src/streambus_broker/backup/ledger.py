@@ -129,7 +129,7 @@ class BackupState:
 
     # --- reports from leaders --------------------------------------------------------------------
 
-    def observe(self, ends: Iterable[PartitionEnds]) -> None:
+    def update_end_offsets(self, ends: Iterable[PartitionEnds]) -> None:
         """Record the end offsets that a leader reports.
 
         A new leader's log start and high watermark may lag behind those of its predecessor. The
@@ -193,7 +193,7 @@ class BackupState:
         """
         partition_id, epochs = reported.partition_id, LeaderEpochs()
         for each in reported.epochs or ():
-            epochs.begin(*each)
+            epochs.assign(*each)
 
         def lacks(end: int, last_epoch: int) -> bool:
             return end > reported.next_offset or epochs.epoch_before(end) != last_epoch

@@ -152,7 +152,7 @@ class Repacker:
                 with self._recording_corruption(saved):
                     contents = await self._read_live_batches(saved)
                 if contents is None:
-                    await builder.keep(saved)
+                    await builder.reuse_object(saved)
                 for piece, batches in contents or ():
                     is_compacted = piece.partition_id in self._compactors
                     await builder.add(piece, batches, is_compacted=is_compacted)
@@ -198,7 +198,7 @@ class _VolumeBuilder:
         self._waiting: dict[bool, dict[int, tuple[SavedPiece, bytearray]]] = {True: {}, False: {}}
         self._buffered_bytes = 0
 
-    async def keep(self, saved: SavedObject) -> None:
+    async def reuse_object(self, saved: SavedObject) -> None:
         """Include an existing object in the new volume without rewriting it."""
         keys = {each.partition_id for each in saved.pieces}
         if any(keys & pieces.keys() for pieces in self._waiting.values()):

@@ -92,7 +92,7 @@ class Repository:
                 self.url, f"holds data that is not a backup: {exc!r}", remedy
             ) from exc
         except OSError as exc:
-            raise self.failed(exc) from exc
+            raise self.wrap_error(exc) from exc
 
     async def claim(self, cluster_id: str) -> None:
         """Claim the backup for a cluster, or check that the cluster owns it.
@@ -110,7 +110,7 @@ class Repository:
         except FileExistsError:
             pass
         except OSError as exc:
-            raise self.failed(exc) from exc
+            raise self.wrap_error(exc) from exc
         else:  # two controllers would overwrite each other's manifests
             problem = "overwrites an object despite a create-only write"
             raise BackupError(self.url, problem, "use a store with conditional writes")
@@ -135,19 +135,19 @@ class Repository:
             problem = f"holds the backup of another cluster, {owner}"
             raise BackupError(self.url, problem, "choose another folder or prefix")
 
-    def failed(self, error: OSError) -> BackupError:
+    def wrap_error(self, error: OSError) -> BackupError:
         """Wrap a storage failure in a `BackupError` with advice for the operator."""
         remedy = "check credentials, permissions, free space and network; a running backup resumes"
         return BackupError(self.url, f"cannot be used: {error}", remedy)
 
     # --- objects -------------------------------------------------------------------------------
 
-    def begin(self, name: str) -> ObjectBuilder:
+    def begin_object(self, name: str) -> ObjectBuilder:
         """Begin an object that `finish` will store."""
         return ObjectBuilder(name, self._key)
 
     async def finish(self, builder: ObjectBuilder) -> bytes:
-        """Store an object built since `begin`; return its digest.
+        """Store an object built since `begin_object`; return its digest.
 
         Raises:
             FileExistsError: An object with this name exists.
@@ -163,7 +163,7 @@ class Repository:
         Raises:
             FileExistsError, OSError: As for `finish`.
         """
-        builder = self.begin(name)
+        builder = self.begin_object(name)
         if len(body) > _THREAD_BYTES:
             await asyncio.to_thread(builder.add, body)
         else:

@@ -147,7 +147,7 @@ class Uploader:
             repository = await self._repository_at(request.url)
             node = self._node
             prefix = f"{node.local_time_ms():014}-{node.config.node_id}"
-            builder = repository.begin(f"{DATA}/{prefix}-{node.random.getrandbits(48):012x}")
+            builder = repository.begin_object(f"{DATA}/{prefix}-{node.random.getrandbits(48):012x}")
             pieces = await self._collect_batches(request.spans, request.bytes_max, builder)
             if not pieces:
                 return BackupSaveResponse(0, None, ())
@@ -155,7 +155,7 @@ class Uploader:
         except BackupError as error:
             return BackupSaveResponse(ErrorCode.INVALID_REQUEST, str(error), ())
         except StorageError as error:
-            return BackupSaveResponse(*self._node.storage.failed("backup", error), ())
+            return BackupSaveResponse(*self._node.storage.record_failure("backup", error), ())
         except OSError as error:
             return BackupSaveResponse(ErrorCode.STORAGE_FAILED, str(error), ())
         self.saved_bytes += builder.size_bytes
@@ -254,7 +254,7 @@ class Uploader:
         except (BackupError, DamagedObjectError, OSError) as error:
             return BackupCheckResponse(ErrorCode.INVALID_REQUEST, str(error), 0)
         except StorageError as error:
-            return BackupCheckResponse(*self._node.storage.failed("backup", error), 0)
+            return BackupCheckResponse(*self._node.storage.record_failure("backup", error), 0)
         return BackupCheckResponse(0, None, compared_bytes)
 
     async def _compare(

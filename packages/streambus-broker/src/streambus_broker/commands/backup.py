@@ -249,7 +249,7 @@ def exit_on_backup_error(repository: Repository) -> Iterator[None]:
     except BrokerError as error:
         _fail(str(error))
     except OSError as error:
-        _fail(str(repository.failed(error)))
+        _fail(str(repository.wrap_error(error)))
 
 
 def format_time(time_ms: int | None) -> str:

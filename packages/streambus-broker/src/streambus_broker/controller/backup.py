@@ -195,7 +195,7 @@ def restore(state: ClusterState, command: c.Restore) -> MetadataDelta:
             f"the saved cluster was at level {saved.cluster.level}, this one is at"
             f" {state.cluster.level}: install the newer release on every broker first",
         )
-    loads = [each for each in state.loads() if each.able]
+    loads = [each for each in state.broker_loads() if each.able]
     if not loads:
         raise RefusedError(ErrorCode.NOT_ENOUGH_REPLICAS, "no broker is available for partitions")
     epoch = restored_epoch(saved)

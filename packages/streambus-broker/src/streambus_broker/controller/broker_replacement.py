@@ -58,7 +58,7 @@ def plan(state: ClusterState, old_id: int, new_id: int) -> list[Move]:
         )
     if any(each.replaced_by == old_id for each in state.brokers.values()):
         raise _invalid_request(f"broker {old_id} is replacing another broker; cancel that first")
-    loads = [each for each in state.loads() if each.able and each.broker_id != old_id]
+    loads = [each for each in state.broker_loads() if each.able and each.broker_id != old_id]
     moves = []
     for name, number, record in hosted_partitions(state, old_id):
         current = reassignment.target_replicas(record)

@@ -34,7 +34,7 @@ class FailureDetector:
         self._fencing: set[int] = set()
         self._contacted: set[int] = set()
 
-    def observe(self, broker_id: int, now_s: float) -> bool:
+    def record_keepalive(self, broker_id: int, now_s: float) -> bool:
         """Record a keepalive; return False if `end` has already decided to fence the broker."""
         if broker_id in self._fencing:
             return False
@@ -93,7 +93,7 @@ class FailureDetector:
         self._fencing.add(broker_id)
         return True
 
-    def spare(self, broker_id: int, now_s: float) -> None:
+    def cancel_fencing(self, broker_id: int, now_s: float) -> None:
         """Resume monitoring a broker after the command to fence it was rejected.
 
         This undoes `end`. The broker has `suspect_s` seconds to send a keepalive.

@@ -165,7 +165,7 @@ def _first_epoch(partitions: Iterable[PartitionRecord]) -> tuple[PartitionRecord
 
 def _create_topic(state: ClusterState, command: c.CreateTopic) -> MetadataDelta:
     if command.replication_factor == -1:
-        command = replace(command, replication_factor=min(3, max(1, len(state.loads()))))
+        command = replace(command, replication_factor=min(3, max(1, len(state.broker_loads()))))
     changes = topics.create(state, command)
     created = (replace(each, partitions=_first_epoch(each.partitions)) for each in changes.topics)
     return changes._replace(topics=tuple(created))
@@ -312,7 +312,7 @@ def _reassign(state: ClusterState, command: c.Reassign) -> MetadataDelta:
 
 
 def _set_factor(state: ClusterState, command: c.SetReplicationFactor) -> MetadataDelta:
-    topic, loads = state.topic(command.topic), [each for each in state.loads() if each.able]
+    topic, loads = state.topic(command.topic), [each for each in state.broker_loads() if each.able]
     if not 1 <= command.factor <= len(loads):
         raise _upgrading_error()
     changed = {}

@@ -46,7 +46,7 @@ class Lease:
     def __init__(self) -> None:
         self.until_s = NEVER_S
 
-    def granted(self, requested_s: float, lasts_s: float) -> None:
+    def renew(self, requested_s: float, lasts_s: float) -> None:
         """Extend the lease from ``requested_s``, the time at which the keepalive was sent.
 
         A ``lasts_s`` of 0 leaves the lease unchanged.
@@ -62,7 +62,7 @@ class Lease:
         """Revoke the lease: the controller has ended this broker's registration."""
         self.until_s = NEVER_S
 
-    def holds(self, now_s: float) -> bool:
+    def is_valid(self, now_s: float) -> bool:
         """Whether the broker may act as a leader."""
         return now_s < self.until_s
 
@@ -96,7 +96,7 @@ class ControllerLease:
         """Record that this broker is no longer the controller."""
         self._confirmed_s = NEVER_S
 
-    def holds(self, now_s: float) -> bool:
+    def is_valid(self, now_s: float) -> bool:
         """Whether the controller's own lease is valid, so that it may fence brokers.
 
         A controller that was paused has missed keepalives, and would fence healthy brokers.

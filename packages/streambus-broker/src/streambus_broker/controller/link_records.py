@@ -195,7 +195,7 @@ class TopicCheckpoint(NamedTuple):
     ends: tuple[int, ...]
     undecided: tuple[tuple[OffsetRange, ...], ...]
 
-    def of(self, partition: int) -> tuple[int, tuple[OffsetRange, ...]]:
+    def for_partition(self, partition: int) -> tuple[int, tuple[OffsetRange, ...]]:
         """Return a partition's end offset and the offset ranges of its open transactions.
 
         A partition that was created after the checkpoint is treated as empty.
@@ -206,7 +206,7 @@ class TopicCheckpoint(NamedTuple):
 
     def stable_offset(self, partition: int) -> int:
         """Return a partition's last stable offset; a forced promotion keeps all earlier records."""
-        end, undecided = self.of(partition)
+        end, undecided = self.for_partition(partition)
         return undecided[0][0] if undecided else end
 
 

@@ -350,7 +350,7 @@ class ClusterState:
 
     # --- helpers -------------------------------------------------------------------------------
 
-    def loads(self) -> list[placement.Load]:
+    def broker_loads(self) -> list[placement.Load]:
         """The loads of the brokers that may take new replicas, including dead ones."""
         recipients = (
             (each.broker_id, each.rack, each.can_lead)

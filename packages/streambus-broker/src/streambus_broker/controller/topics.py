@@ -106,7 +106,7 @@ def set_replication_factor(state: ClusterState, command: c.SetReplicationFactor)
         RefusedError: There is no such topic, or there are not enough brokers.
     """
     topic = state.topic(command.topic)
-    loads = [each for each in state.loads() if each.able]
+    loads = [each for each in state.broker_loads() if each.able]
     _check_factor(state, command.factor, loads)
     changed, electable = {}, state.electable()
     live = electable.live
@@ -161,7 +161,7 @@ def _new_partitions(
     Leader epochs begin with the command's index in the metadata log. So a re-created topic has
     higher epochs than the deleted one, and its consumers notice the change.
     """
-    loads = state.loads()
+    loads = state.broker_loads()
     lacks_majority = sum(each.able for each in loads) <= factor // 2
     if lacks_majority and name == COORDINATION_TOPIC and state.cluster.level >= _DISK_RESERVE_LEVEL:
         # Brokers with too little free space still write this topic, so that groups can keep

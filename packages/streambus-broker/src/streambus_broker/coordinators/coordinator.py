@@ -201,11 +201,11 @@ class Coordinator:
         entries = membership.heartbeat(group, sessions, request, call.connection.address)
         if entries:
             self._store_group_change(name, entries)
-        pending = self._heartbeats.observe(name, request, call.connection)
+        pending = self._heartbeats.register(name, request, call.connection)
         if request.leaving:
             self._heartbeats.remove(pending)
         else:
-            sessions.observe(request, now_s)
+            sessions.record_heartbeat(request, now_s)
             pending.topics = self._group(name).members[request.member_id].topics  # share the tuple
         if not sessions.is_stable:
             if sessions.paused_until_s <= now_s:
@@ -217,7 +217,7 @@ class Coordinator:
         if request.leaving or any(updates) or wait_s <= 0:
             self._respond(DeferredResponse(call), self._build_response(request.topics, updates))
         else:
-            self._heartbeats.hold(pending, DeferredResponse(call), now_s, wait_s)
+            self._heartbeats.park(pending, DeferredResponse(call), now_s, wait_s)
             if not (entries or request.returning):
                 pending.mark_validated(call, group.moves)
 
@@ -258,9 +258,9 @@ class Coordinator:
         if not self.is_leader:
             return False
         now_s = self._node.loop.time()
-        session.observe(sequence, fields[14], (), now_s)
+        session.record_heartbeat(sequence, fields[14], (), now_s)
         connection.pending += 1
-        self._heartbeats.hold(pending, correlation_id, now_s, INTERVAL_S)
+        self._heartbeats.park(pending, correlation_id, now_s, INTERVAL_S)
         return True
 
     def commit(self, call: Call, request: CommitOffsetsRequest) -> None:
@@ -287,7 +287,9 @@ class Coordinator:
             return None
         return log.next_offset
 
-    def reset(self, name: str, offsets: Sequence[OffsetReset], *, dry_run: bool) -> Steps[None]:
+    def reset_offsets(
+        self, name: str, offsets: Sequence[OffsetReset], *, dry_run: bool
+    ) -> Steps[None]:
         """Set a group's offsets atomically.
 
         Raises:
@@ -360,7 +362,7 @@ class Coordinator:
         if not dry_run:
             self._write(self.discard_pending_offsets(name, entries, None))
 
-    def keep(self, name: str, offsets: Sequence[OffsetUpdate]) -> None:
+    def store_offsets(self, name: str, offsets: Sequence[OffsetUpdate]) -> None:
         """Store offsets that a Kafka client commits or deletes outside a transaction.
 
         Raises:
@@ -519,7 +521,7 @@ class Coordinator:
             try:
                 self._node.store.advance_log_start(self.replica.stored.log, first_needed)
             except StorageError as error:
-                self._node.storage.failed("coordinate", error)
+                self._node.storage.record_failure("coordinate", error)
 
     # --- deciding ------------------------------------------------------------------------------
 
@@ -620,7 +622,7 @@ class Coordinator:
         try:
             appended = append(self._node, self.replica, batch, ACKS_ALL)
         except StorageError as error:
-            raise RefusedError(*self._node.storage.failed("coordinate", error)) from error
+            raise RefusedError(*self._node.storage.record_failure("coordinate", error)) from error
         except BatchTooLargeError as error:
             raise RefusedError(
                 error.code, f"the coordinator's update is too large to store: {error}"

@@ -57,6 +57,6 @@ class DeferredResponses:
                 deferred.respond(message)
             else:
                 detail = f"the change may or may not have been committed: {problem}"
-                deferred.refuse(ErrorCode.NOT_LEADER, detail)
+                deferred.respond_error(ErrorCode.NOT_LEADER, detail)
         if waiting:
             when_committed(self._node, self._replica, waiting[0][0], self._on_commit)

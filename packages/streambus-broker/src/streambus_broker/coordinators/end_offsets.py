@@ -85,7 +85,7 @@ class LagTracker:
             and self._node.config.node_id in known.partitions[partition].in_sync
         )
 
-    async def ask(self) -> None:
+    async def refresh(self) -> None:
         """Refresh the data needed to compute consumer lag.
 
         Counts transaction markers in local replicas, and queries the leaders of all other

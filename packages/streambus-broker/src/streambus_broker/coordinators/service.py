@@ -72,19 +72,19 @@ class CoordinatorService:
         for coordinator in self._by_partition.values():
             coordinator.on_connection_closed(connection)
 
-    def of(self, group: str) -> Coordinator:
+    def for_group(self, group: str) -> Coordinator:
         """The coordinator of a group.
 
         Raises:
             RefusedError: The coordinator is on another broker, or is still loading its log.
         """
-        return self.at(coordination_partition(group))
+        return self.for_partition(coordination_partition(group))
 
     def latest_for_group(self, group: str) -> Coordinator | None:
         """A group's most recent coordinator on this broker, even if it has lost leadership."""
         return self._by_partition.get(coordination_partition(group))
 
-    def at(self, number: int) -> Coordinator:
+    def for_partition(self, number: int) -> Coordinator:
         """The coordinator of a partition of the coordination log.
 
         Raises:
@@ -110,16 +110,16 @@ class CoordinatorService:
         loading = self._loading.get(number)
         if loading is not None:
             await asyncio.wait((loading,))
-        return self.at(number)
+        return self.for_partition(number)
 
-    def release(self, number: int, marker: TransactionMarker) -> None:
+    def apply_marker(self, number: int, marker: TransactionMarker) -> None:
         """Have a coordinator commit or discard a transaction's pending offsets.
 
         Raises:
             RefusedError: The coordinator is on another broker or still loading, or the change could
                 not be stored.
         """
-        self.at(number).transactor.release(marker)
+        self.for_partition(number).transactor.apply_marker(marker)
 
     async def all(self) -> list[Coordinator]:
         """Return all coordinators on this broker, waiting until they have loaded their logs."""

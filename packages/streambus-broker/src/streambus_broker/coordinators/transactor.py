@@ -204,7 +204,7 @@ class TransactionCoordinator:
         ):
             self._store(entries)
 
-    def recover(self, requested: OpenTransaction) -> State:
+    def resolve_hanging(self, requested: OpenTransaction) -> State:
         """Resolve a possibly hanging transaction, as `txn.state.recover` describes.
 
         The result is valid only once the coordinator's state is committed.
@@ -324,14 +324,14 @@ class TransactionCoordinator:
             return
         replica = self._coordinator.replica
         leading, _ = require_leader(self._node, replica)
-        number = leading.added_transactions.begin(transaction_id)
+        number = leading.added_transactions.begin_request(transaction_id)
         where = (replica.partition_id, replica.topic, replica.partition)
         leader_epoch = replica.record.leader_epoch
         [response] = await self._node.add_to_transaction(
             [Enlistment(transaction_id, epoch, *where, "", True, user, leader_epoch)]
         )
         accepted = not response.error
-        in_time = leading.added_transactions.answered(
+        in_time = leading.added_transactions.record_response(
             transaction_id, number, epoch, accepted=accepted
         )
         if not accepted:
@@ -342,7 +342,7 @@ class TransactionCoordinator:
                 "a transaction marker or a leader change interrupted the request; retry",
             )
 
-    def hold(
+    def store_pending_offsets(
         self, group: str, transaction_id: int, epoch: int, offsets: Sequence[OffsetUpdate]
     ) -> None:
         """Store pending offsets until their transaction ends. Call directly after `add_offsets_partition`.
@@ -356,7 +356,7 @@ class TransactionCoordinator:
         )
         self._coordinator.store(entries)
 
-    def release(self, marker: TransactionMarker) -> None:
+    def apply_marker(self, marker: TransactionMarker) -> None:
         """Apply a marker: commit or discard the transaction's pending offsets.
 
         Raises:

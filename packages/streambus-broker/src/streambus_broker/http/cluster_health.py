@@ -98,7 +98,7 @@ async def _describe_links(broker: BrokerView) -> tuple[LinkDescription, ...] | N
     connection = LocalConnection(broker, None if credentials is None else credentials.principal, "")
     try:
         async with asyncio.timeout(_REQUEST_TIMEOUT_S):
-            return (await connection.ask(DescribeLinksRequest(), DescribeLinksResponse)).links
+            return (await connection.request(DescribeLinksRequest(), DescribeLinksResponse)).links
     except (TimeoutError, RefusedError):
         return None
 

@@ -58,7 +58,7 @@ class HttpsPort(TlsPort):
             oldest.cancel()
         return True
 
-    def failed(self, address: str, problem: str) -> None:
+    def on_handshake_failed(self, address: str, problem: str) -> None:
         """Report a failed TLS handshake to the data port's server."""
         self._server.tls_failed(address, problem)
 

@@ -69,7 +69,7 @@ class _LocalCall(Call):
         self.found = message
         return b"" if self.meter is None else super().finish(message)
 
-    def refusal(self, code: int, detail: str) -> bytes:
+    def encode_error(self, code: int, detail: str) -> bytes:
         """Store the error for the waiting caller."""
         self.found = RefusedError(ErrorCode(code), detail)
         return b""
@@ -85,7 +85,7 @@ class _LocalCall(Call):
         """Wait for a deferred response."""
         await self._ready
 
-    async def pause(self) -> None:
+    async def throttle(self) -> None:
         """Delay the response by the throttle time that the data port would apply."""
         if self.throttle_ms:
             await asyncio.sleep(min(self.throttle_ms, self.pause_ms_max) / 1000)
@@ -116,7 +116,7 @@ class LocalConnection(Connection):
         self.ready = True
 
     def pause_for(self, pause_ms: int) -> None:
-        """Do nothing: for local requests, `ask` applies the throttle delay."""
+        """Do nothing: for local requests, `request` applies the throttle delay."""
 
     def hold_requests(self) -> None:
         """Do nothing: local requests do not block each other."""
@@ -124,7 +124,7 @@ class LocalConnection(Connection):
     def release_requests(self) -> None:
         """Do nothing: local requests are never put on hold."""
 
-    async def ask(self, request: tuple[Any, ...], response: type[_ResponseT]) -> _ResponseT:
+    async def request(self, request: tuple[Any, ...], response: type[_ResponseT]) -> _ResponseT:
         """Serve a request through the pipeline.
 
         Args:
@@ -138,7 +138,7 @@ class LocalConnection(Connection):
         call = self._new_call(request)
         if self._pipeline.dispatch(call, request) is None:
             await call.wait()
-        await call.pause()
+        await call.throttle()
         if isinstance(call.found, RefusedError):
             raise call.found
         assert isinstance(call.found, response)
@@ -165,7 +165,7 @@ class LocalConnection(Connection):
         response: _ResponseT = await self._pipeline.execute_change(call, request, send)
         if call.meter is not None:
             Call.finish(call, response)
-            await call.pause()
+            await call.throttle()
         return response
 
     async def charge_quota(self, limit: str, amount: int) -> None:

@@ -112,18 +112,18 @@ class KafkaCall(OrderedCall):
         """The Kafka ACL operation to check, if it differs from the native API's."""
         return self.translation.operation
 
-    def refusal(self, code: int, detail: str) -> bytes:
+    def encode_error(self, code: int, detail: str) -> bytes:
         """Build a response with the same error for every item of the request."""
         found = self.translation.rejection_response(ErrorCode(code), detail)
         return self._frame(self.translation.to_response(found, self.throttle_ms))
 
-    def answered(self, found: Any) -> bytes:
+    def build_response(self, found: Any) -> bytes:
         """Build the response."""
         try:
             return self._frame(self.translation.to_response(found, self.throttle_ms))
         except Exception as error:  # noqa: BLE001 - one bad response must not affect others
             self.connection.server.log_unexpected(self.api, error)
-            return self.refusal(ErrorCode.INTERNAL, ErrorCode.INTERNAL.advice)
+            return self.encode_error(ErrorCode.INTERNAL, ErrorCode.INTERNAL.advice)
 
     def defer(self, message: Any) -> bool:
         """Build a large response in a task; the connection's later requests wait for it."""
@@ -147,7 +147,7 @@ class KafkaCall(OrderedCall):
                 frame = await self._large_frame(found)
         except Exception as error:  # noqa: BLE001 - one bad response must not affect others
             server.log_unexpected(self.api, error)
-            frame = self.refusal(ErrorCode.INTERNAL, ErrorCode.INTERNAL.advice)
+            frame = self.encode_error(ErrorCode.INTERNAL, ErrorCode.INTERNAL.advice)
         self.deliver(frame)
         self.connection.release_requests()
         server.flush_soon()
@@ -193,7 +193,7 @@ class TokenCall(KafkaCall):
 
 def _encode(found: Any, call: Call) -> bytes:
     assert isinstance(call, KafkaCall)
-    return call.answered(found)
+    return call.build_response(found)
 
 
 class KafkaConnection(Connection):
@@ -454,9 +454,9 @@ class KafkaConnection(Connection):
                 found = translation.serve(call)
                 self._pipeline.charge_time(self, began_s)
                 if type(found) is CoroutineType:
-                    self._pipeline.find(call, found)
+                    self._pipeline.respond_async(call, found)
                 elif found is not None and not call.defer(found):
-                    call.frame = call.answered(found)
+                    call.frame = call.build_response(found)
             else:
                 self._pipeline.charge_time(self, began_s)
                 call.frame = self._pipeline.dispatch(
@@ -503,12 +503,12 @@ class KafkaConnection(Connection):
         """Answer a request that has failed as a whole."""
         stats.errors += 1
         if isinstance(error, RefusedError):
-            call.frame = call.refusal(error.code, error.detail)
+            call.frame = call.encode_error(error.code, error.detail)
         elif isinstance(error, ProtocolError):
-            call.frame = call.refusal(error.code, str(error))
+            call.frame = call.encode_error(error.code, str(error))
         else:
             self.server.log_unexpected(call.api, error)
-            call.frame = call.refusal(ErrorCode.INTERNAL, ErrorCode.INTERNAL.advice)
+            call.frame = call.encode_error(ErrorCode.INTERNAL, ErrorCode.INTERNAL.advice)
 
     def _make_denial_merger(
         self, spec: ApiSpec, refused: DeniedItems, version: int

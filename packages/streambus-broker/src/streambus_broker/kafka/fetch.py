@@ -164,7 +164,9 @@ class ResultConverter:
             return 0, watermark, watermark, records, None
         code = kafka_code(error) if topic else KafkaErrorCode.UNKNOWN_TOPIC_ID
         leader = (
-            self.hints.of(topic, partition, code) if self._version >= _LEADER_HINT_VERSION else None
+            self.hints.current_leader(topic, partition, code)
+            if self._version >= _LEADER_HINT_VERSION
+            else None
         )
         if code == KafkaErrorCode.OFFSET_OUT_OF_RANGE and is_restoring(self._node.state):
             code = KafkaErrorCode.NOT_LEADER_OR_FOLLOWER  # retry, and do not reset

@@ -193,7 +193,9 @@ class KafkaSession(ConsumerSession):
             entry.offsets = None
         head = wire.partition(number, code, end, stable, result[3], self.committed, result[5])
         tags = wire.tags if leader is None else wire.leader_tags(leader)
-        return b"".join((head, wire.length(len(records)), records, tags)), head + wire.no_records
+        return b"".join(
+            (head, wire.encode_length(len(records)), records, tags)
+        ), head + wire.no_records
 
     def response(self, found: dict[CachedPartition, Any]) -> bytes:
         """Return the encoded response body, starting at its topics array."""
@@ -250,7 +252,7 @@ class KafkaSession(ConsumerSession):
             wanted = (topic.name, number, offset, leader_epoch, bytes_max if bytes_max > 0 else 0)
             entry = topic.entries.get(number)
             if entry is not None:
-                self.move(entry, wanted)
+                self.update_position(entry, wanted)
                 continue
             count = len(self._node.state.topics[topic.name].partitions)
             if not (0 <= number < count and self.cache.has_capacity(1, self.used_s)):
@@ -294,9 +296,9 @@ class IncrementalSession(KafkaSession):
         topics: dict[_Topic, list[bytes]] = {}
         for entry, (whole, _) in found.items():
             topics.setdefault(entry.topic, []).append(whole)
-        chunks = [wire.length(len(topics))]
+        chunks = [wire.encode_length(len(topics))]
         for topic, partitions in topics.items():
-            chunks += (topic.encoded, wire.length(len(partitions)), *partitions, wire.tags)
+            chunks += (topic.encoded, wire.encode_length(len(partitions)), *partitions, wire.tags)
         return chunks
 
 
@@ -348,9 +350,9 @@ class ImplicitSession(KafkaSession):
     def _lay_out(self) -> None:
         """Recompute each partition's index in the response after additions or removals."""
         wire = self._wire
-        chunks = [wire.length(len(self._topics))]
+        chunks = [wire.encode_length(len(self._topics))]
         for topic in self._topics.values():
-            chunks.append(topic.encoded + wire.length(len(topic.entries)))
+            chunks.append(topic.encoded + wire.encode_length(len(topic.entries)))
             for entry in topic.entries.values():
                 chunks.append(self._idle[entry.slot] if entry.slot >= 0 else b"")
                 entry.slot = len(chunks) - 1

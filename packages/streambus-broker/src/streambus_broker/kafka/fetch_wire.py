@@ -71,7 +71,7 @@ class FetchWire:
             f">ihqq{since(_LOG_START, 'q')}{aborted}{since(_RACK, 'i')}"
         )
         self._head = struct.Struct(f">ii{tag}i{since(_SESSIONS, '2xi')}")
-        self.no_records = self.length(0) + self.tags
+        self.no_records = self.encode_length(0) + self.tags
 
     # --- requests ------------------------------------------------------------------------------
 
@@ -114,7 +114,7 @@ class FetchWire:
 
     def without_topics(self, trailer: bytes) -> bytes:
         """Build a Fetch body without topics, so that the general codec can decode ``trailer``."""
-        return bytes(self._limits.size) + self.length(0) + trailer
+        return bytes(self._limits.size) + self.encode_length(0) + trailer
 
     def positions(self, block: bytes) -> Iterable[Position]:
         """Decode a topic's partitions.
@@ -178,7 +178,7 @@ class FetchWire:
 
     # --- responses -----------------------------------------------------------------------------
 
-    def length(self, count: int) -> bytes:
+    def encode_length(self, count: int) -> bytes:
         """Encode the length of an array, or of records."""
         if not self._is_flexible:
             return count.to_bytes(_LENGTH_BYTES)
@@ -191,7 +191,7 @@ class FetchWire:
         """Encode a topic's id or name."""
         if self.has_ids:
             return key
-        return (self.length(len(key)) if self._is_flexible else len(key).to_bytes(2)) + key
+        return (self.encode_length(len(key)) if self._is_flexible else len(key).to_bytes(2)) + key
 
     def partition(
         self,

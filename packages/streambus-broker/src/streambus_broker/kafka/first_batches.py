@@ -39,6 +39,6 @@ class PendingFirstBatches:
         if len(self._streams) > _PENDING_MAX:
             del self._streams[next(iter(self._streams))]
 
-    def stored(self, stream: ProducerPartition) -> None:
+    def discard(self, stream: ProducerPartition) -> None:
         """Record that the first batch is in the log."""
         self._streams.pop(stream, None)

@@ -36,7 +36,7 @@ class LeaderHints:
         self.endpoints: dict[int, Endpoint] = {}
         self._node = node
 
-    def of(self, topic: str, partition: int, code: int) -> tuple[int, int] | None:
+    def current_leader(self, topic: str, partition: int, code: int) -> tuple[int, int] | None:
         """Return the current leader and leader epoch of a partition that failed with ``code``.
 
         Returns None if the error is unrelated to leadership, or if no other leader is known.

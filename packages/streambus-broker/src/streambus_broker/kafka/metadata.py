@@ -126,7 +126,7 @@ class MetadataTranslation(SlicedTranslation):
         """
         del detail
         if code is not ErrorCode.NO_QUORUM:
-            return self.failed(code)
+            return self.error_response(code)
         topics = tuple(self._leaderless(name) for name, _ in self._names if name)
         return MetadataResponse(self.node.state.cluster.cluster_id, -1, (), topics)
 
@@ -140,7 +140,7 @@ class MetadataTranslation(SlicedTranslation):
         )
         return TopicInfo(0, name, topic.topic_id, partitions)
 
-    def failed(self, code: ErrorCode) -> MetadataResponse:
+    def error_response(self, code: ErrorCode) -> MetadataResponse:
         """Return the error for every topic; the broker addresses remain valid.
 
         The response reveals neither a topic's name nor its existence to an unauthorized caller.

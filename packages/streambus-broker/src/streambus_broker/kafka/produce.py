@@ -237,7 +237,7 @@ class ProduceCall(OrderedCall):
 
     # --- the response --------------------------------------------------------------------------
 
-    def answered(self, results: list[Any]) -> bytes:
+    def build_response(self, results: list[Any]) -> bytes:
         """Build the response from the results of the native request."""
         if len(results) < self._count:
             served, indexes = iter(results), range(self._count)
@@ -246,7 +246,7 @@ class ProduceCall(OrderedCall):
             ]
         for index, stream in self._first_batches.items():
             if not results[index][0]:
-                _FIRST_BATCHES[self._node].stored(stream)
+                _FIRST_BATCHES[self._node].discard(stream)
         has_failed = any(map(_ERROR_OF, results))
         if self._codec.acks == ACKS_NONE:
             if has_failed:
@@ -260,10 +260,10 @@ class ProduceCall(OrderedCall):
             frames.append(self._with_errors(frame, own, start) if has_failed else frame)
         return b"".join(frames)
 
-    def refusal(self, code: int, detail: str) -> bytes:
+    def encode_error(self, code: int, detail: str) -> bytes:
         """Build a response with the same error for every batch."""
         self._refused.clear()
-        return self.answered([(code, detail, -1, -1, -1)] * self._count)
+        return self.build_response([(code, detail, -1, -1, -1)] * self._count)
 
     def _with_errors(self, frame: bytes, results: list[Any], start: int) -> bytes:
         """Add the per-partition errors to an encoded response that contains only offsets.
@@ -284,7 +284,7 @@ class ProduceCall(OrderedCall):
             if error == ErrorCode.MISSING_KEY and index in self._keyed:
                 failed = failed._replace(record_errors=_missing_key_errors(self._keyed[index]))
             if self.version >= _LEADER_HINT_VERSION and (
-                leader := hints.of(self._name_of(topic), one.partition_index, code)
+                leader := hints.current_leader(self._name_of(topic), one.partition_index, code)
             ):
                 failed = failed._replace(current_leader=LeaderIdAndEpoch(*leader))
             return failed
@@ -306,10 +306,10 @@ class ProduceCall(OrderedCall):
 def _encode(results: list[Any], call: Call) -> bytes:
     assert isinstance(call, ProduceCall)
     try:
-        return call.answered(results)
+        return call.build_response(results)
     except Exception as error:  # noqa: BLE001 - one bad response must not affect others
         call.connection.server.log_unexpected(call.api, error)
-        return call.refusal(ErrorCode.INTERNAL, ErrorCode.INTERNAL.advice)
+        return call.encode_error(ErrorCode.INTERNAL, ErrorCode.INTERNAL.advice)
 
 
 def _missing_key_errors(batch: memoryview) -> tuple[BatchIndexAndErrorMessage, ...]:

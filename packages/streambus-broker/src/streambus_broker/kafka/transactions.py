@@ -78,7 +78,7 @@ class TransactionRequest(DirectHandler):
                 it.
         """
         authorize_transactional_id(self, call, self.name)
-        return self.groups.coordinators.of(self.name)
+        return self.groups.coordinators.for_group(self.name)
 
     async def allocate_producer_id(self) -> int:
         """Allocate an unused producer id that maps to this transactional id's coordinator."""
@@ -96,8 +96,8 @@ class TransactionRequest(DirectHandler):
         """Build an error response for the whole request."""
         del detail
         if code is ErrorCode.INVALID_PRODUCER_EPOCH and self.version < self._fenced_from:
-            return self.failed(KafkaErrorCode.INVALID_PRODUCER_EPOCH)
-        return self.failed(_CODES.get(code) or group_code(code))
+            return self.error_response(KafkaErrorCode.INVALID_PRODUCER_EPOCH)
+        return self.error_response(_CODES.get(code) or group_code(code))
 
 
 def authorize_transactional_id(translation: DirectHandler, call: Any, name: str) -> None:
@@ -125,17 +125,17 @@ class InitProducerId(TransactionRequest):
         if (request.producer_id, request.producer_epoch) != (-1, -1):
             claimed = ProducerIdentity(request.producer_id, request.producer_epoch)
         if request.transactional_id is None:
-            identity = await (ids.take() if claimed is None else ids.after(claimed))
+            identity = await (ids.take() if claimed is None else ids.bump_epoch(claimed))
             return init_producer_id.InitProducerIdResponse(0, 0, *identity)
         timeout_ms, spare_id = request.transaction_timeout_ms, await self.allocate_producer_id()
         transactor = self.coordinator(call).transactor
         if not 0 < timeout_ms <= DAY_MS:
-            return self.failed(KafkaErrorCode.INVALID_TRANSACTION_TIMEOUT)
+            return self.error_response(KafkaErrorCode.INVALID_TRANSACTION_TIMEOUT)
         owner = owner_of(user_of(call.connection.principal), call.connection.address)
         given = await transactor.init_producer(self.name, claimed, spare_id, timeout_ms, owner)
         return init_producer_id.InitProducerIdResponse(0, 0, *given)
 
-    def failed(self, code: KafkaErrorCode) -> Any:
+    def error_response(self, code: KafkaErrorCode) -> Any:
         """Build an error response; only transactional producers get NOT_COORDINATOR."""
         if code is KafkaErrorCode.NOT_COORDINATOR and self.request.transactional_id is None:
             code = KafkaErrorCode.COORDINATOR_LOAD_IN_PROGRESS
@@ -162,7 +162,7 @@ class AddPartitionsToTxn(TransactionRequest):
             return self._response(KafkaErrorCode.OPERATION_NOT_ATTEMPTED, problems)
         claimed = (request.v3_and_below_producer_id, request.v3_and_below_producer_epoch)
         await transactor.add(self.name, claimed, list(partitions.values()), call.connection.address)
-        return self.failed(KafkaErrorCode.NONE)
+        return self.error_response(KafkaErrorCode.NONE)
 
     @property
     def name(self) -> str:
@@ -170,7 +170,7 @@ class AddPartitionsToTxn(TransactionRequest):
         name: str = self.request.v3_and_below_transactional_id
         return name
 
-    def failed(self, code: KafkaErrorCode) -> Any:
+    def error_response(self, code: KafkaErrorCode) -> Any:
         """Return the same error code for every partition."""
         return self._response(code, {})
 
@@ -202,9 +202,9 @@ class AddOffsetsToTxn(TransactionRequest):
         assert found is not None, "this broker coordinates, so the topic exists"
         claimed = (request.producer_id, request.producer_epoch)
         await transactor.add(self.name, claimed, [found], call.connection.address)
-        return self.failed(KafkaErrorCode.NONE)
+        return self.error_response(KafkaErrorCode.NONE)
 
-    def failed(self, code: KafkaErrorCode) -> Any:
+    def error_response(self, code: KafkaErrorCode) -> Any:
         """Build an error response."""
         return add_offsets_to_txn.AddOffsetsToTxnResponse(0, code)
 
@@ -233,7 +233,7 @@ class EndTxn(TransactionRequest):
         )
         return end_txn.EndTxnResponse(0, 0, *following)
 
-    def failed(self, code: KafkaErrorCode) -> Any:
+    def error_response(self, code: KafkaErrorCode) -> Any:
         """Build an error response."""
         return end_txn.EndTxnResponse(0, code)
 
@@ -246,18 +246,18 @@ class TxnOffsetCommit(OffsetCommit):
         request = self.request
         authorize_transactional_id(self, call, request.transactional_id)
         producer = (request.producer_id, request.producer_epoch)
-        coordinator = self.groups.of(request.group_id).coordinator
+        coordinator = self.groups.get_group(request.group_id).coordinator
         user = user_of(call.connection.principal)
         await coordinator.transactor.add_offsets_partition(request.group_id, *producer, user)
         # The member is checked after the wait: a successor may have read the offsets meanwhile.
-        group = self.groups.of(request.group_id)
+        group = self.groups.get_group(request.group_id)
         known = coordinator.shard.groups.get(group.name)
         if request.member_id or request.generation_id_or_member_epoch >= 0:
             problem = self._problem(group.classic, known)
             if problem not in (0, KafkaErrorCode.REBALANCE_IN_PROGRESS):
-                return self.failed(KafkaErrorCode(problem))
+                return self.error_response(KafkaErrorCode(problem))
         codes, kept = self._validate_offsets(call, known)
-        coordinator.transactor.hold(group.name, *producer, kept)
+        coordinator.transactor.store_pending_offsets(group.name, *producer, kept)
         await coordinator.committed()
         return self._response(codes)
 
@@ -280,4 +280,4 @@ class TxnOffsetCommit(OffsetCommit):
     def rejection_response(self, code: ErrorCode, detail: str) -> Any:
         """Return the same error code for every partition."""
         del detail
-        return self.failed(_CODES.get(code) or group_code(code))
+        return self.error_response(_CODES.get(code) or group_code(code))

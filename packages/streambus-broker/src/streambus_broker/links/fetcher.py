@@ -283,6 +283,6 @@ class LinkFetcher:
 
     def _on_error(self, copy: MirrorPartition, error: Exception) -> None:
         if isinstance(error, StorageError):
-            self._node.storage.failed("link", error)
+            self._node.storage.record_failure("link", error)
         copy.problem = str(error)
         copy.retry_at_s = self._node.loop.time() + RETRY_S

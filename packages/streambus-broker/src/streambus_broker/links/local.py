@@ -52,7 +52,7 @@ class LocalCluster(NamedTuple):
     registry: Registry
     serve: Callable[[Any], Awaitable[Any]]
 
-    async def ask(
+    async def request(
         self, broker_id: int, request: tuple[Any, ...], response: type[_ResponseT]
     ) -> _ResponseT:
         """Send a request to a broker of this cluster.
@@ -77,14 +77,14 @@ class LocalCluster(NamedTuple):
         if not await self.quorum.catch_up(_CATCH_UP_S):
             raise RefusedError(ErrorCode.NO_QUORUM, "this broker cannot reach the controller")
 
-    async def survey(self, name: str) -> LinkProgressReport:
+    async def collect_progress(self, name: str) -> LinkProgressReport:
         """Collect the named link's progress and problems from every live broker."""
         state = self.node.state
         request = LinkProgressRequest(self.node.config.node_id, state.index, name)
 
         async def ask(broker_id: int) -> LinkProgressResponse:
             try:
-                return await self.ask(broker_id, request, LinkProgressResponse)
+                return await self.request(broker_id, request, LinkProgressResponse)
             except RETRIABLE_ERRORS:
                 return LinkProgressResponse(None, ())
 

@@ -162,7 +162,7 @@ class Reconciliation:
         """Finish a promotion: open each topic to producers once all its records are committed."""
         node, link = self._node, self._link
         await self._schemas.reserve_ids(link.record)
-        status, opening, waiting = await self._local.survey(link.name), [], []
+        status, opening, waiting = await self._local.collect_progress(link.name), [], []
         for topic, _ in link.mirror_topics(node.state):
             found = [status.partitions.get(each.partition_id) for each in topic.partitions]
             ends = tuple(each.end for each in found if each and each.high_watermark >= each.end[0])
@@ -276,7 +276,7 @@ class Reconciliation:
 
         If a promotion had already copied all records, also seal the link, which stops the copying.
         """
-        record, status = self._link.record, await self._local.survey(self._link.name)
+        record, status = self._link.record, await self._local.collect_progress(self._link.name)
         try:
             drains = settled and record.state == DRAINING
             drained = drains and await self._is_drained(client, listing, status)
@@ -390,10 +390,10 @@ class Reconciliation:
             own = tuple(each for each in offsets if coordination_partition(each.group) in numbers)
             request = LinkOffsetsRequest(node.config.node_id, state.index, numbers, (), ())
             if rewound:
-                await self._local.ask(leader, request._replace(rewound=rewound), LinkResponse)
+                await self._local.request(leader, request._replace(rewound=rewound), LinkResponse)
             for start in range(0, len(own), _OFFSETS_MAX):
                 part = request._replace(offsets=own[start : start + _OFFSETS_MAX])
-                await self._local.ask(leader, part, LinkResponse)
+                await self._local.request(leader, part, LinkResponse)
 
         await await_all(report(*each) for each in _by_leader(leaders).items())
 

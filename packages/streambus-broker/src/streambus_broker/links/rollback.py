@@ -76,7 +76,7 @@ async def _ranges_to_drop(
 ) -> tuple[tuple[OffsetRange, ...], int]:
     """Return the offset ranges to drop, and the end offset of the last scanned batch to keep."""
     log, dropped = stored.log, RangeCollector()
-    end, undecided = checkpoint.of(log.partition)
+    end, undecided = checkpoint.for_partition(log.partition)
     marks = {each.offset for each in log.compaction.marks}
     is_tail, kept_to = False, 0
     async for header in scan_headers(

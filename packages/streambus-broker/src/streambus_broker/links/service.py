@@ -78,7 +78,7 @@ class LinkService:
         links = self._node.state.links
         for name in links if self._node.is_caught_up else ():
             if name not in self.running:
-                self.running[name] = RunningLink(self._local, name, self._jobs.begin)
+                self.running[name] = RunningLink(self._local, name, self._jobs.spawn)
         for name, running in list(self.running.items()):
             running.reconcile_tasks()
             if name not in links:
@@ -113,7 +113,7 @@ class LinkService:
     async def _describe(self) -> DescribeLinksResponse:
         state, found = self._node.state, []
         for name in sorted(state.links):
-            status = await self._local.survey(name)
+            status = await self._local.collect_progress(name)
             if name in state.links:
                 conflicts = self.running[name].conflicts if name in self.running else {}
                 link, now_ms = Link(name, state.links[name]), self._node.local_time_ms()
@@ -149,7 +149,7 @@ class LinkService:
         try:
             found = tuple(each.progress(node.steady_s()) for each in running.mirrors.values())
         except StorageError as error:
-            raise RefusedError(*node.storage.failed("link", error)) from error
+            raise RefusedError(*node.storage.record_failure("link", error)) from error
         problem = running.problem or running.schema_problem
         return LinkProgressResponse(problem, found, running.group_count)
 

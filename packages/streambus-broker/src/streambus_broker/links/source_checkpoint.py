@@ -110,7 +110,7 @@ class SourceCheckpoints:
 
         async def send(broker_id: int, step: str) -> None:
             own = request._replace(step=step, partitions=latest[broker_id].partitions)
-            latest[broker_id] = await self._local.ask(broker_id, own, LinkCheckpointResponse)
+            latest[broker_id] = await self._local.request(broker_id, own, LinkCheckpointResponse)
 
         await await_all(send(each, "prepare") for each in brokers)
         try:
@@ -186,7 +186,8 @@ class SourceCheckpoints:
         topics = map(self._node.state.topic, names)
         topic_ids = {each.partition_id: one.topic_id for one in topics for each in one.partitions}
         coordinators = [
-            self._coordinators.at(each) for each in self._leader_partitions(COORDINATION_TOPIC)
+            self._coordinators.for_partition(each)
+            for each in self._leader_partitions(COORDINATION_TOPIC)
         ]
         offsets = tuple(
             offset
@@ -216,7 +217,7 @@ class SourceCheckpoints:
                     is_open = header.base_offset >= starts.get(header.producer_id, end)
                     undecided.add(header, selected=is_open and bool(header.flags & TRANSACTIONAL))
         except StorageError as error:
-            raise RefusedError(*self._node.storage.failed("link", error)) from error
+            raise RefusedError(*self._node.storage.record_failure("link", error)) from error
         if max(stored.log.compaction.cleaning_to, stored.log.log_start_offset) > first:
             raise _checkpoint_error(
                 f"compaction or retention has changed topic {partition.topic!r}"

@@ -222,7 +222,7 @@ class SourceHandlers:
             except RefusedError as error:
                 data = LinkData(error.code, error.detail)
             except StorageError as error:
-                data = LinkData(*node.storage.failed("read", error))
+                data = LinkData(*node.storage.record_failure("read", error))
             remaining_bytes -= len(data.batches)
             found.append(data)
         return found
@@ -237,7 +237,7 @@ class SourceHandlers:
                     try:
                         await search.advance(replica.stored)
                     except StorageError as error:
-                        self._node.storage.failed("read", error)
+                        self._node.storage.record_failure("read", error)
 
     def _with_settled(self, replica: Replica, requested: LinkPosition, data: LinkData) -> LinkData:
         """Set `LinkData.settled`, which says whether a compacted log has had transactions.
@@ -246,7 +246,10 @@ class SourceHandlers:
         markers.
         """
         search, log = self._searches.get(replica.partition_id, MarkerSearch()), replica.stored.log
-        if search.found or search.searched_to > log.compaction.mark(log.high_watermark).offset:
+        if (
+            search.found
+            or search.searched_to > log.compaction.committed_mark(log.high_watermark).offset
+        ):
             return data._replace(settled=search.found)
         return data._replace(end=LogEnd(requested.offset, requested.source_epoch), batches=b"")
 

@@ -145,7 +145,7 @@ class ControllerService:
         node.common_time.observe(request.broker_id, request.time_ms, now_s)
         # A broker that is being fenced gets no lease, even before the metadata shows the fencing:
         # other leaders are elected as soon as it does.
-        is_alive = self.failure_detector.observe(request.broker_id, now_s)
+        is_alive = self.failure_detector.record_keepalive(request.broker_id, now_s)
         grant_s = self.leadership.grant_duration_s(now_s) if is_alive else 0.0
         return KeepaliveResponse(0, None, int(grant_s * 1000), self._common_time_ms())
 
@@ -194,7 +194,7 @@ class ControllerService:
                     "control", "this broker is the controller", term=quorum.term
                 )
                 self._suspect_on_election(now_s)
-            if self.leadership.holds(now_s):
+            if self.leadership.is_valid(now_s):
                 await self._fence_dead(now_s)
                 if now_s - stepped_s >= _CHECK_INTERVAL_S:
                     stepped_s = now_s
@@ -278,7 +278,7 @@ class ControllerService:
                 command = c.FenceBroker(broker_id, record.epoch)
                 await self._quorum.propose(command, term=self._term)
             except RefusedError as error:
-                self.failure_detector.spare(broker_id, node.steady_s())
+                self.failure_detector.cancel_fencing(broker_id, node.steady_s())
                 self._log_failure(broker_id, error)
             except UncertainError as error:  # the fencing may still commit: grant no lease
                 self._log_failure(broker_id, error)

@@ -183,7 +183,7 @@ class Registration:
             RemovedBrokerError: This broker was removed.
         """
         node = self._node
-        for link in self._quorum.transport.links():
+        for link in self._quorum.transport.connections():
             try:
                 response = await link.request(
                     DescribeClusterRequest(), DescribeClusterResponse, REQUEST_TIMEOUT_S
@@ -278,12 +278,12 @@ class Registration:
             bootstrap.append(_bootstrap_command(node.random))
         # Proposed together, they share one write to the disk.
         *_, epoch = await asyncio.gather(*map(quorum.propose, [*bootstrap, command]))
-        quorum.vote_floor.caught_up()
+        quorum.vote_floor.lift()
         quorum.store_cluster_id()
         quorum.update_peer_addresses()
         node.cluster_logger.info("register", "broker registered", epoch=epoch)
         if command.is_older_copy:
-            node.stamps.hold(*node.replicas)
+            node.stamps.pause_fetching(*node.replicas)
 
     async def _keepalive(self) -> None:
         node, quorum = self._node, self._quorum
@@ -337,7 +337,7 @@ class Registration:
         return min(self._timeout_s, reported_s or math.inf)
 
     def _extend_lease(self, requested_s: float, lasts_s: float) -> None:
-        self.lease.granted(requested_s, lasts_s)
+        self.lease.renew(requested_s, lasts_s)
         self._node.leads_until_s = self.lease.until_s
 
     async def _renew_own_lease(self) -> None:
@@ -351,7 +351,7 @@ class Registration:
         if confirmed_s is None:
             return
         is_alive = node.registration is not None and not self._storage_failed()
-        has_contact = is_alive and control.failure_detector.observe(
+        has_contact = is_alive and control.failure_detector.record_keepalive(
             node.config.node_id, confirmed_s
         )
         if self._quorum.is_sole_voter:

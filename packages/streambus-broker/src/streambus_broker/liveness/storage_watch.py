@@ -61,7 +61,7 @@ class WriteProbe:
         self._pause_s = min(2 * self._pause_s, _PAUSE_S_MAX) if soon else _PAUSE_S_MIN
         self._due_s = now_s + self._pause_s
 
-    def begin(self, now_s: float) -> bool:
+    def try_start(self, now_s: float) -> bool:
         """Whether to start a trial write now. Only one trial write runs at a time."""
         if self.is_healthy or self._in_progress or now_s < self._due_s:
             return False
@@ -116,7 +116,7 @@ class StorageWatch:
         if error is not None or hangs:
             probe.on_write_failed(now_s)
         suspect = error is not None or (me is not None and me.read_only)
-        if suspect and not (node.storage.is_final or refusal) and probe.begin(now_s):
+        if suspect and not (node.storage.is_final or refusal) and probe.try_start(now_s):
             self._write_probe()
         if me is None:
             return None
@@ -147,7 +147,7 @@ class StorageWatch:
             and type(node.storage.error) is not type(problem)
             and not node.storage.is_final
         ):
-            node.storage.failed("watch", problem)
+            node.storage.record_failure("watch", problem)
         return problem is not None
 
     async def _release_deleted(self) -> None:
@@ -210,7 +210,7 @@ class StorageWatch:
             tree.put(PROBE_KEY, node.random.randbytes(size_bytes))
             sequence = tree.delete(PROBE_KEY)
         except StorageError as error:
-            node.storage.failed("try", error)
+            node.storage.record_failure("try", error)
             ended(error)
         else:
             node.durability.when_durable(sequence, ended)

@@ -81,7 +81,9 @@ def clean(tree: LSMTree, log: PartitionLog) -> Run[None]:
         StorageError: The tree cannot be read or written; the run can be retried.
         BatchError: A batch is corrupt; it stays as it is.
     """
-    while (stop := log.compaction.mark(log.high_watermark).clean_to) > log.compaction.cleaned_to:
+    while (
+        stop := log.compaction.committed_mark(log.high_watermark).clean_to
+    ) > log.compaction.cleaned_to:
         offset_map = OffsetMap()
         stop = yield from _build_offset_map(tree, log, offset_map, stop)
         sweep = _CleanerPass(
@@ -95,7 +97,10 @@ def clean(tree: LSMTree, log: PartitionLog) -> Run[None]:
             clean_bytes=sweep.kept_bytes,
         )
         yield from _save_progress(tree, log)
-    stop, start = log.compaction.mark(log.high_watermark).forget_to, log.compaction.forgotten_to
+    stop, start = (
+        log.compaction.committed_mark(log.high_watermark).forget_to,
+        log.compaction.forgotten_to,
+    )
     if stop > start:
         sweep = _CleanerPass(tree, log, partial(mask_tombstones, stop=stop), forgets=True)
         if log.compaction.deletions:
@@ -124,7 +129,7 @@ class _StoredBatch(NamedTuple):
         records, length = self.header.record_count, self.header.columns_length
         return _BATCH_COST + records + length // _BYTES_PER_RECORD
 
-    def open(self) -> Columns:
+    def decode(self) -> Columns:
         """Verify and decode the batch, so that corrupt data never gets a new, valid checksum."""
         return decode_columns(memoryview(self.value)[TOTALS_BYTES:])
 
@@ -196,7 +201,7 @@ def _is_aborted(log: PartitionLog, header: BatchHeader) -> bool:
 
 
 def _index_batch(last: OffsetMap, found: _StoredBatch) -> None:
-    last.add(found.open())
+    last.add(found.decode())
 
 
 def _write(tree: LSMTree, writes: WriteBatch) -> Run[None]:
@@ -293,7 +298,7 @@ class _CleanerPass:
                 return b""
             self.removed_records += 1
         elif not is_control(header) and not _is_aborted(self._log, header):
-            columns = found.open()
+            columns = found.decode()
             kept = self._filter(columns)
             self.kept_tombstones += count_tombstones(columns, kept)
             if kept is None and not header.flags & TRANSACTIONAL:

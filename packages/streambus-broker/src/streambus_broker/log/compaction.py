@@ -91,7 +91,7 @@ class CompactionState(NamedTuple):
         """The offset below which compaction has changed batches, or may change them soon."""
         return max(self.cleaned_to, self.marks[-1].clean_to if self.marks else 0)
 
-    def mark(self, high_watermark: int) -> CompactionMark:
+    def committed_mark(self, high_watermark: int) -> CompactionMark:
         """Return the newest committed compaction instruction, or NO_MARK if there is none."""
         return next(
             (each for each in reversed(self.marks) if each.offset < high_watermark), NO_MARK
@@ -99,18 +99,18 @@ class CompactionState(NamedTuple):
 
     def is_due(self, high_watermark: int) -> bool:
         """Whether this replica has a compaction to run."""
-        mark = self.mark(high_watermark)
+        mark = self.committed_mark(high_watermark)
         return mark.clean_to > self.cleaned_to or mark.forget_to > self.forgotten_to
 
-    def found(self, mark: CompactionMark, high_watermark: int) -> CompactionState:
+    def with_mark(self, mark: CompactionMark, high_watermark: int) -> CompactionState:
         """Return this state with a compaction instruction added, and superseded ones dropped."""
         if self.marks and mark.offset <= self.marks[-1].offset:
             return self
-        in_force = self.mark(high_watermark).offset
+        in_force = self.committed_mark(high_watermark).offset
         kept = tuple(each for each in self.marks if each.offset >= in_force)
         return self._replace(marks=(*kept, mark))
 
-    def cut(self, end: int) -> CompactionState:
+    def truncate(self, end: int) -> CompactionState:
         """Record that the log was truncated to ``end``."""
         marks = tuple(each for each in self.marks if each.offset < end)
         if end >= self.cleaned_to:

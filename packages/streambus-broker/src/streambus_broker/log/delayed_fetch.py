@@ -98,7 +98,7 @@ class FetchPurgatory:
     def _mark_changed(self, partition_id: int) -> list[DelayedFetch]:
         """Mark a partition as changed in its sessions; return the fetches that wait on it."""
         waiting = [*self.by_partition.get(partition_id, ())]
-        for session in self.sessions.mark(partition_id):
+        for session in self.sessions.mark_changed(partition_id):
             wait = session.wait
             if wait is not None and not wait.is_completed:
                 waiting.append(wait)

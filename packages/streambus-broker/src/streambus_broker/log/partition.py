@@ -136,7 +136,7 @@ class PartitionLog:
             self.end_position - max(self.start_position, clean.clean_position) + clean.clean_bytes
         )
 
-    def place(
+    def build_entry(
         self, header: BatchHeader, batch: bytes | memoryview, base_offset: int | None = None
     ) -> tuple[bytes, bytes]:
         """Build the key and value of a validated batch; nothing changes until `record_append`.
@@ -188,7 +188,7 @@ class PartitionLog:
         self.markers.truncate(next_offset)
         self.end_position = end_position
         self.max_timestamp_ms = max_timestamp_ms
-        self.compaction = self.compaction.cut(next_offset)
+        self.compaction = self.compaction.truncate(next_offset)
         self.log_start_offset = min(self.log_start_offset, next_offset)
         self.start_position = min(self.start_position, end_position)
         self.high_watermark = min(self.high_watermark, next_offset)
@@ -203,11 +203,11 @@ class PartitionLog:
         self.compaction = NO_COMPACTION
 
     def record_append(self, header: BatchHeader, base_offset: int | None = None) -> int:
-        """Record that the batch last prepared by `place` was written; return its base offset.
+        """Record that the batch last prepared by `build_entry` was written; return its base offset.
 
         Args:
             header: The batch's header.
-            base_offset: The value that was passed to `place`.
+            base_offset: The value that was passed to `build_entry`.
         """
         if base_offset is None:
             base_offset = self.next_offset

@@ -62,7 +62,7 @@ def write_empty_snapshot(tree: LSMTree, log: PartitionLog, offset: int) -> None:
     Raises:
         StorageError: The previous snapshot remains valid.
     """
-    producers, transactions = ProducerStates().encode(offset), log.transactions.before(offset)
+    producers, transactions = ProducerStates().encode(offset), log.transactions.state_at(offset)
     state = [min(offset, log.high_watermark), producers, transactions.encode()]
     tree.put(state_key(log.partition_id), msgpack.packb(state))
     log.marked_offset = offset
@@ -148,5 +148,5 @@ def apply_compaction_mark(log: PartitionLog, value: bytes | memoryview) -> None:
     found = read_mark(memoryview(value)[TOTALS_BYTES:])
     if found is not None:
         mark, producers = found
-        log.compaction = log.compaction.found(mark, log.high_watermark)
+        log.compaction = log.compaction.with_mark(mark, log.high_watermark)
         log.producers.load(producers)

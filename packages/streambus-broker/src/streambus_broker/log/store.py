@@ -142,7 +142,7 @@ class LogStore:
             log.max_timestamp_ms = last.max_timestamp_ms
         log.high_watermark = log.next_offset
         log.deleted_to = int.from_bytes(self.marks.get(deleted_key(log.partition_id)) or b"")
-        log.compaction = compaction.cut(log.next_offset)
+        log.compaction = compaction.truncate(log.next_offset)
 
     def partition_ids(self, known: Container[int] = ()) -> list[int]:
         """The sorted ids of all partitions with stored batches, assigned here or not.
@@ -178,7 +178,7 @@ class LogStore:
             replay_producer_state(self.tree, log, snapshot_offset)
         log.marked_offset = snapshot_offset
 
-    def mark(self, log: PartitionLog) -> None:
+    def snapshot_producers(self, log: PartitionLog) -> None:
         """Write a producer state snapshot, if the log has grown since the last snapshot.
 
         Raises:
@@ -213,7 +213,7 @@ class LogStore:
         Raises:
             StorageError: Nothing was appended.
         """
-        key, value = log.place(header, batch)
+        key, value = log.build_entry(header, batch)
         sequence = self.tree.put(key, value)
         base_offset = log.record_append(header)
         self.tail.add(log.partition_id, base_offset, log.next_offset, value)

@@ -60,11 +60,11 @@ class Subscriptions(Generic[_SessionT]):
         if not sessions:
             del self.by_partition[partition_id]
 
-    def of(self, partition_id: int) -> Iterable[_SessionT]:
+    def sessions_for(self, partition_id: int) -> Iterable[_SessionT]:
         """The sessions that read a partition."""
         return self.by_partition.get(partition_id, ())
 
-    def mark(self, partition_id: int) -> list[_SessionT]:
+    def mark_changed(self, partition_id: int) -> list[_SessionT]:
         """Record that a partition changed; return the fetch sessions that now have to read it."""
         marked = []
         if sessions := self.by_partition.get(partition_id):

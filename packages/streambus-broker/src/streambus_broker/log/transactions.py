@@ -111,7 +111,7 @@ class PartitionTransactions:
                 del self._aborted[transaction_id]
         self._update_needs_filtering()
 
-    def before(self, offset: int) -> PartitionTransactions:
+    def state_at(self, offset: int) -> PartitionTransactions:
         """The state at an earlier offset, at which no transaction was open."""
         earlier = PartitionTransactions()
         for transaction_id, known in self._aborted.items():

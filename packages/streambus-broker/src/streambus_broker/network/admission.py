@@ -63,7 +63,7 @@ class ConnectionQuotas:
             now_s: Monotonic time.
 
         Returns:
-            An empty string if the connection is admitted (`leave` must follow); else the name of
+            An empty string if the connection is admitted (`release` must follow); else the name of
             the limit that refuses it.
         """
         quota = self._addresses.get(address)
@@ -86,7 +86,7 @@ class ConnectionQuotas:
     def reserve(self, address: str) -> bool:
         """Try to admit an over-limit connection into a slot reserved for brokers.
 
-        If it is admitted, call `leave` when the connection closes.
+        If it is admitted, call `release` when the connection closes.
         """
         broker_count = list(self.peers.values()).count(address)
         if self._reserved[address] >= PEER_CONNECTIONS * broker_count:
@@ -94,7 +94,7 @@ class ConnectionQuotas:
         self._reserved[address] += 1
         return True
 
-    def leave(self, address: str, *, reserved: bool = False) -> None:
+    def release(self, address: str, *, reserved: bool = False) -> None:
         """Record that an admitted connection has closed."""
         if reserved:
             self._reserved[address] -= 1

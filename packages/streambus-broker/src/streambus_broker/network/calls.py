@@ -140,7 +140,7 @@ class Meter(Protocol):
     def charge(self, limit: str, amount: float, now_s: float) -> None:
         """Count usage against one of the limits."""
 
-    def answered(self, size_bytes: int, now_s: float) -> int:
+    def charge_response(self, size_bytes: int, now_s: float) -> int:
         """Charge a response to the quota; return the throttle time in ms."""
 
     def withholds_records(self, now_s: float) -> bool:
@@ -227,7 +227,7 @@ class Call:
 
     def _is_throttled(self, meter: Meter, frame: bytes) -> bool:
         """Charge a response to the quota; return whether it has to carry a throttle time."""
-        self.throttle_ms = meter.answered(len(frame), self.connection.server.loop.time())
+        self.throttle_ms = meter.charge_response(len(frame), self.connection.server.loop.time())
         if self.throttle_ms:
             self.connection.server.quota_pauses += 1
             self.connection.pause_for(min(self.throttle_ms, self.pause_ms_max))
@@ -250,7 +250,7 @@ class Call:
                 "refusal", connection.principal, connection.address, what
             )
 
-    def refusal(self, code: int, detail: str) -> bytes:
+    def encode_error(self, code: int, detail: str) -> bytes:
         """Build an error response for the whole request."""
         return error_frame(self.api, self.version, self.correlation_id, code, detail)
 
@@ -283,7 +283,7 @@ async def encode_incrementally(message: Any, call: Call, time_slice: TimeSlice) 
 
 
 class DeferredResponse:
-    """A deferred response; complete it exactly once, with `respond` or `refuse`.
+    """A deferred response; complete it exactly once, with `respond` or `respond_error`.
 
     Until then the connection counts the request as pending: it is not idle, and a shutdown waits
     for it. The responses of one event loop iteration are sent in one write.
@@ -314,10 +314,10 @@ class DeferredResponse:
         call.deliver(call.finish(message))
         call.connection.server.flush_soon()
 
-    def refuse(self, code: int, detail: str) -> None:
+    def respond_error(self, code: int, detail: str) -> None:
         """Send an error response for the whole request."""
         call = self._call
-        call.deliver(call.refusal(code, detail))
+        call.deliver(call.encode_error(code, detail))
         call.connection.server.flush_soon()
 
     def drop(self) -> None:

@@ -205,7 +205,7 @@ class Connection(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Admit or refuse the client."""
         self.transport = cast("asyncio.Transport", transport)
-        self.server.opened(self)
+        self.server.connection_opened(self)
 
     def connection_lost(self, exc: Exception | None) -> None:  # noqa: ARG002 - an override
         """Drop the queued requests and responses."""
@@ -271,11 +271,11 @@ class Connection(asyncio.Protocol):
         self._partial = bool(self._decoder.pending_bytes)
         if self.frame_began_tick >= 0 and (frames or not self._partial):
             self.frame_began_tick = -1
-            server.release(self)
+            server.release_memory(self)
         if self._partial:
             if self.frame_began_tick < 0:
                 self.frame_began_tick = server.tick
-            server.hold(self, self._decoder.pending_bytes)
+            server.reserve_memory(self, self._decoder.pending_bytes)
         if self._backlog:
             self._backlog.extend(frames)
             return

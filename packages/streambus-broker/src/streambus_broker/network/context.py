@@ -76,7 +76,7 @@ class ServerContext(Protocol[ConnectionT, TargetT]):
     def coalescing(self) -> CoalescingQueue[ConnectionT]:
         """The queue of delayed heartbeats."""
 
-    def opened(self, connection: ConnectionT) -> None:
+    def connection_opened(self, connection: ConnectionT) -> None:
         """Admit or refuse a new connection."""
 
     def connection_closed(self, connection: ConnectionT) -> None:
@@ -94,10 +94,10 @@ class ServerContext(Protocol[ConnectionT, TargetT]):
     def log_unexpected(self, api: int, error: Exception) -> None:
         """Log an internal error."""
 
-    def hold(self, connection: ConnectionT, size_bytes: int) -> None:
+    def reserve_memory(self, connection: ConnectionT, size_bytes: int) -> None:
         """Charge an incomplete frame to the memory budget."""
 
-    def release(self, connection: ConnectionT) -> None:
+    def release_memory(self, connection: ConnectionT) -> None:
         """Return a connection's share of the memory budget."""
 
     def is_over_budget(self, connection: ConnectionT) -> bool:

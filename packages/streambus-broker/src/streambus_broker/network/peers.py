@@ -1,8 +1,8 @@
 """Connections between brokers, which use the client protocol.
 
 A `PeerConnection` is one connection with its handshake done; `request` waits for the response,
-`post` sends a request that has no response. Everything is on the event loop; nothing is retried
-here.
+`send_one_way` sends a request that has no response. Everything is on the event loop; nothing is
+retried here.
 """
 
 from __future__ import annotations
@@ -117,7 +117,7 @@ class PeerConnection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         """Decode responses, and complete their requests."""
-        self.observe()
+        self.record_contact()
         try:
             for frame in self._decoder.receive(data):
                 self._handle_response(frame)
@@ -148,7 +148,7 @@ class PeerConnection(asyncio.Protocol):
                 future.set_exception(error)
                 future.exception()  # mark it as retrieved: nobody may be awaiting it
 
-    def observe(self) -> None:
+    def record_contact(self) -> None:
         """Record that the peer has responded, on this connection or another one."""
         self.last_contact_s = self._loop.time()
 
@@ -171,7 +171,7 @@ class PeerConnection(asyncio.Protocol):
         """Bytes in the write buffer that are not sent yet."""
         return self._transport.get_write_buffer_size()
 
-    def ask(
+    def send_request(
         self, request: tuple[Any, ...], response: type[_ResponseT]
     ) -> asyncio.Future[_ResponseT]:
         """Send a request; the future gives its response or `PeerError`."""
@@ -180,7 +180,7 @@ class PeerConnection(asyncio.Protocol):
     def _send_request(
         self, request: tuple[Any, ...], response: type[Any] | None
     ) -> asyncio.Future[Any]:
-        """Like `ask`; with ``response`` None, the response is not decoded."""
+        """Like `send_request`; with ``response`` None, the response is not decoded."""
         future: asyncio.Future[Any] = self._loop.create_future()
         api = api_of(type(request))
         if self.closed.is_set():
@@ -219,7 +219,7 @@ class PeerConnection(asyncio.Protocol):
         except TimeoutError:
             raise PeerError(f"no response within {timeout_s:g} s") from None
 
-    def post(self, request: tuple[Any, ...]) -> bool:
+    def send_one_way(self, request: tuple[Any, ...]) -> bool:
         """Send a request that has no response; return False if it was dropped."""
         api = api_of(type(request))
         version = self._versions.get(api.key)

@@ -116,9 +116,9 @@ class SecurePort(TlsPort):
 
     def release_slot(self, arrival: IncomingConnection) -> None:
         """Release the slot of a client that failed to establish its connection."""
-        self._server.admission.leave(arrival.address, reserved=bool(arrival.exceeds))
+        self._server.admission.release(arrival.address, reserved=bool(arrival.exceeds))
 
-    def failed(self, address: str, problem: str) -> None:
+    def on_handshake_failed(self, address: str, problem: str) -> None:
         """Count and log a failed TLS handshake."""
         self._server.tls_failed(address, problem)
 

@@ -175,7 +175,7 @@ class DataServer:
 
     # --- callbacks from connections ------------------------------------------------------------
 
-    def opened(self, connection: Connection) -> None:
+    def connection_opened(self, connection: Connection) -> None:
         """Admit a new connection, or count the refusal and close it."""
         if not connection.address:
             peer = connection.transport.get_extra_info("peername")
@@ -246,7 +246,7 @@ class DataServer:
         self._next_refusal_log_tick[reason] = self.tick + _REFUSALS_QUIET_TICKS
 
     def admit(self, arrival: IncomingConnection, *, serves_brokers: bool) -> bool:
-        """Admit a connection or count its refusal; if True, `ConnectionQuotas.leave` must follow.
+        """Admit a connection or count its refusal; if True, `ConnectionQuotas.release` must follow.
 
         Args:
             arrival: The connection; its ``exceeded_limit`` field is set if it gets a slot reserved
@@ -312,7 +312,7 @@ class DataServer:
             else:
                 self._release_slot(connection)
             self._over_budget.pop(connection, None)
-            self.release(connection)
+            self.release_memory(connection)
             self.on_closed(connection)
 
     def task_started(self, connection: Connection) -> None:
@@ -329,7 +329,7 @@ class DataServer:
                 self._release_slot(connection)
 
     def _release_slot(self, connection: Connection) -> None:
-        self.admission.leave(connection.address, reserved=bool(connection.exceeded_limit))
+        self.admission.release(connection.address, reserved=bool(connection.exceeded_limit))
 
     def close_on_protocol_error(self, connection: Connection, error: ProtocolError) -> None:
         """Close a connection that does not speak the protocol."""
@@ -350,7 +350,7 @@ class DataServer:
             "serve_request", "unexpected error", category="internal", api=api, error=error
         )
 
-    def hold(self, connection: Connection, size_bytes: int) -> None:
+    def reserve_memory(self, connection: Connection, size_bytes: int) -> None:
         """Account for a connection's unfinished frame; pause the connection if over budget.
 
         The connection with the oldest incomplete frame is never paused, because only completing a
@@ -367,7 +367,7 @@ class DataServer:
             self._over_budget[connection] = None
             connection.transport.pause_reading()
 
-    def release(self, connection: Connection) -> None:
+    def release_memory(self, connection: Connection) -> None:
         """Release a connection's incomplete frame, and resume paused connections if possible."""
         self.held_bytes -= self._partial_frames.pop(connection, 0)
         self._resume()

@@ -55,7 +55,7 @@ class TlsPort:
     def release_slot(self, arrival: IncomingConnection) -> None:
         """Record that a client left before its connection was established."""
 
-    def failed(self, address: str, problem: str) -> None:
+    def on_handshake_failed(self, address: str, problem: str) -> None:
         """Record a failed handshake."""
 
     def context(self) -> ssl.SSLContext:
@@ -115,7 +115,9 @@ class TlsPort:
             is_connected = True
         except (OSError, TimeoutError) as error:
             default_reason = _TIMED_OUT if isinstance(error, TimeoutError) else _DISCONNECTED
-            self.failed(arrival.address, next(iter(problems), str(error) or default_reason))
+            self.on_handshake_failed(
+                arrival.address, next(iter(problems), str(error) or default_reason)
+            )
         finally:
             if not is_connected:  # no transport owns the socket yet
                 accepted.close()

@@ -28,13 +28,15 @@ class AddedTransactions:
         """Whether a request to a coordinator is in flight."""
         return bool(self._in_flight)
 
-    def begin(self, transaction_id: int) -> int:
+    def begin_request(self, transaction_id: int) -> int:
         """Record a request to the coordinator; return the request's number."""
         self._count += 1
         self._in_flight.setdefault(transaction_id, set()).add(self._count)
         return self._count
 
-    def answered(self, transaction_id: int, number: int, epoch: int = 0, *, accepted: bool) -> bool:
+    def record_response(
+        self, transaction_id: int, number: int, epoch: int = 0, *, accepted: bool
+    ) -> bool:
         """Record the coordinator's response, or a timeout.
 
         Returns:

@@ -73,7 +73,7 @@ class Compactor:
                 if log.compaction.is_due(log.high_watermark):
                     await self._clean(replica)
             except StorageError as error:
-                node.storage.failed("compact", error)
+                node.storage.record_failure("compact", error)
                 return
             except BatchError as error:
                 problems.append(f"{log.topic}[{log.partition}]: {error}")

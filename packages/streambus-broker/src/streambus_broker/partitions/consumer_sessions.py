@@ -122,7 +122,7 @@ class ConsumerSession(WaitingSubscriber):
         self.entries[entry] = self.due[entry] = None
         self.cache.partition_count += 1
 
-    def move(self, entry: CachedPartition, wanted: FetchPosition) -> None:
+    def update_position(self, entry: CachedPartition, wanted: FetchPosition) -> None:
         """Update a partition's fetch position; mark it idle if the consumer has caught up."""
         offsets = entry.offsets
         if (

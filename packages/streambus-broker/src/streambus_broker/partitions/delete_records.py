@@ -25,7 +25,7 @@ def shorten(node: Node, log: PartitionLog, offset: int) -> None:
         StorageError: A write failed. The earlier batches may already be deleted while the records
             in the batch containing ``offset`` are still visible.
     """
-    node.waits.sessions.mark(log.partition_id)
+    node.waits.sessions.mark_changed(log.partition_id)
     node.store.advance_log_start(log, offset)
     if offset > log.earliest_offset:
         node.store.tree.put(deleted_key(log.partition_id), offset.to_bytes(8))
@@ -48,7 +48,7 @@ async def wait_for_low_watermark(node: Node, replica: Replica, deadline_s: float
     try:
         await node.durability.wait_durable(node.store.tree.last_sequence)
     except StorageError as error:
-        raise RefusedError(*node.storage.failed("shorten", error)) from error
+        raise RefusedError(*node.storage.record_failure("shorten", error)) from error
     node.fetch_sessions.on_log_start_advanced(replica.partition_id)
     while leader_state is None or not leader_state.all_deleted_before(log_start):
         if leader_state is None or replica.leading is not leader_state:

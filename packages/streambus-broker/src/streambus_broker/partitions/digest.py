@@ -121,7 +121,7 @@ def comparable_from(log: PartitionLog) -> int:
     has yet to run.
     """
     if log.compaction.is_due(log.high_watermark):
-        return max(log.log_start_offset, log.compaction.mark(log.high_watermark).clean_to)
+        return max(log.log_start_offset, log.compaction.committed_mark(log.high_watermark).clean_to)
     return log.log_start_offset
 
 
@@ -135,7 +135,9 @@ def is_equally_compacted(log: PartitionLog, found: ReplicaDigestResponse, start:
         return False
     if not (log.settings.compacts or log.compaction.marks):
         return True
-    same_mark = log.compaction.mark(found.high_watermark) == log.compaction.mark(log.high_watermark)
+    same_mark = log.compaction.committed_mark(
+        found.high_watermark
+    ) == log.compaction.committed_mark(log.high_watermark)
     return same_mark and found.high_watermark <= log.next_offset  # else it may know a later mark
 
 
@@ -147,7 +149,7 @@ def _comparable_epochs(stored: ReplicaLog) -> tuple[EpochStart, ...]:
     """
     epochs, log = stored.epochs, stored.log
     known = list(map(EpochStart, epochs.epochs, epochs.starts))
-    clean_to = log.compaction.mark(log.high_watermark).clean_to
+    clean_to = log.compaction.committed_mark(log.high_watermark).clean_to
     seen = bisect_right(epochs.starts, clean_to)
     if not clean_to or not seen:
         return tuple(known)

@@ -55,14 +55,14 @@ class LeaderEpochs:
         result.epochs, result.starts = list(self.epochs), list(self.starts)
         return result
 
-    def begin(self, epoch: int, start_offset: int) -> bool:
+    def assign(self, epoch: int, start_offset: int) -> bool:
         """Record that ``epoch`` starts at ``start_offset``; return whether the epoch is new.
 
         An epoch without records is replaced by a later epoch that starts at the same offset.
         """
         if epoch <= self.latest:
             return False
-        self.cut(start_offset)
+        self.truncate_from_end(start_offset)
         self.epochs.append(epoch)
         self.starts.append(start_offset)
         return True
@@ -107,7 +107,7 @@ class LeaderEpochs:
         local_end = self.end_offset_for(leader_end.epoch, log_end)
         return max(0, min(local_end.end_offset, leader_end.end_offset))
 
-    def cut(self, offset: int) -> None:
+    def truncate_from_end(self, offset: int) -> None:
         """Forget the epochs that begin at ``offset`` or later: the log was truncated there."""
         while self.starts and self.starts[-1] >= offset:
             self.starts.pop()
@@ -120,7 +120,7 @@ class LeaderEpochs:
         """
         result = LeaderEpochs()
         for epoch, offset in zip(self.epochs, self.starts, strict=True):
-            result.begin(epoch, start if start < offset <= stop else offset)
+            result.assign(epoch, start if start < offset <= stop else offset)
         return result
 
     def truncate_from_start(self, offset: int) -> None:

@@ -196,7 +196,7 @@ class FetchSessions:
             return _error(position, ErrorCode.INVALID_REQUEST)
         if 0 <= index < replica.changed_index and session.broker_id not in replica.leading.in_sync:
             # The replica may have been removed and re-added: it has yet to delete this log.
-            replica.leading.lost(session.broker_id)
+            replica.leading.reset_follower(session.broker_id)
             return _error(position, ErrorCode.FENCED_LEADER_EPOCH)
         diverging = epochs.divergence(position.offset, position.last_epoch, log.next_offset)
         if diverging is not None and diverging.end_offset >= 0:
@@ -227,20 +227,20 @@ class FetchSessions:
 
     def on_append(self, partition_id: int) -> None:
         """Respond to waiting followers after an append to the leader's log."""
-        for session in self._followers.mark(partition_id):
+        for session in self._followers.mark_changed(partition_id):
             if session.waiting is not None and not session.is_completion_scheduled:
                 session.is_completion_scheduled = True
                 self._node.loop.call_soon(self._try_complete, session.connection, session)
 
     def watermark_moved(self, partition_id: int) -> None:
         """Send the new high watermark with the next response, or sooner if consumers need it."""
-        for session in self._followers.of(partition_id):
+        for session in self._followers.sessions_for(partition_id):
             session.stale_watermarks[partition_id] = None
             self._notify_soon(session.connection, session)
 
     def on_log_start_advanced(self, partition_id: int) -> None:
         """Send the new log start offset to the followers; a DeleteRecords request is waiting."""
-        for session in self._followers.of(partition_id):
+        for session in self._followers.sessions_for(partition_id):
             session.stale_watermarks[partition_id] = None
             if session.waiting is not None and not session.is_notify_scheduled:
                 self._notify_now(session.connection, session)
@@ -292,7 +292,7 @@ class FetchSessions:
         """Drop a partition from all sessions: leadership was lost, or the leader epoch changed."""
         for pair in [each for each in self.rates if each[0] == partition_id]:
             del self.rates[pair]
-        for session in list(self._followers.of(partition_id)):
+        for session in list(self._followers.sessions_for(partition_id)):
             self._remove_from_session(session, partition_id)
 
     def sweep(self) -> None:
@@ -339,7 +339,7 @@ class FetchSessions:
             self._remove_from_session(session, partition_id)
             replica = self._node.replicas.get(partition_id)
             if replica is not None and replica.leading is not None:
-                replica.leading.lost(session.broker_id)
+                replica.leading.reset_follower(session.broker_id)
         del self._sessions[connection]
 
     def _remove_from_session(self, session: _Session, partition_id: int) -> None:
@@ -418,7 +418,7 @@ class FetchSessions:
                     stop_offset=log.next_offset,
                 )  # fmt: skip
             except StorageError as error:
-                node.storage.failed("read", error)
+                node.storage.record_failure("read", error)
                 del session.due[partition_id]
                 responses.append(_error(position, ErrorCode.STORAGE_FAILED))
                 continue

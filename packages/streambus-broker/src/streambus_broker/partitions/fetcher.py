@@ -140,7 +140,7 @@ class Fetcher:
                 if self._link is not None:
                     self._link.close()
                     self._link = None
-                self.session.lost()
+                self.session.on_disconnect()
             if node.loop.time() - began_s > 1.0:
                 backoff_s = _BACKOFF_S_MIN
             await asyncio.sleep(backoff_s)
@@ -180,7 +180,7 @@ class Fetcher:
                 return
             if not in_flight or (self._has_changes and len(in_flight) < _PIPELINED_MAX):
                 self._has_changes = False
-                response = link.ask(self._build_request(), ReplicaFetchResponse)
+                response = link.send_request(self._build_request(), ReplicaFetchResponse)
                 in_flight.append((node.loop.time(), response))
             can_pipeline = len(in_flight) < _PIPELINED_MAX
             requested_s, response = in_flight[0]
@@ -219,7 +219,7 @@ class Fetcher:
         registration = node.registration
         if registration is None:
             raise PeerError("this broker is not registered")
-        positions, forgotten = self.session.request(node.loop.time())
+        positions, forgotten = self.session.build_request(node.loop.time())
         return ReplicaFetchRequest(
             registration.broker_id, registration.epoch, registration.incarnation, _WAIT_MS, _BYTES_MAX, positions, forgotten,
             node.state.index,
@@ -229,7 +229,7 @@ class Fetcher:
         if response.error:
             raise PeerError(response.detail or "refused", response.error)
         now_s = self._node.loop.time()
-        for action in self.session.received(response.partitions, now_s, requested_s):
+        for action in self.session.handle_response(response.partitions, now_s, requested_s):
             self._apply_action(action)
         self._node.durability.advance()
 
@@ -240,7 +240,7 @@ class Fetcher:
         replica = node.replicas.get(action.partition_id)
         if replica is None or replica.fetches_from != self.leader:
             return
-        if node.fetchers.rescues.begin(replica, action):
+        if node.fetchers.rescues.maybe_save(replica, action):
             self.remove_partition(action.partition_id)
             return
         stored = replica.stored
@@ -262,7 +262,7 @@ class Fetcher:
                     self._truncate(replica, end)
                     if drops_epoch and node.state.cluster.level >= PROOF_LEVEL:
                         self.remove_partition(action.partition_id)
-                        node.stamps.hold(action.partition_id)
+                        node.stamps.pause_fetching(action.partition_id)
                 case TruncateFully(_, offset):
                     node.cluster_logger.info(
                         "follow", "replica discards its log to resync", topic=log.topic,
@@ -271,7 +271,7 @@ class Fetcher:
                     stored.truncate_fully(offset)
                     self._update_position(replica)
         except StorageError as error:
-            node.storage.failed("follow", error)
+            node.storage.record_failure("follow", error)
             self._update_position(replica)
             self.session.back_off(action.partition_id, node.loop.time())
         except ProtocolError as error:
@@ -319,11 +319,13 @@ class Fetcher:
         def synced(error: Exception | None) -> None:
             if error is not None:
                 assert isinstance(error, StorageError)
-                node.storage.failed("sync", error)
+                node.storage.record_failure("sync", error)
                 return
-            if node.replicas.get(replica.partition_id) is not replica or not stored.synced(written):
+            if node.replicas.get(replica.partition_id) is not replica or not stored.mark_durable(
+                written
+            ):
                 return  # the replacement records get their own sync
-            if self.session.synced(replica.partition_id, epoch, written.end):
+            if self.session.record_sync(replica.partition_id, epoch, written.end):
                 self._report_progress(ReplicaDurable(replica.partition_id, epoch, written.end))
 
         node.durability.when_durable(node.store.tree.last_sequence, synced)
@@ -374,7 +376,7 @@ class Fetcher:
         self._is_send_scheduled = False
         progress, self._pending_progress = self._pending_progress, {}
         if self._link is not None and progress:
-            self._link.post(ReplicaProgressRequest(tuple(progress.values())))
+            self._link.send_one_way(ReplicaProgressRequest(tuple(progress.values())))
 
 
 class Fetchers:
@@ -400,7 +402,7 @@ class Fetchers:
             replica.partition_id, self._node.loop.time(), _FOLLOWER_READ_TIMEOUT_S
         )
 
-    def lag(self) -> dict[int, int]:
+    def partition_counts(self) -> dict[int, int]:
         """Return the number of partitions replicated from each leader, by broker id."""
         return {leader: len(each.session.partitions) for leader, each in self._fetchers.items()}
 

@@ -114,14 +114,14 @@ class FollowerFetchSession:
         """Reset the session for a new connection: the next request names every partition."""
         self._forgotten.clear()
         self._requests = self._responses = 0
-        self.lost()
+        self.on_disconnect()
         for partition_id, partition in self.partitions.items():
             partition.retry_s = 0.0
             partition.in_step = False
             partition.log_start = 0
             self._changed[partition_id] = None
 
-    def lost(self) -> None:
+    def on_disconnect(self) -> None:
         """Record a lost connection: consumers may not read here until the leader responds."""
         self._last_contact_s = -math.inf
 
@@ -152,7 +152,7 @@ class FollowerFetchSession:
             partition.in_step = False
             self._changed[partition_id] = None
 
-    def synced(self, partition_id: int, leader_epoch: int, durable: int) -> bool:
+    def record_sync(self, partition_id: int, leader_epoch: int, durable: int) -> bool:
         """Record the log's durable offset; return whether to report it to the leader.
 
         A sync requested in an earlier leader epoch is ignored, because it may cover records that
@@ -167,7 +167,7 @@ class FollowerFetchSession:
         partition.durable = durable
         return True
 
-    def request(self, now_s: float) -> tuple[tuple[ReplicaPosition, ...], tuple[int, ...]]:
+    def build_request(self, now_s: float) -> tuple[tuple[ReplicaPosition, ...], tuple[int, ...]]:
         """Return the partitions to update and to remove in the next fetch; mark them as sent."""
         self._requests += 1
         deferred: dict[int, None] = {}
@@ -194,7 +194,7 @@ class FollowerFetchSession:
         """When the next failed partition is due for a retry; None if none has failed."""
         return min((self.partitions[i].retry_s for i in self._changed), default=None)
 
-    def received(
+    def handle_response(
         self, responses: tuple[ReplicaData, ...], now_s: float, requested_s: float | None = None
     ) -> list[Action]:
         """Turn the response to the oldest pending request into actions on the logs.

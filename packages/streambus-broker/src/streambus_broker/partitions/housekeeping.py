@@ -56,7 +56,7 @@ class Housekeeping:
             try:
                 deleted_bytes = await self._expire(log, now_ms)
             except StorageError as error:
-                node.storage.failed("retain", error)
+                node.storage.record_failure("retain", error)
                 return
             if deleted_bytes:
                 node.retention_deleted_bytes += deleted_bytes
@@ -123,7 +123,7 @@ class Housekeeping:
             try:
                 was_written = replica.stored.checkpoint_if_dirty()
             except StorageError as error:
-                node.storage.failed("checkpoint", error)
+                node.storage.record_failure("checkpoint", error)
                 return
             written += was_written
             if was_written and not written % step_count:

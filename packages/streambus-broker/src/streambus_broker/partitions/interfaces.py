@@ -68,7 +68,7 @@ class LeaderSide(Protocol):
 class RecordRescue(Protocol):
     """Saves records before they are truncated; implemented by `LostRecordSaver`."""
 
-    def begin(self, replica: Replica, action: Action) -> bool:
+    def maybe_save(self, replica: Replica, action: Action) -> bool:
         """Start saving the records that ``action`` will delete because of an unclean election.
 
         Returns False if there are no such records.

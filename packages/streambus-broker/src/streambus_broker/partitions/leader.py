@@ -149,7 +149,7 @@ class LeaderReplication:
         self.in_sync = frozenset(in_sync)
         before, self.unproven = self.unproven, frozenset(unproven)
         for restarted in self.unproven - before:
-            self.lost(restarted)
+            self.reset_follower(restarted)
         self._pending_isr = None
         return self._advance_high_watermark()
 
@@ -157,7 +157,7 @@ class LeaderReplication:
         """Record an append to the leader's log."""
         self.log_end = log_end
 
-    def synced(self, durable: int) -> int:
+    def record_sync(self, durable: int) -> int:
         """Record the leader's own durable offset; return the high watermark."""
         if durable > self.durable:
             self.durable = durable
@@ -222,7 +222,7 @@ class LeaderReplication:
         members = self.in_sync | (self._pending_isr or frozenset())
         return [self.followers.get(each) for each in members if each != self.broker_id]
 
-    def lost(self, follower: int) -> None:
+    def reset_follower(self, follower: int) -> None:
         """Forget a follower's position until it fetches again: its fetch session has ended.
 
         The follower may return with an empty disk, so even the durable offset that it reported can

@@ -84,7 +84,7 @@ def _write(
     except RefusedError as error:
         give(error.code, error.detail)
     except StorageError as error:
-        give(*node.storage.failed("mark", error))
+        give(*node.storage.record_failure("mark", error))
     else:
         when_committed(node, replica, replica.stored.log.next_offset, on_done)
 

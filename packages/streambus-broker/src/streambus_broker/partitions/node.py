@@ -560,7 +560,7 @@ class Node:
             if (cut := copy.cuts.get(replica.partition)) is not None:
                 replica.stored.rewind(cut.offset, cut.first_epoch)
         except StorageError as error:
-            self.storage.failed("rewind", error)
+            self.storage.record_failure("rewind", error)
             self.rewind_failed = True
             return False
         return True
@@ -571,7 +571,7 @@ class Node:
             replica.stored.rebuild_producer_state()
         except StorageError as error:
             self.missing_producer_state[replica.partition_id] = replica
-            self.storage.failed("lead", error)
+            self.storage.record_failure("lead", error)
         else:
             self.missing_producer_state.pop(replica.partition_id, None)
 
@@ -640,7 +640,7 @@ class Node:
             self.store.tree.write(batch)
         except StorageError as error:
             self.may_have_strays = True
-            self.storage.failed("reclaim", error)
+            self.storage.record_failure("reclaim", error)
 
     # --- in-sync replicas ----------------------------------------------------------------------
 
@@ -713,13 +713,13 @@ def schedule_sync(node: Node, replica: Replica, sequence: int) -> None:
     def synced(error: Exception | None) -> None:
         if error is not None:
             assert isinstance(error, StorageError)
-            _, detail = node.storage.failed("sync", error)
+            _, detail = node.storage.record_failure("sync", error)
             if replica.leading is leader_state and leader_state is not None:
                 replica.stop_leading(detail)
             return
         if replica.leading is leader_state and leader_state is not None:
-            replica.stored.synced(written)
-            leader_state.synced(written.end)
+            replica.stored.mark_durable(written)
+            leader_state.record_sync(written.end)
             publish_high_watermark(node, replica)
 
     node.durability.when_durable(sequence, synced)

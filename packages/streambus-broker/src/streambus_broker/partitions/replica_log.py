@@ -105,7 +105,7 @@ class ReplicaLog:
             stored = marks.get(epochs_key(log.partition_id))
             if stored is not None:
                 self.epochs = LeaderEpochs.decode(stored)
-                self.epochs.cut(log.next_offset)
+                self.epochs.truncate_from_end(log.next_offset)
             watermark, snapshot_offset = (
                 load_producer_snapshot(marks, log) or (log.log_start_offset,) * 2
             )
@@ -142,7 +142,7 @@ class ReplicaLog:
             StorageError: Nothing was appended.
         """
         log = self.log
-        key, value = log.place(header, batch, base_offset)
+        key, value = log.build_entry(header, batch, base_offset)
         epoch, epochs = log.leader_epoch, self.epochs.epochs
         if epochs and epoch <= epochs[-1]:  # `_write`, inlined for speed
             sequence = self.store.tree.put(key, value)
@@ -201,7 +201,7 @@ class ReplicaLog:
         if epochs and epoch <= epochs[-1]:  # `LeaderEpochs.latest`, inlined for speed
             return self.store.tree.put(key, value)
         new_epochs = self.epochs.copy()
-        new_epochs.begin(epoch, base_offset)
+        new_epochs.assign(epoch, base_offset)
         batch = WriteBatch()
         batch.put(key, value)
         batch.put(epochs_key(self.log.partition_id), new_epochs.encode())
@@ -220,12 +220,12 @@ class ReplicaLog:
                 self.checkpoint()
 
     def write_position(self) -> WritePosition:
-        """The current write position; pass it to `synced` once the tree has synced it."""
+        """The current write position; pass it to `mark_durable` once the tree has synced it."""
         return tuple.__new__(
             WritePosition, (self.log.next_offset, self._truncation_count)
         )  # saves a call
 
-    def synced(self, written: WritePosition) -> bool:
+    def mark_durable(self, written: WritePosition) -> bool:
         """Mark a write position as durable, unless the log was truncated since.
 
         After a truncation, the same offsets may hold new records that are not synced yet.
@@ -273,7 +273,7 @@ class ReplicaLog:
             return log.next_offset
         end, position, timestamp_ms = store.end_after_truncation(log, offset)
         new_epochs = self.epochs.copy()
-        new_epochs.cut(end)
+        new_epochs.truncate_from_end(end)
         mark = LogStartState(min(log.log_start_offset, end), end, position, timestamp_ms)
         # Keep a producer snapshot from before the truncation point: it is still valid. Without it,
         # reading all earlier batches would block the event loop.
@@ -357,7 +357,7 @@ class ReplicaLog:
             )
         batch.put(log_start_key(partition_id), encode_log_start(mark))
         batch.put(epochs_key(partition_id), epochs.encode())
-        compaction = self.log.compaction.cut(mark.next_offset)
+        compaction = self.log.compaction.truncate(mark.next_offset)
         if mark.log_start_offset == mark.next_offset:
             compaction = NO_COMPACTION
         batch.put(compaction_key(partition_id), compaction.encode())

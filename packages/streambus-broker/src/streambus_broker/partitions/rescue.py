@@ -35,7 +35,7 @@ class LostRecordSaver:
         self._node = node
         self._saved: dict[int, tuple[int, int, int]] = {}  # last epoch, start and stop offset
 
-    def begin(self, replica: Replica, action: Action) -> bool:
+    def maybe_save(self, replica: Replica, action: Action) -> bool:
         """Start saving the records that ``action`` will delete because of an unclean election.
 
         Returns False if there are no such records.

@@ -89,7 +89,7 @@ class DirectoryStamps:
                 return True
         return False
 
-    def hold(self, *partition_ids: int) -> None:
+    def pause_fetching(self, *partition_ids: int) -> None:
         """Pause replicating partitions until the metadata has a new directory version stamp."""
         self.held.update(partition_ids)
         self._truncations += 1

@@ -44,7 +44,7 @@ class StorageState:
         """Whether only a restart can make writes work again."""
         return isinstance(self.error, TreeFailedError)
 
-    def failed(self, operation: str, error: StorageError) -> tuple[ErrorCode, str]:
+    def record_failure(self, operation: str, error: StorageError) -> tuple[ErrorCode, str]:
         """Record a failure; return the error code and message for the client."""
         self.error_count += 1
         code = storage_code(error)

@@ -161,7 +161,7 @@ def _epochs_of(data: LSMTree, partition_id: int) -> LeaderEpochs:
     offset = 0
     while offset in offsets:
         header = first_from(offset)
-        epochs.begin(header.leader_epoch, header.base_offset)
+        epochs.assign(header.leader_epoch, header.base_offset)
         offset = bisect_right(
             offsets, header.leader_epoch, offset, key=lambda each: first_from(each).leader_epoch
         )

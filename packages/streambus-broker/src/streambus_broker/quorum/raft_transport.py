@@ -170,7 +170,7 @@ class RaftTransport:
             await asyncio.sleep(_BACKOFF_S_MIN)
         return self._connections.get(node_id)
 
-    def links(self) -> list[PeerConnection]:
+    def connections(self) -> list[PeerConnection]:
         """All connections that work."""
         return list(self._connections.values())
 
@@ -201,7 +201,9 @@ class RaftTransport:
         if connection is not None and self._is_foreign(connection.cluster_id, messages):
             connection.close()
             connection = None
-        if connection is None or not connection.post(RaftMessagesRequest(self._node_id, encoded)):
+        if connection is None or not connection.send_one_way(
+            RaftMessagesRequest(self._node_id, encoded)
+        ):
             self.metrics.messages_dropped += len(messages)
             return
         self.metrics.messages_sent += len(messages)
@@ -239,7 +241,7 @@ class RaftTransport:
         self.metrics.messages_received += len(messages)
         connection = self._connections.get(request.sender)
         if connection is not None and any(isinstance(each, _RESPONSES) for each in messages):
-            connection.observe()
+            connection.record_contact()
         receiver.receive(list(filter(self.should_deliver, messages)))
         self.on_activity()
 

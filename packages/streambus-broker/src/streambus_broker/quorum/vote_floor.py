@@ -80,7 +80,7 @@ class VoteFloor:
         if index >= log.first_index() - 1 and (log.term(index), index) > self._stored_position:
             self._write((log.term(index), index))
 
-    def caught_up(self) -> None:
+    def lift(self) -> None:
         """Lift the voting restriction, once this process's registration has been applied."""
         if self._floor is not None:
             self._floor = None

@@ -52,7 +52,7 @@ def _balance_changed(request: Any, state: ClusterState) -> dict[str, Any] | None
     """How many replicas each broker has."""
     if request.dry_run:
         return None
-    return {f"broker {each.broker_id}": each.replicas for each in state.loads()}
+    return {f"broker {each.broker_id}": each.replicas for each in state.broker_loads()}
 
 
 def _member_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:

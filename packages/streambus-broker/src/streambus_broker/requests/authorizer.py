@@ -200,7 +200,7 @@ class GrantAuthorizer:
 
     def meter(self, connection: Connection) -> Meter | None:
         """Return the caller's quota meter; None if the caller has no quota."""
-        return self._meters.of(connection.principal)
+        return self._meters.for_principal(connection.principal)
 
     def _caller(self, connection: Connection) -> Principal:
         caller = connection.principal

@@ -86,7 +86,7 @@ class BackupApi:
             raise RefusedError(ErrorCode.INVALID_REQUEST, str(error)) from error
         throttle = max(-1, request.throttle_bytes_per_s)
         await self._quorum.propose(SetBackup(url, request.keep_ms, throttle))
-        self._backup_coordinator.started()
+        self._backup_coordinator.mark_started()
 
     def _status(self) -> BackupResponse:
         state, backup_coordinator = self._node.state, self._backup_coordinator

@@ -110,7 +110,7 @@ class EnrollmentApi:
         token = self._node.state.join_tokens.get(request.token_id)
         expected = b"" if token is None else token.digest
         if not hmac.compare_digest(expected, hash_secret(request.secret)):
-            await self._logins.refuse(call.connection.address, _NO_TOKEN)
+            await self._logins.handle_failure(call.connection.address, _NO_TOKEN)
             raise RefusedError(ErrorCode.NOT_AUTHENTICATED, _NO_TOKEN)
 
     async def _forward(self, call: Call, request: EnrolRequest) -> EnrolResponse:

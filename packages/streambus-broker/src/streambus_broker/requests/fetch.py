@@ -295,7 +295,7 @@ class FetchApi:
             stop = watermark if committed else None
             batches = node.store.read(log, offset, bytes_max, at_least_one=first, stop_offset=stop)
         except StorageError as error:
-            code, detail = node.storage.failed("read", error)
+            code, detail = node.storage.record_failure("read", error)
             return (code, detail, watermark, start, b"", NO_REPLICA, -1)
         next_offset = -1
         if committed:

@@ -65,7 +65,7 @@ class GroupsApi:
     def heartbeat(self, call: Call, request: GroupHeartbeatRequest) -> None:
         """GROUP_HEARTBEAT: keep a member alive, and tell it its assignment."""
         check_name(request.group)
-        self._coordinators.of(request.group).heartbeat(call, request)
+        self._coordinators.for_group(request.group).heartbeat(call, request)
 
     def fast_path(self, serve: Serve) -> Serve:
         """Wrap the pipeline's handler in the fast path."""
@@ -73,7 +73,7 @@ class GroupsApi:
 
     def commit(self, call: Call, request: CommitOffsetsRequest) -> None:
         """COMMIT_OFFSETS: store a member's offsets."""
-        self._coordinators.of(request.group).commit(call, request)
+        self._coordinators.for_group(request.group).commit(call, request)
 
     async def describe(self, call: Call, request: DescribeGroupsRequest) -> DescribeGroupsResponse:
         """DESCRIBE_GROUPS: list the members and the offsets of groups."""
@@ -88,7 +88,7 @@ class GroupsApi:
             found = await time_slice.run(sort_in_steps(found, attrgetter("group")))
         for name in request.groups or ():
             await time_slice.yield_if_expired()
-            coordinator = self._coordinators.of(name)
+            coordinator = self._coordinators.for_group(name)
             await coordinator.committed()
             group = coordinator.shard.groups.get(name)
             if group is None:
@@ -103,7 +103,7 @@ class GroupsApi:
     async def alter(self, call: Call, request: AlterGroupRequest) -> AlterGroupResponse:
         """Set a group's offsets, or delete it."""
         check_name(request.group)
-        coordinator = self._coordinators.of(request.group)
+        coordinator = self._coordinators.for_group(request.group)
         if request.delete:
             coordinator.delete(request.group, dry_run=request.validate_only)
         else:
@@ -113,9 +113,11 @@ class GroupsApi:
             offsets = await time_slice.run(
                 collect_in_steps(self._resolve_offset(call, one) for one in request.offsets)
             )
-            coordinator = self._coordinators.of(request.group)  # it may have changed meanwhile
+            coordinator = self._coordinators.for_group(
+                request.group
+            )  # it may have changed meanwhile
             await time_slice.run(
-                coordinator.reset(request.group, offsets, dry_run=request.validate_only)
+                coordinator.reset_offsets(request.group, offsets, dry_run=request.validate_only)
             )
         await coordinator.committed()
         return AlterGroupResponse(0, None)

@@ -44,7 +44,7 @@ class ImportsApi:
                 check_not_mirror(self._node.state, request.topic)
                 await import_batches(self._node, replica, request)
         except StorageError as error:
-            code, detail = self._node.storage.failed("import", error)
+            code, detail = self._node.storage.record_failure("import", error)
         except RefusedError as error:
             code, detail = error.code, error.detail
         except ProtocolError as error:
@@ -79,7 +79,7 @@ class ImportsApi:
         try:
             last = node.store.last_header(log)
         except StorageError as error:
-            code, detail = node.storage.failed("import", error)
+            code, detail = node.storage.record_failure("import", error)
             return ImportResponse(code, detail, *_UNKNOWN)
         epoch = -1 if last is None else last.source_epoch
         return ImportResponse(

@@ -62,7 +62,7 @@ class LinksApi:
         )
         return next(found, None)
 
-    def begin(self, jobs: Jobs) -> None:
+    def start(self, jobs: Jobs) -> None:
         """Start the job that reconciles links after each metadata change."""
         self._jobs = jobs
         jobs.every(_POLL_INTERVAL_S, "links", self._run_check)

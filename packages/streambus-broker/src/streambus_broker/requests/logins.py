@@ -128,7 +128,7 @@ class Authenticator:
             lifetime_ms = self._begin_session(connection, found, pending)
             return LoginResponse(found.reply, lifetime_ms)
         except SaslError as error:
-            await self.refuse(connection.address, str(error))
+            await self.handle_failure(connection.address, str(error))
             raise RefusedError(ErrorCode.NOT_AUTHENTICATED, str(error)) from None
         finally:
             connection.is_verifying_login = False
@@ -158,7 +158,7 @@ class Authenticator:
             return None
         except (ValueError, SaslError) as error:
             problem = str(error) if isinstance(error, SaslError) else "invalid Authorization header"
-            await self.refuse(address, problem)
+            await self.handle_failure(address, problem)
             return None
         return Principal(server.credentials.principal.domain, USER, result.user)
 
@@ -182,14 +182,14 @@ class Authenticator:
         finally:
             self._waiting -= 1
 
-    async def refuse(self, address: str, problem: str) -> None:
+    async def handle_failure(self, address: str, problem: str) -> None:
         """Record a failed login, and delay its refusal."""
         server = self._server
         server.count_login("refused")
         if server.audit is not None:
             server.audit.log_event("no_login", None, address, problem)
         self._logger.warning("log_in", problem, address=address, sparse=True)
-        delay_s = self.attempts.failed(address, server.loop.time())
+        delay_s = self.attempts.record_failure(address, server.loop.time())
         if self._delayed_count < _DELAYED_MAX:
             self._delayed_count += 1
             try:

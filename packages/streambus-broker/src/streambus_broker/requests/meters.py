@@ -57,7 +57,7 @@ class Meter:
             paid_s = max(self._debt_until_s[limit], now_s - burst_s)
             self._debt_until_s[limit] = paid_s + amount / per_s
 
-    def answered(self, size_bytes: int, now_s: float) -> int:
+    def charge_response(self, size_bytes: int, now_s: float) -> int:
         """Charge a response to the quota; return the throttle time in ms."""
         self.charge(BYTES_OUT, size_bytes, now_s)
         return self.throttle_time_ms(now_s)
@@ -84,7 +84,7 @@ class Meters:
         self._meters: dict[str, Meter | None] = {}
         self._cached_config = (state.quotas, state.grants)
 
-    def of(self, caller: Principal | None) -> Meter | None:
+    def for_principal(self, caller: Principal | None) -> Meter | None:
         """Return a caller's quota meter; None if the caller has no quota or is a broker."""
         state = self._state
         if not state.quotas or caller is None or caller.kind == BROKER:

@@ -99,7 +99,7 @@ class NativeSession(ConsumerSession):
         for slot, offset in zip(request.moved, request.offsets, strict=True):
             if moved := slots.get(slot):
                 topic, partition, _, leader_epoch, bytes_max = moved.wanted
-                self.move(moved, (topic, partition, offset, leader_epoch, bytes_max))
+                self.update_position(moved, (topic, partition, offset, leader_epoch, bytes_max))
         return bool(self.duplicates)
 
     def add(self, entry: CachedPartition) -> None:

@@ -42,7 +42,7 @@ class OffsetsApi:
     def __init__(self, node: Node) -> None:
         self._node = node
 
-    def find(
+    def list_offsets(
         self, call: Call, request: ListOffsetsRequest
     ) -> ListOffsetsResponse | Coroutine[Any, Any, ListOffsetsResponse]:
         """LIST_OFFSETS: earliest, latest, by timestamp, and the largest timestamp.
@@ -131,7 +131,7 @@ class OffsetsApi:
             else:
                 found = node.store.find_timestamp(log, timestamp_ms)
         except StorageError as error:
-            return FoundOffset(*node.storage.failed("find_timestamp", error), -1, -1, -1)
+            return FoundOffset(*node.storage.record_failure("find_timestamp", error), -1, -1, -1)
         except ProtocolError as error:
             return FoundOffset(error.code, str(error), -1, -1, -1)
         if found is None or found.offset >= end:  # not visible to consumers yet (KAFKA-5522)

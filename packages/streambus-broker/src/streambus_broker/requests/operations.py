@@ -282,7 +282,7 @@ class OperationsApi:
         del call
         state, elected = self._node.state, 0
         settled = _stable_assignments(state)
-        loads = [each for each in state.loads() if each.able]
+        loads = [each for each in state.broker_loads() if each.able]
         planning = partial(rebalance, loads, settled, leaders_only=request.leaders_only)
         index = state.changed_index
         plan = await run_in_thread(planning)
@@ -320,7 +320,7 @@ class OperationsApi:
                 )
             )
         except StorageError as error:
-            code, detail = node.storage.failed("describe", error)
+            code, detail = node.storage.record_failure("describe", error)
             return DescribeReplicasResponse(code, detail, throttle, ())
         return DescribeReplicasResponse(0, None, throttle, found)
 
@@ -331,7 +331,7 @@ class OperationsApi:
             is_urgent = request.bytes_max > DIGEST_RANGE_BYTES
             return await compute_digest(self._node, request, is_urgent=is_urgent)
         except StorageError as error:
-            code, detail = self._node.storage.failed("compare", error)
+            code, detail = self._node.storage.record_failure("compare", error)
             return ReplicaDigestResponse(code, detail, -1, -1, -1, (), -1, 0, 0, b"")
 
     # --- settings ------------------------------------------------------------------------------

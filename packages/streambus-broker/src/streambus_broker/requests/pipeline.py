@@ -215,7 +215,7 @@ class Pipeline:
         if self._authorizer is not None and row.shown is not None:
             response = self._filter_response(self._authorizer, row.shown, call, response)
         if type(response) is CoroutineType:
-            self.find(call, response)
+            self.respond_async(call, response)
             return None
         return None if call.defer(response) else call.finish(response)
 
@@ -406,7 +406,7 @@ class Pipeline:
 
     # --- asynchronous handlers -----------------------------------------------------------------
 
-    def find(self, call: Call, coroutine: Coroutine[Any, Any, Any]) -> None:
+    def respond_async(self, call: Call, coroutine: Coroutine[Any, Any, Any]) -> None:
         """Compute the response in a task.
 
         Raises:
@@ -433,11 +433,11 @@ class Pipeline:
             )
             deferred.respond(response)
         except RefusedError as error:
-            deferred.refuse(error.code, error.detail)
+            deferred.respond_error(error.code, error.detail)
         except ProtocolError as error:
-            deferred.refuse(error.code, str(error))
+            deferred.respond_error(error.code, str(error))
         except UncertainError as error:
-            deferred.refuse(ErrorCode.REQUEST_TIMED_OUT, str(error))
+            deferred.respond_error(ErrorCode.REQUEST_TIMED_OUT, str(error))
         except Exception as error:  # noqa: BLE001 - one bad request must not affect others
             self._server.log_unexpected(call.api, error)
-            deferred.refuse(ErrorCode.INTERNAL, ErrorCode.INTERNAL.advice)
+            deferred.respond_error(ErrorCode.INTERNAL, ErrorCode.INTERNAL.advice)

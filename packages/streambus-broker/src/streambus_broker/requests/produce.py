@@ -259,7 +259,7 @@ class ProduceApi:
             batch = pending.request.partitions[index].batch
             if replica.marker_linger is not None:
                 replica.marker_linger.on_batch()
-            numbers.append(leader_state.added_transactions.begin(transaction_id))
+            numbers.append(leader_state.added_transactions.begin_request(transaction_id))
             requested.append(
                 Enlistment(
                     transaction_id, epoch, replica.partition_id, replica.topic, replica.partition,
@@ -273,7 +273,7 @@ class ProduceApi:
             if one.replica.marker_linger is not None:
                 one.replica.marker_linger.write()
             accepted = not response.error
-            one.leading.added_transactions.answered(
+            one.leading.added_transactions.record_response(
                 one.transaction_id, number, one.epoch, accepted=accepted
             )
             if not accepted:
@@ -333,7 +333,7 @@ class ProduceApi:
 
     def _error_result(self, error: Exception) -> _Result:
         if isinstance(error, StorageError):
-            code, detail = self._node.storage.failed("append", error)
+            code, detail = self._node.storage.record_failure("append", error)
         else:
             assert isinstance(error, ProtocolError | RefusedError)
             code, detail = ErrorCode(error.code), str(error)

@@ -79,7 +79,7 @@ class ProducerIdAllocator:
             self._next += 1
         return ProducerIdentity(number << RANDOM_BITS | self._random.getrandbits(RANDOM_BITS), 0)
 
-    async def after(self, before: ProducerIdentity) -> ProducerIdentity:
+    async def bump_epoch(self, before: ProducerIdentity) -> ProducerIdentity:
         """Bump a producer's epoch; allocate a new id if the epochs are exhausted.
 
         Raises:
@@ -124,7 +124,7 @@ class ProducersApi:
         before = ProducerIdentity(request.producer_id, request.producer_epoch)
         try:
             known = before != (-1, -1)
-            identity = await (self._ids.after(before) if known else self._ids.take())
+            identity = await (self._ids.bump_epoch(before) if known else self._ids.take())
         except RefusedError as error:
             return InitProducerIdResponse(error.code, error.detail, -1, -1)
         except UncertainError as error:

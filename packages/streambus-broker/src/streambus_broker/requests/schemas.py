@@ -28,7 +28,7 @@ class SchemasApi:
     def __init__(self, registry: Registry) -> None:
         self._registry = registry
 
-    async def ask(self, call: Call, request: SchemasRequest) -> SchemasResponse:
+    async def handle(self, call: Call, request: SchemasRequest) -> SchemasResponse:
         """Handle a SCHEMAS request; the schema registry authorizes the caller itself.
 
         Raises:

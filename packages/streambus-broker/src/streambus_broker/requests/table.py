@@ -140,7 +140,7 @@ def build_api_table(
         ApiHandler(
             key.FETCH, fetch.handle, client, read, _partitions, encode_fetched, fetch.fast_path
         ),
-        ApiHandler(key.LIST_OFFSETS, offsets.find, client, describe, _partitions),
+        ApiHandler(key.LIST_OFFSETS, offsets.list_offsets, client, describe, _partitions),
         ApiHandler(
             key.OFFSET_FOR_LEADER_EPOCH,
             offsets.offsets_for_leader_epoch,
@@ -192,7 +192,7 @@ def build_api_table(
         ApiHandler(key.NEW_TOKEN, enrollment.new_token, client, manage, _grants),
         ApiHandler(key.ENROL, enrollment.enrol, anybody, describe, _no_resources),
         ApiHandler(key.ALTER_USER, users.alter, client, manage, _user, shown=_filter_users),
-        ApiHandler(key.SCHEMAS, SchemasApi(schemas).ask, client, describe, _no_resources),
+        ApiHandler(key.SCHEMAS, SchemasApi(schemas).handle, client, describe, _no_resources),
         ApiHandler(key.DESCRIBE_REPLICAS, operations.replicas, client, describe, _cluster),
         ApiHandler(key.REPLICA_DIGEST, operations.digest, client, describe, _cluster),
         *_cluster_rows(node, quorum, control),

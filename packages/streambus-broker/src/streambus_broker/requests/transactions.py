@@ -66,7 +66,7 @@ class TransactionsApi:
             )
         await self._coordinators.wait_loaded(number)
         await self._coordinators.commit_gate.wait_open()
-        coordinator = self._coordinators.at(number)
+        coordinator = self._coordinators.for_partition(number)
         user = user_of(call.connection.principal)
         try:
             coordinator.transactor.authorise(user, request.transaction_id)

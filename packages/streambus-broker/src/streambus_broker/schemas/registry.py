@@ -165,7 +165,7 @@ class Registry:
         key = (sent.kind, source)
         cached = self._parse_cache.get(key)
         if cached is None:
-            cached = await self._worker_client.ask([sent.kind], "read", sent.kind, source)
+            cached = await self._worker_client.run_task([sent.kind], "read", sent.kind, source)
             if len(self._parse_cache) >= _CACHE_ENTRIES_MAX or self._cache_bytes > _CACHE_BYTES_MAX:
                 self._parse_cache, self._cache_bytes = {}, 0
             self._parse_cache[key] = cached
@@ -196,7 +196,7 @@ class Registry:
         """Return a Protobuf schema as a base64 descriptor, and any other schema as its text."""
         if record.kind != "PROTOBUF":
             return record.text
-        response: str = await self._worker_client.ask(
+        response: str = await self._worker_client.run_task(
             [record.kind], "serialize", self.source(record)
         )
         return response
@@ -224,7 +224,7 @@ class Registry:
                 f"version {others[0]} has another schemaType, and the compatibility level is {rule}"
             ]
         source = contents.source_of(schemas, sent.text, sent.references)
-        found = await self._worker_client.ask(
+        found = await self._worker_client.run_task(
             [sent.kind],
             "compare",
             sent.kind,
@@ -278,7 +278,7 @@ class Registry:
             return found
         try:
             kinds = {kind for kind, _ in sources.values()}
-            responses = await self._worker_client.ask(
+            responses = await self._worker_client.run_task(
                 kinds, "decode", sources, list(to_decode.values())
             )
         except SchemaError as error:

@@ -34,7 +34,7 @@ class WorkerClient:
         self._waiting = 0
         self._is_closed = False
 
-    async def ask(self, kinds: Collection[str], task: str, *arguments: Any) -> Any:
+    async def run_task(self, kinds: Collection[str], task: str, *arguments: Any) -> Any:
         """Run a task in the worker process (`worker`).
 
         Args:

@@ -319,7 +319,7 @@ class Repairer:
             raise NotRepairedError(found.detail or "has no records at that offset yet")
         log = replica.stored.log
         lacks_compaction_marker = (
-            peer_log.high_watermark <= log.compaction.mark(log.high_watermark).offset
+            peer_log.high_watermark <= log.compaction.committed_mark(log.high_watermark).offset
         )
         if lacks_compaction_marker or peer_log.log_start_offset > max(
             found.log_start_offset, offset

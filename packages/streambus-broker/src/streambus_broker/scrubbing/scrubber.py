@@ -135,7 +135,7 @@ class Scrubber:
         ]
         return "; ".join(reasons) or None
 
-    def takes(self, error: BaseException) -> bool:
+    def report_corruption(self, error: BaseException) -> bool:
         """Queue the repair of a corrupt data SSTable; return False for any other error."""
         tree = self._node.store.tree.path
         if not isinstance(error, CorruptionError) or os.path.dirname(error.path) != tree:
@@ -359,7 +359,7 @@ class Scrubber:
         while position < log.high_watermark:
             if node.replicas.get(replica.partition_id) is not replica:
                 return  # the replica was removed from this broker meanwhile
-            clean_to = log.compaction.mark(log.high_watermark).clean_to
+            clean_to = log.compaction.committed_mark(log.high_watermark).clean_to
             stop = clean_to if position < clean_to else log.high_watermark  # voting rules differ
             request = ReplicaDigestRequest(
                 replica.topic, replica.partition, position, stop, DIGEST_RANGE_BYTES
@@ -392,7 +392,7 @@ class Scrubber:
         damage = await self._run_blocking(self._node.store.tree.locate_damage, error)
         if damage is None:
             raise error
-        self.takes(error)
+        self.report_corruption(error)
         spans = [
             span_of(part, replica.partition_id) for part in self._split_damage(damage) or [damage]
         ]
@@ -461,7 +461,7 @@ class Scrubber:
         }
         if node_id not in digests:
             return None, 0
-        cleaned = start < log.compaction.mark(log.high_watermark).clean_to
+        cleaned = start < log.compaction.committed_mark(log.high_watermark).clean_to
         replicas = len(record.replicas)
         source = choose_repair_source(
             digests, node_id, record.leader, cleaned=cleaned, replicas=replicas
@@ -501,5 +501,5 @@ def scrub(
     """Run the scrubbing rounds and repairs in the background; see `Scrubber`."""
     scrubber = Scrubber(node, quorum, meta, run_blocking, logger("storage"))
     jobs.every(CHECK_INTERVAL_S, "scrub", scrubber.scrub_if_due)
-    jobs.keep("mend", scrubber.run_repairs)
+    jobs.supervise("mend", scrubber.run_repairs)
     return scrubber

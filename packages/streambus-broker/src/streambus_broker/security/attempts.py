@@ -42,7 +42,7 @@ class LoginRateLimiter:
         state.held_until_s = [until_s for until_s in state.held_until_s if until_s > now_s]
         return len(state.held_until_s) < SLOTS_PER_ADDRESS
 
-    def failed(self, address: str, now_s: float) -> float:
+    def record_failure(self, address: str, now_s: float) -> float:
         """Record a failed login; return the seconds by which to delay the response."""
         if len(self._addresses) >= _ADDRESSES_MAX:
             self._evict_expired(now_s)

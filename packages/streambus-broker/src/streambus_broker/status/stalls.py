@@ -79,6 +79,6 @@ class StallDetector:
                 yield replica, "transaction_open", log.stable_offset
             if replica.topic == COORDINATION_TOPIC:
                 try:
-                    self._coordinators.at(replica.partition)
+                    self._coordinators.for_partition(replica.partition)
                 except RefusedError:
                     yield replica, "coordinator_unavailable", 0

@@ -69,7 +69,7 @@ class AsyncBackgroundSender:
 
     def start_or_wake(self) -> None:
         """Start the tasks, or wake them all, so that due batches are sent."""
-        self._tasks.keep(
+        self._tasks.ensure_running(
             self._maintenance_step, self._run_loop, MAINTENANCE, self._maintenance_step
         )
         self._wakeups.wake_all()
@@ -114,7 +114,7 @@ class AsyncBackgroundSender:
         topics = sender.topics_without_leader(now)
         needs_sequencer = sender.needs_sequencer(now)
         for node in sender.ready_nodes(now):
-            self._tasks.keep(node, self._run_loop, node, partial(self._send_step, node))
+            self._tasks.ensure_running(node, self._run_loop, node, partial(self._send_step, node))
         if callbacks is not None:
             self._notify_completed(callbacks)
         if needs_sequencer:

@@ -135,7 +135,7 @@ class AsyncConnection:
                 if self._session.options.login is not None:
                     limit.deadline = max(limit.deadline, anyio.current_time() + LOGIN_TIMEOUT_S)
                     await self._log_in(self._session.options.login, self._request_inline)
-                endpoints.answered(endpoint)
+                endpoints.mark_responsive(endpoint)
                 return
         except TimeoutError:
             pass
@@ -151,7 +151,7 @@ class AsyncConnection:
             await self.close("opening was interrupted")
             raise
         if endpoint is not None:
-            endpoints.silent(endpoint)
+            endpoints.mark_unresponsive(endpoint)
         await self.close(reason)
         raise ConnectionLostError(self.name, reason, is_refused=bool(refused))
 
@@ -174,7 +174,7 @@ class AsyncConnection:
         message = await anyio.to_thread.run_sync(steps.begin)
         while message is not None:
             response = await send_request(message)
-            message = await anyio.to_thread.run_sync(steps.answered, response)
+            message = await anyio.to_thread.run_sync(steps.on_response, response)
         self.session_s = steps.reauth_after_s
 
     async def _request_inline(self, message: tuple[Any, ...]) -> Response:
@@ -189,7 +189,7 @@ class AsyncConnection:
 
     async def _request_via_reader(self, message: tuple[Any, ...]) -> Response:
         """Send a request while `read` is running."""
-        reply = await self.begin(message)
+        reply = await self.send_request(message)
         await reply.wait()
         if reply.response is None:
             raise reply.error or ConnectionLostError(self.name, "it was closed")
@@ -221,14 +221,14 @@ class AsyncConnection:
                     if (tls := self._session.options.tls) is not None:
                         self._stream = await _start_tls(self._stream, tls.context(), host)
             except (OSError, TimeoutError):
-                self._session.endpoints.silent(endpoint)
+                self._session.endpoints.mark_unresponsive(endpoint)
                 if left == 1:
                     raise
             else:
                 return endpoint
         raise OSError("the host name resolves to no address")
 
-    async def begin(
+    async def send_request(
         self,
         message: tuple[Any, ...],
         *,
@@ -279,7 +279,7 @@ class AsyncConnection:
             ClientError: the broker refused the request as a whole.
         """
         with anyio.move_on_after(timeout_s):
-            reply = await self.begin(message, answered=answered)
+            reply = await self.send_request(message, answered=answered)
             if not answered:
                 return None
             await self._wait_for_response(reply, gives_up, overdue_s)
@@ -304,7 +304,7 @@ class AsyncConnection:
                     waits.record(what, "it is overdue")
                     if gives_up is not None and await gives_up() and not reply.done:
                         await self.close("the broker is unresponsive and no longer the leader")
-                    leader_checks.done(anyio.current_time())
+                    leader_checks.schedule_next(anyio.current_time())
         finally:
             waits.finish(what)
 
@@ -325,7 +325,7 @@ class AsyncConnection:
             while stream is not None and not self.closed:
                 data = await stream.receive(RECEIVE_BYTES)
                 if self._session.circuits.failing:
-                    self._session.circuits.answered(self.address)
+                    self._session.circuits.record_success(self.address)
                 for response in self.core.receive(data):
                     reply = self._replies.pop(response.correlation_id, None)
                     if reply is not None:

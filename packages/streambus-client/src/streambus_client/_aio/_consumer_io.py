@@ -128,7 +128,7 @@ class AsyncFetchingClient(AsyncClient):
     def _handle_response(self, call: FetchCall, response: FetchResponse, now: float) -> None:
         fetcher = self._core.fetcher
         try:
-            fetcher.answered(call, response, now)
+            fetcher.on_response(call, response, now)
         except BaseException as error:
             fetcher.undo.clear()  # records delivered earlier have reached the caller
             self._rewind_if_interrupted(error)
@@ -248,7 +248,7 @@ class AsyncFetchingClient(AsyncClient):
 
     async def _update_positions_until(self, deadline: float) -> None:
         try:
-            await self._run(self._core.settle(deadline))
+            await self._run(self._core.update_positions(deadline))
         except BrokerUnreachableError as error:
             self._unreachable = error
         else:
@@ -261,7 +261,7 @@ class AsyncFetchingClient(AsyncClient):
 
     async def _send_fetches(self) -> None:
         """Send every request that should be in flight."""
-        for call in self._core.fetcher.lost(self._in_flight):
+        for call in self._core.fetcher.untracked_calls(self._in_flight):
             connecting = self._connecting.get(call.node_id)
             if connecting is None or not self._tasks.is_running(connecting):
                 self._reschedule_unsent((call,))
@@ -285,7 +285,7 @@ class AsyncFetchingClient(AsyncClient):
         """Reschedule fetches that were planned but never sent."""
         for call in calls:
             error = ConnectionLostError(f"broker {call.node_id}", "interrupted")
-            self._core.fetcher.failed(call, error, self._session.clock())
+            self._core.fetcher.on_failure(call, error, self._session.clock())
 
     async def _connect_and_send(self, call: FetchCall) -> None:
         """Connect and send in the background, independently of the caller."""
@@ -300,7 +300,7 @@ class AsyncFetchingClient(AsyncClient):
             )
             await self._fetch(call, connection)
         except ClientError as error:
-            fetcher.failed(call, error, session.clock())
+            fetcher.on_failure(call, error, session.clock())
         except BaseException:
             self._reschedule_unsent((call,))
             raise
@@ -310,9 +310,9 @@ class AsyncFetchingClient(AsyncClient):
     async def _fetch(self, call: FetchCall, connection: AsyncConnection) -> None:
         fetcher, session = self._core.fetcher, self._session
         try:
-            reply = await connection.begin(call.request, on_done=self._arrived.notify)
+            reply = await connection.send_request(call.request, on_done=self._arrived.notify)
         except ClientError as error:
-            fetcher.failed(call, error, session.clock())
+            fetcher.on_failure(call, error, session.clock())
             return
         now = session.clock()
         idle_timeout = ResponseTimeout(
@@ -336,7 +336,7 @@ class AsyncFetchingClient(AsyncClient):
         await self._run(self._core.refresh_leaders([fetch.call for fetch in overdue]))
         now, fetcher = self._session.clock(), self._core.fetcher
         for fetch in overdue:
-            fetch.leader_checks.done(now)
+            fetch.leader_checks.schedule_next(now)
             if not fetch.reply.done and fetcher.has_moved(fetch.call, now):
                 await fetch.connection.close("the broker is unresponsive")
 
@@ -355,7 +355,7 @@ class AsyncFetchingClient(AsyncClient):
             try:
                 response = fetch.reply.message()
             except ClientError as error:
-                self._core.fetcher.failed(fetch.call, error, now)
+                self._core.fetcher.on_failure(fetch.call, error, now)
             except BaseException:  # raised by a signal handler
                 self._reschedule_unsent((fetch.call,))
                 raise

@@ -110,7 +110,7 @@ class AsyncRunner:
                     failure = error
                 else:
                     if knows_few_brokers(self._session) and not self.closed:
-                        self._tasks.keep("discovery", self._discover)
+                        self._tasks.ensure_running("discovery", self._discover)
             elif isinstance(effect, Parallel):
                 reply = await self._run_all(effect.operations, pool)
             else:

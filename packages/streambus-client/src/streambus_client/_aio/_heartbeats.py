@@ -85,7 +85,7 @@ class AsyncHeartbeats:
         if self.group.membership.topics and not self._closing:
             self._started = True
             for step in (self._send_heartbeat, self._commit):
-                self._client._tasks.keep(step, self._run_loop, step)
+                self._client._tasks.ensure_running(step, self._run_loop, step)
 
     async def part(self) -> None:
         """Commit the offsets of processed records, and leave the group."""
@@ -193,7 +193,7 @@ class AsyncHeartbeats:
             group.raise_failure()
             group.apply_assignment()
             await _run_callback(group.options.on_revoked, group.revoked)
-            await self._run(group.give_back())
+            await self._run(group.release_revoked())
             while group.unchecked:  # use a background task, which survives a cancelled caller
                 await self._client._run_shared(
                     "the offsets", lambda: self._run(group.validate_positions())
@@ -232,7 +232,7 @@ class AsyncHeartbeats:
         """Handle the records in tasks, until ``stop`` or a failure."""
         group, workers = self.group, Workers(count, order, retry)
         check_start(group.membership.topics, dead_letters, running=bool(self._running))
-        feed, can_feed = partial(group.feed, workers), partial(group.can_dispatch, workers)
+        feed, can_feed = partial(group.dispatch, workers), partial(group.can_dispatch, workers)
         group.work(parallel=True)
         try:
             self._feeder = anyio.get_current_task().id
@@ -329,7 +329,7 @@ class _WorkerTasks:
             if result is not None and inspect.isawaitable(result):
                 await _await_handler(result)
         except Exception as error:  # noqa: BLE001 - raised by `work`, or tried again
-            if self._workers.failed(task, self.clock()):
+            if self._workers.on_failure(task, self.clock()):
                 return False
             return await self._dead_letter_or_fail(task, error)
         return True

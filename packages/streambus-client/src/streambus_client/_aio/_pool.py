@@ -80,7 +80,7 @@ class AsyncConnectionPool:
                 self._connections[address] = connection
                 return connection
         except ConnectionLostError as error:
-            session.circuits.failed(address, error.reason, session.clock())
+            session.circuits.record_failure(address, error.reason, session.clock())
             raise
         except BaseException:  # a signal handler raised before the connection was handed over
             await connection.close("opening was interrupted")
@@ -103,7 +103,7 @@ class AsyncConnectionPool:
                 overdue_s=call.holds_s + OVERDUE_S,
             )
         except (ConnectionLostError, RequestTimedOutError) as error:
-            self._session.circuits.failed(call.address, str(error), self._session.clock())
+            self._session.circuits.record_failure(call.address, str(error), self._session.clock())
             raise
 
     async def close(self) -> None:

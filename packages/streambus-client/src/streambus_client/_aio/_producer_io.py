@@ -122,7 +122,7 @@ class AsyncSendingClient(AsyncClient):
         count = self._core.cached_partition_count(
             topic, partition
         ) or await self._fresh_partition_count(topic, partition)
-        where = self._core.place(topic, key, partition, count)
+        where = self._core.choose_partition(topic, key, partition, count)
         self._core.partitioner.batch_closed(topic, where.partition)
         if self._core.accumulator.has_batches(where):
             await self._wait_for_space(size_bytes)

@@ -110,7 +110,7 @@ class BackgroundTasks:
         """Whether the job is still running."""
         return job in self._jobs
 
-    def keep(
+    def ensure_running(
         self,
         key: Hashable,
         function: Callable[..., Coroutine[Any, Any, None]],

@@ -226,7 +226,7 @@ class AsyncTransaction:
             else:
                 self.committed = True
                 if self._consumption is not None:
-                    self._consumption.committed(self._client._session.clock())
+                    self._consumption.on_committed(self._client._session.clock())
         finally:
             self._client.transactions.reset()
 

@@ -310,9 +310,9 @@ class BackgroundSender:
         timeout_s = core.sender.response_timeout_s(call, core.session.clock())
         connection = pool.take(address, min(timeout_s, core.sender.connect_timeout_s(call)))
         request = call.request(core.options.acks, core.ack_timeout_ms)
-        correlation_id = connection.begin(request, answered=expects_response)
+        correlation_id = connection.send_request(request, answered=expects_response)
         if not expects_response:
-            pool.give_back(connection)
+            pool.release(connection)
             return None
         with self._lock:
             next_batch = core.sender.encode_ahead(call)

@@ -114,7 +114,7 @@ class BlockingConnection:
             closed_locally = self.closed and endpoint is None
             self.close()
             if endpoint is not None:
-                endpoints.silent(endpoint)
+                endpoints.mark_unresponsive(endpoint)
             if closed_locally:
                 raise ConnectionLostError(self.name, "the client was closed") from error
             refused = find_certificate_error(error)
@@ -128,7 +128,7 @@ class BlockingConnection:
             if isinstance(error, OSError):
                 raise ConnectionLostError(self.name, reason_of(error)) from error
             raise
-        endpoints.answered(endpoint)
+        endpoints.mark_responsive(endpoint)
 
     def _connect(self, deadline: float, endpoints: Endpoints) -> Any:
         """Connect to the first resolved address that accepts, and return that address."""
@@ -146,7 +146,7 @@ class BlockingConnection:
                     self._start_tls(self._options.tls.context(), deadline)
             except OSError:
                 self._close_socket()
-                endpoints.silent(endpoint)
+                endpoints.mark_unresponsive(endpoint)
                 if left == 1 or self.closed:
                     raise
             else:
@@ -171,7 +171,7 @@ class BlockingConnection:
         while message is not None:
             correlation_id, frame = self.core.request(message)
             self.send_bytes(frame)
-            message = steps.answered(self._receive_until(correlation_id, deadline))
+            message = steps.on_response(self._receive_until(correlation_id, deadline))
         self.reauthenticate_at = time.monotonic() + steps.reauth_after_s
 
     def is_usable(self) -> bool:
@@ -186,7 +186,7 @@ class BlockingConnection:
                     self.close()
         return not self.closed
 
-    def begin(self, message: tuple[Any, ...], *, answered: bool = True) -> int:
+    def send_request(self, message: tuple[Any, ...], *, answered: bool = True) -> int:
         """Send a request without waiting; call ``finish`` if a response is expected.
 
         Raises:
@@ -390,7 +390,7 @@ class BlockingConnection:
                     raise RequestTimedOutError(
                         f"{self.name} is unresponsive and no longer the leader"
                     )
-                leader_checks.done(time.monotonic())
+                leader_checks.schedule_next(time.monotonic())
                 until = min(leader_checks.at, deadline)
 
     def _match_response(self, responses: list[Response], correlation_id: int) -> Response:

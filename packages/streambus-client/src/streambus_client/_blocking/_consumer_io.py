@@ -338,12 +338,12 @@ class FetchingClient(Client):
         self._run(self._core.refresh_leaders([fetch.call for fetch in overdue]))
         now = time.monotonic()
         for fetch in overdue:
-            fetch.leader_checks.done(now)
+            fetch.leader_checks.schedule_next(now)
             if fetcher.has_moved(fetch.call, now):
                 fetch.connection.close()
                 moved = ConnectionLostError(fetch.connection.name, "the broker is unresponsive")
                 del self._in_flight[fetch.call.node_id]
-                fetcher.failed(fetch.call, moved, now)
+                fetcher.on_failure(fetch.call, moved, now)
 
     def _idle(self, left_s: float) -> None:
         now = time.monotonic()
@@ -358,7 +358,7 @@ class FetchingClient(Client):
             return
         bounded = min(max(deadline, now + 0.2), now + self._session.options.request_timeout_s)
         try:
-            self._run(self._core.settle(bounded))
+            self._run(self._core.update_positions(bounded))
         except BrokerUnreachableError as error:
             self._unreachable = error
         else:
@@ -375,9 +375,9 @@ class FetchingClient(Client):
         for call in self._core.fetcher.plan(now):
             try:
                 connection = self._connection(call.node_id)
-                connection.begin(call.request)
+                connection.send_request(call.request)
             except ClientError as error:
-                self._core.fetcher.failed(call, error, time.monotonic())
+                self._core.fetcher.on_failure(call, error, time.monotonic())
                 continue
             self._track_fetch(call, connection, time.monotonic())
 
@@ -418,17 +418,17 @@ class FetchingClient(Client):
         except ClientError as error:
             del self._in_flight[node]
             if isinstance(error, ConnectionLostError | RequestTimedOutError):
-                self._pool.lost(fetch.connection.address, error)
-            fetcher.failed(fetch.call, error, time.monotonic())
+                self._pool.record_failure(fetch.connection.address, error)
+            fetcher.on_failure(fetch.call, error, time.monotonic())
             return
         if responses and self._session.circuits.failing:
-            self._session.circuits.answered(fetch.connection.address)
+            self._session.circuits.record_success(fetch.connection.address)
         for response in responses:
             del self._in_flight[node]
             if response.error is not None:
-                fetcher.failed(fetch.call, response.error, now)
+                fetcher.on_failure(fetch.call, response.error, now)
             else:
-                fetcher.answered(fetch.call, response.message, now)
+                fetcher.on_response(fetch.call, response.message, now)
 
     def _connection(self, node: int) -> BlockingConnection:
         connection = self._connections.get(node)

@@ -100,7 +100,7 @@ class FastPaths:
                 resolve_partition_count(self._session, topic, partition, self._deadline())
             )
         with runner.lock:
-            where = core.place(topic, key, partition, count)
+            where = core.choose_partition(topic, key, partition, count)
             core.partitioner.batch_closed(topic, where.partition)
             fast_path = self._fast_paths.get(where)
         if fast_path is None:
@@ -187,7 +187,7 @@ class FastPaths:
             self._core.ack_timeout_ms,
             connection.core.version(ApiKey.PRODUCE),
         )
-        pool.give_back(connection)
+        pool.release(connection)
         if self.expire_at == 0.0:
             self.expire_at = time.monotonic() + self._session.options.metadata_age_s_max
         fresh_until = self._core.fresh_until(where.topic)

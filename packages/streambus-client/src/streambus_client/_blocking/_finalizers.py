@@ -30,7 +30,7 @@ class _Client(Protocol):
 class Connections(Protocol):
     """A client's connections; each closes when it is garbage collected."""
 
-    def used(self) -> bool:
+    def has_open_connections(self) -> bool:
         """Whether any connection is open."""
 
 
@@ -78,7 +78,7 @@ def register_at_exit(threads: Threads) -> None:
 def _on_collected(name: str, connections: Connections, threads: Threads | None) -> None:
     if threads is not None:
         threads.request_stop()
-    if connections.used():
+    if connections.has_open_connections():
         warnings.warn(
             f"a {name} was dropped and not closed: use it in a `with` block, or call close()",
             ResourceWarning,

@@ -257,7 +257,7 @@ class MemberClient(FetchingClient):
             group.raise_failure()
             group.apply_assignment()
         self._run_callback(group.options.on_revoked, group.revoked)
-        self._run(group.give_back())
+        self._run(group.release_revoked())
         self._run(group.validate_positions())
         self._run_callback(group.options.on_assigned, group.assigned)
 
@@ -357,7 +357,7 @@ class MemberClient(FetchingClient):
     ) -> None:
         """Give the workers records, until ``stop``, ``close`` or a failure."""
         feed = partial(
-            self._poll_group, member, partial(member.group.feed, workers), WORK_CHECK_S, wakeup
+            self._poll_group, member, partial(member.group.dispatch, workers), WORK_CHECK_S, wakeup
         )
         while threads.failure is None and not self._stopped and not self._closing:
             self._run_guarded(feed)

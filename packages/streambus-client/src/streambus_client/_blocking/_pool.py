@@ -69,10 +69,10 @@ class ConnectionPool:
         """
         return self._idle[address]
 
-    def give_back(self, connection: BlockingConnection) -> None:
+    def release(self, connection: BlockingConnection) -> None:
         """Return a connection to the pool after its last response was fully read."""
         if self._failing:
-            self._session.circuits.answered(connection.address)
+            self._session.circuits.record_success(connection.address)
         connection.idle_since = time.monotonic()
         self._idle[connection.address].append(connection)
         if self._waiting:
@@ -101,7 +101,7 @@ class ConnectionPool:
                 try:
                     connection.open(timeout_s, self._session.endpoints)
                 except (ConnectionLostError, RequestTimedOutError) as error:
-                    self.lost(address, error)
+                    self.record_failure(address, error)
                     raise
                 except BaseException:
                     self._session.circuits.cancel_trial(address)
@@ -124,12 +124,12 @@ class ConnectionPool:
         """
         connection = self.take(call.address, min(call.timeout_s, call.connect_s))
         try:
-            correlation_id = connection.begin(call.request, answered=call.answered)
+            correlation_id = connection.send_request(call.request, answered=call.answered)
         except ConnectionLostError as error:
-            self.lost(call.address, error)
+            self.record_failure(call.address, error)
             raise
         if not call.answered:
-            self.give_back(connection)
+            self.release(connection)
             return None
         overdue_s = call.holds_s + OVERDUE_S
         response = self.finish(
@@ -161,17 +161,19 @@ class ConnectionPool:
         try:
             response = connection.finish(correlation_id, timeout_s, overdue, overdue_s=overdue_s)
         except (ConnectionLostError, RequestTimedOutError) as error:
-            self.lost(connection.address, error)
+            self.record_failure(connection.address, error)
             raise
         finally:
             waits.finish(what)
-        self.give_back(connection)
+        self.release(connection)
         return response
 
-    def lost(self, address: Address, error: ConnectionLostError | RequestTimedOutError) -> None:
+    def record_failure(
+        self, address: Address, error: ConnectionLostError | RequestTimedOutError
+    ) -> None:
         """Record a connection failure, and close the address's idle connections."""
         reason = error.reason if isinstance(error, ConnectionLostError) else str(error)
-        self._session.circuits.failed(address, reason, time.monotonic())
+        self._session.circuits.record_failure(address, reason, time.monotonic())
         idle = self.idle(address)
         while idle:
             try:
@@ -199,9 +201,9 @@ class ConnectionPool:
         if self._one_way is not None:
             self._one_way.close_after_fork()
 
-    def used(self) -> bool:
+    def has_open_connections(self) -> bool:
         """Whether a connection is open."""
-        if self._one_way is not None and self._one_way.used():
+        if self._one_way is not None and self._one_way.has_open_connections():
             return True
         return any(not connection.closed for connection in self._all_connections())
 

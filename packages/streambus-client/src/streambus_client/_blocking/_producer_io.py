@@ -253,23 +253,23 @@ class SendingClient(Client):
         try:
             if self._options.acks == 0:
                 connection.send_bytes(frame)
-                pool.give_back(connection)
+                pool.release(connection)
                 return -1
             data = connection.exchange(frame, self._overdue_s)
             if data is not None:
                 offset = fast_path.template.read_offset(data, correlation_id)
                 if offset is not None:
-                    pool.give_back(connection)
+                    pool.release(connection)
                     return offset
             connection.core.expect(correlation_id, ApiKey.PRODUCE)
             if data is not None:
                 response = connection.read_response_rest(
                     data, correlation_id, self._response_timeout_s
                 )
-                pool.give_back(connection)
+                pool.release(connection)
         except ClientError as error:
             if isinstance(error, ConnectionLostError | RequestTimedOutError):
-                pool.lost(fast_path.address, error)
+                pool.record_failure(fast_path.address, error)
             self._handle_send_error(error, fast_path)
             return None
         if data is None:

@@ -125,7 +125,9 @@ class WorkerThreads:
             result = self._handle(task.record)
         except BaseException as error:  # noqa: BLE001 - raised by `run`, or tried again
             with self._lock:
-                if isinstance(error, Exception) and self._workers.failed(task, time.monotonic()):
+                if isinstance(error, Exception) and self._workers.on_failure(
+                    task, time.monotonic()
+                ):
                     return False
             return self._dead_letter_or_fail(task, error)
         if type(result) is CoroutineType:  # such as from a lambda around an async function

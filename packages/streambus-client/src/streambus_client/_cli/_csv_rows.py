@@ -81,7 +81,7 @@ class RowSplitter:
         """
         terminated = self.feed(b"\n" if self._pending_cr else b"")
         self.check()
-        unterminated = self._rows(self._lines.last())
+        unterminated = self._rows(self._lines.finish())
         self.check()
         if self._row:
             raise QuoteError(self._row_start_line)

@@ -145,7 +145,7 @@ class LineSender:
         self._partition = partition
         self._partitioner = make_partitioner(partitioner, Random())  # noqa: S311 - spread
 
-    def lines(self, source: str, lines: Lines, *, open_ended: bool = False) -> None:
+    def send_lines(self, source: str, lines: Lines, *, open_ended: bool = False) -> None:
         """Send lines as values, or as keys and values.
 
         Args:
@@ -180,7 +180,7 @@ class LineSender:
                 source, lines.numbers[index], key, value, headers, self._partition, None
             )
 
-    def objects(self, source: str, lines: Lines, *, keep_partitions: bool) -> None:
+    def send_json(self, source: str, lines: Lines, *, keep_partitions: bool) -> None:
         """Send records that were written as JSON.
 
         Raises:

@@ -70,7 +70,7 @@ class LineSplitter:
         self._buffer(rest)
         return Lines(range(first, self._number), texts, too_long)
 
-    def last(self) -> Lines:
+    def finish(self) -> Lines:
         """Return the input's last line, if it was not terminated by a delimiter."""
         if self._skipping:
             return Lines((), [], (self._number,))

@@ -91,7 +91,7 @@ class ConsumerCore:
         check_start(to)
         reader = self.reader(topic, partition)
         if isinstance(to, int) and not isinstance(to, Timestamp):
-            reader.begin(to)
+            reader.seek(to)
         else:
             reader.request_reset(to)
         self.fetcher.changes += 1
@@ -128,7 +128,7 @@ class ConsumerCore:
             return False
         return bool(fetcher.unresolved(now) or fetcher.topics_without_leader(now))
 
-    def settle(self, deadline: float) -> Operation[None]:
+    def update_positions(self, deadline: float) -> Operation[None]:
         """Refresh metadata, assign new partitions, and resolve start positions to offsets.
 
         Failures are kept in the fetcher: retriable errors cause a backoff, and other errors are
@@ -261,7 +261,7 @@ class ConsumerCore:
             query = query_for(reader.start)
             if query is None:
                 assert isinstance(reader.start, int)
-                reader.begin(reader.start)
+                reader.seek(reader.start)
             else:
                 queries[reader.where] = query
                 waiting[reader.where] = (reader, reader.generation)
@@ -286,7 +286,7 @@ class ConsumerCore:
                     fetcher.metadata_failed([topic], refusal, session.clock())
         for where, (reader, generation) in waiting.items():
             if reader.generation == generation and where in found:
-                reader.begin(found[where])
+                reader.seek(found[where])
 
 
 def validate_topics(topics: str | Sequence[str]) -> tuple[str, ...]:

@@ -228,7 +228,7 @@ class FetchBuffer:
         try:
             columns = decode_columns(batch) if count else None
         except BatchError as error:
-            reader.begin(reader.position)
+            reader.seek(reader.position)
             raise ProtocolViolationError(
                 f"{reader.where} at offset {reader.position}: {error}"
             ) from error

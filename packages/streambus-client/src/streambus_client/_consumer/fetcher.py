@@ -158,7 +158,7 @@ class Fetcher(FetchBuffer):
             mine = self._readers[where]
             mine.paused = reader.paused
             if reader.start is None:
-                mine.begin(reader.position)
+                mine.seek(reader.position)
             else:
                 mine.request_reset(reader.start)
 
@@ -176,14 +176,14 @@ class Fetcher(FetchBuffer):
         self.worklists.ready_bytes = 0
         self.changes += 1
 
-    def withhold(self, reader: PartitionReader, buffers_max: int) -> None:
+    def suspend(self, reader: PartitionReader, buffers_max: int) -> None:
         """Suspend fetching and delivery of a partition until `release` resumes it.
 
         To bound memory, only the ``buffers_max`` most recently suspended partitions keep their
         prefetched batches.
         """
         self._suspended[reader] = None
-        reader.withhold(withheld=True)
+        reader.set_suspended(withheld=True)
         if len(self._suspended) > buffers_max:
             older = list(self._suspended)[-buffers_max - 1]
             if older.batches or older.open:
@@ -195,7 +195,7 @@ class Fetcher(FetchBuffer):
         Returns whether any partition is still suspended.
         """
         for reader in [each for each in self._suspended if has_room(each.where)]:
-            reader.withhold(withheld=False)
+            reader.set_suspended(withheld=False)
             del self._suspended[reader]
         return bool(self._suspended)
 
@@ -430,7 +430,7 @@ class Fetcher(FetchBuffer):
         call = self._in_flight[session.node_id] = FetchCall(session.node_id, request, session)
         return call
 
-    def lost(self, known: Container[int]) -> list[FetchCall]:
+    def untracked_calls(self, known: Container[int]) -> list[FetchCall]:
         """Return the fetches that the I/O layer lost track of because a signal handler raised.
 
         ``known`` holds the ids of the brokers whose fetches the I/O layer still tracks.
@@ -439,7 +439,7 @@ class Fetcher(FetchBuffer):
 
     # --- Responses --------------------------------------------------------------------------------
 
-    def answered(self, call: FetchCall, response: FetchResponse, now: float) -> None:
+    def on_response(self, call: FetchCall, response: FetchResponse, now: float) -> None:
         """Process a broker's response."""
         self._in_flight.pop(call.node_id, None)
         if self._node_backoffs.pop(call.node_id, None) is not None:
@@ -453,7 +453,7 @@ class Fetcher(FetchBuffer):
             violation = ProtocolViolationError(
                 "a fetch response does not match the requested partitions"
             )
-            self.failed(call, violation, now)
+            self.on_failure(call, violation, now)
             return
         session.epoch = max(response.session_epoch, 0)
         for slot, result in zip(slots, response.partitions, strict=True):
@@ -489,7 +489,7 @@ class Fetcher(FetchBuffer):
         else:
             self._on_leader_error(reader, result, now)
 
-    def failed(self, call: FetchCall, error: ClientError, now: float) -> None:
+    def on_failure(self, call: FetchCall, error: ClientError, now: float) -> None:
         """Handle a failed request: its partitions are fetched again after a backoff."""
         self._in_flight.pop(call.node_id, None)
         backoff = self._node_backoffs.setdefault(call.node_id, self._session.backoff())
@@ -562,13 +562,13 @@ class Fetcher(FetchBuffer):
             reader.place.prefer(replica, epoch, now, ttl_s)
         else:  # the broker is newer than the cached metadata
             cluster.mark_stale(reader.where.topic)
-            reader.place.failed(now)
+            reader.place.on_failure(now)
 
     def _fall_back_to_leader(self, reader: PartitionReader, code: int, now: float) -> None:
         """Fall back to the leader after the preferred read replica failed."""
         cluster = self._session.cluster
         cluster.changes += 1
-        reader.place.failed(now)
+        reader.place.on_failure(now)
         if code == ErrorCode.FENCED_LEADER_EPOCH:
             cluster.mark_stale(reader.where.topic)
 
@@ -584,7 +584,7 @@ class Fetcher(FetchBuffer):
                         reader.skip_to(next_offset)
                     else:
                         reader.fetch_offset = next_offset
-                        reader.keep(count, view[start:stop])
+                        reader.buffer_batch(count, view[start:stop])
                 start = stop
         except BatchError as error:
             self._failure = ProtocolViolationError(f"{reader.where}: {error}")

@@ -10,7 +10,7 @@ Rules:
     4. A response applies only to the session that sent the request. An evicted member rejoins
        automatically with a new id.
 
-The I/O layers build a heartbeat with ``request`` and send it. They then call ``answered`` for a
+The I/O layers build a heartbeat with ``request`` and send it. They then call ``on_response`` for a
 response, ``on_evicted`` for an eviction, or ``on_disconnect`` for a timeout or disconnect.
 """
 
@@ -261,7 +261,7 @@ class Membership:
         self._revoking = tuple(each.epoch for each in claims if each.state is ClaimState.ASKED_BACK)
         self._listed_changes = self.changes
 
-    def answered(
+    def on_response(
         self, request: GroupHeartbeatRequest, response: GroupHeartbeatResponse, sent: float
     ) -> None:
         """Apply the response to a heartbeat; ``sent`` is the heartbeat's send time, in seconds."""

@@ -124,7 +124,7 @@ class PartitionReader:
         self._paused = paused
         self._update_active()
 
-    def withhold(self, *, withheld: bool) -> None:
+    def set_suspended(self, *, withheld: bool) -> None:
         """Suspend or resume the partition for flow control, independently of `paused`."""
         self._suspended = withheld
         self._update_active()
@@ -139,7 +139,7 @@ class PartitionReader:
         else:
             lists.ready.pop(self, None)
 
-    def begin(self, offset: int) -> None:
+    def seek(self, offset: int) -> None:
         """Continue reading from ``offset``; prefetched batches are dropped."""
         self._reset()
         self.start = None
@@ -148,7 +148,7 @@ class PartitionReader:
     def rewind(self, offset: int) -> None:
         """Rewind to an offset that was already read from this log; drop prefetched batches."""
         leader_epoch = self.leader_epoch
-        self.begin(offset)
+        self.seek(offset)
         self.leader_epoch = leader_epoch
 
     def request_reset(self, start: Start) -> None:
@@ -156,7 +156,7 @@ class PartitionReader:
         self._reset()
         self.start = start
 
-    def keep(self, record_count: int, batch: memoryview) -> None:
+    def buffer_batch(self, record_count: int, batch: memoryview) -> None:
         """Buffer a fetched batch; a control batch counts as having no records."""
         self.batches.append((record_count, batch))
         self.buffered_bytes += len(batch)

@@ -33,7 +33,7 @@ class Progress:
     """The progress in one partition while a member owns it.
 
     Args:
-        offset: The next offset to be delivered; `UNKNOWN` until ``begin``.
+        offset: The next offset to be delivered; `UNKNOWN` until ``reset``.
         finished: Already finished ranges beyond that offset, ascending.
         on_change: Called before each change that a commit may have to store.
 
@@ -79,7 +79,7 @@ class Progress:
         bounds = self._bounds[: 2 * RANGES_MAX]
         return tuple(zip(bounds[::2], bounds[1::2], strict=True)) if bounds else ()
 
-    def begin(self, offset: int) -> None:
+    def reset(self, offset: int) -> None:
         """Restart at another offset, which may be `UNKNOWN`; earlier progress is forgotten."""
         self._on_change()
         self._maybe_committed_to = max(self._maybe_committed_to, self.done_to)
@@ -87,10 +87,10 @@ class Progress:
         self.done_to = self.delivered_to = offset
         self._bounds = []
 
-    def move(self, offset: int) -> None:
+    def seek(self, offset: int) -> None:
         """Move to another offset; unfinished records before that offset stay unfinished."""
         if offset <= self.done_to or self.done_to == self.delivered_to:
-            self.begin(offset)
+            self.reset(offset)
             return
         kept = bisect_left(self._bounds, offset)
         self._bounds[kept:] = [offset] * (kept % 2)
@@ -105,7 +105,7 @@ class Progress:
         """
         self._on_change()
         if start > self.delivered_to:
-            self.done(self.delivered_to, start)
+            self.mark_done(self.delivered_to, start)
         if stop > self.delivered_to:
             self.delivered_to = stop
 
@@ -113,7 +113,7 @@ class Progress:
         """Mark the records at these ascending offsets as delivered."""
         start, stop = offsets[0], offsets[-1] + 1
         if self.done_to == UNKNOWN:
-            self.begin(start)
+            self.reset(start)
         if stop - start == len(offsets):
             self.deliver_range(start, stop)
         else:  # the log has gaps
@@ -129,7 +129,7 @@ class Progress:
         ahead = Progress(self.done_to)
         ahead._bounds = self._bounds.copy()
         for start, stop in spans:
-            ahead.done(start, stop)
+            ahead.mark_done(start, stop)
         return Committable(ahead.done_to, ahead._ranges())
 
     def rewind(self) -> int:
@@ -141,7 +141,7 @@ class Progress:
         """Whether an upcoming record is already finished, by this member or another."""
         return offset < self.done_to or bisect_right(self._bounds, offset) % 2 == 1
 
-    def done(self, start: int, stop: int) -> None:
+    def mark_done(self, start: int, stop: int) -> None:
         """Mark the records from ``start`` to ``stop`` (exclusive) as finished."""
         self._on_change()
         if stop <= start or stop <= self.done_to:
@@ -164,7 +164,7 @@ class Progress:
         now = Committable(self.done_to, self._ranges())
         return None if now == self._committed and not self.rewound else now
 
-    def committed(self, stored: Committable) -> None:
+    def on_committed(self, stored: Committable) -> None:
         """Record a successful commit."""
         self._on_change()
         self._committed, self._maybe_committed_to = stored, stored.offset

@@ -58,7 +58,7 @@ class ReadReplica:
         if self.replica != NO_NODE:
             self._backoff.reset()
 
-    def failed(self, now: float) -> None:
+    def on_failure(self, now: float) -> None:
         """Fall back to the leader: the preferred replica failed, refused or is unknown (rule 2)."""
         self.replica = NO_NODE
         self._until = now + self._backoff.next_wait_s()

@@ -103,7 +103,7 @@ class GroupCore:
         self._polled: PolledRecords | None = None
         self._aborted: set[Claim] = set()  # to be rewound before the next record is delivered
         self._warned_of_implicit_input = False
-        self._expects_done = True  # until `done` or `commit` is called, or a warning is logged
+        self._expects_done = True  # until `mark_done` or `commit` is called, or a warning is logged
         self.is_delivering = False
         self._lost_uncommitted: list[TopicPartition] = []  # lost while records were unfinished
         self._notified_revoked: list[Claim] = []  # being revoked, and listed in `revoked`
@@ -145,7 +145,7 @@ class GroupCore:
             return wait_s
         self._failures = 0
         if self.options.on_revoked is None:
-            yield from self.give_back()
+            yield from self.release_revoked()
         return 0.0
 
     def commit_done(self) -> Operation[None]:
@@ -153,7 +153,7 @@ class GroupCore:
         with contextlib.suppress(ClientError):
             yield from commit(self.session, self.membership, self.session.clock() + LEAVE_TIMEOUT_S)
 
-    def give_back(self) -> Operation[None]:
+    def release_revoked(self) -> Operation[None]:
         """Commit and release the revoked partitions that have no record in progress."""
         revoked = self.membership.ready_to_revoke()
         if self.options.on_revoked is not None:  # release only after the callback has run
@@ -242,7 +242,7 @@ class GroupCore:
         for claim in gained:
             reader = core.fetcher.readers[claim.where]
             if claim.start_offset >= 0:
-                reader.begin(claim.start_offset)
+                reader.seek(claim.start_offset)
             elif claim.start_offset == NEW_PARTITION:
                 reader.request_reset("earliest")
             elif claim.start_offset == OFFSET_EXPIRED and core.options.out_of_range != "error":
@@ -268,7 +268,7 @@ class GroupCore:
             if claim.progress.done_to < claim.progress.delivered_to:
                 self.membership.abandon(claim)
             else:
-                claim.progress.begin(UNKNOWN)
+                claim.progress.reset(UNKNOWN)
         truncated.clear()
 
     def validate_positions(self) -> Operation[None]:
@@ -288,8 +288,8 @@ class GroupCore:
             if reader is None or reader.start is not None or reader.position != claim.start_offset:
                 continue
             if self._core.options.out_of_range != "error":
-                reader.begin(end)
-                claim.progress.begin(end)
+                reader.seek(end)
+                claim.progress.reset(end)
                 continue
             reader.paused = claim.awaits_seek = True
             self._out_of_range[claim] = OffsetOutOfRangeError(
@@ -316,7 +316,7 @@ class GroupCore:
                 continue
             if claim.progress.done_to == UNKNOWN:
                 if not (reader.paused and claim.awaits_seek):
-                    claim.progress.begin(reader.position)
+                    claim.progress.reset(reader.position)
             elif reader.position > claim.progress.delivered_to:
                 claim.progress.deliver_range(reader.position, reader.position)
         advanced.clear()
@@ -343,7 +343,7 @@ class GroupCore:
             claim.in_progress = 0
             claim.handled.clear()
             self._aborted.discard(claim)
-            move = claim.progress.move if self.options.manual else claim.progress.begin
+            move = claim.progress.seek if self.options.manual else claim.progress.reset
             move(UNKNOWN if reader.start is not None else reader.position)
             if claim.awaits_seek:
                 reader.paused = claim.awaits_seek = False
@@ -360,7 +360,7 @@ class GroupCore:
         for claim, start, stop in self._in_progress:
             claim.end_processing(now)
             if not self.options.manual:
-                claim.progress.done(start, stop)
+                claim.progress.mark_done(start, stop)
         self._in_progress.clear()
         self._polled = None
 
@@ -407,7 +407,7 @@ class GroupCore:
                 " `transaction(consumer, records=[...])`, or poll inside the block"
             )
 
-    def aborted(self, claims: Iterable[Claim]) -> None:
+    def mark_aborted(self, claims: Iterable[Claim]) -> None:
         """Handle the abort of a transaction that covered only some of the delivered records.
 
         The program may go on with the other records in progress, or may have left its loop. So the
@@ -416,7 +416,7 @@ class GroupCore:
         self._aborted.update(claims, (span.claim for span in self._in_progress))
 
     def rewind_aborted(self, now: float) -> None:
-        """After `aborted`, redeliver the unfinished records instead of finishing them."""
+        """After `mark_aborted`, redeliver the unfinished records instead of finishing them."""
         if not self._aborted:
             return
         for claim in self._aborted:
@@ -563,7 +563,7 @@ class GroupCore:
             return
         workers.finished(task)
         if not self.options.manual:
-            claim.progress.done(offset, offset + 1)
+            claim.progress.mark_done(offset, offset + 1)
         elif not claim.progress.is_finished(offset):
             claim.handled.add(offset)
             if len(claim.handled) == _UNFINISHED_WARNED:
@@ -583,7 +583,7 @@ class GroupCore:
         self._core.fetcher.release(workers.capacity)
         return self._core.fetcher.has_records() and workers.needs_refill()
 
-    def feed(self, workers: Workers, now: float) -> bool:
+    def dispatch(self, workers: Workers, now: float) -> bool:
         """Queue due retries and new records for the workers; return whether any were queued."""
         fetcher = self._core.fetcher
         ready = fetcher.worklists.ready
@@ -592,7 +592,7 @@ class GroupCore:
             reader = next(iter(ready))
             room = workers.capacity(reader.where)
             if not room:
-                fetcher.withhold(reader, 2 * workers.count)
+                fetcher.suspend(reader, 2 * workers.count)
                 has_suspended = True
                 continue
             run = fetcher.take_from(reader, room, first=not dispatched)
@@ -631,7 +631,7 @@ class GroupCore:
         self._expects_done = False
         claim.last_progress_s = now
         claim.handled.discard(record.offset)
-        claim.progress.done(record.offset, record.offset + 1)
+        claim.progress.mark_done(record.offset, record.offset + 1)
 
     def _finish_handled(self) -> None:
         """Mark records as done if their handler has returned, or is calling ``commit`` now."""
@@ -639,7 +639,7 @@ class GroupCore:
             current[0].handled.add(current[1])
         for claim in self.membership.active_claims():
             for offset in sorted(claim.handled):
-                claim.progress.done(offset, offset + 1)
+                claim.progress.mark_done(offset, offset + 1)
             claim.handled.clear()
 
     def commit_all(self, deadline: float, *, in_call: bool = False) -> Operation[None]:
@@ -670,7 +670,7 @@ class GroupCore:
             for claim in self.membership.active_claims():
                 progress = claim.progress
                 stop = min(stops.get(claim, progress.delivered_to), progress.delivered_to)
-                progress.done(progress.done_to, stop)
+                progress.mark_done(progress.done_to, stop)
         yield from commit(self.session, self.membership, deadline)
         if uncommitted:
             raise PartitionLostError(

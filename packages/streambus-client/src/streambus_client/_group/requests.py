@@ -92,7 +92,7 @@ def send_heartbeat(session: Session, membership: Membership, failures: int) -> O
         if not error.retriable:
             raise
         return False
-    membership.answered(request, response, sent)
+    membership.on_response(request, response, sent)
     return True
 
 
@@ -176,6 +176,6 @@ def commit(
         if result.error:
             lost = error_for(result.error, str(claim.where), result.detail or "")
         else:
-            claim.progress.committed(stored)
+            claim.progress.on_committed(stored)
     if lost is not None:
         raise lost

@@ -116,16 +116,16 @@ class TransactionInput:
         if committed is None:
             self.on_unknown_outcome(now)
         elif committed:
-            self.committed(now)
+            self.on_committed(now)
         else:
             self.on_aborted(now)
 
-    def committed(self, now: float) -> None:
+    def on_committed(self, now: float) -> None:
         """Record that the transaction and its offsets were committed."""
         for claim, start, stop in self._spans:
-            claim.progress.done(start, stop)
+            claim.progress.mark_done(start, stop)
         for claim, stored in self._stored.items():
-            claim.progress.committed(stored)
+            claim.progress.on_committed(stored)
         self._end(now)
 
     def on_aborted(self, now: float) -> None:
@@ -168,12 +168,12 @@ class _PartialInput(TransactionInput):
         """Do not add unselected records to the transaction; they stay in progress."""
 
     def on_aborted(self, now: float) -> None:
-        self._group.aborted(span.claim for span in self._spans)
+        self._group.mark_aborted(span.claim for span in self._spans)
         self._end(now)
 
     def on_unknown_outcome(self, now: float) -> None:
         super().on_unknown_outcome(now)
-        self._group.aborted(())
+        self._group.mark_aborted(())
 
 
 class _ExplicitInput(_PartialInput):

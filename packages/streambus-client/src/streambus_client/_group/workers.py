@@ -127,7 +127,7 @@ class Workers:
         else:
             self.ready.append(following)
 
-    def failed(self, task: Task, now: float) -> bool:
+    def on_failure(self, task: Task, now: float) -> bool:
         """Record a handler failure; return whether the record will be retried."""
         task.failures += 1
         if self._retry is None or task.failures >= self._retry.attempts:

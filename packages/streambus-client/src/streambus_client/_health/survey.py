@@ -78,7 +78,7 @@ def _assess(
     survey = _StatusCollector(session)
     yield from survey.reach_any(deadline)
     while not_queried := survey.unqueried():
-        yield from survey.ask(not_queried)
+        yield from survey.query(not_queried)
     newest = survey.newest()
     layout = newest.layout
     alive = tuple(BrokerInfo(*each[:4]) for each in layout.members if each.state != "fenced")
@@ -116,7 +116,7 @@ class _StatusCollector:
         with RetryDeadline(self._session, "a broker", deadline) as retry:
             while True:
                 self._errors.clear()
-                yield from self.ask(self._session.cluster.candidates())
+                yield from self.query(self._session.cluster.candidates())
                 if self._reports:
                     return
                 for address, error in self._errors.items():
@@ -127,7 +127,7 @@ class _StatusCollector:
                 reasons = {str(address): self._reason(address) for address in self._errors}
                 yield retry.pause(BrokerUnreachableError(reasons))
 
-    def ask(self, addresses: Sequence[Address]) -> Operation[None]:
+    def query(self, addresses: Sequence[Address]) -> Operation[None]:
         """Request the status of several brokers concurrently, and store the results."""
         results = yield Parallel([self._fetch_report(each) for each in addresses])
         for address, result in zip(addresses, results, strict=True):

@@ -25,11 +25,11 @@ class Endpoints:
         silent = list(self._unresponsive)
         return sorted(found, key=lambda each: silent.index(each[4]) + 1 if each[4] in silent else 0)
 
-    def silent(self, sockaddr: Any) -> None:
+    def mark_unresponsive(self, sockaddr: Any) -> None:
         """Record that this address failed to connect, or connected but did not respond."""
         self._unresponsive.pop(sockaddr, None)
         self._unresponsive[sockaddr] = None
 
-    def answered(self, sockaddr: Any) -> None:
+    def mark_responsive(self, sockaddr: Any) -> None:
         """Record that a broker responded at this address."""
         self._unresponsive.pop(sockaddr, None)

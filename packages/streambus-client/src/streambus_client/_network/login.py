@@ -19,7 +19,7 @@ _RENEWED_AFTER = 0.8
 
 
 class SaslAuthenticator:
-    """One login: call `begin`, then `answered` with each response until it returns None.
+    """One login: call `begin`, then `on_response` with each response until it returns None.
 
     Each step may take milliseconds, so do not run it on an event loop.
 
@@ -46,7 +46,7 @@ class SaslAuthenticator:
         """
         return self._step(None)
 
-    def answered(self, response: Response) -> AuthenticateRequest | None:
+    def on_response(self, response: Response) -> AuthenticateRequest | None:
         """Process a response; return the next request, or None once authenticated.
 
         Raises:

@@ -100,7 +100,7 @@ class LeaderCheckSchedule:
     def __init__(self, overdue_at: float) -> None:
         self._overdue_at = self.at = overdue_at
 
-    def done(self, now: float) -> None:
+    def schedule_next(self, now: float) -> None:
         """Set ``at`` to the time of the next check."""
         often = now - self._overdue_at < FAILOVER_S
         self.at = now + (LEADER_CHECK_PAUSE_S if often else RESPONSE_TIMEOUT_S)

@@ -141,9 +141,9 @@ class Accumulator:
 
     def sendable(self, now: float) -> list[TopicPartition]:
         """The partitions with a batch that is ready to send."""
-        return [batch.where for batch in self.waiting() if batch.due_at <= now]
+        return [batch.where for batch in self.next_batches() if batch.due_at <= now]
 
-    def waiting(self) -> list[PendingBatch]:
+    def next_batches(self) -> list[PendingBatch]:
         """Return the next batch of each partition that has no batch in flight."""
         return [queue[0] for queue in self._queues.values() if not queue[0].in_flight]
 
@@ -296,7 +296,7 @@ class Accumulator:
     def _merge_burst(self, batch: PendingBatch) -> None:
         if batch.burst is not None:
             before = batch.size_bytes
-            batch.settle()
+            batch.merge_burst()
             self._buffered_bytes += batch.size_bytes - before
 
     def _close(self, batch: PendingBatch) -> None:

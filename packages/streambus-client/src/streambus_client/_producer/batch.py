@@ -188,7 +188,7 @@ class PendingBatch:
         """The timestamp of a record, in milliseconds."""
         return self.timestamp_ms + (self.timestamp_deltas[index] if self.timestamp_deltas else 0)
 
-    def settle(self) -> None:
+    def merge_burst(self) -> None:
         """Merge the records from the lock-free fast path into this batch's columns.
 
         Safe to repeat after an interruption.

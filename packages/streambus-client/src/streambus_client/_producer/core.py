@@ -205,7 +205,7 @@ class ProducerCore:
                 number, TopicPartition(topic, number)
             )
         else:
-            where = self.place(topic, key, partition, count)
+            where = self.choose_partition(topic, key, partition, count)
         added = accumulator.append(where, key, value, headers, timestamp_ms, size_bytes, now)
         batch, index = added
         if partition is not None:
@@ -214,7 +214,7 @@ class ProducerCore:
             self.sender.schedule(where)
         return added
 
-    def place(
+    def choose_partition(
         self, topic: str, key: bytes | None, partition: int | None, count: int
     ) -> TopicPartition:
         """Choose the partition of one record.
@@ -335,7 +335,7 @@ class ProducerCore:
         if partition is not None or count == 1 or keys is None:
             runs = []
             for start, stop, size_bytes in slices(values, keys, batch_bytes_max):
-                where = self.place(topic, None, partition, count)
+                where = self.choose_partition(topic, None, partition, count)
                 if size_bytes > RECORD_BYTES_MAX:
                     raise too_large(topic, size_bytes)
                 part = None if keys is None else keys[start:stop]

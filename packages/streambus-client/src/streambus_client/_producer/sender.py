@@ -7,7 +7,7 @@ Rules:
        due and led by that broker. Records that arrive meanwhile join the next request, so batches
        grow with the load.
     3. The result of each dispatched batch is reported exactly once, by ``on_response`` or
-       ``failed``.
+       ``on_failure``.
     4. A batch completes with its offset, with the first error that is not retriable, or with
        ``DeliveryTimedOutError`` at its deadline. The sender removes a batch in no other way, so
        every future completes.
@@ -184,7 +184,7 @@ class Sender:
         A batch that is already overdue is blocked on another loop, so it is rechecked after a short
         delay.
         """
-        waiting = self._accumulator.waiting()
+        waiting = self._accumulator.next_batches()
         times = [batch.due_at for batch in waiting if self._loop_of(batch.where) == loop]
         if loop is None:
             times.append(self._accumulator.next_expiry())
@@ -198,7 +198,7 @@ class Sender:
 
     def throttle_s_max(self) -> float:
         """The maximum rate limiter delay for a sender; 0 if a batch is full or being flushed."""
-        if any(batch.closed for batch in self._accumulator.waiting()):
+        if any(batch.closed for batch in self._accumulator.next_batches()):
             return 0.0
         return min(THROTTLE_S_MAX, self._options.delivery_timeout_s * _THROTTLE_SHARE_MAX)
 
@@ -220,7 +220,7 @@ class Sender:
         accumulator, leader = self._accumulator, self._cluster.leader
         batches = [
             batch
-            for batch in accumulator.waiting()
+            for batch in accumulator.next_batches()
             if batch.due_at <= now and leader(batch.where) == node_id
         ]
         if not batches:
@@ -303,7 +303,7 @@ class Sender:
             self._in_flight.discard(call.node_id)
             return []
         if isinstance(result, ClientError):
-            return self.failed(call, result, now)
+            return self.on_failure(call, result, now)
         return self.on_response(call, result, now)
 
     def on_response(
@@ -326,7 +326,7 @@ class Sender:
             problem = ProtocolViolationError(
                 "a produce response does not match the partitions in the request"
             )
-            return self.failed(call, problem, now)
+            return self.on_failure(call, problem, now)
         callbacks: Callbacks = []
         for batch, result in zip(call.batches, response.partitions, strict=True):
             if batch.outcome.done:  # abandoned by a hard close
@@ -357,7 +357,7 @@ class Sender:
                 callbacks += self._retry_or_fail([batch], error, now)
         return callbacks
 
-    def failed(self, call: ProduceCall, error: ClientError, now: float) -> Callbacks:
+    def on_failure(self, call: ProduceCall, error: ClientError, now: float) -> Callbacks:
         """Handle a request that got no response, or was rejected as a whole."""
         self._in_flight.discard(call.node_id)
         self.wakeups.wake_all()

@@ -311,7 +311,7 @@ class Copier:
         requested = tuple(
             FetchTopic(name, topic_id, tuple(topics[name])) for topic_id, name in ids.items()
         )
-        response = await connection.ask(
+        response = await connection.request(
             FetchRequest(
                 max_wait_ms=self._wait_ms(),
                 min_bytes=1,
@@ -357,7 +357,7 @@ class Copier:
             )
             return 0
         try:
-            fetched_bytes = copy.received(data)
+            fetched_bytes = copy.on_fetched(data)
         except (ProtocolError, ValueError) as error:
             self.stop(where.topic, f"partition {where.partition}: {error}")
             return 0

@@ -115,7 +115,7 @@ class PartitionCopy:
         goal = self.initial_range
         return self.is_checked and goal.start <= self.copy_start and goal.stop <= self.written
 
-    def received(self, data: PartitionData) -> int:
+    def on_fetched(self, data: PartitionData) -> int:
         """Accept fetched batches; return how many bytes there are to write.
 
         Raises:

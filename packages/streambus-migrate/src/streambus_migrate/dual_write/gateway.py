@@ -224,7 +224,7 @@ class Gateway:
     async def _init_producer_id(self, request: InitProducerIdRequest) -> InitProducerIdResponse:
         """Request a producer id from Kafka, so that only one cluster allocates producer ids."""
         try:
-            response: InitProducerIdResponse = await self._source.ask(request)
+            response: InitProducerIdResponse = await self._source.request(request)
         except SourceError as error:
             self._notify(str(error))
             return InitProducerIdResponse(error_code=KafkaErrorCode.COORDINATOR_NOT_AVAILABLE)

@@ -99,7 +99,7 @@ class Router:
                 _build_topic_data(cluster, parts),
             )
             timeout_s = max(0, request.timeout_ms) / 1000 + _GRACE_S
-            task = asyncio.create_task(connection.ask(forwarded, timeout_s))
+            task = asyncio.create_task(connection.request(forwarded, timeout_s))
             in_flight.append((cluster, parts, task))
         return asyncio.create_task(self._collect(request, responses, in_flight))
 

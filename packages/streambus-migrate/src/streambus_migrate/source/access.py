@@ -49,7 +49,7 @@ class SecurityConfig:
     def __repr__(self) -> str:
         return f"Access(tls={self.tls}, mechanism={self.mechanism!r}, user={self.user!r})"
 
-    def context(self) -> ssl.SSLContext | None:
+    def ssl_context(self) -> ssl.SSLContext | None:
         """Build the TLS context; None without TLS.
 
         Raises:

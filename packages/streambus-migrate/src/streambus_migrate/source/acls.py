@@ -33,7 +33,7 @@ async def read_acls(source: KafkaCluster) -> list[Rule]:
     Raises:
         SourceError: The cluster does not respond, or the caller lacks permission.
     """
-    response = await source.ask(DescribeAclsRequest(_ANY, None, _ANY, None, None, _ANY, _ANY))
+    response = await source.request(DescribeAclsRequest(_ANY, None, _ANY, None, None, _ANY, _ANY))
     if response.error_code == KafkaErrorCode.SECURITY_DISABLED:
         return []
     if response.error_code:
@@ -54,7 +54,7 @@ async def read_users(source: KafkaCluster) -> dict[str, str]:
     Raises:
         SourceError: The cluster does not respond, or the caller lacks permission.
     """
-    response = await source.ask(DescribeUserScramCredentialsRequest(None))
+    response = await source.request(DescribeUserScramCredentialsRequest(None))
     if response.error_code:
         raise SourceRefusalError("of the source", "users", response.error_code)
     return {
@@ -69,7 +69,7 @@ async def read_quotas(source: KafkaCluster) -> list[str]:
     Raises:
         SourceError: The cluster does not respond, or the caller lacks permission.
     """
-    response = await source.ask(DescribeClientQuotasRequest())
+    response = await source.request(DescribeClientQuotasRequest())
     if response.error_code:
         raise SourceRefusalError("of the source", "quotas", response.error_code)
     lines = []

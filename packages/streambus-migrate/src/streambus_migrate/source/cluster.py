@@ -82,7 +82,7 @@ class KafkaCluster:
         requested = (
             None if names is None else tuple(MetadataRequestTopic(name=name) for name in names)
         )
-        response: MetadataResponse = await self.ask(
+        response: MetadataResponse = await self.request(
             MetadataRequest(requested, allow_auto_topic_creation=False)
         )
         self.brokers = {each.node_id: (each.host, each.port) for each in response.brokers}
@@ -104,7 +104,7 @@ class KafkaCluster:
                 )
         return found
 
-    async def ask(self, request: tuple[Any, ...]) -> Any:
+    async def request(self, request: tuple[Any, ...]) -> Any:
         """Send a request to any reachable broker.
 
         Raises:
@@ -115,7 +115,7 @@ class KafkaCluster:
             known = [*self.brokers.values(), *self._bootstrap]
             for host, port in dict.fromkeys(known):
                 try:
-                    return await (await self._connection(host, port, "ask")).ask(request)
+                    return await (await self._connection(host, port, "ask")).request(request)
                 except SourceLostError as error:
                     last_error = error
             await asyncio.sleep(_BACKOFF_S * (attempt + 1))

@@ -101,7 +101,7 @@ class KafkaConnection:
             SourceLoginError: The broker refuses the login.
         """
         address = f"{host}:{port}"
-        tls = access.context()
+        tls = access.ssl_context()
         try:
             async with asyncio.timeout(_CONNECT_TIMEOUT_S):
                 transport, frames = await asyncio.get_running_loop().create_connection(
@@ -132,7 +132,9 @@ class KafkaConnection:
         """Return the newest API version that this client and the broker support; -1 for none."""
         return self._versions.get(_APIS[request_type].key, -1)
 
-    async def ask(self, request: tuple[Any, ...], timeout_s: float = _RESPONSE_TIMEOUT_S) -> Any:
+    async def request(
+        self, request: tuple[Any, ...], timeout_s: float = _RESPONSE_TIMEOUT_S
+    ) -> Any:
         """Send a request and return its response.
 
         Raises:
@@ -184,7 +186,7 @@ class KafkaConnection:
                     self._versions[remote.api_key] = newest
 
     async def _log_in(self, access: SecurityConfig) -> None:
-        response = await self.ask(SaslHandshakeRequest(access.mechanism))
+        response = await self.request(SaslHandshakeRequest(access.mechanism))
         if response.error_code:
             offered = ", ".join(response.mechanisms)
             problem = f"it offers the SASL mechanisms {offered}, and not {access.mechanism}"
@@ -202,7 +204,7 @@ class KafkaConnection:
             raise SourceLoginError(self.address, str(error)) from error
 
     async def _authenticate(self, message: bytes) -> bytes:
-        response = await self.ask(SaslAuthenticateRequest(message))
+        response = await self.request(SaslAuthenticateRequest(message))
         if response.error_code:
             raise SourceLoginError(self.address, response.error_message or "authentication failed")
         return bytes(response.auth_bytes)

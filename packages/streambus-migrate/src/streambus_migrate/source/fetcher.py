@@ -53,7 +53,7 @@ async def fetch_committed(
     for _ in range(_ATTEMPTS):
         try:
             connection = await source.connect(source.leaders[tp][0], channel)
-            response = await connection.ask(request)
+            response = await connection.request(request)
         except SourceLostError as error:
             last_error = error
         else:

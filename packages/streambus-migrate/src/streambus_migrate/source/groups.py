@@ -78,7 +78,7 @@ async def list_groups(source: KafkaCluster) -> dict[str, str]:
     found = {}
     for node_id in source.brokers:
         connection = await source.connect(node_id, "ask")
-        response = await connection.ask(ListGroupsRequest())
+        response = await connection.request(ListGroupsRequest())
         if response.error_code:
             raise SourceRefusalError(connection.address, "list of groups", response.error_code)
         for group in response.groups:
@@ -102,7 +102,7 @@ async def committed_offsets(source: KafkaCluster, group: str) -> dict[tuple[str,
             if connection.version_of(OffsetFetchRequest) >= _BATCHED_FETCH_VERSION:
                 requested = OffsetFetchRequestGroup(group, topics=None)
                 request = OffsetFetchRequest(groups=(requested,), require_stable=True)
-            response = await connection.ask(request)
+            response = await connection.request(request)
             result = response.groups[0] if response.groups else response
             # A partition whose offset is part of an open transaction has its own error.
             codes = (one.error_code for topic in result.topics for one in topic.partitions)
@@ -149,7 +149,7 @@ async def commit_offsets(
                 OffsetCommitRequestTopic(name, source.topic_ids.get(name, NO_TOPIC_ID), tuple(each))
                 for name, each in topics.items()
             )
-            response = await connection.ask(OffsetCommitRequest(group, topics=request_topics))
+            response = await connection.request(OffsetCommitRequest(group, topics=request_topics))
             codes = {one.error_code for topic in response.topics for one in topic.partitions} - {0}
             if not codes:
                 return True
@@ -168,7 +168,7 @@ async def _find_coordinator(source: KafkaCluster, group: str) -> tuple[int, int]
     request = FindCoordinatorRequest(group)
     if connection.version_of(FindCoordinatorRequest) >= _BATCHED_FIND_VERSION:
         request = FindCoordinatorRequest(coordinator_keys=(group,))
-    response = await connection.ask(request)
+    response = await connection.request(request)
     found = response.coordinators[0] if response.coordinators else response
     if not found.error_code and found.node_id not in source.brokers:
         await source.topics(())

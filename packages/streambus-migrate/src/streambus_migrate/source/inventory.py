@@ -94,7 +94,7 @@ async def _query_leader(
         -1, isolation, tuple(ListOffsetsTopic(name, tuple(each)) for name, each in topics.items())
     )
     connection = await source.connect(node_id, "ask")
-    response = await connection.ask(request)
+    response = await connection.request(request)
     found = {}
     for topic in response.topics:
         for result in topic.partitions:
@@ -121,7 +121,7 @@ async def fetch_topic_configs(
     resources = tuple(DescribeConfigsResource(_TOPIC, name, None) for name in topics)
     if not resources:
         return {}
-    response = await source.ask(DescribeConfigsRequest(resources))
+    response = await source.request(DescribeConfigsRequest(resources))
     found = {}
     for result in response.results:
         if result.error_code:
@@ -139,7 +139,9 @@ async def fetch_partition_sizes(source: KafkaCluster) -> dict[tuple[str, int], i
     """Return each partition's size on its leader; empty if the caller lacks permission."""
     found = {}
     for node_id in source.brokers:
-        response = await (await source.connect(node_id, "ask")).ask(DescribeLogDirsRequest(None))
+        response = await (await source.connect(node_id, "ask")).request(
+            DescribeLogDirsRequest(None)
+        )
         for log_dir in response.results:
             for topic in log_dir.topics:
                 for result in topic.partitions:

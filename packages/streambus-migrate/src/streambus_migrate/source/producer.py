@@ -37,7 +37,7 @@ async def new_producer_id(source: KafkaCluster) -> int:
         SourceError: No broker responds, or the caller may not write.
     """
     for _ in range(_ATTEMPTS):
-        response = await source.ask(InitProducerIdRequest(None, _TIMEOUT_MS))
+        response = await source.request(InitProducerIdRequest(None, _TIMEOUT_MS))
         if not response.error_code:
             return int(response.producer_id)
         if response.error_code not in _RETRIABLE_ERRORS:
@@ -62,7 +62,7 @@ async def produce(source: KafkaCluster, tp: tuple[str, int], batch: bytes) -> in
     for _ in range(_ATTEMPTS):
         try:
             connection = await source.connect(source.leaders[tp][0], "produce")
-            response = await connection.ask(request)
+            response = await connection.request(request)
         except SourceLostError as error:
             last_error = error
         else:

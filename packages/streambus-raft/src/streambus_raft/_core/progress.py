@@ -144,7 +144,7 @@ class Progress:
             return self.window.is_full
         return self.state == ProgressState.SNAPSHOT or self.probe_sent
 
-    def accepted(self, index: Index) -> bool:
+    def record_ack(self, index: Index) -> bool:
         """Record an acknowledgement up to ``index``; return whether the match index advanced."""
         self.window.sent.release(index)
         if index <= self.match:
@@ -154,7 +154,7 @@ class Progress:
         self.next = max(self.next, index + 1)
         return True
 
-    def rejected(self, index: Index, hint: Index) -> bool:
+    def record_rejection(self, index: Index, hint: Index) -> bool:
         """Record a log mismatch at ``index``; return False if the rejection is stale.
 
         The next append follows the entry at ``hint``.

@@ -143,7 +143,7 @@ def handle_append_reply(node: Node, message: AppendReply, progress: Progress) ->
     """Handle a member's response to an append."""
     if message.rejected:
         hint, _ = node.log.find_match_point(message.hint_index, message.hint_term)
-        if progress.rejected(message.index, hint):
+        if progress.record_rejection(message.index, hint):
             send_appends(node, message.sender, progress)
             _probe_if_needed(node, message.sender, progress)
         return
@@ -151,7 +151,7 @@ def handle_append_reply(node: Node, message: AppendReply, progress: Progress) ->
         node.ignored += 1
         return
     was_paused = progress.is_paused
-    advanced = progress.accepted(message.index)
+    advanced = progress.record_ack(message.index)
     if progress.state == ProgressState.PROBE:
         progress.become_replicate()
     elif progress.state == ProgressState.SNAPSHOT:

@@ -72,7 +72,7 @@ def handle_snapshot_reply(node: Node, message: SnapshotReply, progress: Progress
         node.ignored += 1
         return False
     if message.done:
-        progress.accepted(meta.index)
+        progress.record_ack(meta.index)
         progress.become_probe()
         return True
     if message.offset != progress.snapshot_offset and message.offset < meta.size_bytes:

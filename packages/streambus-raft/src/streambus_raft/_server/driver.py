@@ -387,7 +387,7 @@ class Driver:
     def _complete_reads(self) -> None:
         if self._restoring is not None:
             return
-        for read in self.reading.due(self.applied_index):
+        for read in self.reading.take_ready(self.applied_index):
             self.serve_read(read)
 
     def serve_read(self, read: PendingRead) -> None:
@@ -428,7 +428,7 @@ class Driver:
         for ticket, index in ready.reads:
             self.reading.mark_confirmed(ticket, index)
         for ticket in ready.reads_failed:
-            self.reading.failed(ticket)
+            self.reading.mark_failed(ticket)
         if ready.standing is not None:
             self._update_soft_state(ready.standing)
         if ready.quarantine is not None:
@@ -494,7 +494,7 @@ class Driver:
                     results = replica.apply(index, envelope)
                     self.applied_count += len(results)
                     if envelope.node == node_id:
-                        group_applied = proposals.applied(envelope.ticket, index, term)
+                        group_applied = proposals.take_applied(envelope.ticket, index, term)
                         if group_applied is not None:
                             resolve_waiters(group_applied.waiters, results)
             if self._membership_waiters:
@@ -508,7 +508,7 @@ class Driver:
         """Skip an entry that no node can decode, and notify any local callers that await it."""
         self.unreadable_entries += 1
         logger.error("node %d skips entry %d: %s", self._node_id, index, problem)
-        group = self.proposals.applied(None, index, term)
+        group = self.proposals.take_applied(None, index, term)
         if group is not None:
             fail_waiters(group.waiters, error_factory(problem))
 
@@ -554,7 +554,7 @@ class Driver:
         groups, waiters = self.proposals.take_all()
         for group in groups:
             fail_waiters(group.waiters, lambda: ProposalUnknownError(reason))
-        self._relay.release(make_error)
+        self._relay.fail_queued(make_error)
         fail_waiters(waiters, make_error)
         fail_waiters([read.waiter for read in self.reading.take_all()], make_error)
         for _, waiter in self._membership_waiters:

@@ -60,7 +60,7 @@ class PendingReads:
         if reads is not None:
             self._confirmed.append((index, reads))
 
-    def failed(self, ticket: int) -> None:
+    def mark_failed(self, ticket: int) -> None:
         """Queue the read batch with id ``ticket`` for a retry: the core could not confirm it."""
         self._retry += self._requested.pop(ticket, ())
 
@@ -69,7 +69,7 @@ class PendingReads:
         self._queued, self._retry = [*self._retry, *self._queued], []
         return bool(self._queued)
 
-    def due(self, applied: int) -> list[PendingRead]:
+    def take_ready(self, applied: int) -> list[PendingRead]:
         """Remove and return the confirmed reads whose read index has been applied."""
         if not self._confirmed:
             return []

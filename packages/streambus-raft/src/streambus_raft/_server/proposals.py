@@ -160,7 +160,7 @@ class Proposals:
         group.index, group.term = index, term
         self._appended.append(group)
 
-    def applied(self, ticket: int | None, index: int, term: int) -> ProposalGroup | None:
+    def take_applied(self, ticket: int | None, index: int, term: int) -> ProposalGroup | None:
         """Return the pending proposal group that an applied entry contains, if there is one.
 
         Args:
@@ -276,7 +276,7 @@ class ResultCollector:
         """Return one slot per result, in order: a ``Waiter`` that no task awaits directly."""
         return [ResultSlot(self, position) for position in range(len(self._results))]
 
-    def settle(self, position: int, value: Any, failure: BaseException | None) -> None:
+    def record_result(self, position: int, value: Any, failure: BaseException | None) -> None:
         """Record the result of a slot."""
         self._results[position] = value
         if failure is not None and position < self._first_failed:
@@ -307,12 +307,12 @@ class ResultSlot:
     def set_result(self, value: Any) -> None:
         """Set the result."""
         self._done = True
-        self._collector.settle(self._position, value, None)
+        self._collector.record_result(self._position, value, None)
 
     def set_exception(self, exception: BaseException) -> None:
         """Set an exception."""
         self._done = True
-        self._collector.settle(self._position, None, exception)
+        self._collector.record_result(self._position, None, exception)
 
     def __await__(self) -> Generator[Any, Any, Any]:
         raise AssertionError("a slot cannot be awaited; await the collector's waiter")

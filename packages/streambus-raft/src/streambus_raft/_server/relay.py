@@ -167,7 +167,7 @@ class ProposalRouter:
         self._retry_queue += self._proposals.take_retriable()
         return bool(self._retry_queue)
 
-    def release(self, make_error: Callable[[], Exception]) -> None:
+    def fail_queued(self, make_error: Callable[[], Exception]) -> None:
         """Fail the proposals that are waiting for a leader."""
         queued, self._retry_queue = self._retry_queue, []
         for group in queued:

@@ -96,7 +96,7 @@ class Replica:
 
     def _cache_result(self, index: int, request: SessionRequest, result: Any) -> None:
         try:
-            self.sessions.keep(request, result)
+            self.sessions.cache_result(request, result)
         except (TypeError, ValueError, OverflowError) as exc:
             problem = f"the result of a session's command cannot be serialized: {exc}"
             raise StateMachineError(index, "apply", problem) from exc

@@ -65,8 +65,8 @@ class Sessions:
 
         Returns:
             None if the request is new, in which case the caller applies it and passes the result to
-            :meth:`keep`. For a retry, a tuple with the cached result. For a refused request, the
-            error.
+            :meth:`cache_result`. For a retry, a tuple with the cached result. For a refused
+            request, the error.
         """
         session = self._sessions.get(request.session)
         if session is None or _expired(session, index):
@@ -82,7 +82,7 @@ class Sessions:
         packed = session.results.get(request.sequence)
         return None if packed is None else (_unpack_result(packed),)
 
-    def keep(self, request: SessionRequest, result: Any) -> None:
+    def cache_result(self, request: SessionRequest, result: Any) -> None:
         """Keep the result of a request that was just applied.
 
         Raises:

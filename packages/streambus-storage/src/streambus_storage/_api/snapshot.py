@@ -61,7 +61,7 @@ class Snapshot(Readable, Prefixable["Snapshot"]):
         self._view = None
         self._release.now()
         self._store.delete_obsolete_files()
-        self._store.deferred_free.drop()
+        self._store.deferred_free.free_all()
 
     def prefixed(self, prefix: Buffer) -> Snapshot:
         """Return an independent snapshot of the keys under ``prefix``, with the prefix removed."""

@@ -76,7 +76,7 @@ def write_memtable(
         found = list(map(entries.__getitem__, keys))
         if tombstones:
             numbered = zip(keys, map(memtable.to_entry, found), strict=True)
-            alive = [entry[0] > tombstones.at(key) for key, entry in numbered]
+            alive = [entry[0] > tombstones.covering_sequence(key) for key, entry in numbered]
             found = [entry for entry, is_live in zip(found, alive, strict=True) if is_live]
             keys = [key for key, is_live in zip(keys, alive, strict=True) if is_live]
         if keys:

@@ -113,12 +113,12 @@ class WriteThrottle:
     def __init__(self) -> None:
         self._next_write_at = 0.0  # when the accumulated delay ends
 
-    def seconds(self, now: float) -> float:
+    def delay_seconds(self, now: float) -> float:
         """Return the delay before the next write, or 0 if the write may proceed."""
         left = self._next_write_at - now
         return min(left, WAIT_SECONDS_MAX) if left >= SLEEP_SECONDS_MIN else 0.0
 
-    def add(self, size: int, limit: WriteLimit, now: float) -> None:
+    def charge(self, size: int, limit: WriteLimit, now: float) -> None:
         """Charge a write of ``size`` bytes, admitted at time ``now``, against the rate limit."""
         seconds = (size + WRITE_OVERHEAD_BYTES) / limit.bytes_per_second
         self._next_write_at = min(max(self._next_write_at, now) + seconds, now + WAIT_SECONDS_MAX)

@@ -132,7 +132,7 @@ class Compactor:
         tables = None
         store.delete_obsolete_files()
         with contextlib.suppress(Cancelled):  # the rest is freed with the tree
-            store.deferred_free.clear(self._pacer().tick)
+            store.deferred_free.drain(self._pacer().tick)
         if not worked:
             idle_seconds = self._helper.stop_if_idle()
             if idle_seconds is not None:
@@ -198,7 +198,7 @@ class Compactor:
         merger = TableMerger(plan, tables, options.compaction_filter)
         entries = sum(table.entries for _, table in plan.inputs)
         job: MergeJob | None = None
-        if options.compaction_filter is None and self._helper.takes(entries):
+        if options.compaction_filter is None and self._helper.should_offload(entries):
             job = MergeJob.from_plan(
                 store.directory, picklable_options(options), plan, tables.version
             )

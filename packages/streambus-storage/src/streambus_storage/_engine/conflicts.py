@@ -52,7 +52,7 @@ class ConflictTracker:
             lambda: ended.append(sequence)
         )  # may run in a destructor, so takes no lock
 
-    def keep(self, memtable: MemTable) -> None:
+    def retain_flushed(self, memtable: MemTable) -> None:
         """Retain a flushed memtable if open transactions need it."""
         self._remove_ended()
         if self._start_sequences:
@@ -101,7 +101,9 @@ def _find_key_conflict(memtable: MemTable, begun: int, keys: set[bytes]) -> byte
     tombstones = memtable.range_tombstones
     for key in keys:
         entry = memtable.entry(key)
-        if (entry is not None and entry[0] > begun) or (tombstones and tombstones.at(key) > begun):
+        if (entry is not None and entry[0] > begun) or (
+            tombstones and tombstones.covering_sequence(key) > begun
+        ):
             return key
     return None
 

@@ -74,7 +74,7 @@ class Flusher:
         """
         if (
             memtable.segment != self._warmed_segment
-            and self._helper.takes(len(memtable.entries))
+            and self._helper.should_offload(len(memtable.entries))
             and self._store.needs_flush_on_close()
         ):
             self._warmed_segment, self._needs_warm_up = memtable.segment, True
@@ -121,7 +121,7 @@ class Flusher:
     def _free_deferred(self) -> None:
         """Free flushed memtables. Runs when idle, during a helper's job, or before a flush."""
         with contextlib.suppress(Cancelled):  # the rest is freed with the tree
-            self._store.deferred_free.clear(self._pacer().tick)
+            self._store.deferred_free.drain(self._pacer().tick)
 
     def _flush_oldest(self) -> bool:
         """Flush the oldest frozen memtable; False if there is none."""
@@ -223,7 +223,7 @@ class Flusher:
         ):
             return
         if (job := self._make_job(state.frozen[-2])) is not None:
-            self._helper.begin(job)
+            self._helper.submit(job)
 
     def _value_log_part(self, memtable: MemTable) -> ValueLogMeta | None:
         """Sync and return the memtable's segment if it should become a value log, else None.
@@ -275,7 +275,7 @@ class Flusher:
     def _make_job(self, memtable: MemTable, deleted: tuple[Range, ...] = ()) -> FlushJob | None:
         """Return the flush as a helper job, or None if it is too small or there is no helper."""
         store = self._store
-        if not self._helper.takes(len(memtable.entries)):
+        if not self._helper.should_offload(len(memtable.entries)):
             return None
         length = store.segment_length(memtable.segment)
         if length is None:

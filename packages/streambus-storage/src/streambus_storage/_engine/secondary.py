@@ -154,7 +154,7 @@ class Secondary:
             return None
         with LogFiles(self._file_system, self._directory) as files:
             try:
-                return Fingerprint(self._manifest.place, files.hold(segments))
+                return Fingerprint(self._manifest.place, files.pin(segments))
             except StorageIOError:  # a segment is missing; compare the manifest only
                 return Fingerprint(self._manifest.place, [])
 
@@ -164,7 +164,7 @@ class Secondary:
         state = self._manifest.read()
         segments = _segments(state)
         with LogFiles(fs, directory) as files:
-            files.hold(segments)
+            files.pin(segments)
             empty_replay = ReplayResult([], {}, [], state.version.sequence)
             reserve = DiskReserve(fs, directory, 0, held=False)
             store = Store(directory, options, state, empty_replay, None, None, reserve)
@@ -199,7 +199,7 @@ class Secondary:
         with store.rotate_lock:
             store.check_open()
             self._retry(self._advance)
-        store.deferred_free.drop()
+        store.deferred_free.free_all()
 
     def _advance(self) -> None:
         """Open new tables and replay new WAL records."""
@@ -208,7 +208,7 @@ class Secondary:
         segments = _segments(state)
         before = store.current_state().tables
         with LogFiles(fs, self._directory) as files:
-            files.hold(segments)
+            files.pin(segments)
             tails: dict[int, WalTail] = {}
             for segment in segments:
                 fresh = _new_tail(files, segment, store)

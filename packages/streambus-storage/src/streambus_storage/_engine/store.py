@@ -570,7 +570,7 @@ class Store:
                 state = self.current_state()
                 frozen = tuple(table for table in state.frozen if table is not flushed)
                 if flushed is not None:
-                    self.conflicts.keep(flushed)
+                    self.conflicts.retain_flushed(flushed)
                 self.state = TreeState(state.active, frozen, tables)
                 retired = [
                     writer

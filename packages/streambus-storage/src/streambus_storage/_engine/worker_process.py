@@ -11,7 +11,7 @@ Rules:
   key partitioner. The worker's thread then does the job, and raises any error.
 - The helper starts at the first large job, and stops when it has been idle for a while.
 - The helper exits when its stdin closes, so it never outlives the tree.
-- A helper runs one job at a time, for a single worker. `begin` may send a job early. Table numbers
+- A helper runs one job at a time, for a single worker. `submit` may send a job early. Table numbers
   are allocated only during `run`, so a job that is never run creates no file.
 """
 
@@ -110,7 +110,7 @@ class HelperProcess:
         self._last_used_at = 0.0  # when the last job ended
         self._import_path = _absolute(sys.path)  # the program may change its directory
 
-    def takes(self, entries: int) -> bool:
+    def should_offload(self, entries: int) -> bool:
         """Report whether a job with this many entries should run in the helper."""
         return not self._disabled and entries >= LEAST_ENTRIES
 
@@ -120,7 +120,7 @@ class HelperProcess:
             self._start()
         self._last_used_at = self._store.scheduler.now()
 
-    def begin(self, job: Job) -> None:
+    def submit(self, job: Job) -> None:
         """Send a job to the helper early. The job is discarded if another is run first."""
         if job == self._submitted:
             return
@@ -163,7 +163,7 @@ class HelperProcess:
         self, job: Job, cancelled: Callable[[], bool], paths: list[str]
     ) -> list[TableMeta] | None:
         """Send the job, allocate table numbers on request, and wait for the result."""
-        self.begin(job)
+        self.submit(job)
         if self._submitted is None:
             return None
         self._submitted = None

@@ -362,9 +362,11 @@ class Writer:
         elif store.reserve.is_released and not frees and not store.allocate_reserve():
             path = store.reserve.path
             raise DiskFullError(path, "append", OSError(errno.ENOSPC, "the reserve is exhausted"))
-        if store.pressure is Pressure.SLOW and not store.throttle.seconds(store.scheduler.now()):
+        if store.pressure is Pressure.SLOW and not store.throttle.delay_seconds(
+            store.scheduler.now()
+        ):
             # No delay is owed, so admit the write.
-            store.throttle.add(size, store.write_limit, store.scheduler.now())
+            store.throttle.charge(size, store.write_limit, store.scheduler.now())
             return
         if store.is_overfull() and (store.prepared_segment is not None or self._is_disk_full()):
             self.rotate(force=False, create=not frees)
@@ -377,7 +379,7 @@ class Writer:
                 self._stall(frees)
         elif store.pressure is Pressure.SLOW:
             self._throttle()
-            store.throttle.add(size, store.write_limit, store.scheduler.now())
+            store.throttle.charge(size, store.write_limit, store.scheduler.now())
         store.check_writable()
 
     def _check_can_block(self) -> None:
@@ -413,7 +415,7 @@ class Writer:
         """
         store = self._store
         begin = store.scheduler.now()
-        seconds = store.throttle.seconds(begin)
+        seconds = store.throttle.delay_seconds(begin)
         if not seconds:
             return
         store.counters.slowdowns += 1

@@ -33,7 +33,7 @@ class DeferredFree:
         if container:
             self._queue.append(container)
 
-    def clear(self, tick: Callable[[int], None]) -> None:
+    def drain(self, tick: Callable[[int], None]) -> None:
         """Free all queued containers in small steps, calling ``tick`` after each step.
 
         If a tick raises, the exception propagates and the rest is not freed yet.
@@ -58,6 +58,6 @@ class DeferredFree:
                 del container[-BLOCKS_PER_STEP:]
             tick(0)
 
-    def drop(self) -> None:
+    def free_all(self) -> None:
         """Free everything at once."""
         self._queue.clear()

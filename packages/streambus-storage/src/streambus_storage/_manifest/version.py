@@ -188,7 +188,10 @@ class Version:
 
 def is_covered(table: TableMeta, holes: RangeTombstones) -> bool:
     """Report whether range tombstones cover every key range that a table occupies."""
-    if min(holes.at(table.lower), holes.at(table.upper[:-1])) <= table.clean:
+    if (
+        min(holes.covering_sequence(table.lower), holes.covering_sequence(table.upper[:-1]))
+        <= table.clean
+    ):
         return False
     left = subtract_ranges(
         table.lower, table.upper, holes.deleted_after(table.clean, table.lower, table.upper)

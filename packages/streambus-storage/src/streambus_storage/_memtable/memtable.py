@@ -196,14 +196,14 @@ class MemTable:
         tombstones = self.range_tombstones
         entry = self.entry(key)
         if tombstones.starts:
-            deleted = tombstones.at(key)
+            deleted = tombstones.covering_sequence(key)
             if deleted > (-1 if entry is None else entry[0]):
                 return True, None
         if entry is None:
             return False, None
         return True, entry[1]
 
-    def at(
+    def get_at(
         self, key: bytes, sequence: int, tombstones: RangeTombstones
     ) -> tuple[bool, bytes | None]:
         """Return whether ``key`` had been written by ``sequence``, and its value at that point.
@@ -214,7 +214,9 @@ class MemTable:
         entry = self.entry(key)
         while entry is not None and entry[0] > sequence:
             entry = entry[2] if len(entry) == 3 else None
-        if tombstones.starts and tombstones.at(key) > (-1 if entry is None else entry[0]):
+        if tombstones.starts and tombstones.covering_sequence(key) > (
+            -1 if entry is None else entry[0]
+        ):
             return True, None
         if entry is None:
             return False, None
@@ -252,7 +254,11 @@ class MemTable:
                 if entry is None:
                     continue
                 known.append(key)
-                values.append(None if tombstones and tombstones.at(key) > entry[0] else entry[1])
+                values.append(
+                    None
+                    if tombstones and tombstones.covering_sequence(key) > entry[0]
+                    else entry[1]
+                )
             if known:
                 yield known, values
 
@@ -326,7 +332,7 @@ def merge_memtables(
 def _value_at(views: Sequence[MemView], key: bytes, sequence: int) -> Iterator[bytes | None]:
     """Yield the value of ``key`` as of ``sequence``, or nothing if no memtable had the key yet."""
     for memtable, tombstones, _ in views:
-        is_known, value = memtable.at(key, sequence, tombstones)
+        is_known, value = memtable.get_at(key, sequence, tombstones)
         if is_known:
             yield value
             return

@@ -7,7 +7,7 @@ Rules:
 - Immutable: `add` returns a new map, so a reader that holds one sees the deletes of its time
   and no later ones.
 
-Cost: `at` is O(log n), `add` O(n) (a few list copies).
+Cost: `covering_sequence` is O(log n), `add` O(n) (a few list copies).
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ class RangeTombstones:
     def __iter__(self) -> Iterator[tuple[bytes, bytes, int]]:
         return zip(self.starts, self.stops, self.sequences, strict=True)
 
-    def at(self, key: bytes) -> int:
+    def covering_sequence(self, key: bytes) -> int:
         """Return the sequence of the newest delete over ``key``, or -1."""
         index = bisect_right(self.starts, key) - 1
         if index >= 0 and key < self.stops[index]:

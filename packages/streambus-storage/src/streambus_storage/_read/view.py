@@ -122,7 +122,7 @@ class Tables:
         return (None, None) if self.sublevels is None else self._find_in(self.sublevels, key)
 
     def _find_in(self, sublevels: Sublevels, key: bytes) -> tuple[Table | None, StoredValue]:
-        deleted = self.version.holes.at(key)
+        deleted = self.version.holes.covering_sequence(key)
         for meta in sublevels.tables_containing(key):
             if deleted <= meta.clean:
                 table = self.by_number[meta.number]
@@ -259,7 +259,7 @@ class View:
     def find(self, key: bytes) -> bytes | LazyValue | None:
         """Return a key's value: bytes, `LazyValue` for an unread large value, or None if missing."""
         for memtable, tombstones, _ in self.memtables:
-            known, value = memtable.at(key, self.sequence, tombstones)
+            known, value = memtable.get_at(key, self.sequence, tombstones)
             if known:
                 return value
         table, found = self.tables.find(key)

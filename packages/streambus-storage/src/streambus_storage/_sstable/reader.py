@@ -154,10 +154,10 @@ class Table:
             self._pinned = True
             self._open()
         if self.kept is not None:
-            self.kept.hold()
+            self.kept.pin()
 
     def evict_handle(self) -> None:
-        """Release the file handle, unless `hold` pinned it. Reads in progress still finish."""
+        """Release the file handle, unless `pin` pinned it. Reads in progress still finish."""
         if not self._pinned:
             self._file = None
 

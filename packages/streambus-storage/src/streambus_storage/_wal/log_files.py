@@ -31,7 +31,7 @@ class LogFiles:
             file.close()
         self._pinned.clear()
 
-    def hold(self, segments: list[Segment]) -> list[int]:
+    def pin(self, segments: list[Segment]) -> list[int]:
         """Open segments now, so that they stay readable if the writer unlinks them.
 
         Records appended from now on are not read.

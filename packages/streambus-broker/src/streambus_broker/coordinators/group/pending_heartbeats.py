@@ -150,7 +150,7 @@ class PendingHeartbeats:
         heartbeats = self._by_group.get(group)
         return None if heartbeats is None else heartbeats.get(member_id)
 
-    def observe(
+    def register(
         self, group: str, heartbeat: GroupHeartbeatRequest, connection: Connection
     ) -> PendingHeartbeat:
         """Record a heartbeat, and drop the member's previous heartbeat if it is still held."""
@@ -171,7 +171,7 @@ class PendingHeartbeats:
         pending.validated_revision = -1
         return pending
 
-    def hold(
+    def park(
         self,
         pending: PendingHeartbeat,
         waiting: DeferredResponse | int,
@@ -227,7 +227,7 @@ class PendingHeartbeats:
         ]:
             deferred = self.take(pending)
             if deferred is not None:
-                deferred.refuse(code, detail)
+                deferred.respond_error(code, detail)
 
     def _drop(self, pending: PendingHeartbeat) -> None:
         deferred = self.take(pending)

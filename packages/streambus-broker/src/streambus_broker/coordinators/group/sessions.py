@@ -85,7 +85,7 @@ class MemberSession:
         self.busy_at: tuple[BusyRange, ...] = ()
         self.timeouts = DEFAULT_TIMEOUTS
 
-    def observe(
+    def record_heartbeat(
         self, sequence: int, busy_ms: int, busy_at: tuple[BusyRange, ...], now_s: float
     ) -> None:
         """Update the session with the sequence number and activity of an accepted heartbeat."""
@@ -142,12 +142,12 @@ class GroupSessions:
         session = self.by_member.get(heartbeat.member_id)
         return session is not None and heartbeat.sequence < session.sequence
 
-    def observe(self, heartbeat: GroupHeartbeatRequest, now_s: float) -> None:
+    def record_heartbeat(self, heartbeat: GroupHeartbeatRequest, now_s: float) -> None:
         """Record an accepted heartbeat."""
         session = self.by_member.get(heartbeat.member_id)
         if session is None:
             session = self.by_member[heartbeat.member_id] = MemberSession(now_s)
-        session.observe(
+        session.record_heartbeat(
             heartbeat.sequence, heartbeat.busy_ms, heartbeat.busy_at[:_BUSY_RANGES_MAX], now_s
         )
         if session.takes_more != heartbeat.takes_more:

@@ -59,7 +59,7 @@ async def resolve_outcomes(
             "one request cannot check transactions of different coordinators",
         )
     coordinator = await coordinators.wait_loaded(numbers.pop())
-    states = tuple(coordinator.transactor.recover(each).value for each in requested)
+    states = tuple(coordinator.transactor.resolve_hanging(each).value for each in requested)
     await coordinator.committed()
     return states
 
@@ -115,7 +115,9 @@ class HangingTransactions:
         found: dict[OpenTransaction, object] = {}
         if replica.topic == COORDINATION_TOPIC:
             try:
-                pending = self._coordinators.at(replica.partition).shard.transactions.pending
+                pending = self._coordinators.for_partition(
+                    replica.partition
+                ).shard.transactions.pending
             except RefusedError:
                 return {}
             for (_, transaction_id), value in pending.items():

@@ -81,7 +81,7 @@ def _check_transaction(
 
 
 def _check(usage: Usage, owner: str, limit: int, kind: str, remedy: str) -> None:
-    count = usage.of(owner)
+    count = usage.count_for(owner)
     if count >= 2 * limit - usage.total:
         detail = f"{owner} has reached its limit of {count} {kind} at this coordinator: {remedy}"
         raise RefusedError(ErrorCode.TOO_BUSY, detail)

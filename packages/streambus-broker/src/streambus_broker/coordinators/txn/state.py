@@ -71,7 +71,7 @@ class Usage:
         self.total = 0
         self._by_owner: dict[str, int] = {}
 
-    def of(self, owner: str) -> int:
+    def count_for(self, owner: str) -> int:
         """The number of entries that an owner holds."""
         return self._by_owner.get(owner, 0)
 

@@ -19,7 +19,7 @@ async def access_page(page: PageRequest) -> Context:
     sees_all = page.is_authorized("manage", "grants")
     grants: dict[str, tuple[str, ...]] = {}
     if secured and sees_all:
-        response = await page.connection.ask(
+        response = await page.connection.request(
             AlterGrantsRequest("admin", (), ()), AlterGrantsResponse
         )
         grants = dict(response.grants)

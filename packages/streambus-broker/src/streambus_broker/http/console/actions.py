@@ -166,7 +166,7 @@ async def _create_topic(page: PageRequest, form: Mapping[str, str], sure: bool) 
     request = CreateTopicsRequest(
         (NewTopic(name, partitions, factor, settings),), _TIMEOUT_MS, validate_only=not sure
     )
-    _raise_if_failed((await page.connection.ask(request, CreateTopicsResponse)).topics)
+    _raise_if_failed((await page.connection.request(request, CreateTopicsResponse)).topics)
     words = [f"streambus topic create {shell_quote(name)}"]
     words += [f"--partitions {partitions}"] if partitions > 0 else []
     words += [f"--replication-factor {factor}"] if factor > 0 else []
@@ -189,7 +189,7 @@ async def _alter_topic(page: PageRequest, form: Mapping[str, str], sure: bool) -
     request = AlterTopicsRequest(
         (TopicAlteration(name, partitions, settings),), _TIMEOUT_MS, validate_only=not sure
     )
-    _raise_if_failed((await page.connection.ask(request, AlterTopicsResponse)).topics)
+    _raise_if_failed((await page.connection.request(request, AlterTopicsResponse)).topics)
     parts, words = [], [f"streambus topic alter {shell_quote(name)}"]
     if partitions > 0:
         before = len(page.topic_of(name).partitions)
@@ -209,7 +209,7 @@ async def _delete_topic(page: PageRequest, form: Mapping[str, str], sure: bool) 
     name = form["name"]
     topic = page.topic_of(name)
     request = DeleteTopicsRequest((name,), _TIMEOUT_MS, not sure, (topic.topic_id,))
-    _raise_if_failed((await page.connection.ask(request, DeleteTopicsResponse)).topics)
+    _raise_if_failed((await page.connection.request(request, DeleteTopicsResponse)).topics)
     summary = f"Deletes the topic {name} with all its records, permanently."
     return Outcome(summary, f"streambus topic delete {shell_quote(name)}", "./")
 
@@ -248,7 +248,7 @@ async def _reset_group(page: PageRequest, form: Mapping[str, str], sure: bool) -
     name, to = form["name"], form["to"].strip()
     topic = page.topic_of(form["topic"].strip())
     partition = _parse_partition(topic, form["partition"])
-    extents = await page.reader.extents(topic, None if partition is None else (partition,))
+    extents = await page.reader.fetch_ranges(topic, None if partition is None else (partition,))
     broken = next((each for each in extents if each.problem), None)
     if broken is not None:
         raise _invalid_request(f"{topic.name}[{broken.partition}] is unavailable: {broken.problem}")
@@ -266,7 +266,7 @@ async def _reset_group(page: PageRequest, form: Mapping[str, str], sure: bool) -
             raise _invalid_request(
                 f"the target is neither start, end, an offset nor a time: {error}"
             ) from error
-        targets = dict(await page.reader.offsets_at(topic, extents, at_ms))
+        targets = dict(await page.reader.offsets_for_time(topic, extents, at_ms))
         unresolved = next((each for each in extents if each.partition not in targets), None)
         if unresolved is not None:
             where = f"{topic.name}[{unresolved.partition}]"
@@ -338,9 +338,9 @@ async def _alter_grants(
     both = ((), (permission,)) if takes else ((permission,), ())
     request = AlterGrantsRequest(user, *both)
     if sure:
-        _raise_if_failed((await page.connection.ask(request, AlterGrantsResponse),))
+        _raise_if_failed((await page.connection.request(request, AlterGrantsResponse),))
     else:
-        await page.connection.ask(AlterGrantsRequest(user, (), ()), AlterGrantsResponse)
+        await page.connection.request(AlterGrantsRequest(user, (), ()), AlterGrantsResponse)
     parse_grant(permission)  # validate the permission here, because a preview does not send it
     words = " ".join(map(shell_quote, (user, *permission.split(" "))))
     summary = f"Revokes “{permission}” from {user}." if takes else f"Lets {user} {permission}."

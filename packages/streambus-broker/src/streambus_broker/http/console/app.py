@@ -91,7 +91,7 @@ class _Endpoints:
     def _page(self, template: str, view: View) -> Callable[[Request], Awaitable[Response]]:
         async def serve(request: Request) -> Response:
             page, status = self._console.page_request(request), 200
-            part = page.text("only")
+            part = page.param("only")
             chosen = part if part in _FRAGMENTS.get(template, ()) else template
             async with page.reader:
                 try:
@@ -116,12 +116,12 @@ class _Endpoints:
     async def _value(self, request: Request) -> Response:
         """Return the value of a record as a file."""
         page = self._console.page_request(request)
-        partition, _, offset = page.text("at").partition("-")
+        partition, _, offset = page.param("at").partition("-")
         headers = {**_SECURITY_HEADERS, "Content-Disposition": 'attachment; filename="value.bin"'}
         async with page.reader:
             try:
                 topic = page.topic()
-                [extent] = await page.reader.extents(topic, (int(partition),))
+                [extent] = await page.reader.fetch_ranges(topic, (int(partition),))
                 record = await read_record(page, topic.name, extent, int(offset))
             except (NotFoundError, RefusedError, ValueError, OverflowError) as error:
                 return Response(str(error), 404, _SECURITY_HEADERS, "text/plain")

@@ -47,7 +47,7 @@ async def audit_page(page: PageRequest) -> Context:
             problems.append(str(response.detail))
         else:
             entries += _parse_entries(response.lines)
-    wanted = page.text("find").strip().lower()
+    wanted = page.param("find").strip().lower()
     entries = [each for each in entries if wanted in json.dumps(each).lower()]
     entries.sort(key=lambda each: (str(each.get("time")), each.get("number", 0)), reverse=True)
     return {
@@ -56,7 +56,7 @@ async def audit_page(page: PageRequest) -> Context:
         "entries": [_row(each) for each in entries[:_ENTRIES]],
         "entries_max": _ENTRIES,
         "problems": problems if node.server.audit is not None else [],
-        "find": page.text("find"),
+        "find": page.param("find"),
         "command": "streambus audit list",
     }
 

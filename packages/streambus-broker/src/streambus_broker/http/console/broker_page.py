@@ -27,7 +27,7 @@ async def broker_page(page: PageRequest) -> Context:
     """Build the template context."""
     page.connection.authorize(DescribeClusterRequest())
     state, local_id = page.broker.node.state, page.broker.node.config.node_id
-    number = page.text("id")
+    number = page.param("id")
     record = state.brokers.get(int(number)) if number.isdecimal() and len(number) < 12 else None
     if record is None:
         raise NotFoundError(f"There is no broker {number!r:.60}.")
@@ -37,7 +37,7 @@ async def broker_page(page: PageRequest) -> Context:
         health = await _fetch_health(page, record.broker_id)
     except PeerError as error:
         problem = str(error)
-    cluster = await page.connection.ask(DescribeClusterRequest(), DescribeClusterResponse)
+    cluster = await page.connection.request(DescribeClusterRequest(), DescribeClusterResponse)
     replicas = [
         (topic.name, partition, each)
         for topic in state.topics.values()
@@ -56,7 +56,7 @@ async def broker_page(page: PageRequest) -> Context:
         "problem": problem,
         "held_count": len(replicas),
         "led_count": sum(each.leader == record.broker_id for _, _, each in replicas),
-        "held": replicas[: _PARTITIONS_MAX if page.text("all") else _PARTITIONS_SHOWN],
+        "held": replicas[: _PARTITIONS_MAX if page.param("all") else _PARTITIONS_SHOWN],
         "settings": _settings(page.broker.node.config) if is_here else [],
         "command": "streambus cluster members",
     }
@@ -69,8 +69,8 @@ async def _fetch_health(page: PageRequest, broker_id: int) -> HealthResponse:
         PeerError: The broker cannot be reached.
     """
     if broker_id == page.broker.node.config.node_id:
-        return await page.connection.ask(HealthRequest(), HealthResponse)
-    return await page.reader.ask(broker_id, HealthRequest(), HealthResponse)
+        return await page.connection.request(HealthRequest(), HealthResponse)
+    return await page.reader.request_as_broker(broker_id, HealthRequest(), HealthResponse)
 
 
 def _settings(config: BrokerConfig) -> list[tuple[str, str, str]]:

@@ -73,7 +73,7 @@ class Console:
             "may_change": page.may_change,
             "now_ms": page.now_ms,
             "node_id": node.config.node_id,
-            "part": page.text("only"),
+            "part": page.param("only"),
             "pace": max(_REFRESH_S, round(took_s * _REFRESH_FACTOR)),
         }
         name = f"{template}.html"

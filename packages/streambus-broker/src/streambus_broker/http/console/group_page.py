@@ -114,7 +114,7 @@ def verdict(group: Group) -> str:
 
 async def group_page(page: PageRequest) -> Context:
     """Build the template context."""
-    name = page.text("name")
+    name = page.param("name")
     known, problems = await describe_groups(page, name)
     if not known or known[0].error:
         raise NotFoundError(
@@ -134,8 +134,8 @@ async def group_page(page: PageRequest) -> Context:
         "verdict": verdict(group),
         "in_hand": len(in_progress),
         "held_up": await _read_pending_records(page, in_progress or _first_waiting(group)),
-        "all": page.text("all"),
-        "rows": group.partitions[: _ROWS_MAX if page.text("all") else _ROWS_SHOWN],
+        "all": page.param("all"),
+        "rows": group.partitions[: _ROWS_MAX if page.param("all") else _ROWS_SHOWN],
         "command": group_command(name),
     }
 
@@ -168,7 +168,7 @@ async def _read_pending_records(
         if topic is None or not 0 <= partition < len(topic.partitions):
             continue
         try:
-            [extent] = await page.reader.extents(topic, (partition,))
+            [extent] = await page.reader.fetch_ranges(topic, (partition,))
             record = await read_record(page, name, extent, offset)
         except RefusedError:  # the permission to see a group does not include reading its topics
             record = None

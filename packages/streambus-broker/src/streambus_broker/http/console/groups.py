@@ -287,7 +287,7 @@ async def compute_lag(
         await turn.yield_if_expired()
         record = page.broker.node.state.topics.get(name)
         if record is not None:
-            for one in await page.reader.extents(record, numbers):
+            for one in await page.reader.fetch_ranges(record, numbers):
                 ends[name, one.partition] = one
     markers = await _count_markers(page, (e for _, partitions in chosen for e in partitions), ends)
     found = []

@@ -133,7 +133,7 @@ class _Tail:
         Raises:
             RefusedError: The caller may not read the topic.
         """
-        extents = await reader.extents(topic, self._partitions)
+        extents = await reader.fetch_ranges(topic, self._partitions)
         updates: dict[int, tuple[int, int]] = {}
         for each in extents:
             if not each.problem:
@@ -198,8 +198,8 @@ async def _events(console: Console, page: PageRequest) -> AsyncIterator[str]:
     end_s += _STREAM_LIFETIME_S
     search = read_search(page)
     # A reconnecting browser resumes at its last event; a new stream starts after the page's rows.
-    tail = _Tail(search.node, page.request.headers.get("last-event-id") or page.text("after"))
-    topic_id, event_id = page.text("id"), ""
+    tail = _Tail(search.node, page.request.headers.get("last-event-id") or page.param("after"))
+    topic_id, event_id = page.param("id"), ""
     console.streams += 1
     try:
         async with page.reader:

@@ -60,7 +60,7 @@ class TopicRow(NamedTuple):
 async def overview(page: PageRequest) -> Context:
     """Build the template context."""
     broker, state = page.broker, page.broker.node.state
-    wanted = page.text("find").strip().lower()
+    wanted = page.param("find").strip().lower()
     topics = [
         each
         for each in sorted(state.topics.values(), key=lambda each: each.name)
@@ -91,7 +91,7 @@ async def overview(page: PageRequest) -> Context:
     members: tuple[ClusterMember, ...] = ()
     if sees_cluster:
         request = DescribeClusterRequest()
-        members = (await page.connection.ask(request, DescribeClusterResponse)).members
+        members = (await page.connection.request(request, DescribeClusterResponse)).members
     await page.turn.yield_if_expired()
     return {
         "title": "Overview",
@@ -105,7 +105,7 @@ async def overview(page: PageRequest) -> Context:
         "calm": _healthy_summary(page),
         "topics": [_row(page, each, each.name in names) for each in matching[:ROWS_MAX]],
         "topic_count": len(matching),
-        "find": page.text("find"),
+        "find": page.param("find"),
         "groups": groups,
         "group_problems": problems,
         "members": members,

@@ -58,7 +58,7 @@ class PageRequest:
         self.began_s = broker.node.loop.time()
         self.turn = TimeSlice(broker.node.server, broker.node.steady_s)
 
-    def text(self, name: str) -> str:
+    def param(self, name: str) -> str:
         """Return a query parameter; empty if absent."""
         return self.request.query_params.get(name, "")
 
@@ -89,7 +89,7 @@ class PageRequest:
             PeerError: The other broker cannot be reached.
         """
         if broker_id == self.broker.node.config.node_id:
-            return await self.connection.ask(request, response)
+            return await self.connection.request(request, response)
         return await self.reader.request_as_caller(broker_id, request, response)
 
     def topic(self) -> TopicRecord:
@@ -98,7 +98,7 @@ class PageRequest:
         Raises:
             NotFoundError: The topic does not exist, or is hidden from the caller.
         """
-        return self.topic_of(self.text("name"))
+        return self.topic_of(self.param("name"))
 
     def topic_of(self, name: str) -> TopicRecord:
         """Find a topic.

@@ -117,7 +117,7 @@ class PartitionReader:
 
     # --- other brokers ---------------------------------------------------------------------------
 
-    async def ask(
+    async def request_as_broker(
         self, broker_id: int, request: tuple[object, ...], response: type[_ResponseT]
     ) -> _ResponseT:
         """Send a request with this broker's identity; does not check the user's permissions.
@@ -146,7 +146,7 @@ class PartitionReader:
             PeerError: The broker is unreachable, or rejected the request.
         """
         return await self._connection.delegate(
-            request, partial(self.ask, broker_id, request, response)
+            request, partial(self.request_as_broker, broker_id, request, response)
         )
 
     def _link(self, broker_id: int) -> asyncio.Task[PeerConnection]:
@@ -191,7 +191,7 @@ class PartitionReader:
         leads = replica.leading is not None and not node.is_lease_expired()
         return log if leads or node.can_serve_follower_reads(replica) else None
 
-    async def extents(
+    async def fetch_ranges(
         self, topic: TopicRecord, only: Iterable[int] | None = None
     ) -> list[PartitionRange]:
         """Return the readable range of all or some partitions of a topic.
@@ -240,9 +240,13 @@ class PartitionReader:
         try:
             # Fetch the high watermarks first. Otherwise records appended between the two requests
             # would appear to be blocked by an open transaction.
-            watermarks = await self.ask(leader, ListOffsetsRequest(latest), ListOffsetsResponse)
-            ends = await self.ask(leader, ListOffsetsRequest(queries, True), ListOffsetsResponse)
-            copies = await self.ask(leader, chosen, DescribeReplicasResponse)
+            watermarks = await self.request_as_broker(
+                leader, ListOffsetsRequest(latest), ListOffsetsResponse
+            )
+            ends = await self.request_as_broker(
+                leader, ListOffsetsRequest(queries, True), ListOffsetsResponse
+            )
+            copies = await self.request_as_broker(leader, chosen, DescribeReplicasResponse)
         except PeerError as error:
             return [PartitionRange(each, leader, problem=str(error)) for each in numbers]
         sizes = {
@@ -263,7 +267,7 @@ class PartitionReader:
                 found.append(extent._replace(held_count=held_count))
         return found
 
-    async def offsets_at(
+    async def offsets_for_time(
         self, topic: TopicRecord, extents: Sequence[PartitionRange], at_ms: int
     ) -> dict[int, int]:
         """Find each partition's first offset with a timestamp at or after ``at_ms``.
@@ -285,9 +289,9 @@ class PartitionReader:
             request = ListOffsetsRequest(queries, True)
             try:
                 if leader < 0:
-                    response = await self._connection.ask(request, ListOffsetsResponse)
+                    response = await self._connection.request(request, ListOffsetsResponse)
                 else:
-                    response = await self.ask(leader, request, ListOffsetsResponse)
+                    response = await self.request_as_broker(leader, request, ListOffsetsResponse)
             except PeerError:
                 continue
             for each, one in zip(several, response.partitions, strict=True):
@@ -359,7 +363,7 @@ class PartitionReader:
         rack = self._node.config.rack  # a follower only serves fetches that name a rack
         request = FetchRequest(0, 0, bytes_max, wanted, rack, committed=True)
         if self._local_log(topic, extent.partition) is not None:
-            response = await self._connection.ask(request, FetchResponse)
+            response = await self._connection.request(request, FetchResponse)
         else:
             try:
                 plain = request._replace(rack=None)

@@ -69,7 +69,7 @@ class Search(NamedTuple):
 
 def read_search(page: PageRequest) -> Search:
     """Read the search query of a request."""
-    text = page.text("q").strip()
+    text = page.param("q").strip()
     try:
         return Search(text, parse(text, page.now_ms), None)
     except QueryError as error:
@@ -80,7 +80,7 @@ async def topic_page(page: PageRequest) -> Context:
     """Build the template context."""
     topic = page.topic()
     search = read_search(page)
-    extents = await page.reader.extents(topic)
+    extents = await page.reader.fetch_ranges(topic)
     ends = {each.partition: each.stop for each in extents if not each.problem}
     context: Context = {
         "title": topic.name,
@@ -94,7 +94,7 @@ async def topic_page(page: PageRequest) -> Context:
         if len(ends) <= CURSOR_PARTITIONS_MAX
         else "",
         "refusal": "",
-        "extents": extents[: _PARTITIONS_MAX if page.text("partitions") else _PARTITIONS_SHOWN],
+        "extents": extents[: _PARTITIONS_MAX if page.param("partitions") else _PARTITIONS_SHOWN],
         "partition_count": len(extents),
         "living": page.broker.node.state.live_brokers,
         "size_bytes": _sum([each.size_bytes for each in extents]),
@@ -106,7 +106,7 @@ async def topic_page(page: PageRequest) -> Context:
         "record": None,
         "here": "topic?" + urlencode({"name": topic.name, "q": search.text}),
     }
-    part, is_decoded = page.text("only"), False
+    part, is_decoded = page.param("only"), False
     try:
         if search.error is None and not part:
             found = await search_topic(page, topic, extents, search.node)
@@ -116,15 +116,15 @@ async def topic_page(page: PageRequest) -> Context:
             is_decoded = any(each.decoded or each.decoded_key for each in found.records)
     except RefusedError as error:
         context["refusal"] = str(error)
-    if page.text("at") and part != "readers" and not context["refusal"]:
+    if page.param("at") and part != "readers" and not context["refusal"]:
         try:
             context["record"] = await record_context(page, topic, extents)
         except RefusedError as error:
-            context["record"] = {"at": page.text("at"), "problem": str(error)}
+            context["record"] = {"at": page.param("at"), "problem": str(error)}
     context["command"], is_partial = consume_command(
         topic.name, extents, search.node, count=PAGE_RECORDS, now_ms=page.now_ms, decode=is_decoded
     )
-    context["is_partial"] = is_partial or bool(page.text("from"))
+    context["is_partial"] = is_partial or bool(page.param("from"))
     if part != "record":
         groups, count, _, problems = await list_groups(page, topic=topic.name)
         context |= {"groups": groups, "group_count": count, "group_problems": problems}
@@ -145,7 +145,7 @@ async def search_topic(
         RefusedError: The caller may not read the topic.
         ClientDisconnect: The browser has left before its search began.
     """
-    start = decode_cursor(page.text("from")) if page.text("from") else PageCursor()
+    start = decode_cursor(page.param("from")) if page.param("from") else PageCursor()
     is_browsing = node == And(())
     await page.turn.yield_if_expired()
     bounds = await resolve_bounds(page, topic, extents, bounds_of(node))
@@ -179,9 +179,9 @@ async def resolve_bounds(
     since: Mapping[int, int] = {}
     until: Mapping[int, int] = {}
     if bounds.since_ms is not None:
-        since = await page.reader.offsets_at(topic, chosen, bounds.since_ms)
+        since = await page.reader.offsets_for_time(topic, chosen, bounds.since_ms)
     if bounds.until_ms is not None:
-        until = await page.reader.offsets_at(topic, chosen, bounds.until_ms)
+        until = await page.reader.offsets_for_time(topic, chosen, bounds.until_ms)
     return {
         each.partition: (
             max(each.start, bounds.offset_min, since.get(each.partition, 0)),
@@ -232,7 +232,7 @@ async def record_context(
     Raises:
         RefusedError: The caller may not read the topic.
     """
-    at = page.text("at")
+    at = page.param("at")
     partition, _, offset = at.partition("-")
     if not (partition.isdecimal() and offset.isdecimal() and len(at) <= _POSITION_CHARACTERS_MAX):
         return {
@@ -252,9 +252,9 @@ async def record_context(
         )
         return {"at": at, "problem": problem}
     key, value = await page.reader.decode([record.key, record.value])
-    wanted = page.text("as")
+    wanted = page.param("as")
     form = DisplayFormat(wanted) if wanted in set(DisplayFormat) else None
-    link = {"name": topic.name, "q": page.text("q")}
+    link = {"name": topic.name, "q": page.param("q")}
     neighbours = [
         urlencode(link | {"at": f"{partition}-{each}"})
         if extent.start <= each < extent.stop

@@ -186,7 +186,7 @@ class Metrics:
             "kafka": _KafkaExporterCollector(broker).collect,
         }
 
-    async def page(self, name: str, more: Iterable[Metric] = ()) -> bytes:
+    async def render(self, name: str, more: Iterable[Metric] = ()) -> bytes:
         """Render the ``small``, ``detail`` or ``kafka`` metrics, followed by those in ``more``.
 
         Only one page is rendered at a time.
@@ -404,7 +404,7 @@ def metrics_routes(broker: BrokerView) -> Sequence[Route]:
     def page(name: str) -> Route:
         async def serve(_: Request) -> Response:
             more = health_metrics(await cluster_health(broker)) if name == "small" else ()
-            return Response(await metrics.page(name, more), media_type=CONTENT_TYPE_LATEST)
+            return Response(await metrics.render(name, more), media_type=CONTENT_TYPE_LATEST)
 
         path = "/metrics" if name == "small" else f"/metrics/{name}"
         return Route(path, serve)

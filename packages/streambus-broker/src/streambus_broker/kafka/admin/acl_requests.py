@@ -92,7 +92,7 @@ class _AclRequest(DirectHandler):
             found = KafkaErrorCode.CLUSTER_AUTHORIZATION_FAILED
         return self.with_error(found, detail)
 
-    def failed(self, code: KafkaErrorCode) -> Any:
+    def error_response(self, code: KafkaErrorCode) -> Any:
         """Build the response for an error."""
         return self.with_error(code, None)
 

@@ -121,15 +121,15 @@ class DeleteRecords(DirectHandler):
         try:
             shorten(node, log, wanted)
         except StorageError as error:
-            raise RefusedError(*node.storage.failed("delete_records", error)) from error
+            raise RefusedError(*node.storage.record_failure("delete_records", error)) from error
         return True
 
     def rejection_response(self, code: ErrorCode, detail: str) -> Any:
         """Refuse every partition."""
         del detail
-        return self.failed(kafka_code(code))
+        return self.error_response(kafka_code(code))
 
-    def failed(self, code: KafkaErrorCode) -> Any:
+    def error_response(self, code: KafkaErrorCode) -> Any:
         """Build a response with the same error for every partition."""
         return delete_records.DeleteRecordsResponse(
             topics=tuple(

@@ -87,7 +87,7 @@ class DescribeTopicPartitions(SlicedTranslation):
     def rejection_response(self, code: ErrorCode, detail: str) -> Any:
         """Return the same error code for every topic."""
         del detail
-        return self._topics.failed(code)
+        return self._topics.error_response(code)
 
 
 def _partition(
@@ -130,7 +130,7 @@ class DescribeLogDirs(DirectHandler):
         result = describe_log_dirs.DescribeLogDirsResult(0, str(folder), tuple(rows), total, free)
         return describe_log_dirs.DescribeLogDirsResponse(results=(result,))
 
-    def failed(self, code: KafkaErrorCode) -> Any:
+    def error_response(self, code: KafkaErrorCode) -> Any:
         """Build the response for an error."""
         return describe_log_dirs.DescribeLogDirsResponse(error_code=code)
 
@@ -146,7 +146,7 @@ class AlterReplicaLogDirs(DirectHandler):
     def serve(self, call: Any) -> Any:
         """Succeed for each replica that is already in the requested directory."""
         del call
-        return self.failed(KafkaErrorCode.NONE)
+        return self.error_response(KafkaErrorCode.NONE)
 
     def _outcome(self, path: str, topic: str, partition: int) -> KafkaErrorCode:
         if Path(path) != Path(self.node.config.data_dir).absolute():
@@ -154,7 +154,7 @@ class AlterReplicaLogDirs(DirectHandler):
         is_here = (topic, partition) in self.node.logs
         return KafkaErrorCode.NONE if is_here else KafkaErrorCode.REPLICA_NOT_AVAILABLE
 
-    def failed(self, code: KafkaErrorCode) -> Any:
+    def error_response(self, code: KafkaErrorCode) -> Any:
         """Build a response with the error ``code`` for every replica.
 
         If ``code`` is 0, each replica gets its own result instead.

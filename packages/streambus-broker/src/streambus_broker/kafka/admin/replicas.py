@@ -147,7 +147,7 @@ class ListReassignments(DirectHandler):
                     number, record.replicas, record.adding, record.removing
                 )
 
-    def failed(self, code: KafkaErrorCode) -> Any:
+    def error_response(self, code: KafkaErrorCode) -> Any:
         """Build the response for an error."""
         return list_partition_reassignments.ListPartitionReassignmentsResponse(error_code=code)
 

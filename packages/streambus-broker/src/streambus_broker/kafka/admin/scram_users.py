@@ -65,7 +65,7 @@ class DescribeScramUsers(DirectHandler):
             results.append(DescribeUserScramCredentialsResult(name, code, text, found))
         return DescribeUserScramCredentialsResponse(0, 0, None, tuple(results))
 
-    def failed(self, code: KafkaErrorCode) -> Any:
+    def error_response(self, code: KafkaErrorCode) -> Any:
         """Build the error response for the whole request."""
         return DescribeUserScramCredentialsResponse(error_code=code)
 
@@ -142,7 +142,7 @@ class AlterScramUsers(DirectHandler):
         is_supported = state.cluster.level >= LEVEL_OF[AlterCredentials]
         await self.node.propose(command if is_supported else merged)
 
-    def failed(self, code: KafkaErrorCode) -> Any:
+    def error_response(self, code: KafkaErrorCode) -> Any:
         """Give every user the same error."""
         results = tuple(AlterUserScramCredentialsResult(name, code, None) for name in self._names)
         return AlterUserScramCredentialsResponse(0, results)

@@ -73,7 +73,7 @@ class ListTransactions(_FilteredRequest):
         try:
             pattern = Pattern(text) if text else None
         except PatternError:
-            return self.failed(KafkaErrorCode.INVALID_REGULAR_EXPRESSION)
+            return self.error_response(KafkaErrorCode.INVALID_REGULAR_EXPRESSION)
         states, ids = set(request.state_filters), set(request.producer_id_filters)
         found = []
         for coordinator in await self.groups.coordinators.all():
@@ -94,7 +94,7 @@ class ListTransactions(_FilteredRequest):
         unknown = tuple(sorted(states - _STATES))
         return list_transactions.ListTransactionsResponse(0, 0, unknown, tuple(found))
 
-    def failed(self, code: KafkaErrorCode) -> Any:
+    def error_response(self, code: KafkaErrorCode) -> Any:
         """Build the response for an error."""
         if code is KafkaErrorCode.NOT_COORDINATOR:  # the only code that clients retry
             code = KafkaErrorCode.COORDINATOR_LOAD_IN_PROGRESS
@@ -119,7 +119,7 @@ class DescribeTransactions(_FilteredRequest):
         described = describe_transactions.TransactionState
         if not self._may_describe(call, "transaction", name):
             return described(KafkaErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, name)
-        coordinator = self.groups.coordinators.of(name)
+        coordinator = self.groups.coordinators.for_group(name)
         producer = coordinator.shard.transactions.producers.get(name)
         if producer is None:
             return described(KafkaErrorCode.TRANSACTIONAL_ID_NOT_FOUND, name)
@@ -139,7 +139,7 @@ class DescribeTransactions(_FilteredRequest):
             topics=tuple(map(describe_transactions.TopicData._make, topics.items())),
         )
 
-    def failed(self, code: KafkaErrorCode) -> Any:
+    def error_response(self, code: KafkaErrorCode) -> Any:
         """Build the response with the same error for every id."""
         names = self.request.transactional_ids
         states = tuple(describe_transactions.TransactionState(code, name) for name in names)
@@ -183,7 +183,7 @@ class DescribeProducers(DirectHandler):
             try:
                 return describe_producers.PartitionResponse(number, 0, None, self._producers(log))
             except StorageError as error:
-                refusal = self.node.storage.failed("read", error)
+                refusal = self.node.storage.record_failure("read", error)
         code, detail = refusal or self.node.partition_error(topic, number)
         return describe_producers.PartitionResponse(number, kafka_code(code), detail)
 

@@ -52,7 +52,7 @@ class DescribeGroups(DirectHandler):
 
     def _describe_group(self, name: str) -> describe_groups.DescribedGroup:
         try:
-            group = self.groups.of(name)
+            group = self.groups.get_group(name)
         except RefusedError as error:
             return describe_groups.DescribedGroup(group_code(error.code), group_id=name)
         classic, native = group.classic, group.coordinator.shard.groups.get(name)
@@ -79,7 +79,7 @@ class DescribeGroups(DirectHandler):
             members=tuple(_members(classic)),
         )
 
-    def failed(self, code: KafkaErrorCode) -> Any:
+    def error_response(self, code: KafkaErrorCode) -> Any:
         """Build a response with the same error for every group."""
         groups = tuple(
             describe_groups.DescribedGroup(code, group_id=one) for one in self.request.groups
@@ -137,7 +137,7 @@ class ListGroups(DirectHandler):
                 listed.append(one)
         return list_groups.ListGroupsResponse(groups=tuple(listed))
 
-    def failed(self, code: KafkaErrorCode) -> Any:
+    def error_response(self, code: KafkaErrorCode) -> Any:
         """Build the response for an error."""
         return list_groups.ListGroupsResponse(error_code=code)
 
@@ -167,11 +167,11 @@ class DeleteGroups(DirectHandler):
         return delete_groups.DeleteGroupsResponse(results=tuple(results))
 
     async def _delete(self, name: str) -> None:
-        coordinator = self.groups.of(name).coordinator
+        coordinator = self.groups.get_group(name).coordinator
         coordinator.delete(name, dry_run=False)
         await coordinator.committed()
 
-    def failed(self, code: KafkaErrorCode) -> Any:
+    def error_response(self, code: KafkaErrorCode) -> Any:
         """Build a response with the same error for every group."""
         names = self.request.groups_names
         results = tuple(delete_groups.DeletableGroupResult(name, code) for name in names)
@@ -198,13 +198,13 @@ class DeleteOffsets(DirectHandler):
 
     async def _delete_offsets(self) -> Any:
         name, topics = self.request.group_id, self.request.topics
-        group = self.groups.of(name)
+        group = self.groups.get_group(name)
         known = group.coordinator.shard.groups.get(name)
         if known is None:
-            return self.failed(KafkaErrorCode.GROUP_ID_NOT_FOUND)
+            return self.error_response(KafkaErrorCode.GROUP_ID_NOT_FOUND)
         subscribed = group.classic.subscribed_topics()
         if subscribed is None:
-            return self.failed(KafkaErrorCode.NON_EMPTY_GROUP)
+            return self.error_response(KafkaErrorCode.NON_EMPTY_GROUP)
         subscribed.update(topic for member in known.members.values() for topic in member.topics)
         wanted = {(topic.name, one.partition_index) for topic in topics for one in topic.partitions}
         offsets = [
@@ -212,7 +212,7 @@ class DeleteOffsets(DirectHandler):
             for partition_id, claim in known.claims.items()
             if (claim.topic, claim.partition) in wanted and claim.topic not in subscribed
         ]
-        group.coordinator.keep(name, offsets)
+        group.coordinator.store_offsets(name, offsets)
         refusal = KafkaErrorCode.GROUP_SUBSCRIBED_TO_TOPIC
         await group.coordinator.committed()
         return offset_delete.OffsetDeleteResponse(
@@ -230,6 +230,6 @@ class DeleteOffsets(DirectHandler):
             )
         )
 
-    def failed(self, code: KafkaErrorCode) -> Any:
+    def error_response(self, code: KafkaErrorCode) -> Any:
         """Build the response for an error."""
         return offset_delete.OffsetDeleteResponse(error_code=code)

@@ -69,9 +69,9 @@ class DirectHandler(Translation):
     def rejection_response(self, code: ErrorCode, detail: str) -> Any:
         """Build an error response for the whole request."""
         del detail
-        return self.failed(group_code(code))
+        return self.error_response(group_code(code))
 
-    def failed(self, code: KafkaErrorCode) -> Any:
+    def error_response(self, code: KafkaErrorCode) -> Any:
         """Build an error response."""
         raise NotImplementedError
 
@@ -94,10 +94,10 @@ class JoinGroup(DirectHandler):
     def serve(self, call: Any) -> Any:
         """Respond when all members have joined."""
         request, groups = self.request, self.groups
-        group = groups.of(request.group_id)
+        group = groups.get_group(request.group_id)
         known = group.coordinator.shard.groups.get(group.name)
         if known is not None and known.members:  # the group uses server-side assignment
-            return self.failed(KafkaErrorCode.INCONSISTENT_GROUP_PROTOCOL)
+            return self.error_response(KafkaErrorCode.INCONSISTENT_GROUP_PROTOCOL)
         rebalance_ms = request.rebalance_timeout_ms
         if self.version < _REBALANCE_TIMEOUT_VERSION:
             rebalance_ms = request.session_timeout_ms
@@ -132,7 +132,7 @@ class JoinGroup(DirectHandler):
             deferred.respond(response)
             return
         # A static member has a new id. A coordinator that does not know the id would fence it.
-        unknown = self.failed(KafkaErrorCode.COORDINATOR_NOT_AVAILABLE)
+        unknown = self.error_response(KafkaErrorCode.COORDINATOR_NOT_AVAILABLE)
         self.groups.when_stored(
             lambda problem: deferred.respond(response if problem is None else unknown)
         )
@@ -149,7 +149,7 @@ class JoinGroup(DirectHandler):
             members=tuple(join_group.JoinGroupResponseMember(*one) for one in joined.members),
         )
 
-    def failed(self, code: KafkaErrorCode) -> Any:
+    def error_response(self, code: KafkaErrorCode) -> Any:
         """Build an error response."""
         return join_group.JoinGroupResponse(error_code=code, member_id=self.request.member_id)
 
@@ -160,12 +160,12 @@ class SyncGroup(DirectHandler):
     def serve(self, call: Any) -> Any:
         """Respond once the leader has sent the assignment."""
         request = self.request
-        group = self.groups.of(request.group_id)
+        group = self.groups.get_group(request.group_id)
         if group.classic.is_replaced(request.member_id, request.group_instance_id):
-            return self.failed(KafkaErrorCode.FENCED_INSTANCE_ID)
+            return self.error_response(KafkaErrorCode.FENCED_INSTANCE_ID)
         classic = group.classic
         if request.protocol_name not in (None, classic.protocol) and classic.protocol:
-            return self.failed(KafkaErrorCode.INCONSISTENT_GROUP_PROTOCOL)
+            return self.error_response(KafkaErrorCode.INCONSISTENT_GROUP_PROTOCOL)
         deferred = DeferredResponse(call)
         classic.sync(
             request.member_id,
@@ -189,12 +189,12 @@ class SyncGroup(DirectHandler):
         if synced.error:
             deferred.respond(response)
             return
-        unknown = self.failed(KafkaErrorCode.COORDINATOR_NOT_AVAILABLE)
+        unknown = self.error_response(KafkaErrorCode.COORDINATOR_NOT_AVAILABLE)
         self.groups.when_stored(
             lambda problem: deferred.respond(response if problem is None else unknown)
         )
 
-    def failed(self, code: KafkaErrorCode) -> Any:
+    def error_response(self, code: KafkaErrorCode) -> Any:
         """Build an error response."""
         if code is KafkaErrorCode.COORDINATOR_LOAD_IN_PROGRESS:  # the rebalance is lost
             code = KafkaErrorCode.REBALANCE_IN_PROGRESS
@@ -208,13 +208,13 @@ class Heartbeat(DirectHandler):
         """Tell the member whether it must rejoin."""
         del call
         request = self.request
-        group = self.groups.of(request.group_id)
+        group = self.groups.get_group(request.group_id)
         if group.classic.is_replaced(request.member_id, request.group_instance_id):
-            return self.failed(KafkaErrorCode.FENCED_INSTANCE_ID)
+            return self.error_response(KafkaErrorCode.FENCED_INSTANCE_ID)
         code = group.classic.heartbeat(request.member_id, request.generation_id, self.groups.now_s)
         return heartbeat.HeartbeatResponse(error_code=code)
 
-    def failed(self, code: KafkaErrorCode) -> Any:
+    def error_response(self, code: KafkaErrorCode) -> Any:
         """Build an error response."""
         if code is KafkaErrorCode.COORDINATOR_LOAD_IN_PROGRESS:  # fatal to Java's consumer
             code = KafkaErrorCode.NONE
@@ -228,7 +228,7 @@ class LeaveGroup(DirectHandler):
         """Remove the members, and rebalance."""
         del call
         request, now_s = self.request, self.groups.now_s
-        group = self.groups.of(request.group_id)
+        group = self.groups.get_group(request.group_id)
         if self.version < _BATCH_LEAVE_VERSION:
             code = group.classic.leave(request.member_id, None, now_s)
             self.groups.on_group_changed(group)
@@ -244,6 +244,6 @@ class LeaveGroup(DirectHandler):
         self.groups.on_group_changed(group)
         return leave_group.LeaveGroupResponse(members=responses)
 
-    def failed(self, code: KafkaErrorCode) -> Any:
+    def error_response(self, code: KafkaErrorCode) -> Any:
         """Build an error response."""
         return leave_group.LeaveGroupResponse(error_code=code)

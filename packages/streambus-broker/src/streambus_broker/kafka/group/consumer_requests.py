@@ -71,8 +71,8 @@ class ConsumerHeartbeat(DirectHandler):
         """Respond once the member's assignment is committed."""
         request, epoch = self.request, self.request.member_epoch
         if request.server_assignor not in (None, *_ASSIGNORS):
-            return self.failed(KafkaErrorCode.UNSUPPORTED_ASSIGNOR)
-        group = self._group = self.groups.of(request.group_id)
+            return self.error_response(KafkaErrorCode.UNSUPPORTED_ASSIGNOR)
+        group = self._group = self.groups.get_group(request.group_id)
         member_id = self._member_id = request.member_id or self.groups.new_member_id(call.client_id)
         if epoch == _STATIC_LEAVE_EPOCH:
             self.groups.expect_rejoin(group, member_id)
@@ -84,15 +84,15 @@ class ConsumerHeartbeat(DirectHandler):
         if was_partial and epoch > _JOIN_EPOCH and request.rebalance_timeout_ms < 0:
             # Clients omit unchanged fields, and send all of them again after this error.
             self.groups.set_timeouts(group, member_id, assignment.rebalance_s)
-            return self.failed(KafkaErrorCode.NOT_COORDINATOR)
+            return self.error_response(KafkaErrorCode.NOT_COORDINATOR)
         if epoch == _JOIN_EPOCH:
-            assignment.begin()
+            assignment.reset()
         self._update_member(assignment)
         try:
             topics = self._subscribed_topics(assignment, call)
         except PatternError as error:
             code = KafkaErrorCode.INVALID_REGULAR_EXPRESSION
-            return self.failed(code)._replace(error_message=str(error))
+            return self.error_response(code)._replace(error_message=str(error))
         names = names_by_id(self.node)
         if request.server_assignor is not None:
             self.groups.set_assignor(group, by_range=request.server_assignor == _RANGE)
@@ -183,9 +183,9 @@ class ConsumerHeartbeat(DirectHandler):
     def rejection_response(self, code: ErrorCode, detail: str) -> Any:
         """Build the error response, with its message."""
         found = _CODES.get(ErrorCode(code)) or group_code(code)
-        return self.failed(found)._replace(error_message=detail)
+        return self.error_response(found)._replace(error_message=detail)
 
-    def failed(self, code: KafkaErrorCode) -> Any:
+    def error_response(self, code: KafkaErrorCode) -> Any:
         """Build the response for an error."""
         return consumer_group_heartbeat.ConsumerGroupHeartbeatResponse(error_code=code)
 
@@ -214,7 +214,7 @@ class DescribeConsumerGroups(DirectHandler):
     def _describe_group(self, name: str) -> consumer_group_describe.DescribedGroup:
         kind = consumer_group_describe.DescribedGroup
         try:
-            group = self.groups.of(name)
+            group = self.groups.get_group(name)
         except RefusedError as error:
             return kind(group_code(error.code), error.detail, name)
         known = group.coordinator.shard.groups.get(name)
@@ -260,7 +260,7 @@ class DescribeConsumerGroups(DirectHandler):
             member.topics, None, assignment, assignment, member_type=1,
         )  # fmt: skip
 
-    def failed(self, code: KafkaErrorCode) -> Any:
+    def error_response(self, code: KafkaErrorCode) -> Any:
         """Build a response with the same error for every group."""
         kind = consumer_group_describe.DescribedGroup
         groups = tuple(kind(code, group_id=name) for name in self.request.group_ids)

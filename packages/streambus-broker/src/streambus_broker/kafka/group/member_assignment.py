@@ -65,7 +65,7 @@ class MemberAssignment:
         self._claims, self._may_read = dict(claims), set(claims.values())
         self.is_partial = True
 
-    def begin(self) -> None:
+    def reset(self) -> None:
         """Clear the member's partition ownerships when it joins or rejoins the group."""
         self._claims.clear()
         self._revoking.clear()

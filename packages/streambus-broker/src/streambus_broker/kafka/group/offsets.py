@@ -106,17 +106,17 @@ class OffsetCommit(DirectHandler):
     def serve(self, call: Any) -> Any:
         """Store the offsets; respond when they are committed."""
         request = self.request
-        group = self.groups.of(request.group_id)
+        group = self.groups.get_group(request.group_id)
         known = group.coordinator.shard.groups.get(group.name)
         problem = self._problem(group.classic, known)
         if problem:
-            return self.failed(KafkaErrorCode(problem))
+            return self.error_response(KafkaErrorCode(problem))
         if call.size_bytes >= LARGE_REQUEST_BYTES:
-            self.pipeline.find(call, self._serve_large(call, group.coordinator))
+            self.pipeline.respond_async(call, self._serve_large(call, group.coordinator))
             call.connection.hold_requests()
             return None
         codes, updates = self._validate_offsets(call, known)
-        group.coordinator.keep(group.name, updates)
+        group.coordinator.store_offsets(group.name, updates)
         group.coordinator.when_committed(partial(self._notify, DeferredResponse(call), codes))
         return None
 
@@ -135,7 +135,7 @@ class OffsetCommit(DirectHandler):
         try:
             await coordinator.committed()
         except RefusedError:
-            return self.failed(KafkaErrorCode.COORDINATOR_NOT_AVAILABLE)
+            return self.error_response(KafkaErrorCode.COORDINATOR_NOT_AVAILABLE)
         await turn.yield_if_expired()
         return self._response(codes)
 
@@ -154,7 +154,7 @@ class OffsetCommit(DirectHandler):
         version = partial(coordinator.group_version, name)
         codes, updates, draft = yield from run_optimistically(prepare, version)
         # The sender may have been fenced meanwhile.
-        if problem := self._problem(self.groups.of(name).classic, groups.get(name)):
+        if problem := self._problem(self.groups.get_group(name).classic, groups.get(name)):
             return repeat(problem)
         coordinator.store_prepared(name, draft, updates)
         yield  # freeing the draft takes time, too
@@ -229,7 +229,7 @@ class OffsetCommit(DirectHandler):
 
     def _notify(self, deferred: DeferredResponse, codes: list[int], problem: str | None) -> None:
         if problem is not None:
-            deferred.respond(self.failed(KafkaErrorCode.COORDINATOR_NOT_AVAILABLE))
+            deferred.respond(self.error_response(KafkaErrorCode.COORDINATOR_NOT_AVAILABLE))
         else:
             deferred.respond(self._response(iter(codes)))
 
@@ -249,7 +249,7 @@ class OffsetCommit(DirectHandler):
             )
         )
 
-    def failed(self, code: KafkaErrorCode) -> Any:
+    def error_response(self, code: KafkaErrorCode) -> Any:
         """Build a response with the same error for every partition."""
         count = sum(len(topic.partitions) for topic in self.request.topics)
         return self._response([code] * count)
@@ -286,7 +286,9 @@ class OffsetFetch(DirectHandler):
         broker's lease may have expired.
         """
         self._caller = call.connection.principal
-        self._coordinators = {name: self.groups.of(name).coordinator for name in self.native.groups}
+        self._coordinators = {
+            name: self.groups.get_group(name).coordinator for name in self.native.groups
+        }
         waiting = dict.fromkeys(self._coordinators.values())
         response = (
             self._single_group_response()
@@ -300,7 +302,7 @@ class OffsetFetch(DirectHandler):
             missing -= 1
             if problem and missing >= 0:
                 missing = -1
-                deferred.respond(self.failed(KafkaErrorCode.NOT_COORDINATOR))
+                deferred.respond(self.error_response(KafkaErrorCode.NOT_COORDINATOR))
             elif missing == 0:
                 deferred.respond(response)
 
@@ -407,7 +409,7 @@ class OffsetFetch(DirectHandler):
                 found.append((topic, topic_id if record is None else record.topic_id, rows))
         return found
 
-    def failed(self, code: KafkaErrorCode) -> Any:
+    def error_response(self, code: KafkaErrorCode) -> Any:
         """Build a response with the same error for every group."""
         if self.version < _MULTI_GROUP_VERSION:
             topics = tuple(  # version 1 has no other place for an error

@@ -111,14 +111,14 @@ class KafkaGroups:
         """Generate a random member id."""
         return f"{client_id or 'member'}-{self._node.random.getrandbits(96):024x}"
 
-    def of(self, name: str) -> KafkaGroup:
+    def get_group(self, name: str) -> KafkaGroup:
         """The group of this name.
 
         Raises:
             RefusedError: Another broker coordinates it, or the name is invalid.
         """
         check_name(name)
-        coordinator = self.coordinators.of(name)
+        coordinator = self.coordinators.for_group(name)
         classic = self._load_groups(coordinator).get(name) or ClassicGroup()
         return KafkaGroup(coordinator, name, classic)
 

@@ -171,7 +171,10 @@ class _Comparison:
             gone = ", ".join(sorted(types - types_of(keywords["type"])))
             yield f"type is {_text(keywords['type'])}, but {gone} was allowed before"
         own = Alternative((reader,))
-        for listed in (*own.all("enum"), *([each] for each in own.all("const"))):
+        for listed in (
+            *own.keyword_values("enum"),
+            *([each] for each in own.keyword_values("const")),
+        ):
             lost = None if values is None else missing_values(values, listed)
             if lost is None:
                 yield f"only {_text(listed)} is allowed, but other values were allowed before"
@@ -187,42 +190,48 @@ class _Comparison:
             ):
                 yield f"{key} is {limit}, which is stricter than before"
         pattern = keywords.get("pattern")
-        if "string" in types and pattern is not None and pattern not in alternative.all("pattern"):
+        if (
+            "string" in types
+            and pattern is not None
+            and pattern not in alternative.keyword_values("pattern")
+        ):
             texts = [each for each in values or () if isinstance(each, str)]
             if values is None or not all(matches(pattern, each) for each in texts):
                 yield f"pattern is {_text(pattern)}, which is new or has changed"
         step = keywords.get("multipleOf")
         if step and types & {"number", "integer"}:
-            steps = alternative.all("multipleOf") + [1] * ("number" not in types)
+            steps = alternative.keyword_values("multipleOf") + [1] * ("number" not in types)
             if not any(abs(each / step - round(each / step)) < 1e-9 for each in steps):
                 yield f"multipleOf is {step}, which is new or has changed"
         if (
             "array" in types
             and keywords.get("uniqueItems")
-            and True not in alternative.all("uniqueItems")
+            and True not in alternative.keyword_values("uniqueItems")
         ):
             yield "items have to be unique now"
-        for key in self._conditions.broken(reader, alternative, types):
+        for key in self._conditions.violated_keywords(reader, alternative, types):
             yield f"{key} is new or has changed, which may exclude old records"
         if EVALUATED in keywords:
-            lost = sorted({*chain(*alternative.all(EVALUATED))} - {*keywords[EVALUATED]})
+            lost = sorted({*chain(*alternative.keyword_values(EVALUATED))} - {*keywords[EVALUATED]})
             if lost:
                 yield f"{_text(lost)} is no longer declared, so it now counts as unevaluated"
 
     def _check_objects(self, reader: Node, alternative: Alternative, path: str) -> _Differences:
         keywords = reader.contents
         properties = keywords.get("properties", {})
-        required = {name for each in alternative.all("required") for name in each}
+        required = {name for each in alternative.keyword_values("required") for name in each}
         found = [
             (f"{path}/required", f"{name!r} is now required, and has no default")
             for name in keywords.get("required", ())
             if name not in required and "default" not in _object(properties.get(name))
         ]
         for name, needed in keywords.get("dependentRequired", {}).items():
-            declared = [each.get(name, ()) for each in alternative.all("dependentRequired")]
+            declared = [
+                each.get(name, ()) for each in alternative.keyword_values("dependentRequired")
+            ]
             if not any(set(needed) <= {*required, *each} for each in [*declared, ()]):
                 found.append((path, f"{name!r} now requires {_text(needed)}"))
-        known = {name for each in alternative.all("properties") for name in each}
+        known = {name for each in alternative.keyword_values("properties") for name in each}
         for name in dict.fromkeys([*properties, *sorted(known)]):
             writer_parts = tuple(each for part in alternative.parts for each in part.property(name))
             child_path = f"{path}/properties/{name}"
@@ -255,9 +264,9 @@ class _Comparison:
                 for part in alternative.parts
                 if pattern in part.contents.get("patternProperties", {})
             )
-            closed = False in alternative.all("additionalProperties") and not alternative.all(
-                "patternProperties"
-            )
+            closed = False in alternative.keyword_values(
+                "additionalProperties"
+            ) and not alternative.keyword_values("patternProperties")
             if writer_parts:
                 child_path = f"{path}/patternProperties/{pattern}"
                 found += self.check(reader.part(inner), writer_parts, child_path)

@@ -34,7 +34,7 @@ class Conditions:
         self._is_compatible = fits
         self._is_same = is_same
 
-    def broken(
+    def violated_keywords(
         self, reader: Node, alternative: Alternative, types: frozenset[str]
     ) -> Iterator[str]:
         """Yield the reader's keywords that may reject the writer's values of these types."""

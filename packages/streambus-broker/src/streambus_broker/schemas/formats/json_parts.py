@@ -228,20 +228,20 @@ class Alternative(NamedTuple):
 
     parts: tuple[Node, ...]
 
-    def all(self, key: str) -> list[Any]:
+    def keyword_values(self, key: str) -> list[Any]:
         """The values that a keyword has in this alternative's subschemas."""
         return [each.contents[key] for each in self.parts if key in each.contents]
 
     def values(self) -> list[Any] | None:
         """The values allowed by ``enum`` or ``const``; None if there is no such list."""
-        lists = self.all("enum") + [[each] for each in self.all("const")]
+        lists = self.keyword_values("enum") + [[each] for each in self.keyword_values("const")]
         return min(lists, key=len) if lists else None
 
     def types(self) -> frozenset[str]:
         """The types that this alternative allows."""
         values = self.values()
         found = _TYPES if values is None else frozenset(map(type_of, values))
-        for wanted in self.all("type"):
+        for wanted in self.keyword_values("type"):
             found &= types_of(wanted)
         return found
 
@@ -252,9 +252,11 @@ class Alternative(NamedTuple):
             return True
         other = {"minimum": "exclusiveMinimum", "maximum": "exclusiveMaximum"}
         inclusive = {strict: bound for bound, strict in other.items()}.get(key)
-        least = [(each - limit) * sign for each in self.all(key) if type(each) in (int, float)]
+        least = [
+            (each - limit) * sign for each in self.keyword_values(key) if type(each) in (int, float)
+        ]
         if key in other:
-            least += [(each - limit) * sign for each in self.all(other[key])]
+            least += [(each - limit) * sign for each in self.keyword_values(other[key])]
         if any(each >= 0 for each in least):
             return True
         values = self.values()
@@ -263,7 +265,9 @@ class Alternative(NamedTuple):
             return all((e - limit) * sign > (-1 if inclusive is None else 0) for e in sizes) and (
                 inclusive is not None or all((e - limit) * sign >= 0 for e in sizes)
             )
-        return inclusive is not None and any((e - limit) * sign > 0 for e in self.all(inclusive))
+        return inclusive is not None and any(
+            (e - limit) * sign > 0 for e in self.keyword_values(inclusive)
+        )
 
 
 def type_of(value: Any) -> str:

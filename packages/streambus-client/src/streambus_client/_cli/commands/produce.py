@@ -269,21 +269,21 @@ def _send_file(
     if path == STDIN and sys.stdin.isatty():
         print_message("reading from the terminal; Ctrl-D ends it")
     if form is InputFormat.whole:
-        sender.lines(source, _read_whole(path))
+        sender.send_lines(source, _read_whole(path))
     elif form is InputFormat.csv:
         _send_rows(sender, source, to_utf8(read_chunks(path), source_name(path)), separator)
     elif form is InputFormat.jsonl:
         splitter = LineSplitter()
         for chunk in with_lf(to_utf8(read_chunks(path), source_name(path))):
-            sender.objects(source, splitter.feed(chunk), keep_partitions=keep_partitions)
-        sender.objects(source, splitter.last(), keep_partitions=keep_partitions)
+            sender.send_json(source, splitter.feed(chunk), keep_partitions=keep_partitions)
+        sender.send_json(source, splitter.finish(), keep_partitions=keep_partitions)
     else:
         splitter = LineSplitter(ending)
         for index, chunk in enumerate(read_chunks(path)):
             if index == 0:
                 _warn_of_bom(path, chunk, has_keys=separator is not None)
-            sender.lines(source, splitter.feed(chunk))
-        sender.lines(source, splitter.last(), open_ended=True)
+            sender.send_lines(source, splitter.feed(chunk))
+        sender.send_lines(source, splitter.finish(), open_ended=True)
 
 
 def _send_rows(
@@ -292,13 +292,13 @@ def _send_rows(
     splitter = RowSplitter(separator)
     try:
         for chunk in chunks:
-            sender.lines(source, splitter.feed(chunk))
+            sender.send_lines(source, splitter.feed(chunk))
             splitter.check()
         ended, open_ended = splitter.end()
     except QuoteError as error:
         raise BadLineError(f"{source}line {error.number}: {error}") from error
-    sender.lines(source, ended)
-    sender.lines(source, open_ended, open_ended=True)
+    sender.send_lines(source, ended)
+    sender.send_lines(source, open_ended, open_ended=True)
 
 
 def _warn_of_bom(path: str, head: bytes, *, has_keys: bool) -> None:
