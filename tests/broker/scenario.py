@@ -80,8 +80,8 @@ class Scenario:
         history = self.history
         history.check(self.simulation.run(self._script, limit_s=600))
         return Outcome(
-            self.simulation.seed, history.acknowledged_count, history.unacknowledged_count, self.kills,
-            history.power_cuts, history.consumed_count, self.simulation.loop.time(),
+            self.simulation.seed, history.acknowledged_count, history.unacknowledged_count,
+            self.kills, history.power_cuts, history.consumed_count, self.simulation.loop.time(),
             self.simulation.digest, self.simulation.counts, self.simulation.lines,
         )  # fmt: skip
 

@@ -129,7 +129,8 @@ _COMMIT = [
         "partitions.leader",
         "LeaderReplication._advance_high_watermark",
         "position = UNKNOWN if progress is None else progress.durable",
-        "position = lowest if progress is None or progress.durable == UNKNOWN else progress.durable",
+        "position = lowest if progress is None or progress.durable == UNKNOWN"
+        " else progress.durable",
         "in-sync followers that have not reported in this epoch do not count",
     ),
     Mutant(
@@ -307,7 +308,8 @@ _ELECTION = [
         "partitions.node",
         "Node._become_leader_or_follower",
         "if registration is None or record.leader != registration.broker_id:",
-        "if replica.leading is None and (registration is None or record.leader != registration.broker_id):",
+        "if replica.leading is None"
+        " and (registration is None or record.leader != registration.broker_id):",
         "a broker leads on although the metadata names another one",
     ),
     Mutant(

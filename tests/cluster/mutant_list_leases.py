@@ -9,7 +9,8 @@ LEASES = [
         "appends-without-lease",
         "partitions.append",
         "require_leader",
-        "if leader_state is None or node.closing or (node.leads_until_s != math.inf and node.is_lease_expired()):",
+        "if leader_state is None or node.closing"
+        " or (node.leads_until_s != math.inf and node.is_lease_expired()):",
         "if leader_state is None or node.closing:",
         "a leader takes records although others may lead by now",
     ),
@@ -26,7 +27,8 @@ LEASES = [
         "liveness.registration",
         "Registration._keepalive",
         "self._extend_lease(requested_s, 0.0 if quorum.controller == me.broker_id else lease_s)",
-        "self._extend_lease(node.steady_s(), 0.0 if quorum.controller == me.broker_id else lease_s)",
+        "self._extend_lease(node.steady_s(),"
+        " 0.0 if quorum.controller == me.broker_id else lease_s)",
         "a lease is counted from the answer to a keepalive, however late that comes",
     ),
     Mutant(

@@ -352,8 +352,8 @@ class World:
             (epoch, at - now) for epoch, at in coordinator.sessions.revocation_deadlines.items()
         ]
         members = [
-            (each.member_id, each.joined, each.changes > 0, now - each._session_deadline, each._released,
-             [(claim.epoch, claim.state) for claim in each.claims.values()])
+            (each.member_id, each.joined, each.changes > 0, now - each._session_deadline,
+             each._released, [(claim.epoch, claim.state) for claim in each.claims.values()])
             for each in self.members
         ]  # fmt: skip
         sent = [each and (each.request, now - each.at, each.answer) for each in self.sent]

@@ -12,8 +12,8 @@ from tests.links import test_following, test_switching
 from tests.support.seeded_bugs import Mutant
 
 MUTANTS = (
-    Mutant("gap", "links.continuity", "find_discontinuity", "offset < data.log_start_offset", "False",
-           "a copy has a silent hole", "test_retention_follows_and_a_gap_stops_the_copy"),
+    Mutant("gap", "links.continuity", "find_discontinuity", "offset < data.log_start_offset",
+           "False", "a copy has a silent hole", "test_retention_follows_and_a_gap_stops_the_copy"),
     Mutant("tombstone", "links.continuity", "find_discontinuity", "data.forgetting_to >", "0 >",
            "a deleted key lives on", "test_a_missed_tombstone_stops_the_copy"),
     Mutant("young-copy", "links.continuity", "find_discontinuity", "cleaned_to or 0", "0",
@@ -23,8 +23,8 @@ MUTANTS = (
     Mutant("diverged", "links.source_handlers", "SourceHandlers._read", "_diverges(stored, end)",
            "False",
            "two histories mix", "test_an_unclean_election_in_the_source_stops_the_copy"),
-    Mutant("aborted", "links.source_handlers", "SourceHandlers._read", "log.transactions.needs_filtering",
-           "False",
+    Mutant("aborted", "links.source_handlers", "SourceHandlers._read",
+           "log.transactions.needs_filtering", "False",
            "aborted records count", "test_only_committed_transactions_are_copied"),
     Mutant("unsynced", "links.source_handlers", "SourceHandlers._read",
            "max(stored.durable, leading.high_watermark)", "stable",
@@ -33,8 +33,8 @@ MUTANTS = (
     Mutant("never-synced", "links.source_handlers", "SourceHandlers._sync",
            "stored.log.stable_offset >", "0 >",
            "the copy waits for another's sync", "test_the_source_syncs_what_it_hands_out"),
-    Mutant("group-ahead", "links.offsets", "clamp_offset", "min(offset.offset, end)", "offset.offset",
-           "a group skips records", "test_a_group_is_never_ahead_of_the_copy"),
+    Mutant("group-ahead", "links.offsets", "clamp_offset", "min(offset.offset, end)",
+           "offset.offset", "a group skips records", "test_a_group_is_never_ahead_of_the_copy"),
     Mutant("members", "links.service", "_has_members", "bool(group.members)", "False",
            "members lose their place", "test_a_reversal_waits_for_groups_that_read_the_tail"),
     Mutant("open-source", "links.reconciler", "Reconciliation._is_drained",
@@ -52,8 +52,8 @@ MUTANTS = (
     Mutant("cut-again", "partitions.replica_log", "ReplicaLog.rewind", "first_epoch - 1",
            "2**30", "a restart truncates new records",
            "test_repeated_failover_and_failback_loses_nothing"),
-    Mutant("split", "links.truncation", "Truncator._truncation_offset", "offset = boundary.offset", "pass",
-           "a transaction never ends", "test_a_reversal_splits_no_transaction"),
+    Mutant("split", "links.truncation", "Truncator._truncation_offset", "offset = boundary.offset",
+           "pass", "a transaction never ends", "test_a_reversal_splits_no_transaction"),
     Mutant("superseded", "links.truncation", "Truncator._truncation_offset", "compacted or ", "",
            "a key is missing", "test_a_reversal_brings_compacted_records_back"),
 )  # fmt: skip

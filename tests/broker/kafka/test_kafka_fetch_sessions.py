@@ -241,7 +241,8 @@ def test_comparison_finds_exactly_the_changes_in_any_order(version):
 def test_new_leader_is_encoded_as_the_general_codec_reads_it():
     wire, endpoint = fetch_wire(16), Endpoint(2, "host", 9092, None)
     pieces = (
-        wire.encode_length(1), bytes(16), wire.encode_length(1), wire.partition(0, 6, -1, -1, -1, False, -1),
+        wire.encode_length(1), bytes(16), wire.encode_length(1),
+        wire.partition(0, 6, -1, -1, -1, False, -1),
         wire.encode_length(0), wire.leader_tags((2, 7)), wire.tags, wire.endpoint_tags([endpoint]),
     )  # fmt: skip
     frame = wire.encode_frame(1, 20, 3, b"".join(pieces))

@@ -327,7 +327,7 @@ class BackupState:
         )
 
     def on_manifest_stored(self, manifest: Manifest, digest: bytes) -> None:
-        """Record that the manifest from `build_manifest` is stored, so its restore points are usable."""
+        """Record that `build_manifest`'s result is stored, so its restore points are usable."""
         self.number, self.digest, self.writer = manifest.number + 1, digest, manifest.writer
         for restore_point in manifest.moments:
             if restore_point.is_exact:

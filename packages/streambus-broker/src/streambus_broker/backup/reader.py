@@ -100,7 +100,10 @@ async def read_planner(repository: Repository, at_ms: int, volumes_max: int = 0)
     except DamagedObjectError as error:
         if planner.last_ms < 0:
             raise
-        remedy = f"`restore --at '{format_restore_point(planner.last_ms)}'` uses the last restore point before it"
+        remedy = (
+            f"`restore --at '{format_restore_point(planner.last_ms)}'`"
+            " uses the last restore point before it"
+        )
         raise DamagedObjectError(error.name, f"{error.problem}; {remedy}") from error
     return planner
 

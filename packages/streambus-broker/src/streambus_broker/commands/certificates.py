@@ -161,8 +161,8 @@ def _check_renewed(authority: Authority, servers: str, timeout_s: float) -> None
             )
     if not_renewed:
         _fail(
-            f"nothing was changed: broker {', '.join(not_renewed)} still has a certificate from the old"
-            " CA, and would be cut off; the broker renews it within ten minutes"
+            f"nothing was changed: broker {', '.join(not_renewed)} still has a certificate"
+            " from the old CA, and would be cut off; the broker renews it within ten minutes"
         )
 
 

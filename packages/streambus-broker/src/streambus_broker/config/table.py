@@ -71,7 +71,7 @@ def setting(
 
 
 def settings_of(table: type) -> dict[str, tuple[type, Any, SettingSpec]]:
-    """Map each setting of a dataclass to its type, default and `SettingSpec`, in declaration order."""
+    """Map a dataclass's settings to their type, default and `SettingSpec`, in declaration order."""
     kinds = {"int": int, "bool": bool, "str": str}
     return {
         field.name: (kinds[str(field.type)], field.default, field.metadata["facts"])

@@ -166,7 +166,7 @@ class MirrorRecord(NamedTuple):
         return (*self.former_drops, *self.drops)
 
     def row(self) -> tuple[Any, ...]:
-        """Encode the record; releases before level 4 can read it if it has no `DroppedRecords` entries."""
+        """Encode the record; releases before level 4 can read it if it has no `DroppedRecords`."""
         return self if self.drops or self.former_drops else self[:-2]
 
     @classmethod

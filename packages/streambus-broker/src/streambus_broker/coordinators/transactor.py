@@ -345,7 +345,7 @@ class TransactionCoordinator:
     def store_pending_offsets(
         self, group: str, transaction_id: int, epoch: int, offsets: Sequence[OffsetUpdate]
     ) -> None:
-        """Store pending offsets until their transaction ends. Call directly after `add_offsets_partition`.
+        """Store pending offsets for a transaction. Call directly after `add_offsets_partition`.
 
         Raises:
             RefusedError: The offsets could not be stored.

@@ -235,7 +235,7 @@ class KafkaConnection(Connection):
         """Decode the bytes, and serve every whole request."""
         self.record_read(len(data))
         if not self.is_handshake_done and data[4:8] in _PRODUCE_HEADS:
-            self.complete_handshake()  # some clients ask one broker for versions, and then produce to all
+            self.complete_handshake()  # some clients ask one broker for versions, then use all
         self.take(data)
         busy_poll = self.server.busy_poll
         busy_poll.last_ns = perf_counter_ns()

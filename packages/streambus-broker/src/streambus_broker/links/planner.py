@@ -178,7 +178,10 @@ def _conflict(
     if not link.record.reverses:
         return "the source holds its promoted copy: follow that with `streambus link reverse`"
     if len(local_topic.partitions) > len(source.leaders):
-        return f"it has {len(local_topic.partitions)} partitions here: add partitions to the source to match"
+        return (
+            f"it has {len(local_topic.partitions)} partitions here:"
+            " add partitions to the source to match"
+        )
     return ""
 
 

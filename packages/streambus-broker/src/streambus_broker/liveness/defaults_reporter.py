@@ -64,8 +64,8 @@ class DefaultsReporter:
             )
             node.cluster_logger.warning(
                 "topic_defaults",
-                f"{name} is {node.local_defaults[key]} on this broker, but {fact}; change it for all"
-                f" brokers with `streambus cluster settings -c {name}=VALUE`",
+                f"{name} is {node.local_defaults[key]} on this broker, but {fact}; change it"
+                f" for all brokers with `streambus cluster settings -c {name}=VALUE`",
                 category="cluster",
             )
         self._logged = differing

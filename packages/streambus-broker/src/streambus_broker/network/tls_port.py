@@ -49,7 +49,7 @@ class TlsPort:
     # --- for subclasses ------------------------------------------------------------------------
 
     def try_admit(self, arrival: IncomingConnection) -> bool:
-        """Decide on admission; `release_slot` must follow if an admitted client fails to connect."""
+        """Decide on admission; `release_slot` must follow if an admitted client cannot connect."""
         raise NotImplementedError
 
     def release_slot(self, arrival: IncomingConnection) -> None:

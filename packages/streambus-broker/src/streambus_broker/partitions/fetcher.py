@@ -221,8 +221,8 @@ class Fetcher:
             raise PeerError("this broker is not registered")
         positions, forgotten = self.session.build_request(node.loop.time())
         return ReplicaFetchRequest(
-            registration.broker_id, registration.epoch, registration.incarnation, _WAIT_MS, _BYTES_MAX, positions, forgotten,
-            node.state.index,
+            registration.broker_id, registration.epoch, registration.incarnation, _WAIT_MS,
+            _BYTES_MAX, positions, forgotten, node.state.index,
         )  # fmt: skip
 
     def _handle_response(self, response: ReplicaFetchResponse, requested_s: float) -> None:

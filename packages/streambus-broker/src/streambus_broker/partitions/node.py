@@ -566,7 +566,7 @@ class Node:
         return True
 
     def load_producer_state(self, replica: Replica) -> None:
-        """Load a leader's producer state; on failure, add the replica to `missing_producer_state`."""
+        """Load a leader's producer state; on failure, list it in `missing_producer_state`."""
         try:
             replica.stored.rebuild_producer_state()
         except StorageError as error:

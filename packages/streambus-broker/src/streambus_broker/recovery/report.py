@@ -157,7 +157,8 @@ def _partition_lines(partitions: list[dict[str, Any]]) -> Iterator[str]:
         newest = (
             f"newest record {format_restore_point(newest_ms)}" if newest_ms >= 0 else "no records"
         )
-        yield f"  {name}[{_format_ranges(each['partition'] for each in topic_partitions)}]: {newest}"
+        ranges = _format_ranges(each["partition"] for each in topic_partitions)
+        yield f"  {name}[{ranges}]: {newest}"
 
 
 def _format_ranges(numbers: Iterable[int]) -> str:

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from streambus_broker.telemetry.logs import Logger
 
 RENEW_S = 590.0
-"""The renewal check interval: ten minutes, minus the 10 s between `CertificateRenewer.maintain` calls."""
+"""The check interval: ten minutes, minus the 10 s between `CertificateRenewer.maintain` calls."""
 _SIGN_TIMEOUT_S = 10.0
 
 

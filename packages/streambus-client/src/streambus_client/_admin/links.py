@@ -226,7 +226,8 @@ def _status(link: LinkDescription) -> LinkStatus:
     topics = tuple(
         LinkTopic(
             each.topic, each.state, each.partition_count, _none_if_negative(each.lag_records),
-            _none_if_negative(each.lag_bytes), _none_if_negative(each.lag_ms), each.measured, each.problem,
+            _none_if_negative(each.lag_bytes), _none_if_negative(each.lag_ms), each.measured,
+            each.problem,
             each.cut_records, each.cut_files, each.atomic, each.dropped_records, each.dropped_files,
         )
         for each in link.copies

@@ -222,7 +222,7 @@ class AsyncClient:
         await self._pool.close()
 
     async def _run_shared(self, key: Hashable, function: Callable[[], Awaitable[T]]) -> T:
-        """Run a job in a background task that concurrent callers share; see ``BackgroundTasks.run_shared``."""
+        """Run a job in a task shared by concurrent callers; see ``BackgroundTasks.run_shared``."""
         self._check_open()
         return await self._tasks.run_shared(key, function)
 

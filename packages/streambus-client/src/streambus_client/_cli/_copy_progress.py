@@ -38,7 +38,7 @@ def summarize_progress(progress: CopyProgress) -> str:
     if not progress.copies:
         return f"no replica is being copied{limit}"
     return (
-        f"{len(progress.copies)} replica(s) are being copied: {format_size(progress.copied_bytes)} of"
-        f" {format_size(progress.total_bytes)}, {format_size(progress.bytes_per_s)}/s{limit},"
+        f"{len(progress.copies)} replica(s) are being copied: {format_size(progress.copied_bytes)}"
+        f" of {format_size(progress.total_bytes)}, {format_size(progress.bytes_per_s)}/s{limit},"
         f" {format_duration(progress.seconds_left)} left"
     )

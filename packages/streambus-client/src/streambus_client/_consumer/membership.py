@@ -59,7 +59,7 @@ class ClaimState(Enum):
 
 
 READ = ClaimState.READ
-"""An alias of ``ClaimState.READ`` for the per-record path, because enum attribute lookups are slow."""
+"""An alias of ``ClaimState.READ`` for the per-record path, because enum lookups are slow."""
 
 
 class Claim:

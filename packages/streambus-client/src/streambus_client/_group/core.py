@@ -295,8 +295,8 @@ class GroupCore:
             self._out_of_range[claim] = OffsetOutOfRangeError(
                 ErrorCode.OFFSET_OUT_OF_RANGE,
                 str(claim.where),
-                f"the group had read to offset {claim.start_offset}, and the log has lost the records "
-                f"after {end}: seek to that offset to read the current records",
+                f"the group had read to offset {claim.start_offset}, and the log has lost "
+                f"the records after {end}: seek to that offset to read the current records",
             )
         self.unchecked = [
             where for where in self.unchecked if where in claims and claims[where] not in gained

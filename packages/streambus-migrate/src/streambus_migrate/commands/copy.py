@@ -171,8 +171,9 @@ def plan(
         size_mb = sum(each.size_bytes for each in migration.included_topics) / 1e6
         minutes = size_mb / 100 / 60
         print_message(
-            f"{output}: {len(migration.included_topics)} topics with {size_mb:,.0f} MB and {len(migration.groups)}"
-            f" groups to migrate: about {minutes:,.1f} minutes at 100 MB/s"
+            f"{output}: {len(migration.included_topics)} topics with {size_mb:,.0f} MB"
+            f" and {len(migration.groups)} groups to migrate:"
+            f" about {minutes:,.1f} minutes at 100 MB/s"
         )
         for line in others:
             print_message(line)

@@ -161,7 +161,8 @@ class EncoderCompiler:
         before = f"{self._pack_call()} + " if self._fixed else ""
         self._fixed.add("B", length)
         self.source.add(
-            f"out.append({self._pack_call()} if {length} < 128 else {before}write_varint({length}))",
+            f"out.append({self._pack_call()} if {length} < 128"
+            f" else {before}write_varint({length}))",
             serves=self._fixed.field_paths,
         )
         self._fixed.clear()

@@ -296,7 +296,7 @@ class MergeJob:
         return cls(directory, options, plan, needed)
 
     def write(self, builder: TableBuilder, tick: Callable[[int], None]) -> None:
-        """Open the inputs and hand the merged entries to a builder; raises as `TableMerger.write`."""
+        """Open the inputs and merge them into a builder; raises as `TableMerger.write`."""
         cache, files = BlockCache(0), OpenFiles(self.options.open_files_max)
         file_system = self.options.file_system
 

@@ -109,7 +109,7 @@ class Flusher:
             store.background_error = self._error = clear_tracebacks(exc)
             self._failures += 1
             store.scheduler.notify()
-            store.delete_obsolete_files()  # tables that were still being read when they were dropped
+            store.delete_obsolete_files()  # tables still being read when they were dropped
             if store.failure is None:
                 self.worker.wake(RETRY_SECONDS)
             return False

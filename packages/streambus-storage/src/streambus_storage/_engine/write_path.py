@@ -88,7 +88,7 @@ class Writer:
         self._vectored_bytes_min = min(VECTORED_WRITE_BYTES, self._value_log_bytes_min)
 
     def _recheck_writable(self) -> None:
-        """Recheck that the tree accepts writes. Called under the write lock if `Store.needs_slow_path` is set.
+        """Recheck under the write lock, if `Store.needs_slow_path`, that writes are accepted.
 
         Raises:
             ClosedError, ReadOnlyError, TreeFailedError: The tree does not accept writes.

@@ -374,7 +374,7 @@ class _Repair:
             next_segment=max([state.next_segment - 1, *listing.segments]) + 1,
         )
         self._fs.sync_directory(self._directory)
-        self._created_paths = []  # keep the new tables after an error: the new manifest may list them
+        self._created_paths = []  # keep the tables after an error: the new manifest may list them
         manifest = Manifest(self._fs, self._directory, max(listing.manifests, default=0) + 1, fresh)
         manifest.close()
         remove_orphans(self._fs, self._directory, listing, fresh, manifest.number, RecoveryReport())

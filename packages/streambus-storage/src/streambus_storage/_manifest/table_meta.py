@@ -46,7 +46,7 @@ class TableMeta:
 
     @property
     def data_bytes(self) -> int:
-        """The total size of the table's keys and values, or `total_bytes` if that size is unknown."""
+        """The total size of the table's keys and values, or `total_bytes` if it is unknown."""
         return self.total_bytes if self.extents is None else self.extents.totals[-1]
 
     @property

@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from streambus_storage._memtable.key_order import OrderSnapshot
 
 ENTRY_OVERHEAD_BYTES = 200
-"""Python's overhead for an entry: two bytes headers (66), `SEQUENCE_OVERHEAD_BYTES`, dict and list slots."""
+"""Overhead per entry: two bytes headers (66), `SEQUENCE_OVERHEAD_BYTES`, dict and list slots."""
 
 SEQUENCE_OVERHEAD_BYTES = 88
 """Memory saved by storing a value without its sequence number: a tuple (56) and an int (32)."""

@@ -47,7 +47,7 @@ class Readable:
         raise NotImplementedError  # pragma: no cover - each subclass has its own
 
     def _find(self, key: bytes) -> Any:
-        """Return a key's value: bytes, `LazyValue` for an unread large value, or None if missing."""
+        """Return a key's value: bytes, `LazyValue` for an unread large value, None if missing."""
         raise NotImplementedError  # pragma: no cover - each subclass has its own
 
     # -- one key -----------------------------------------------------------------------------

@@ -257,7 +257,7 @@ class View:
         ]
 
     def find(self, key: bytes) -> bytes | LazyValue | None:
-        """Return a key's value: bytes, `LazyValue` for an unread large value, or None if missing."""
+        """Return a key's value: bytes, `LazyValue` for an unread large value, None if missing."""
         for memtable, tombstones, _ in self.memtables:
             known, value = memtable.get_at(key, self.sequence, tombstones)
             if known:

@@ -404,7 +404,9 @@ class Table:
         return (key, value) if low <= key < high else None
 
     def entries_in_range(self, low: bytes, high: bytes, count: int, *, reverse: bool) -> Slice:
-        """Return the first (or last) ``count`` entries of [low, high), ascending; raises as `first_or_last`.
+        """Return the first (or last) ``count`` entries of [low, high), ascending.
+
+        Raises the same errors as `first_or_last`.
 
         A shorter result means that the range is exhausted. Values are as in `get`.
         """

@@ -151,8 +151,8 @@ def _check_static_member(
         if session is None or not session.has_sent_heartbeat:
             raise RefusedError(
                 ErrorCode.OFFSET_NOT_AVAILABLE,
-                f"member {request.member_name!r} of group {group.name!r} may still be active: it has"
-                " not contacted the new coordinator yet; try again",
+                f"member {request.member_name!r} of group {group.name!r} may still be active:"
+                " it has not contacted the new coordinator yet; try again",
             )
         raise RefusedError(
             ErrorCode.DUPLICATE_MEMBER,

@@ -282,5 +282,6 @@ def _not_empty_error(group: Group) -> RefusedError:
     examples = ", ".join(hosts[:3]) + ", …" * (len(hosts) > 3)
     return RefusedError(
         ErrorCode.GROUP_NOT_EMPTY,
-        f"group {group.name!r} has {len(group.members)} member(s) ({examples}): stop them first{kept}",
+        f"group {group.name!r} has {len(group.members)} member(s) ({examples}):"
+        f" stop them first{kept}",
     )

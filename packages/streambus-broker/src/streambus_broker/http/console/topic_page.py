@@ -278,8 +278,8 @@ async def record_context(
         "headers": [
             (
                 escape_controls(str(name)),
-                None if value is None else render_value(bytes(value), DisplayFormat.TEXT),
-            )  # type: ignore[arg-type]  # pairs
+                None if value is None else render_value(bytes(value), DisplayFormat.TEXT),  # type: ignore[arg-type]  # pairs
+            )
             for name, value in zip(headers[::2], headers[1::2], strict=True)
         ],
         "link": urlencode(link | {"at": at}),

@@ -74,7 +74,9 @@ class DescribeTopicPartitions(SlicedTranslation):
                 describe_topic_partitions.DescribeTopicPartitionsResponseTopic(
                     topic.error_code, topic.name, topic.topic_id, topic.is_internal,
                     tuple(_partition(row) for row in rows),
-                    self.authorized_operations("topic", topic.name or "", asked=not topic.error_code),
+                    self.authorized_operations(
+                        "topic", topic.name or "", asked=not topic.error_code
+                    ),
                 )
             )  # fmt: skip
             if start + len(rows) < len(topic.partitions):

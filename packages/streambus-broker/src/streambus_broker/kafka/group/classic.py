@@ -178,8 +178,8 @@ class ClassicGroup:
             part,
         ) in members:
             join_request = JoinRequest(
-                member_id, instance_id, client_id, host, session_ms / 1000, rebalance_ms / 1000, kind,
-                dict(protocols),
+                member_id, instance_id, client_id, host, session_ms / 1000, rebalance_ms / 1000,
+                kind, dict(protocols),
             )  # fmt: skip
             group.members[member_id] = Member(join_request, now_s)
             group.members[member_id].assignment = part

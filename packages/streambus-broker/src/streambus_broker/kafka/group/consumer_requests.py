@@ -105,7 +105,8 @@ class ConsumerHeartbeat(DirectHandler):
             call,
             GroupHeartbeatRequest(
                 request.group_id, "consumer", member_id, int(self.groups.now_s * 1e6),
-                epoch == _JOIN_EPOCH, epoch == _LEAVE_EPOCH, assignment.name, call.client_id, assignment.rack,
+                epoch == _JOIN_EPOCH, epoch == _LEAVE_EPOCH, assignment.name, call.client_id,
+                assignment.rack,
                 topics, *assignment.epochs(owned), takes_more=True, busy_ms=0, wait_max_ms=0,
             ),
         )  # fmt: skip
@@ -228,7 +229,8 @@ class DescribeConsumerGroups(DirectHandler):
         sessions = group.coordinator.sessions(name)
         state = "Reconciling" if sessions.revocation_deadlines else State.STABLE
         return kind(
-            0, None, name, state, epoch, epoch, _RANGE if sessions.uses_range_assignor else _UNIFORM,
+            0, None, name, state, epoch, epoch,
+            _RANGE if sessions.uses_range_assignor else _UNIFORM,
             tuple(self._member(known, member_id, epoch) for member_id in known.members),
         )  # fmt: skip
 

@@ -138,7 +138,10 @@ def _compare_fields(
         yield f"{location}: the type changed from {_type_name(writer)} to {_type_name(reader)}"
         return
     if encoding == "message" and _type_name(reader) != _type_name(writer):
-        yield f"{location}: the message type changed from {_type_name(writer)} to {_type_name(reader)}"
+        yield (
+            f"{location}: the message type changed"
+            f" from {_type_name(writer)} to {_type_name(reader)}"
+        )
     was, now = (each.label == _F.LABEL_REPEATED for each in (writer, reader))
     if was != now and encoding not in _LAST_VALUE_WINS:
         yield f"{location}: the field is {'no longer' if was else 'now'} repeated"

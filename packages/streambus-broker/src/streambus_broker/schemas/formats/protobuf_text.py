@@ -225,7 +225,10 @@ def _format_enum(enum: EnumDescriptorProto, indent: str, scope: _MessagePrinter)
     yield f"{indent}enum {enum.name} {{"
     yield from (f"{indent}  option {each};" for each in _format_options(enum.options))
     for value in enum.value:
-        yield f"{indent}  {value.name} = {value.number}{_bracket_options(_format_options(value.options))};"
+        yield (
+            f"{indent}  {value.name} = {value.number}"
+            f"{_bracket_options(_format_options(value.options))};"
+        )
     if enum.reserved_range:
         pairs = [(each.start, each.end) for each in enum.reserved_range]
         yield f"{indent}  reserved {_format_ranges(pairs, _ENUM_END)};"

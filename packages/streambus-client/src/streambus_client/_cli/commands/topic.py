@@ -329,8 +329,10 @@ def _reject_mirrors(admin: Admin, names: list[str]) -> None:
         for link in admin.list_links():
             for each in link.topics:
                 if each.topic in names and each.state in ("following", "rewinding", "stopped"):
-                    print_message(f"topic {each.topic} is a copy of link {link.name!r}; to copy it again: "
-f"streambus topic delete {each.topic}")  # fmt: skip
+                    print_message(
+                        f"topic {each.topic} is a copy of link {link.name!r}; to copy it again: "
+                        f"streambus topic delete {each.topic}"
+                    )
                     raise typer.Exit(int(ExitCode.FAILED))
 
 
