@@ -32,8 +32,8 @@ def with_coordinator(check, partitions=3):
 def test_a_reset_is_invisible_until_stored_and_respects_writes_in_its_pauses():
     async def check(_, coordinator, offsets):
         group = coordinator.shard.groups["g"]
-        for _ in coordinator.reset("g", offsets[1:], dry_run=False):
-            run_to_completion(coordinator.reset("g", offsets[:1], dry_run=False))
+        for _ in coordinator.reset_offsets("g", offsets[1:], dry_run=False):
+            run_to_completion(coordinator.reset_offsets("g", offsets[:1], dry_run=False))
             assert len(group.claims) == 1
         first, second, third = (group.claims[each.partition_id].epoch for each in offsets)
         assert first < second < third == group.value.epoch
@@ -43,7 +43,7 @@ def test_a_reset_is_invisible_until_stored_and_respects_writes_in_its_pauses():
 
 def test_a_reset_is_refused_if_a_member_joins_in_a_pause():
     async def check(_, coordinator, offsets):
-        steps = coordinator.reset("g", offsets, dry_run=False)
+        steps = coordinator.reset_offsets("g", offsets, dry_run=False)
         next(steps)
         coordinator.foreign.add("g")
         with pytest.raises(RefusedError, match="has members"):
@@ -56,18 +56,18 @@ def test_a_reset_is_refused_if_a_member_joins_in_a_pause():
 def test_a_write_is_not_confirmed_by_a_later_leadership():
     async def check(_, coordinator, offsets):
         node, replica = coordinator._node, coordinator.replica
-        run_to_completion(coordinator.reset("g", offsets, dry_run=False))
+        run_to_completion(coordinator.reset_offsets("g", offsets, dry_run=False))
         replica.stop_leading("another leader may truncate the write")
         node.loop.call_soon(node.apply_all_metadata)  # leads again
         with pytest.raises(RefusedError, match="coordinator has changed"):
-            await coordinator.committed()
+            await coordinator.wait_committed()
 
     with_coordinator(check)
 
 
 def test_the_offsets_of_a_large_deleted_topic_are_dropped():
     async def check(admin, coordinator, offsets):
-        run_to_completion(coordinator.reset("g", offsets, dry_run=False))
+        run_to_completion(coordinator.reset_offsets("g", offsets, dry_run=False))
         await admin.describe_group("g")
         await admin.delete_topic("t")
         await asyncio.sleep(2)

@@ -75,7 +75,7 @@ def log_in(iterations: int, signature: bytes) -> list[bytes]:
     connection = KafkaConnection("source", Mock(), Mock())
     access = Mock(mechanism="SCRAM-SHA-256", user="user", password="pencil")
     with (
-        patch.object(connection, "ask", ask),
+        patch.object(connection, "request", ask),
         patch("secrets.token_urlsafe", return_value="rOprNGfwEbeRWgbNEkqO"),
     ):
         asyncio.run(connection._log_in(access))

@@ -81,7 +81,7 @@ def test_corrupt_records_found_by_merges_are_repaired() -> None:
 
 
 async def _meet(node: object, error: CorruptionError) -> None:
-    node.storage.failed("read", error)  # type: ignore[attr-defined]  # a node of the cluster
+    node.storage.record_failure("read", error)  # type: ignore[attr-defined]  # a node of the cluster
 
 
 def _in_sync(cluster: ScriptedCluster, node_id: int) -> bool:

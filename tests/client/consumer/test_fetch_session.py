@@ -18,7 +18,7 @@ def respond(fetcher, call, results, epoch=None):
         for each in results.values()
     )
     epoch = call.request.session_epoch + 1 if epoch is None else epoch
-    fetcher.answered(call, FetchResponse(0, parts, epoch, tuple(results)), 0.0)
+    fetcher.on_response(call, FetchResponse(0, parts, epoch, tuple(results)), 0.0)
 
 
 def established():
@@ -44,7 +44,7 @@ def test_request_names_only_partitions_that_had_records():
 def test_seek_replaces_the_slot_and_drops_its_result():
     fetcher, slots = established()
     call = only(fetcher)
-    fetcher.readers["t", 0].begin(50)
+    fetcher.readers["t", 0].seek(50)
     respond(fetcher, call, {slots[0]: batch(60, 5)})
     assert not fetcher.has_records()
     call = only(fetcher)
@@ -74,7 +74,7 @@ def test_lost_session_restarts_with_the_served_partitions_last():
 
 def test_failed_request_restarts_the_session():
     fetcher, _ = established()
-    fetcher.failed(only(fetcher), ConnectionLostError("a", "gone"), 0.0)
+    fetcher.on_failure(only(fetcher), ConnectionLostError("a", "gone"), 0.0)
     learn(fetcher._session, [1, 1, 1])
     call = only(fetcher, 5.0)
     assert (call.request.session_epoch, len(added(call))) == (0, 3)
@@ -99,7 +99,7 @@ def test_new_leader_takes_the_partition_from_the_old_session():
 
 def test_results_must_match_their_slots():
     fetcher, slots = established()
-    fetcher.answered(only(fetcher), FetchResponse(0, (), 2, slots), 0.0)
+    fetcher.on_response(only(fetcher), FetchResponse(0, (), 2, slots), 0.0)
     with pytest.raises(ProtocolViolationError):
         fetcher.raise_failure()
 
@@ -109,8 +109,8 @@ def test_partition_withheld_longest_gives_up_its_buffer():
     respond(fetcher, only(fetcher), dict.fromkeys(slots, batch(0, 5)))
     fetcher.take_records(2)
     for reader in fetcher.readers.values():
-        fetcher.withhold(reader, buffers_max=2)
+        fetcher.suspend(reader, buffers_max=2)
     assert not fetcher.has_records()
-    fetcher.release(lambda _: True)
+    fetcher.resume_suspended(lambda _: True)
     assert [record.partition for record in fetcher.take_records(99)] == [1] * 5 + [2] * 5
     assert added(only(fetcher)) == [(0, 2)]

@@ -22,7 +22,7 @@ def test_the_heartbeat_thread_may_run_at_each_line_after_the_handler() -> None:
 
         def give_back(*_: Any) -> Any:
             if not member.lock._is_owned():
-                member.run(member.group.give_back())
+                member.run(member.group.release_revoked())
             return give_back
 
         def handle(_: Record) -> None:

@@ -55,7 +55,9 @@ def test_unreadable_shared_table_is_repaired_without_touching_the_others():
         others = files_with(host, b"personal 0") + files_with(host, b"personal 2")
         [table] = files_with(host, b"personal 1")
         host.disk.flip_bit(table, host.disk.files()[table] - 1)
-        assert scrubber.takes(CorruptionError(table, 0, "the table's footer is damaged"))
+        assert scrubber.report_corruption(
+            CorruptionError(table, 0, "the table's footer is damaged")
+        )
         await cluster.until(
             lambda: scrubber.repaired_count and table not in host.disk.files(), "repaired"
         )

@@ -92,13 +92,13 @@ def test_unexpected_error_does_not_stop_the_fetcher() -> None:
             follower = next(host for host in cluster.hosts.all if host is not leader)
             assert follower.node is not None
             session = follower.node.fetchers._fetchers[leader.node_id].session
-            received = session.received
+            received = session.handle_response
 
             def wrong(*_: Any) -> Any:
-                session.received = received  # type: ignore[method-assign]  # once
+                session.handle_response = received  # type: ignore[method-assign]  # once
                 raise RuntimeError("as in a test")
 
-            session.received = wrong  # type: ignore[method-assign,assignment]  # once
+            session.handle_response = wrong  # type: ignore[method-assign,assignment]  # once
             await producer.send("t", b"y")
             (replica,) = follower.node.replicas.values()
             await cluster.until(lambda: replica.stored.durable == 2, "it follows")
