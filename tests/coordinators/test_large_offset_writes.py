@@ -60,7 +60,7 @@ def test_a_write_is_not_confirmed_by_a_later_leadership():
         replica.stop_leading("another leader may truncate the write")
         node.loop.call_soon(node.apply_all_metadata)  # leads again
         with pytest.raises(RefusedError, match="coordinator has changed"):
-            await coordinator.wait_committed()
+            await coordinator.committed()
 
     with_coordinator(check)
 

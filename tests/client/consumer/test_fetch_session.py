@@ -111,6 +111,6 @@ def test_partition_withheld_longest_gives_up_its_buffer():
     for reader in fetcher.readers.values():
         fetcher.suspend(reader, buffers_max=2)
     assert not fetcher.has_records()
-    fetcher.resume_suspended(lambda _: True)
+    fetcher.release(lambda _: True)
     assert [record.partition for record in fetcher.take_records(99)] == [1] * 5 + [2] * 5
     assert added(only(fetcher)) == [(0, 2)]
