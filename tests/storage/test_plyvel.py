@@ -126,8 +126,9 @@ def test_errors_match_plyvel(tmp_path: Path) -> None:
     plyvel.repair_db(name)
     with plyvel.DB(name) as database:
         assert database.get(b"k") == b"v"
-    plyvel.destroy_db(name)
-    assert not os.path.lexists(name)
+    for _ in range(2):  # destroying a missing database does nothing
+        plyvel.destroy_db(name)
+        assert not os.path.lexists(name)
 
 
 def test_compaction_sizes_and_properties(database: plyvel.DB) -> None:

@@ -10,10 +10,12 @@ more.
 
 from __future__ import annotations
 
+import contextlib
 from typing import TYPE_CHECKING, Any
 
 from streambus_storage import LSMTree, Options, destroy, repair
 from streambus_storage import WriteBatch as _Operations
+from streambus_storage.errors import NotATreeError
 from streambus_storage.plyvel._errors import (
     CorruptionError,
     Error,
@@ -388,4 +390,5 @@ def repair_db(name: str | os.PathLike[str], **options: Any) -> None:
 @translate_errors
 def destroy_db(name: str | os.PathLike[str]) -> None:
     """Remove a database with all its files; do nothing if it does not exist."""
-    destroy(name)
+    with contextlib.suppress(NotATreeError):
+        destroy(name)
