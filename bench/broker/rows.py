@@ -136,9 +136,9 @@ def start(repeats: int, gigabytes: float) -> list[Row]:
         for what, data, limit in cases:
             samples = interleave(
                 {
-                    "broker": lambda data=data: _start_s(data),
+                    "broker": lambda data=data: _start_s(data),  # type: ignore[misc]  # bound at once
                     "python -c pass": _interpreter_start_s,
-                },  # type: ignore[misc]  # bound at once
+                },
                 repeats=repeats,
             )
             what = f"start: exec to first acknowledged record, {what}"

@@ -53,7 +53,7 @@ class Sender:
         end_offset: The offset after the last acknowledged record.
         failed: How many had no good end.
         last_s: When the last one was acknowledged, on the monotonic clock.
-        silence_s: The longest time without an acknowledgement since `listen`.
+        silence_s: The longest time without an acknowledgement since `reset_stall_timer`.
     """
 
     number: int
@@ -265,7 +265,7 @@ class Load:
 
     @property
     def longest_stall_s(self) -> float:
-        """The longest time that a producer waited for an acknowledgement since `listen`."""
+        """The longest time that a producer waited for an acknowledgement since the last reset."""
         return max(sender.silence_s for sender in self.senders)
 
     def stalled(self, since_s: float) -> str | None:

@@ -1,7 +1,7 @@
 """Drive a blocking client as if it were async, so that each scenario is written once.
 
-Tests await ``ready(client.method(...))``, which returns a blocking client's result directly and
-awaits an async client's result.
+Tests await ``maybe_await(client.method(...))``, which returns a blocking client's result directly
+and awaits an async client's result.
 """
 
 from __future__ import annotations

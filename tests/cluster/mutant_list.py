@@ -52,8 +52,8 @@ _DURABILITY = [
         "records-not-synced",
         "log.durability",
         "DurabilityQueue.when_durable",
-        "self._waiting.append((sequence, call))\n    if self._idle:",
-        "self._loop.call_soon(call, None)\n    if False:",
+        "self._waiting.append((sequence, callback))\n    if self._idle:",
+        "self._loop.call_soon(callback, None)\n    if False:",
         "waiters for a sync are called at once",
     ),
     Mutant(
@@ -99,8 +99,8 @@ _DURABILITY = [
     Mutant(
         "sync-outlives-a-cut",
         "partitions.replica_log",
-        "ReplicaLog.synced",
-        '"""\n    if written.cuts != self._cuts:\n        return False',
+        "ReplicaLog.mark_durable",
+        '"""\n    if written.cuts != self._truncation_count:\n        return False',
         '"""',
         "a sync from before a truncation counts for what came in the place of the truncated",
         "tests/cluster/replication/test_replica_log.py",
@@ -136,7 +136,7 @@ _COMMIT = [
     Mutant(
         "watermark-off-by-one",
         "partitions.leader",
-        "LeaderReplication._advance",
+        "LeaderReplication._advance_high_watermark",
         "if lowest > self.high_watermark:\n        self.high_watermark = lowest",
         "if lowest >= self.high_watermark and lowest < self.log_end:\n"
         "        self.high_watermark = lowest + 1",
@@ -169,7 +169,7 @@ _COMMIT = [
     Mutant(
         "everybody-in-sync",
         "partitions.leader",
-        "LeaderReplication.wanted_in_sync",
+        "LeaderReplication.desired_isr",
         "if keep:\n            wanted.add(replica)",
         "wanted.add(replica)",
         "every replica is asked into the in-sync set",
@@ -177,15 +177,15 @@ _COMMIT = [
     Mutant(
         "progress-before-fetch-counts",
         "partitions.leader",
-        "LeaderReplication.progressed",
-        "if known is None or known.fetched == UNKNOWN:\n"
+        "LeaderReplication.record_follower_sync",
+        "if progress is None or progress.fetch_offset == UNKNOWN:\n"
         "        return self.high_watermark\n"
-        "    if durable > known.durable:\n"
-        "        known.durable = min(durable, self.log_end)",
-        "if known is None:\n"
+        "    if durable > progress.durable:\n"
+        "        progress.durable = min(durable, self.log_end)",
+        "if progress is None:\n"
         "        return self.high_watermark\n"
         "    if True:\n"
-        "        known.durable = max(durable, self.log_end)",
+        "        progress.durable = max(durable, self.log_end)",
         "any progress of a follower counts for the whole log",
     ),
     Mutant(
@@ -209,7 +209,7 @@ _COMMIT = [
         "partitions.replica",
         "Replica.committed",
         "while count < len(waiting) and waiting[count].offset <= offset:",
-        "while count < len(waiting) and waiting[count].offset <= watermark + 1:",
+        "while count < len(waiting) and waiting[count].offset <= offset + 1:",
         "acks=all is answered one record before it is committed",
     ),
     Mutant(
@@ -223,7 +223,7 @@ _COMMIT = [
     Mutant(
         "new-leader-commits-its-log",
         "partitions.replica",
-        "Replica.lead",
+        "Replica.become_leader",
         "durable=self.stored.durable, high_watermark=log.high_watermark, min_in_sync=min_in_sync",
         "durable=self.stored.durable, high_watermark=log.next_offset, min_in_sync=min_in_sync",
         "a new leader takes its whole log for committed",
@@ -284,7 +284,7 @@ _ELECTION = [
         "controller.registration",
         "register",
         "if record.leader == broker.broker_id:",
-        "if record.leader == broker.broker_id and (not broker.leads):",
+        "if record.leader == broker.broker_id and (not broker.can_lead):",
         "a leader that restarts within its timeout goes on in its old epoch",
     ),
     Mutant(
@@ -395,30 +395,32 @@ _LOGS = [
         "epochs-survive-truncation",
         "partitions.replica_log",
         "ReplicaLog.truncate",
-        "left = self.epochs.copy()\n    left.cut(end)",
-        "left = self.epochs.copy()",
+        "new_epochs = self.epochs.copy()\n    new_epochs.truncate_from_end(end)",
+        "new_epochs = self.epochs.copy()",
         "a truncated log remembers the epochs of what is gone",
     ),
     Mutant(
         "epochs-not-stored",
         "partitions.replica_log",
         "ReplicaLog._write",
-        "batch.put(key, value)\n    batch.put(epochs_key(self.log.partition_id), ahead.encode())",
+        "batch.put(key, value)\n"
+        "    batch.put(epochs_key(self.log.partition_id), new_epochs.encode())",
         "batch.put(key, value)",
         "leader epochs are forgotten with a restart",
     ),
     Mutant(
         "truncated-batches-stay-cached",
         "partitions.replica_log",
-        "ReplicaLog._forget",
-        "def _forget(self, end: int) -> None:\n    self.store.tail.forget(self.log.partition_id)",
-        "def _forget(self, end: int) -> None:",
+        "ReplicaLog._after_truncation",
+        "def _after_truncation(self, end: int) -> None:\n"
+        "    self.store.tail.invalidate(self.log.partition_id)",
+        "def _after_truncation(self, end: int) -> None:",
         "truncated batches are served from memory",
     ),
     Mutant(
         "truncation-not-stored",
         "partitions.replica_log",
-        "ReplicaLog._begin_again",
+        "ReplicaLog._write_truncation",
         "partition_prefix(partition_id + 1))",
         "batch_key(partition_id, mark.next_offset))",
         "truncated batches stay on disk",
@@ -436,9 +438,9 @@ _LOGS = [
         "old-session-undoes-new",
         "partitions.fetch_sessions",
         "FetchSessions.fetch",
-        "if session is None or (session.broker_id, session.broker_epoch) != asking:\n"
-        "        self._end_all_of(request.broker_id)",
-        "if session is None or (session.broker_id, session.broker_epoch) != asking:",
+        "if session is None or (session.broker_id, session.broker_epoch) != requester:\n"
+        "        self._close_sessions_of(request.broker_id)",
+        "if session is None or (session.broker_id, session.broker_epoch) != requester:",
         "a follower's older connection goes on beside its newer one",
     ),
     Mutant(
@@ -497,7 +499,7 @@ _PRODUCERS = [
     Mutant(
         "producers-survive-truncation",
         "partitions.replica_log",
-        "ReplicaLog.learn_producers",
+        "ReplicaLog.rebuild_producer_state",
         "return\n    self.store.recover_producers(self.log)",
         "return",
         "a batch that was truncated counts as written, and its retry is acknowledged",
@@ -506,8 +508,9 @@ _PRODUCERS = [
         "producers-not-recovered",
         "partitions.replica_log",
         "ReplicaLog.recover",
-        "if known_to < log.next_offset:\n        learn_producers(tree, log, known_to)",
-        "if known_to < log.next_offset:",
+        "if snapshot_offset < log.next_offset:\n"
+        "        replay_producer_state(tree, log, snapshot_offset)",
+        "if snapshot_offset < log.next_offset:",
         "a restarted broker has forgotten its producers",
     ),
     Mutant(
@@ -541,9 +544,9 @@ _FOLLOWER_READS = [
     Mutant(
         "stale-follower-serves-on",
         "partitions.node",
-        "Node.follows_in_step",
-        "return me is not None and",
-        "return True or me is not None and",
+        "Node.can_serve_follower_reads",
+        "return registration is not None and",
+        "return True or registration is not None and",
         "a follower serves whether it is in sync, in touch and registered or not",
     ),
     Mutant(

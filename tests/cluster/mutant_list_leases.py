@@ -130,9 +130,9 @@ MOVES = [
     Mutant(
         "asked-for-does-not-count-yet",
         "partitions.isr_shrink_expand",
-        "InSyncRequests._due",
-        "self._requesting.add(replica.partition_id)\n        leading.asked(wanted)",
-        "self._requesting.add(replica.partition_id)",
+        "IsrUpdater._collect_changes",
+        "self._in_flight.add(replica.partition_id)\n        leader_state.set_pending_isr(proposed)",
+        "self._in_flight.add(replica.partition_id)",
         "while a leader asks for several in-sync sets at once, records are committed without those"
         " who are to come in",
     ),
@@ -140,8 +140,8 @@ MOVES = [
         "deletes-in-its-past",
         "partitions.node",
         "Node._drop",
-        "if held and self.knows_latest:\n        self._remove_records(held)",
-        "self._remove_records(held)",
+        "if local_ids and self.is_caught_up:\n        self._remove_records(local_ids)",
+        "self._remove_records(local_ids)",
         "a broker that starts deletes what left it once, though it has come back since",
         "tests/cluster/test_metadata_replay.py",
     ),

@@ -36,7 +36,7 @@ FREQUENT = {
         "WRITE not in prevented", "True", "health hides an outage",
     ),
     "the healed cluster's health": Mutant(
-        "always-down", "streambus_client._health.assessment", "_of_addresses",
+        "always-down", "streambus_client._health.assessment", "_check_addresses",
         "member.state == 'fenced' or", "True or", "health raises a false alarm",
     ),
 }  # fmt: skip

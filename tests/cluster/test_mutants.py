@@ -31,11 +31,13 @@ def test_names_are_unique() -> None:
 
 
 def test_missing_mutation_site_is_reported() -> None:
-    leading = "LeaderReplication.lost"
+    leading = "LeaderReplication.reset_follower"
     with pytest.raises(LookupError, match="found 0 times"):
         changed_functions(Mutant("gone", "partitions.leader", leading, "no such code", "", ""))
     with pytest.raises(LookupError, match="no function"):
-        changed_functions(Mutant("none", "partitions.leader", "lost", "known", "unknown", ""))
+        changed_functions(
+            Mutant("none", "partitions.leader", "reset_follower", "known", "unknown", "")
+        )
 
 
 def test_attempt_record_is_shared_and_resumed(tmp_path: Path) -> None:

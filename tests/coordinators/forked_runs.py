@@ -1,7 +1,8 @@
 """Short runs that share their start: the process forks when their faults begin.
 
 Forming the cluster and connecting the workers is a quarter of a short run. So consecutive seeds
-form a family with one start (`Pace.family`). A seed has the same trace alone as in its family.
+form a family with one start (`RunProfile.family`). A seed has the same trace alone as in its
+family.
 """
 
 from __future__ import annotations

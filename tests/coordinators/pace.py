@@ -102,11 +102,11 @@ SHORT = RunProfile(
         "streambus_broker.coordinators.group.sessions.DEFAULT_TIMEOUTS": MemberTimeouts(
             1.0, 0.3, 3.0
         ),
-        "streambus_broker.coordinators.coordinator.SESSION_S": 1.0,
-        "streambus_broker.coordinators.coordinator.BROKEN_S": 0.3,
+        "streambus_broker.coordinators.coordinator.SESSION_TIMEOUT_S": 1.0,
+        "streambus_broker.coordinators.coordinator.DISCONNECT_TIMEOUT_S": 0.3,
         "streambus_broker.coordinators.coordinator.INTERVAL_S": 0.3,
-        "streambus_client._consumer.membership.BROKEN_S": 0.2,
-        "streambus_client._group.requests.LATE_S": 0.3,
+        "streambus_client._consumer.membership.DISCONNECT_GRACE_S": 0.2,
+        "streambus_client._group.requests.HEARTBEAT_GRACE_S": 0.3,
         "streambus_client._aio._heartbeats.COMMIT_S": 0.1,
     },
 )

@@ -247,7 +247,7 @@ MUTANTS = [
     Mutant(
         "durable-after-truncation",
         "_core.log",
-        "Log._forget_durable",
+        "Log._clamp_stable",
         "self.stable = min(self.stable, last)\n    for write in self._writes",
         "for write in self._writes",
         "truncated entries still count as durable",

@@ -305,7 +305,7 @@ MUTANTS = [
     Mutant(
         "window-never-shrinks",
         "_core.progress",
-        "Progress.rejected",
+        "Progress.record_rejection",
         "self.window.shrink()\n        return True",
         "return True",
         "in a network that reorders, rejections breed rejections",
@@ -364,7 +364,7 @@ MUTANTS = [
         "handle_vote_request",
         "if granted and (not message.pre_vote):",
         (
-            "granted = granted and (not node.is_other_storage())\n"
+            "granted = granted and (not node.has_storage_mismatch())\n"
             "    if granted and (not message.pre_vote):"
         ),
         "a voter taken in again that has not heard of it yet withholds the vote that is needed",

@@ -83,7 +83,7 @@ def test_changes_that_the_kafka_listener_makes_itself_are_audited(target: Target
         if issubclass(each.translation or object, DirectHandler)
         and each.translation.api in changing
     }
-    assert set(versions) == set(CHANGES), "each of them has to call Pipeline.carry_out"
+    assert set(versions) == set(CHANGES), "each of them has to call Pipeline.execute_change"
     with Producer(target.address, security=target.root) as producer:
         producer.send("mine", b"v")
 

@@ -64,7 +64,7 @@ MUTANTS = [
     Mutant(
         "flag-outlives-marker",
         "log.cleaner",
-        "_Sweep._thin",
+        "_CleanerPass._clean_batch",
         "if kept is None and (not header.flags & TRANSACTIONAL):",
         "if kept is None:",
         "committed records without a marker stop every new replica's readers",

@@ -144,7 +144,7 @@ def interrupted_after_append(tree: LSMTree, times: int) -> Iterator[None]:
         method(self, *arguments)
 
     with pytest.MonkeyPatch.context() as patch:
-        for name in ("put", "put_columns"):
+        for name in ("put", "put_batch"):
             patch.setattr(type(active), name, partialmethod(raising, getattr(type(active), name)))
         yield
     assert tree._store.write_target[0] is segment

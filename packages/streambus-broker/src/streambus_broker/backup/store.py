@@ -258,7 +258,7 @@ def _create_file(folder: str, name: str, data: bytes | memoryview) -> None:
         OSError: The file system fails.
     """
     path = _path_of(folder, name)
-    temp_path = f"{path}#{int.from_bytes(os.urandom(8))}"  # see _DRAFT
+    temp_path = f"{path}#{int.from_bytes(os.urandom(8))}"  # see _TEMP_SUFFIX
     with contextlib.suppress(FileExistsError):
         os.mkdir(os.path.dirname(path))
     try:

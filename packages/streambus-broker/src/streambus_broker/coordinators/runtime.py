@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 class CoordinatorRuntime(Protocol):
-    """The part of `Coordinator` that `Transactor` uses."""
+    """The part of `Coordinator` that `TransactionCoordinator` uses."""
 
     shard: Shard
     replica: Replica

@@ -150,7 +150,7 @@ class Shard:
         self.transactions = Transactions()
         self.next_offset = 0
         self.live_bytes = 0
-        # Each live entry's record, oldest first, packed as offset * _SIZES + size to save memory.
+        # Each live entry's record, oldest first, as offset * _SIZE_LIMIT + size to save memory.
         self._written: dict[Key, int] = {}
 
     def replay(self, offset: int, key: bytes | None, value: bytes | None) -> None:

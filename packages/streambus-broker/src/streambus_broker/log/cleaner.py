@@ -105,7 +105,7 @@ def clean(tree: LSMTree, log: PartitionLog) -> Run[None]:
         sweep = _CleanerPass(tree, log, partial(mask_tombstones, stop=stop), forgets=True)
         if log.compaction.deletions:
             log.compaction = log.compaction._replace(forgetting_to=stop)
-            yield from _save_progress(tree, log)  # before any removal: see `Copies`
+            yield from _save_progress(tree, log)  # before any removal: see `TombstoneGuard`
             yield from sweep.run(start, stop)
         known = log.compaction
         log.compaction = known._replace(

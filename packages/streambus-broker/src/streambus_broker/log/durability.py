@@ -68,7 +68,7 @@ class DurabilityQueue:
         return max(elapsed_s, self._took_s)
 
     def when_durable(self, sequence: int, callback: Callable[[Exception | None], Any]) -> None:
-        """Call ``call(error)`` on the loop once everything up to ``sequence`` is durable.
+        """Call ``callback(error)`` on the loop once everything up to ``sequence`` is durable.
 
         Args:
             sequence: The write's sequence number; never lower than in the call before.

@@ -36,7 +36,7 @@ class FollowerProgress:
 
     Attributes:
         fetch_offset: Its log end offset, as of its last fetch.
-        durable: The offset up to which it has synced; never above `fetched`.
+        durable: The offset up to which it has synced; never above `fetch_offset`.
         caught_up_s: When it was last caught up with the leader's log end.
         log_start: The log start offset that it has adopted from the leader.
     """

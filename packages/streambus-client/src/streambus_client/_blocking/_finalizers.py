@@ -92,9 +92,7 @@ def _at_exit() -> None:
         each.finish(deadline)
 
 
-def _after_fork_in_child() -> (
-    None
-):  # pragma: no cover - runs in a forked child, which is not measured
+def _after_fork_in_child() -> None:  # pragma: no cover - in a forked child: not measured
     global _registered_with_multiprocessing
     _registered_with_multiprocessing = False
     _unfinished.clear()

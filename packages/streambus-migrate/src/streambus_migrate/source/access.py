@@ -47,7 +47,7 @@ class SecurityConfig:
     password: str = ""
 
     def __repr__(self) -> str:
-        return f"Access(tls={self.tls}, mechanism={self.mechanism!r}, user={self.user!r})"
+        return f"SecurityConfig(tls={self.tls}, mechanism={self.mechanism!r}, user={self.user!r})"
 
     def ssl_context(self) -> ssl.SSLContext | None:
         """Build the TLS context; None without TLS.

@@ -123,7 +123,7 @@ class Node:
         self.soft_state = Standing(self.role, self.term, self.leader)
         """The role, term and leader that the latest ``Ready`` reported."""
 
-        # Commit and application: applied <= handed_out <= commit, and handed_out <= log.stable.
+        # Commit and application: applied <= delivered <= commit, and delivered <= log.stable.
         self.commit: Index = state.snapshot.index
         self.commit_advanced = False
         self.delivered: Index = state.snapshot.index

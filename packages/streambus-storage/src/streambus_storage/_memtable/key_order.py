@@ -9,8 +9,8 @@ the bounds takes 1 ms, merging a span 0.5 ms, and then reading ten keys 3 µs.
 Rules:
 
 - No key is removed from the dict.
-- Adding to the dict, `seal` and `moment` are guarded by the tree's write lock; `keys_in_range` and
-  `slices` are not.
+- Adding to the dict, `seal` and `snapshot` are guarded by the tree's write lock; `keys_in_range`
+  and `slices` are not.
 - Runs are immutable, and only ever appended. A span is a tuple that is replaced atomically: readers
   that merge the same span concurrently get equal results, so either may be kept.
 - A reader may find keys that were added after its snapshot, and must filter them by sequence

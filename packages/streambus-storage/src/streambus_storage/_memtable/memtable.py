@@ -16,7 +16,7 @@ Rules:
 - Range deletes are an immutable `RangeTombstones`, replaced atomically **after** the point writes
   of the same batch are applied. A reader that reads the range tombstones first and the dict second
   sees each key either before or after the batch.
-- Writing is guarded by the tree's write lock; `newest`, `at` and `slices` are not.
+- Writing is guarded by the tree's write lock; `get_latest`, `get_at` and `slices` are not.
 - A signal handler may raise at any function call, in the middle of a method, too. Related fields
   are therefore updated together, with no function call between the updates.
 """
