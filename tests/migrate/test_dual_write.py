@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import signal
+import struct
 from typing import TYPE_CHECKING
 
 import pytest
@@ -58,6 +59,17 @@ def read(address: str, count: int) -> list[tuple[int, int, bytes | None, bytes |
             assert found, f"{len(records)} of {count} records arrived"
             records += [(each.partition, each.offset, each.key, each.value) for each in found]
     return sorted(records, key=lambda record: record[:2])
+
+
+def test_newer_api_versions_request_gets_a_version_0_error(target, planned):
+    with (
+        dual_write(str(planned.plan), target.kafka_address) as address,
+        KafkaClient(address) as client,
+    ):
+        client.socket.sendall(struct.pack(">ihhihb", 11, 18, 99, 7, -1, 0))
+        frame = client.receive_frame()
+    correlation_id, error, count = struct.unpack_from(">ihi", frame)
+    assert (correlation_id, error, len(frame)) == (7, 35, 10 + 6 * count)
 
 
 def test_both_clusters_get_each_record_with_either_primary(

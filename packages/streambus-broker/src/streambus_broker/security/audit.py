@@ -41,7 +41,6 @@ _SUFFIX = ".jsonl"
 _RESERVE = "RESERVE"
 """An empty file that reserves disk space for logging topic deletions."""
 _RESERVE_BYTES_MAX = 256 * 1024
-_PIECE_BYTES = 4 * 1024 * 1024
 _CHARACTERS_MAX = 1_000
 _ABSENT_MAX = 100
 """The most nonexistent resources listed in an audit entry's before or after state."""

@@ -159,6 +159,8 @@ class Gateway:
                     response = await response
                 if response is not None and not writer.is_closing():
                     version, correlation_id = header.api_version, header.correlation_id
+                    if header.api_key == _API_VERSIONS and response.error_code:
+                        version = 0  # a client can decode this, whichever version it sent
                     writer.write(kafka.encode_response(response, version, correlation_id))
                     await writer.drain()
             except ConnectionError:

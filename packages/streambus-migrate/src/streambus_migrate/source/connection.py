@@ -26,7 +26,6 @@ FRAME_BYTES_MAX = 1 << 30
 """The maximum response size. A longer frame is taken to mean that the peer is not Kafka."""
 _RESPONSE_TIMEOUT_S = 60.0
 _CONNECT_TIMEOUT_S = 15.0
-_SOCKET_BUFFER_BYTES = 4 * 1024 * 1024
 _APIS = {api.request: api for api in kafka.APIS.values()}
 
 
