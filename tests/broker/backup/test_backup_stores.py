@@ -45,6 +45,7 @@ def test_a_store_creates_once_lists_and_deletes(proxy: Proxy) -> None:
             await store.create("m/1", b"other")
         assert await store.read("m/1") == b"m/1"
         assert await store.names("m", after="m/1") == ["m/2", "m/3"]
+        assert await store.names("m", after="m/1", limit=1) == ["m/2"]
         await store.delete(["m/2", "m/9"])
         with pytest.raises(FileNotFoundError):
             await store.read("m/2")

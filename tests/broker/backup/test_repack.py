@@ -7,15 +7,19 @@ from random import Random
 import pytest
 
 from streambus_broker.backup.compaction import KeyIndex
+from streambus_broker.backup.coordinator import read_ledger
 from streambus_broker.backup.format import (
     DATA,
     PASSES,
     REPACKED,
     STANDING_EVERY,
     VOLUMES,
+    DamagedObjectError,
+    Manifest,
     ManifestPosition,
 )
 from streambus_broker.backup.ledger import BackupState, Leader
+from streambus_broker.backup.orphans import delete_orphans
 from streambus_broker.backup.reader import read_planner, verify
 from streambus_broker.backup.repack import Repacker
 from streambus_broker.backup.repository import Repository
@@ -29,7 +33,7 @@ from streambus_broker.controller.records import PartitionRecord, TopicRecord
 from streambus_broker.controller.state import ClusterState
 from streambus_broker.log import compaction
 from streambus_broker.log.transactions import TRANSACTIONAL, encode_marker
-from streambus_broker.testing import SimulatedBucket
+from streambus_broker.testing import SimulatedBucket, Simulation
 from streambus_protocol import (
     EpochStart,
     PartitionEnds,
@@ -117,7 +121,7 @@ async def write(place):
         assert ledger.add_restore_point(
             time_of(step), ClusterState(topics=topics).encode(), leaders
         )
-        objects, name = (), f"{DATA}/{step}"
+        objects, name = (), upload(step)
         if pieces:
             objects = (SavedObject(name, len(body), await place.create(name, body), tuple(pieces)),)
         manifest = ledger.build_manifest(objects)
@@ -128,6 +132,10 @@ async def write(place):
 
 def time_of(step):
     return (step + 1) * 60_000
+
+
+def upload(step, broker=1):
+    return f"{DATA}/{time_of(step):014}-{broker}-{0:012x}"
 
 
 def repository(objects, seed=0):
@@ -214,10 +222,80 @@ def test_a_running_restore_keeps_its_objects_for_a_day(written):
 
 
 def test_a_damaged_object_stops_only_the_compaction_of_its_partitions(written):
-    objects = written | {f"{DATA}/130": b"damaged"}
+    objects = written | {upload(130): b"damaged"}
     place, random = repository(objects), Random(1)
     for day in (1, 2):
-        assert list(asyncio.run(run_pass(place, day, random))) == [f"{DATA}/130"]
+        assert list(asyncio.run(run_pass(place, day, random))) == [upload(130)]
     left = b"".join(objects.values())
     assert b"OBSOLETE c" in left
     assert b"OBSOLETE deleted" not in left
+
+
+def test_keys_that_do_not_fit_on_the_disk_stop_only_the_compaction(written):
+    place = repository(dict(written))
+
+    async def live():
+        before = await values(place, await plan_at(place, HORIZON))
+        repacker = Repacker(place, Random(1), lambda _: asyncio.sleep(0))
+        with contextlib.closing(KeyIndex(":memory:", lambda: 100)) as index:
+            horizon = await delete_superseded(place, GRACE_MS)
+            await repacker.run(horizon, lambda topic: topic.name == str(TABLE), index)
+        assert repacker.oversized == [TABLE]
+        after = await values(place, await plan_at(place, HORIZON))
+        assert after == AT_HORIZON | {TABLE: before[TABLE]}
+
+    asyncio.run(live())
+
+
+def sweep(objects, *late, page_names=100, manifests=10):
+    """Delete orphans while the backup continues; its next manifest lists the ``late`` objects."""
+    place = repository(objects)
+
+    async def continue_backup():
+        listed = tuple(SavedObject(name, 0, b"", ()) for name in late)
+        digest = (await read_ledger(place)).digest
+        for number in range(STEPS, STEPS + manifests):
+            await asyncio.sleep(10)
+            digest = await place.create_manifest(Manifest(number, digest, (), listed, (), None))
+            listed = ()
+
+    async def live():
+        horizon = ManifestPosition(HORIZON, time_of(HORIZON - 1))
+        backup = asyncio.create_task(continue_backup())
+        try:
+            await delete_orphans(place, horizon, "", lambda _: asyncio.sleep(0), page_names)
+        finally:
+            await backup
+
+    Simulation(1).run(live)
+
+
+@pytest.mark.parametrize(("passes", "page_names"), [(0, 100), (1, 3), (3, 100)])
+def test_only_old_uploads_that_no_manifest_will_list_are_deleted(written, passes, page_names):
+    orphans = {upload(0, 2), upload(200, 2)}
+    slow_clock, recent, foreign = upload(1, 3), upload(300, 2), f"{DATA}/.keep"
+    objects, random = (
+        written | dict.fromkeys([*orphans, slow_clock, recent, foreign], b""),
+        Random(1),
+    )
+    for day in range(passes):
+        asyncio.run(run_pass(repository(objects), day + 1, random))
+    before = set(objects)
+    sweep(objects, slow_clock, page_names=page_names)
+    assert before - set(objects) == orphans
+
+
+@pytest.mark.parametrize("lost", [0, STANDING_EVERY])
+def test_the_objects_of_a_lost_volume_are_not_orphans(written, lost):
+    before = {n: data for n, data in written.items() if not n.startswith(f"{VOLUMES}/{lost:012}")}
+    objects = dict(before)
+    with pytest.raises(DamagedObjectError, match="lacks saved records"):
+        sweep(objects)
+    assert before.keys() <= objects.keys()
+
+
+def test_no_upload_is_deleted_while_the_next_manifest_is_outstanding(written):
+    objects = written | {upload(0, 2): b""}
+    with pytest.raises(FileNotFoundError):
+        sweep(objects, manifests=0)
+    assert upload(0, 2) in objects

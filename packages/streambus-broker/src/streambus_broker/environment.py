@@ -76,8 +76,8 @@ class ObjectStore(Protocol):
             FileNotFoundError: The object does not exist.
         """
 
-    async def names(self, folder: str, after: str = "") -> list[str]:
-        """List the objects in a folder in order, starting after the name ``after``."""
+    async def names(self, folder: str, after: str = "", limit: int | None = None) -> list[str]:
+        """List up to ``limit`` objects of a folder in order, starting after the name ``after``."""
 
     async def delete(self, names: Sequence[str]) -> None:
         """Delete objects; missing objects are ignored."""

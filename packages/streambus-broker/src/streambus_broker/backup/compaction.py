@@ -14,6 +14,7 @@ from after it.
 
 from __future__ import annotations
 
+import math
 import sqlite3
 import threading
 from typing import TYPE_CHECKING
@@ -24,7 +25,7 @@ from streambus_broker.log.transactions import TRANSACTIONAL, PartitionTransactio
 from streambus_protocol import decode_columns, iterate_batches
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Callable, Iterable
 
     from streambus_protocol import BatchHeader
 
@@ -38,6 +39,14 @@ _ADD = (
     " ON CONFLICT (log, key) DO UPDATE SET last = max(last, excluded.last)"
 )
 _FIND = "SELECT first, last FROM keys WHERE log = ? AND key = ?"
+_SIZES = """
+    SELECT page_count * page_size, freelist_count * page_size
+    FROM pragma_page_count, pragma_freelist_count, pragma_page_size
+"""
+
+
+class KeyIndexFullError(Exception):
+    """The disk has no room for a partition's keys."""
 
 
 class KeyIndex:
@@ -47,18 +56,30 @@ class KeyIndex:
 
     Args:
         path: A file that does not exist, or ``:memory:``.
+        spare_bytes: Returns the disk space that is still available. The keys may use as much space
+            as they leave available.
     """
 
-    def __init__(self, path: str) -> None:
+    def __init__(self, path: str, spare_bytes: Callable[[], float] = lambda: math.inf) -> None:
+        self._spare_bytes = spare_bytes
         self._lock = threading.Lock()
         self._database = sqlite3.connect(path, check_same_thread=False)
         self._database.executescript(_CREATE)
 
     def add(self, partition_id: int, records: Iterable[tuple[bytes | None, int]]) -> None:
-        """Add keys with their offsets, in log order."""
+        """Add keys with their offsets, in log order.
+
+        Raises:
+            KeyIndexFullError: The keys do not fit. All keys of this partition were removed, which
+                makes room for other partitions.
+        """
         rows = ((partition_id, key, offset, offset) for key, offset in records if key is not None)
         with self._lock:
             self._database.executemany(_ADD, rows)
+            [(file_bytes, unused_bytes)] = self._database.execute(_SIZES)
+            if file_bytes - unused_bytes > self._spare_bytes() + unused_bytes:
+                self._database.execute("DELETE FROM keys WHERE log = ?", (partition_id,))
+                raise KeyIndexFullError
 
     def offsets(self, partition_id: int, key: bytes) -> tuple[int, int]:
         """The first and last offset of a key that was added."""

@@ -36,6 +36,7 @@ class BackupExpirer:
         self._is_controller = is_controller
         self._scratch = os.path.join(node.config.data_dir, "backup-keys") if is_real else None
         self._last_scanned = 0
+        self._last_examined: dict[str, str] = {}  # the result of `delete_orphans`, by URL
 
     def delete_scratch_file(self) -> None:
         """Delete the scratch file; called after repacking, and at startup in case of a crash."""
@@ -53,16 +54,18 @@ class BackupExpirer:
     async def repack_if_due(self, repository: Repository, now_ms: int) -> None:
         """If due, rewrite (repack) backup objects to drop their obsolete records.
 
-        The objects that the previous repacking replaced are deleted first.
+        The objects that the previous repacking replaced are deleted first, and orphans last.
 
         Raises:
-            BackupError: Some objects are damaged; all others were repacked.
-            DamagedObjectError, OSError: The pass has failed; the next call repeats it.
+            BackupError: Some objects are damaged, or scratch space ran out; the rest was repacked.
+            DamagedObjectError, OSError: The pass has failed; the next call repeats it. A failed
+                search for orphans is repeated after the next pass.
         """
         horizon = await delete_superseded(repository, now_ms)
         if horizon is None:
             return
         from streambus_broker.backup.compaction import KeyIndex  # loads SQLite
+        from streambus_broker.backup.orphans import delete_orphans
         from streambus_broker.backup.repack import Repacker
 
         node, backup, began_s = self._node, self._node.state.backup, self._node.steady_s()
@@ -75,7 +78,8 @@ class BackupExpirer:
 
         repacker = Repacker(repository, node.random, pace)
         try:
-            with contextlib.closing(KeyIndex(self._scratch or ":memory:")) as index:
+            index = KeyIndex(self._scratch or ":memory:", lambda: node.disk.spare_bytes)
+            with contextlib.closing(index):
                 await repacker.run(horizon, lambda each: node.topic_settings(each).compacts, index)
         except _StoppedError:
             return
@@ -83,7 +87,15 @@ class BackupExpirer:
             self.delete_scratch_file()
         ended = ManifestPosition(horizon.number, now_ms + int((node.steady_s() - began_s) * 1000))
         await repository.create(ended.name(PASSES), b"")
+        with contextlib.suppress(_StoppedError):
+            after = self._last_examined.get(repository.url, "")
+            after = await delete_orphans(repository, horizon, after, pace)
+            self._last_examined = {repository.url: after}
         if repacker.damage:
             name, problem = min(repacker.damage.items())
             remedy = "`streambus backup verify` lists all damaged objects"
             raise BackupError(repository.url, f"cannot repack {name}: {problem}", remedy)
+        if repacker.oversized:
+            problem = f"keeps the overwritten records of {len(repacker.oversized)} partitions"
+            remedy = f"make room for their keys on the disk of {node.config.data_dir}"
+            raise BackupError(repository.url, problem, remedy)

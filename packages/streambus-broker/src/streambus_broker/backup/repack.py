@@ -22,7 +22,7 @@ import asyncio
 import contextlib
 from typing import TYPE_CHECKING
 
-from streambus_broker.backup.compaction import LogCompactor
+from streambus_broker.backup.compaction import KeyIndexFullError, LogCompactor
 from streambus_broker.backup.format import VOLUMES, DamagedObjectError, repacked_name
 from streambus_broker.backup.retention import is_piece_needed
 from streambus_broker.controller.state import ClusterState
@@ -55,12 +55,14 @@ class Repacker:
 
     Attributes:
         damage: A message for each object that could not be read, by name.
+        oversized: The ids of the partitions that were not compacted, for lack of scratch space.
     """
 
     def __init__(
         self, repository: Repository, random: Random, pace: Callable[[int], Awaitable[None]]
     ) -> None:
         self.damage: dict[str, str] = {}
+        self.oversized: list[int] = []
         self._repository = repository
         self._random = random
         self._throttle = pace
@@ -137,7 +139,11 @@ class Repacker:
                 with self._recording_corruption(saved):
                     for piece, batches in await self._read(saved):
                         if log := self._compactors.get(piece.partition_id):
-                            await asyncio.to_thread(visit, log, batches)
+                            try:
+                                await asyncio.to_thread(visit, log, batches)
+                            except KeyIndexFullError:
+                                del self._compactors[piece.partition_id]
+                                self.oversized.append(piece.partition_id)
 
     def _has_compacted(self, saved: SavedObject) -> bool:
         return any(each.length and each.partition_id in self._compactors for each in saved.pieces)

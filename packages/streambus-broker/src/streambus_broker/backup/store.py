@@ -5,10 +5,12 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import datetime as dt
+import heapq
 import os
 import posixpath
 import re
 from functools import partial
+from itertools import islice
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from streambus_broker.backup.format import OWNER
@@ -127,12 +129,13 @@ class _FolderStore:
 
         return await _in_thread(self._url, name, get)
 
-    async def names(self, folder: str, after: str = "") -> list[str]:
+    async def names(self, folder: str, after: str = "", limit: int | None = None) -> list[str]:
         """See `ObjectStore`."""
 
         def gather() -> list[str]:
             found = _files_below(self._folder, folder.strip("/"))
-            return sorted(name for name in found if name > after)
+            later = (name for name in found if name > after)
+            return sorted(later) if limit is None else heapq.nsmallest(limit, later)
 
         return await _in_thread(self._url, folder, gather)
 
@@ -168,13 +171,13 @@ class _BucketStore:
 
         return await self._request(name, lambda: memoryview(obstore.get(self._store, name).bytes()))
 
-    async def names(self, folder: str, after: str = "") -> list[str]:
+    async def names(self, folder: str, after: str = "", limit: int | None = None) -> list[str]:
         """See `ObjectStore`."""
         import obstore
 
         def gather() -> list[str]:
             found = obstore.list(self._store, folder, offset=after or None)
-            return sorted(each["path"] for page in found for each in page)
+            return sorted(islice((each["path"] for page in found for each in page), limit))
 
         return await self._request(folder, gather)
 
@@ -227,15 +230,16 @@ def _path_of(folder: str, name: str) -> str:
 def _files_below(folder: str, prefix: str) -> Iterator[str]:
     """List the objects below a prefix, without unfinished files; a missing prefix has none."""
     try:
-        entries = list(os.scandir(os.path.join(folder, prefix)))
+        entries = os.scandir(os.path.join(folder, prefix))
     except (FileNotFoundError, NotADirectoryError):
         return
-    for entry in entries:
-        name = posixpath.join(prefix, entry.name)
-        if entry.is_dir():
-            yield from _files_below(folder, name)
-        elif entry.is_file() and not _TEMP_SUFFIX.search(name):
-            yield name
+    with entries:
+        for entry in entries:
+            name = posixpath.join(prefix, entry.name)
+            if entry.is_dir():
+                yield from _files_below(folder, name)
+            elif entry.is_file() and not _TEMP_SUFFIX.search(name):
+                yield name
 
 
 def _check_mounted(folder: str) -> None:

@@ -100,6 +100,11 @@ class DiskGuard:
         return None
 
     @property
+    def spare_bytes(self) -> float:
+        """The free space above the floor at the last measurement; infinite if unknown."""
+        return self._free_bytes - self._floor_bytes
+
+    @property
     def _resume_bytes(self) -> int:
         """The free space at which writes resume: 25% above the minimum.
 

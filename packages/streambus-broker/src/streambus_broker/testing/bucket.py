@@ -53,12 +53,12 @@ class SimulatedBucket:
             raise FileNotFoundError(name)
         return self.objects[name]
 
-    async def names(self, folder: str, after: str = "") -> list[str]:
-        """List the objects in a folder in order, starting after the name ``after``."""
+    async def names(self, folder: str, after: str = "", limit: int | None = None) -> list[str]:
+        """List up to ``limit`` objects of a folder in order, starting after the name ``after``."""
         await self._serve(folder)
         return sorted(
             name for name in self.objects if name.startswith(f"{folder}/") and name > after
-        )
+        )[:limit]
 
     async def delete(self, names: Sequence[str]) -> None:
         """Delete objects; see `streambus_broker.environment.ObjectStore`."""

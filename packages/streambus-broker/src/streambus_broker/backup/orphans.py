@@ -1,0 +1,160 @@
+"""Deletes *orphans*: uploaded objects that no manifest lists, because their round failed.
+
+An object is deleted only if all of these hold:
+
+1. Its name is older than the horizon.
+2. No manifest and no edition of a volume lists it.
+3. No manifest can list it later. An upload is requested for the next manifest, and is listed there
+   or never. So the search reads up to a manifest that was created after it saw the object. This
+   rule depends on no clock.
+4. The history is complete. The objects of a lost volume would look like orphans, and an operator
+   may still put that volume back.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import re
+from typing import TYPE_CHECKING
+
+from streambus_broker.backup.format import (
+    DATA,
+    STANDING_EVERY,
+    VOLUMES,
+    DamagedObjectError,
+    SavedRange,
+    manifest_name,
+)
+from streambus_broker.controller.state import ClusterState
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
+    from streambus_broker.backup.format import Checkpoint, Manifest, ManifestPosition
+    from streambus_broker.backup.repository import Repository
+
+_UPLOAD = re.compile(rf"{DATA}/[0-9]{{14}}-[0-9]+-[0-9a-f]{{12}}")
+_PAGE_NAMES = 50_000
+"""The most object names in memory. A month's backup has about a million for each broker."""
+_POLL_S, _POLLS_MAX = 3.0, 20
+"""The wait for the next manifest. Even an idle backup writes one every `ledger.QUIET_MS`."""
+
+
+class _OrphanSearch:
+    """Finds the names that no manifest lists, and checks that no manifest is lost. Pure.
+
+    Attributes:
+        names: The names that no manifest has listed so far.
+        next_number: The number of the next manifest that must exist.
+    """
+
+    def __init__(self, names: set[str], horizon: int) -> None:
+        self.names = names
+        self.next_number = self._horizon = horizon
+        self._digest = b""
+        self._listed: dict[int, SavedRange] = {}  # each partition's newest contiguous range
+
+    def keep(self, manifest: Manifest) -> None:
+        """Exclude the objects that a manifest lists."""
+        self.names.difference_update(each.name for each in manifest.objects)
+
+    def add(self, manifest: Manifest, digest: bytes) -> None:
+        """Process the next manifest of the history.
+
+        Raises:
+            DamagedObjectError: An earlier manifest is needed, and missing.
+        """
+        self.keep(manifest)
+        if manifest.number < self._horizon:
+            self._add_ranges(manifest)
+            return
+        if manifest.number != self.next_number or self._digest not in (b"", manifest.before):
+            raise DamagedObjectError(manifest_name(self.next_number), "is missing or was replaced")
+        if manifest.number == self._horizon:
+            assert manifest.standing is not None, "a volume begins with a checkpoint"
+            self._check_coverage(manifest.standing)
+        self.next_number, self._digest = manifest.number + 1, digest
+
+    def _add_ranges(self, manifest: Manifest) -> None:
+        for key in manifest.anew:
+            self._listed.pop(key, None)
+        for piece in (piece for each in manifest.objects for piece in each.pieces):
+            start, known = piece.base_offset, self._listed.get(piece.partition_id)
+            if known is not None and start <= known.next_offset:
+                start = min(start, known.start_offset)
+            self._listed[piece.partition_id] = SavedRange(
+                start, piece.next_offset, piece.last_epoch
+            )
+
+    def _check_coverage(self, checkpoint: Checkpoint) -> None:
+        """Check that all needed offsets are listed: expired volumes leave gaps in the numbers."""
+        state = ClusterState()
+        state.load(checkpoint.state)
+        live = {each.partition_id for topic in state.topics.values() for each in topic.partitions}
+        for key, saved in checkpoint.saved.items():
+            end, listed = checkpoint.ends.get(key), self._listed.get(key)
+            start = max(saved.start_offset, end.start_offset if end else 0)
+            if start >= saved.next_offset or (key not in live and state.cluster.has_allocated(key)):
+                continue
+            if listed is None or listed.start_offset > start or listed[1:] != saved[1:]:
+                raise DamagedObjectError(VOLUMES, f"lacks saved records of partition id {key}")
+
+
+async def delete_orphans(
+    repository: Repository,
+    horizon: ManifestPosition,
+    after: str,
+    pace: Callable[[int], Awaitable[None]],
+    page_names: int = _PAGE_NAMES,
+) -> str:
+    """Delete the orphans that are older than the horizon; return the last name examined.
+
+    Args:
+        repository: The backup repository.
+        horizon: The start of the restorable history.
+        after: The result of the previous call; empty to examine all objects.
+        pace: Awaited with 0 between manifests; may raise to end the search.
+        page_names: How many objects are examined in one walk over the history.
+
+    Raises:
+        DamagedObjectError: The history is corrupt or incomplete.
+        OSError: The store fails, or the backup writes no further manifest.
+    """
+    stop = f"{DATA}/{horizon.time_ms:014}"
+    while page := [n for n in await repository.store.names(DATA, after, page_names) if n < stop]:
+        search = _OrphanSearch(set(filter(_UPLOAD.fullmatch, page)), horizon.number)
+        await _walk_history(repository, search, pace)
+        await repository.store.delete(sorted(search.names))
+        after = page[-1]
+    return after
+
+
+async def _walk_history(
+    repository: Repository, search: _OrphanSearch, pace: Callable[[int], Awaitable[None]]
+) -> None:
+    """Pass manifests to ``search`` until only orphans are left in it."""
+    volumes = await repository.list_versions(VOLUMES)
+    for editions in volumes.values():
+        for edition in editions:
+            for manifest, digest in await repository.read_volume(edition):
+                await pace(0)
+                if edition == editions[-1]:
+                    search.add(manifest, digest)
+                else:
+                    search.keep(manifest)
+        if not search.names:
+            return
+    # Manifests may have been merged meanwhile, but the newest always stay as single objects.
+    numbers = await repository.manifest_numbers(max(volumes, default=0) + STANDING_EVERY)
+    for number in numbers:
+        search.add(*await repository.read_manifest(number))
+    search.add(*await _wait_for_manifest(repository, search.next_number))
+
+
+async def _wait_for_manifest(repository: Repository, number: int) -> tuple[Manifest, bytes]:
+    for _ in range(_POLLS_MAX):
+        with contextlib.suppress(FileNotFoundError):
+            return await repository.read_manifest(number)
+        await asyncio.sleep(_POLL_S)
+    return await repository.read_manifest(number)
