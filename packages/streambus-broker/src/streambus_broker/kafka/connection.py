@@ -414,7 +414,7 @@ class KafkaConnection(Connection):
             decode = partial(kafka.decode_request, frame, header, entries_max=entries_max)
             if len(frame) > _DECODED_BYTES_MAX and self.ready and frame[:4] not in _FETCH_HEADS:
                 rest.appendleft(frame)
-                self._decode_in_thread(spec.translation.api, decode)
+                self._decode_in_thread(spec.translation.api, decode, len(frame))
                 return None
             request = decode()
         is_renamed = mentions_offsets_topic(frame)
@@ -466,7 +466,7 @@ class KafkaConnection(Connection):
             self._refuse(call, error, stats)
         return stats
 
-    def _decode_in_thread(self, api: ApiKey, decode: Callable[[], Any]) -> None:
+    def _decode_in_thread(self, api: ApiKey, decode: Callable[[], Any], size_bytes: int) -> None:
         """Decode a large request in a thread; the connection's later requests wait meanwhile."""
         took_s = 0.0
 
@@ -480,6 +480,7 @@ class KafkaConnection(Connection):
         def resume(decoding: asyncio.Task[Any]) -> None:
             self.pending -= 1
             server.task_ended(self)
+            server.decoding_ended(size_bytes)
             if decoding.cancelled():
                 return
             try:
@@ -496,6 +497,7 @@ class KafkaConnection(Connection):
         self.pending += 1
         self.hold_requests()
         server.task_started(self)
+        server.decoding_started(size_bytes)
         self._decoding = server.loop.create_task(run_in_thread(timed))
         self._decoding.add_done_callback(resume)
 

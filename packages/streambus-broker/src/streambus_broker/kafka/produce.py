@@ -48,6 +48,7 @@ from streambus_protocol.kafka.messages.produce import (
 if TYPE_CHECKING:
     from collections import deque
 
+    from streambus_broker.log.partition import PartitionLog
     from streambus_broker.network.connection import Connection
     from streambus_broker.partitions.node import Node
     from streambus_broker.requests.pipeline import Pipeline
@@ -86,6 +87,7 @@ class ProduceCall(OrderedCall):
         "_count",
         "_first_batches",
         "_keyed",
+        "_logs",
         "_next",
         "_node",
         "_outlines",
@@ -104,12 +106,18 @@ class ProduceCall(OrderedCall):
         self._count, self._next = len(self._batches), 0
         self._outlines = [(outline, 0, self._count)]  # each merged request and its batch indexes
         self._checked: list[ProducePartition] = []
+        self._logs: list[PartitionLog | None] = []  # of the checked batches
         # These maps are keyed by the index of a batch in the request.
         self._refused: dict[int, tuple[KafkaErrorCode, str]] = {}
         self._first_batches: dict[int, ProducerPartition] = {}
         self._keyed: dict[int, memoryview] = {}  # batches whose topics require keys
 
     # --- the request ---------------------------------------------------------------------------
+
+    @property
+    def validated_logs(self) -> list[PartitionLog | None]:
+        """The log for which each batch was validated; None if its partition was not here."""
+        return self._logs
 
     def join(self, frames: deque[bytes]) -> None:
         """Merge the following produce requests into this request while they are compatible.
@@ -173,6 +181,7 @@ class ProduceCall(OrderedCall):
                 self._refused[index] = (kafka_code(error.code), error.detail)
             else:
                 checked.append(_new_tuple(ProducePartition, (topic, partition, batch)))
+                self._logs.append(node.logs.get((topic, partition)))
             if index + 1 < self._count and node.steady_s() >= deadline_s:
                 self._next = index + 1
                 return None

@@ -13,7 +13,7 @@ from streambus_broker.network.connection import error_frame, response_frame
 from streambus_protocol import encode_message, encode_message_parts
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine
+    from collections.abc import Callable, Coroutine, Sequence
 
     from streambus_broker.network.connection import Connection
     from streambus_broker.network.steps import Steps
@@ -200,6 +200,11 @@ class Call:
     def operation(self) -> Any:
         """The `requests.authorizer.Operation` to authorize; None for the API's default."""
         return None
+
+    @property
+    def validated_logs(self) -> Sequence[object]:
+        """The log for which a listener has validated each batch; empty for a native request."""
+        return ()
 
     @property
     def size_bytes(self) -> int:

@@ -93,7 +93,7 @@ class DataServer:
         self.close_counts: dict[str, int] = {}
         self.logins: dict[str, int] = {}
         self.unexpected_errors = 0
-        self.held_bytes = 0
+        self.held_bytes = self._decoding_bytes = 0
         descriptors = descriptors_for_connections()
         self.admission = ConnectionQuotas(
             min(config.connections_max, descriptors),
@@ -353,19 +353,43 @@ class DataServer:
     def reserve_memory(self, connection: Connection, size_bytes: int) -> None:
         """Account for a connection's unfinished frame; pause the connection if over budget.
 
-        The connection with the oldest incomplete frame is never paused, because only completing a
-        frame frees memory. Connections from other brokers are exempt from the budget, because a
-        pause could let their registrations expire.
+        Connections from other brokers are exempt from the budget, because a pause could let their
+        registrations expire.
         """
         if connection.is_peer:
             return
         held = self._partial_frames
         self.held_bytes += size_bytes - held.get(connection, 0)
         held[connection] = size_bytes
-        if self.held_bytes > self._config.queued_bytes_max and connection is not next(iter(held)):
+        if self.held_bytes > self._config.queued_bytes_max and connection not in self._exempt():
             self.reading_paused += 1
             self._over_budget[connection] = None
             connection.transport.pause_reading()
+
+    def _exempt(self) -> list[Connection]:
+        """The connection that reads on beyond the budget, if any.
+
+        Memory is freed only after a frame is complete, so the oldest frame continues. It waits too
+        while complete frames fill half of the budget: decoding them will free memory.
+        """
+        if 2 * self._decoding_bytes > self._config.queued_bytes_max:
+            return []
+        return list(islice(self._partial_frames, 1))
+
+    def decoding_started(self, size_bytes: int) -> None:
+        """Account for a frame that waits for the worker thread; `decoding_ended` has to follow."""
+        self._decoding_bytes += size_bytes
+        self.held_bytes += size_bytes
+        if self.held_bytes > self._config.queued_bytes_max:
+            for connection, partial_bytes in self._partial_frames.items():
+                if connection not in self._over_budget:  # resumed when the frame became complete
+                    self.reserve_memory(connection, partial_bytes)
+
+    def decoding_ended(self, size_bytes: int) -> None:
+        """Release a decoded frame, and resume paused connections if possible."""
+        self._decoding_bytes -= size_bytes
+        self.held_bytes -= size_bytes
+        self._resume()
 
     def release_memory(self, connection: Connection) -> None:
         """Release a connection's incomplete frame, and resume paused connections if possible."""
@@ -392,7 +416,7 @@ class DataServer:
         """
         if self._over_budget:
             has_room = self.held_bytes <= self._config.queued_bytes_max
-            for paused in list(self._over_budget if has_room else islice(self._partial_frames, 1)):
+            for paused in list(self._over_budget) if has_room else self._exempt():
                 self._over_budget.pop(paused, None)
                 paused.maybe_resume_reading()
 

@@ -16,7 +16,12 @@ from streambus_broker.coordinators.group.membership import check_name
 from streambus_broker.coordinators.group.offsets import OffsetReset
 from streambus_broker.errors import RefusedError
 from streambus_broker.network.calls import TimeSlice, free_gradually
-from streambus_broker.network.steps import Steps, collect_in_steps, sort_in_steps
+from streambus_broker.network.steps import (
+    Steps,
+    collect_in_steps,
+    run_optimistically,
+    sort_in_steps,
+)
 from streambus_broker.requests.fast_path import heartbeat_fast_path
 from streambus_protocol import (
     NO_OFFSET,
@@ -110,8 +115,12 @@ class GroupsApi:
             time_slice = TimeSlice(self._node.server, self._node.steady_s)
             if len(request.offsets) > _MANY_OFFSETS:
                 await time_slice.wait()  # decoding has used up the first time slice
+            resolve = partial(self._resolve_offset, call)
             offsets = await time_slice.run(
-                collect_in_steps(self._resolve_offset(call, one) for one in request.offsets)
+                run_optimistically(  # a topic may be recreated meanwhile
+                    lambda: collect_in_steps(map(resolve, request.offsets)),
+                    lambda: self._node.state.index,
+                )
             )
             coordinator = self._coordinators.for_group(
                 request.group

@@ -291,6 +291,7 @@ class ProduceApi:
         request is so large or costly that it must yield to other requests.
         """
         node, results, request = self._node, pending.results, pending.request
+        validated = pending.call.validated_logs
         turn_bytes, stop_s = 0, node.steady_s() + TIME_SLICE_S
         for topic, partition, batch in request.partitions[len(results) :]:
             if turn_bytes and (turn_bytes >= _YIELD_BYTES or node.steady_s() >= stop_s):
@@ -300,6 +301,9 @@ class ProduceApi:
             try:
                 if log is None:
                     raise RefusedError(*node.partition_error(topic, partition))
+                if validated and validated[len(results)] is not log:
+                    detail = "the partition was created or moved during the request; try again"
+                    raise RefusedError(ErrorCode.NOT_LEADER, detail)
                 if topic == COORDINATION_TOPIC:
                     check_not_internal(topic)
                 if pending.refused and (refused := pending.refused.get(len(results))):

@@ -42,6 +42,9 @@ class DeleteRecords(DirectHandler):
     def __init__(self, request: Any, version: int, node: Node) -> None:
         super().__init__(request, version, node)
         self.native = request  # the access rules need only its topic names
+        # A topic may be deleted and recreated while the request waits for followers.
+        known = (node.state.topics.get(each.name) for each in request.topics)
+        self._topic_ids = {each.name: each.topic_id for each in known if each is not None}
 
     async def serve(self, call: Any) -> Any:
         """Delete from all partitions, then wait for their followers."""
@@ -80,6 +83,9 @@ class DeleteRecords(DirectHandler):
         partition = wanted.partition_index
         try:
             replica = self._leader_replica(topic, partition)
+            if self.node.state.topics[topic].topic_id != self._topic_ids.get(topic):
+                code = KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+                return delete_records.DeleteRecordsPartitionResult(partition, -1, code)
             if "delete" not in replica.stored.log.settings.cleanup_policy:
                 code = KafkaErrorCode.POLICY_VIOLATION
                 return delete_records.DeleteRecordsPartitionResult(partition, -1, code)

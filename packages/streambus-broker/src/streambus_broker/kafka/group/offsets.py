@@ -16,7 +16,7 @@ from streambus_broker.kafka.group.classic import ClassicGroup, State
 from streambus_broker.kafka.group.classic_requests import DirectHandler, NamedGroups
 from streambus_broker.kafka.group.consumer_requests import EPOCH_MAX
 from streambus_broker.kafka.large_responses import LARGE_REQUEST_BYTES, SlicedTranslation
-from streambus_broker.kafka.topic_ids import NO_ID
+from streambus_broker.kafka.topic_ids import NO_ID, names_by_id
 from streambus_broker.network.calls import DeferredResponse, TimeSlice
 from streambus_broker.network.steps import Steps, collect_in_steps, run_optimistically
 from streambus_broker.requests.authorizer import Operation
@@ -170,7 +170,9 @@ class OffsetCommit(DirectHandler):
         catalogue = self.groups.coordinators.catalogue()
         state, caller = self.node.state, call.connection.principal
         for topic in request.topics:
-            if not topic.name:
+            # A large request may outlive its topic, and another topic may have the name by now.
+            topic_id = bytes(getattr(topic, "topic_id", NO_ID))
+            if not topic.name or (topic_id != NO_ID and topic_id not in names_by_id(self.node)):
                 codes += [KafkaErrorCode.UNKNOWN_TOPIC_ID] * len(topic.partitions)
                 continue
             if not is_allowed(state, caller, "read", "topic", topic.name):

@@ -1,0 +1,115 @@
+"""Requests that pause: their topics may change meanwhile, and their frames stay in memory."""
+
+import asyncio
+import threading
+
+import pytest
+
+from streambus_broker.controller.commands import CreateTopic
+from streambus_broker.embedded import EmbeddedBroker
+from streambus_broker.kafka.admin.delete_records import DeleteRecords
+from streambus_broker.kafka.produce import ProduceCall
+from streambus_broker.network.calls import run_in_thread
+from streambus_broker.testing import SimulatedCluster
+from streambus_client import AsyncAdmin
+from streambus_protocol import kafka
+from streambus_protocol.kafka import KafkaErrorCode as Code
+from streambus_protocol.kafka.messages import delete_records, metadata, offset_commit, produce
+from tests.broker.conftest import config_for
+from tests.broker.kafka.test_kafka_groups import connect, fetch
+from tests.support.kafka_client import KafkaClient
+from tests.support.waiting import wait_until
+
+MIB = 1 << 20
+
+
+@pytest.mark.parametrize("existed", [False, True])
+def test_a_batch_is_appended_only_to_the_log_that_it_was_validated_for(existed):
+    cluster = SimulatedCluster(1, brokers=1)
+
+    async def program():
+        async with AsyncAdmin(cluster.address, random=cluster.random) as admin:
+            await admin.create_topic("t" if existed else "other")
+            broker = cluster.machines[1].broker
+            node, batch = broker.node, kafka.encode_record_batch([b"v"], base_timestamp_ms=1)
+            topic_id, version = (node.state.topics["t"].topic_id, 13) if existed else (bytes(16), 9)
+            data = produce.TopicProduceData(
+                "t", topic_id, (produce.PartitionProduceData(0, batch),)
+            )
+            request = produce.ProduceRequest(None, 1, 1_000, (data,))
+            frame = kafka.encode_request(request, version, 1)[4:]
+            connection = next(iter(node.server.connections))
+            call = ProduceCall(connection, node, kafka.ProduceCodec(frame, 10), frame)
+            validated = call.translate()
+            if existed:
+                await admin.delete_topic("t")
+            await admin.create_topic("t")
+            answer = broker.pipeline.dispatch(call, validated)
+            _, response = kafka.decode_response(produce.ProduceResponse, answer[4:], version)
+            code = response.responses[0].partition_responses[0].error_code
+            assert code == (Code.UNKNOWN_TOPIC_ID if existed else Code.NOT_LEADER_OR_FOLLOWER)
+            assert node.logs["t", 0].next_offset == 0
+
+    cluster.run(program)
+
+
+def test_delete_records_spares_a_recreated_topic():
+    topic = delete_records.DeleteRecordsTopic("t", (delete_records.DeleteRecordsPartition(0, -1),))
+    with EmbeddedBroker(kafka=True) as running, KafkaClient(running.kafka_address) as client:
+        node = running.broker.node
+        client.create("t")
+        handler = DeleteRecords(delete_records.DeleteRecordsRequest((topic,), 1_000), 2, node)
+        running.clear()
+        client.create("t")
+        client.produce("t", kafka.encode_record_batch([b"v"], base_timestamp_ms=node.clock_ms()))
+        response = asyncio.run_coroutine_threadsafe(handler._delete_all(), node.loop).result()
+        assert response.topics[0].partitions[0].error_code == Code.UNKNOWN_TOPIC_OR_PARTITION
+        assert list(client.read("t")[0].values) == [b"v"]
+
+
+def test_offsets_committed_by_topic_id_do_not_reach_a_recreated_topic():
+    with EmbeddedBroker(kafka=True) as running, connect(running) as client:
+        client.create("t", 2)
+        node, queue = running.broker.node, running.broker.node.server.slice_queue
+        rows = tuple(offset_commit.OffsetCommitRequestPartition(n, 7) for n in range(3_000))
+        topic = offset_commit.OffsetCommitRequestTopic("", node.state.topics["t"].topic_id, rows)
+
+        async def recreate():
+            await running.broker.clear()
+            await node.propose(CreateTopic("t", b"1" * 16, 2, 1, {}, 100))
+            queue.release()
+
+        asyncio.run_coroutine_threadsafe(queue.acquire(), node.loop).result()
+        client.send(offset_commit.OffsetCommitRequest("g", topics=(topic,)), 10)
+        wait_until(lambda: any(each.is_held for each in list(node.server.connections)))
+        asyncio.run_coroutine_threadsafe(recreate(), node.loop).result()
+        codes = {each.error_code for each in client.receive().topics[0].partitions}
+        assert codes == {Code.UNKNOWN_TOPIC_ID}
+        assert 7 not in [each[1] for each in fetch(client)]
+
+
+def test_frames_that_wait_for_the_worker_thread_count_against_the_budget(tmp_path):
+    config = config_for(tmp_path, kafka_listen="127.0.0.1:0", queued_bytes_max=MIB)
+    topics = tuple(metadata.MetadataRequestTopic(name=f"{n:030000}") for n in range(40))
+    small = kafka.encode_request(metadata.MetadataRequest(()), 12, 1)
+    proceed = threading.Event()
+    with (
+        EmbeddedBroker(config) as running,
+        KafkaClient(running.kafka_address) as first,
+        KafkaClient(running.kafka_address) as second,
+    ):
+        server = running.broker.node.server
+        first.ask(metadata.MetadataRequest(()), 12)
+        second.ask(metadata.MetadataRequest(()), 12)
+        asyncio.run_coroutine_threadsafe(run_in_thread(proceed.wait), server.loop)
+        try:
+            first.send(metadata.MetadataRequest(topics, allow_auto_topic_creation=False), 12)
+            wait_until(lambda: server.pending and server.held_bytes > MIB)
+            second.socket.sendall(small[:5])
+            wait_until(lambda: any(map(server.is_over_budget, server.connections)))
+        finally:
+            proceed.set()
+        second.socket.sendall(small[5:])
+        assert len(first.receive().topics) == len(topics)
+        assert second.receive_frame()
+        assert server.held_bytes == 0
