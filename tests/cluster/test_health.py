@@ -10,6 +10,7 @@ from streambus_broker.testing import SimulatedCluster
 from streambus_client import AsyncAdmin, AsyncProducer, TopicPartition
 from streambus_client._health.codes import KINDS
 from streambus_client.errors import BrokerUnreachableError, ClientError, TopicNotFoundError
+from streambus_storage.testing import SimulatedFileSystem
 from tests.repository.conftest import ROOT
 
 
@@ -113,6 +114,44 @@ def test_a_full_disk_prevents_writing_but_not_reading():
         health = await admin.cluster_health()
         assert answers(health) == (False, True, False)
         assert [each.code for each in health.problems] == ["leader_read_only", "disk_full"]
+
+    run(cluster, scenario)
+
+
+def test_replicas_out_of_sync_on_full_disks_get_the_remedy_for_full_disks():
+    cluster = SimulatedCluster(1, disk_free_bytes_min=4 << 20)
+
+    async def scenario(admin, _producer, place):
+        for node in set(cluster.machines) - {place.leader}:
+            disk = cluster.machines[node].disk
+            disk.capacity_bytes = disk.used_bytes + (2 << 20)
+        await asyncio.sleep(5)
+        health = await admin.cluster_health()
+        assert "under_min_in_sync" in by_code(health)
+        assert all("enlarge the disk" in each.remedy for each in health.problems)
+
+    run(cluster, scenario)
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_a_broker_can_fail_as_soon_as_health_says_so_after_a_disk_replacement(seed):
+    cluster = SimulatedCluster(seed)
+
+    async def scenario(admin, producer, _place):
+        cluster.kill(2)
+        await asyncio.sleep(2)
+        cluster.machines[2].disk = SimulatedFileSystem()
+        cluster.start(2)
+        for _ in range(1000):
+            if (await admin.cluster_health()).can_lose_broker:
+                break
+            await asyncio.sleep(0.02)
+        else:
+            pytest.fail("the cluster did not regain its redundancy")
+        cluster.kill(3)
+        await asyncio.sleep(10)
+        assert answers(await admin.cluster_health()) == (True, True, False)
+        await producer.send("t", b"second")
 
     run(cluster, scenario)
 

@@ -105,6 +105,10 @@ class StatusReporter:
             yield "slow_disk", self._quorum.slow_sync
         if credentials is not None and (expiry := credentials.problem(node.clock_ms())):
             yield "certificate_expiring", expiry
+        membership, node_id = self._quorum.membership, node.config.node_id
+        is_replaced = membership.storage_of(node_id) not in (None, self._quorum.storage_id)
+        if is_replaced and membership.is_voter(node_id):
+            yield "voter_replaced", "its metadata log was replaced"
         for key in node.conflicting_defaults:
             yield "defaults_conflict", SETTING_NAMES[key]
 

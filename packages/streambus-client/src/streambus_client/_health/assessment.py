@@ -22,6 +22,7 @@ from streambus_client._health.codes import (
     WRITE,
     describe,
     name_brokers,
+    with_full_disk_remedies,
     without_quorum,
 )
 from streambus_client._health.report import ClusterHealth
@@ -80,13 +81,14 @@ def assess_cluster(facts: ClusterFacts) -> ClusterHealth:
     available = _available_brokers(facts, statuses)
     partition_findings, problems = _check_partitions(facts, statuses, available)
     found = [
-        *_check_quorum(facts, available),
+        *_check_quorum(facts, statuses, available),
         *_check_addresses(facts, statuses),
         *_check_links(facts),
         *partition_findings,
     ]
     for node, status in statuses.items():
         found += _check_broker(facts, node, status)
+    found = with_full_disk_remedies(found)
     if facts.topics is not None:
         found = [
             each
@@ -147,10 +149,20 @@ def _filter_partitions(facts: ClusterFacts, names: Iterable[PartitionName]) -> l
     return [each for each in names if facts.topics is None or each.topic in facts.topics]
 
 
-def _check_quorum(facts: ClusterFacts, able: _Availability) -> Iterator[HealthProblem]:
+def _can_vote(node: int, status: BrokerStatusResponse) -> bool:
+    """Whether a voter counts towards the quorum, according to its own status."""
+    voters = status.layout.voters if status.layout is not None else ()
+    is_demoted = bool(voters) and node not in voters
+    return not is_demoted and all(each.code != "voter_replaced" for each in status.conditions)
+
+
+def _check_quorum(
+    facts: ClusterFacts, statuses: _Statuses, able: _Availability
+) -> Iterator[HealthProblem]:
     layout, voters = facts.layout, set(facts.layout.voters)
     majority, missing = len(voters) // 2 + 1, voters - set(facts.statuses)
     is_single = len(layout.members) == len(voters) == 1
+    working = {node for node in voters & able.serving if _can_vote(node, statuses[node])}
     if voters and len(voters - missing) < majority:
         detail = f"it needs {majority} of {len(voters)} voters, and lacks {name_brokers(missing)}"
         yield describe("no_quorum", detail, missing)
@@ -158,7 +170,7 @@ def _check_quorum(facts: ClusterFacts, able: _Availability) -> Iterator[HealthPr
         yield describe("no_controller")
     elif is_single:
         yield describe("single_broker")
-    elif voters and len(working := voters & able.serving) <= majority:
+    elif voters and len(working) <= majority:
         detail = f"{len(working)} of {len(voters)} voter(s) work, and the quorum needs {majority}"
         yield describe("too_few_voters", detail, working)
     if facts.is_limited:

@@ -23,6 +23,7 @@ _REMEDIES_NEEDING_QUORUM = (
     "broker_down",
     "at_min_in_sync",
 )
+_FULL_DISK_SYMPTOMS = ("under_min_in_sync", "leader_read_only", "under_replicated")
 
 
 class Kind(NamedTuple):
@@ -109,8 +110,8 @@ KINDS = {
     ),
     "broker_down": Kind(
         "{brokers} at {detail}",
-        "Start it, or repair the network. If it is lost, run"
-        " `streambus cluster replace {broker} NEW`.",
+        "Start it, or repair the network. If its disk is lost, start it with an empty directory, or"
+        " run `streambus cluster replace {broker} NEW`.",
     ),
     "directory_vanished": Kind(
         "{brokers}: storage failed: {detail}",
@@ -180,6 +181,11 @@ KINDS = {
         (LOSE_BROKER,),
         is_warning=True,
     ),
+    "voter_replaced": Kind(
+        "{brokers} cannot vote: {detail}",
+        "Wait: with a quorum, the controller restores its vote once it has caught up.",
+        is_warning=True,
+    ),
     "too_few_voters": Kind(
         "the cluster stops if a voter fails: {detail}",
         "Keep at least three voters running; `streambus cluster add` gives a broker a vote.",
@@ -240,6 +246,24 @@ def without_quorum(problem: HealthProblem) -> HealthProblem:
     if problem.code not in _REMEDIES_NEEDING_QUORUM:
         return problem
     return replace(problem, remedy="Restore the metadata quorum first, then check again.")
+
+
+def with_full_disk_remedies(found: list[HealthProblem]) -> list[HealthProblem]:
+    """Advise freeing space for the partition problems that only full disks cause."""
+    full = {node for each in found if each.code == "disk_full" for node in each.brokers}
+
+    def is_symptom(problem: HealthProblem) -> bool:
+        return problem.code in _FULL_DISK_SYMPTOMS and set() < set(problem.brokers) <= full
+
+    blocked = {p for each in found if is_symptom(each) and each.prevents for p in each.partitions}
+    remedy = f"Free disk space on {name_brokers(full)}. {KINDS['disk_full'].remedy}"
+    return [
+        replace(each, remedy=remedy)
+        if is_symptom(each)
+        or (each.code == "coordinator_unavailable" and set() < set(each.partitions) <= blocked)
+        else each
+        for each in found
+    ]
 
 
 def name_brokers(node_ids: Iterable[int]) -> str:
