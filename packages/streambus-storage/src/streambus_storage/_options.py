@@ -215,7 +215,7 @@ class Options:
             )
         if self.compaction_style == TIERED and (self.raw_values_in_log or not self.key_partitioner):
             raise InvalidArgumentError(
-                "tiered compaction needs a key_partitioner, and excludes raw_values_in_log"
+                "tiered compaction needs a key_partitioner, and cannot use raw_values_in_log"
             )
         rate: object = self.compaction_bytes_per_second
         if rate is not None and (not isinstance(rate, int) or isinstance(rate, bool)):

@@ -83,7 +83,8 @@ def _read(paths: list[str]) -> tuple[list[Survivor], list[Survey]]:
     surveys = [each.survey for each in survivors]
     if len({each.identity.storage_id for each in surveys}) < len(surveys):
         raise RecoveryError(
-            "a directory is named twice, or together with a copy of itself", "name each broker once"
+            "a directory is named twice, or one directory is a copy of another",
+            "name each broker once",
         )
     for path in paths:
         if not os.path.isdir(path):

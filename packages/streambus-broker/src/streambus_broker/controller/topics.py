@@ -183,7 +183,7 @@ def _new_partitions(
 
 
 def _allocate_partition_ids(state: ClusterState, added: int) -> ClusterRecord:
-    """The cluster's record after ``added`` partition ids have been allocated."""
+    """Return the `ClusterRecord` with its next partition id advanced by ``added``."""
     return state.cluster._replace(next_partition_id=state.cluster.next_partition_id + added)
 
 

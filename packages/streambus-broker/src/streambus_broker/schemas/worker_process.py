@@ -31,11 +31,11 @@ main(float(sys.argv[1]))
 
 
 class WorkerProcess(asyncio.Protocol):
-    """A worker that answers one request at a time. To be made by `start`, on an event loop.
+    """A worker that answers one request at a time. Create it with `start`, on an event loop.
 
     Attributes:
         process: The process.
-        loaded: The kinds of schemas whose libraries it has loaded.
+        loaded: The schema formats whose libraries it has loaded.
     """
 
     def __init__(self, process: subprocess.Popen[bytes]) -> None:

@@ -153,7 +153,7 @@ class AuditLog:
         )
 
     async def check_present(self, number: int, entry_hash: str, *, is_new_directory: bool) -> None:
-        """Check that the audit entry recorded in the cluster metadata exists, and log if not.
+        """Log an event if this audit log lacks the entry checkpointed in the cluster metadata.
 
         The check runs once per broker start.
 

@@ -48,7 +48,10 @@ class OffsetForLeaderEpochRequest(NamedTuple):
 
 
 class EpochEndOffset(NamedTuple):
-    """The largest epoch up to the requested epoch, and its end offset; both -1 for none."""
+    """The end offset of the requested leader epoch, or of the nearest earlier one in the log.
+
+    The epoch and the offset are -1 if the log has neither.
+    """
 
     error: UInt16
     detail: str | None

@@ -135,7 +135,7 @@ def expire_forwarded(node: Node) -> None:
 
 
 def set_clock(node: Node, now_seconds: float) -> None:
-    """Record the time of a tick. A backward clock jump invalidates the times of earlier rounds."""
+    """Record the current time. If the clock went backwards, discard the heartbeat send times."""
     if now_seconds < node.now:
         node.reads.round_times.clear()
     node.now = now_seconds

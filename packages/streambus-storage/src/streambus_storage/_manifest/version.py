@@ -62,7 +62,7 @@ class Version:
 
     Attributes:
         levels: The tables of each level, newest first in level 0 and in key order in deeper levels.
-        holes: Range deletes that still hide something.
+        holes: The range tombstones that still cover entries in the tables.
         sequence: Everything up to this sequence number is in the tables.
         sublevels: The index of the tables' extents; None if no table has extents.
     """
