@@ -20,6 +20,7 @@ from streambus_protocol import (
     PartitionName,
     PartitionPlacement,
 )
+from streambus_raft import NodeId
 from streambus_storage import DiskFullError
 
 if TYPE_CHECKING:
@@ -105,7 +106,7 @@ class StatusReporter:
             yield "slow_disk", self._quorum.slow_sync
         if credentials is not None and (expiry := credentials.problem(node.clock_ms())):
             yield "certificate_expiring", expiry
-        membership, node_id = self._quorum.membership, node.config.node_id
+        membership, node_id = self._quorum.membership, NodeId(node.config.node_id)
         is_replaced = membership.storage_of(node_id) not in (None, self._quorum.storage_id)
         if is_replaced and membership.is_voter(node_id):
             yield "voter_replaced", "its metadata log was replaced"
