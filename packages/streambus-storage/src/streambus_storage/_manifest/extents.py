@@ -8,15 +8,17 @@ manifest.
 
 from __future__ import annotations
 
+import struct
 import sys
 from array import array
 from bisect import bisect_left, bisect_right
 from dataclasses import dataclass
-from itertools import accumulate, pairwise
+from functools import lru_cache
+from itertools import accumulate, chain, pairwise
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterable, Sequence
 
     from streambus_storage._memtable.range_tombstones import Range
 
@@ -68,6 +70,20 @@ class Extents:
         keys = self.keys
         return [keys[begin:end] for begin, end in pairwise(self.offsets[2 * first : 2 * stop + 1])]
 
+    def row_format(self) -> str | None:
+        """Return the `struct` format of an extent's bounds, if all extents have the same."""
+        lower_bytes, row_bytes = self.offsets[1:3]
+        if len(self.keys) != row_bytes * len(self):
+            return None
+        regular = _regular_offsets(lower_bytes, row_bytes, 1 << len(self).bit_length())
+        is_regular = regular.startswith(self.offsets)
+        return f"{lower_bytes}s{row_bytes - lower_bytes}s" if is_regular else None
+
+    def regular_bounds(self, first: int, stop: int, row_format: str) -> Iterable[bytes]:
+        """Like `bounds`, but several times faster, given the result of `row_format`."""
+        packed = self.keys[self.offsets[2 * first] : self.offsets[2 * stop]]
+        return chain.from_iterable(struct.iter_unpack(row_format, packed))
+
     def ranges(self) -> list[Range]:
         """Return the bounds of all extents."""
         bounds = self.bounds(0, len(self))
@@ -105,6 +121,13 @@ class Extents:
         if len(totals) < 2 or len(offsets) != 2 * len(totals) - 1 or offsets[-1] != len(fields[0]):
             raise ValueError("a table's key ranges (extents) have columns of different lengths")
         return cls(fields[0], offsets, totals, fields[3])
+
+
+@lru_cache(maxsize=16)
+def _regular_offsets(lower_bytes: int, row_bytes: int, count: int) -> bytes:
+    """Return `Extents.offsets` for ``count`` extents whose bounds have equal lengths."""
+    lengths = [lower_bytes, row_bytes - lower_bytes] * count
+    return array("I", [0, *accumulate(lengths)]).tobytes()
 
 
 def _little_endian(column: array[int]) -> array[int]:

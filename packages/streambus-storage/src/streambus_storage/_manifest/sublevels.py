@@ -211,8 +211,8 @@ class Sublevels:
         for references, lowers, uppers in _windows(self._extents):
             order = sorted(range(len(lowers)), key=lowers.__getitem__)
             run.fromlist([references[at] for at in order])
-            ends = [max_upper, *map(uppers.__getitem__, order)]
-            if all(map(le, ends, map(lowers.__getitem__, order))):
+            ends = [max_upper] + [uppers[at] for at in order]
+            if all(map(le, ends, [lowers[at] for at in order])):
                 del order[:-1]  # nothing overlaps, so only the last extent matters
             for at in order:
                 if max_upper <= lowers[at]:
@@ -224,9 +224,19 @@ class Sublevels:
                 open_extents.append((uppers[at], references[at]))
                 numbers = [reference >> _INDEX_BITS for _, reference in open_extents]
                 upper_tables.update(sorted(numbers, key=self.recency)[1:])
-        self._runs, self.heights = [_without(run, upper_tables)], {}
+        if upper_tables:
+            run = self._remove(run, upper_tables)
+        self._runs, self.heights = [run], {}
         for number in sorted(upper_tables, key=self.recency):
             self._insert(number)
+
+    def _remove(self, run: _Run, numbers: set[int]) -> _Run:
+        """Like `_without`, but stop at the last key of these tables."""
+        end = max(each.upper(len(each) - 1) for each in map(self._extents.__getitem__, numbers))
+        stop = bisect_left(run, end, key=self._lower)
+        kept = _without(_Run("Q", run[:stop]), numbers)
+        kept.extend(run[stop:])
+        return kept
 
     def _insert(self, number: int) -> bool:
         """Place a table above all tables it overlaps; return False if any of those is newer."""
@@ -269,6 +279,7 @@ def _windows(tables: dict[int, Extents]) -> Iterator[tuple[list[int], list[bytes
         samples += map(extents.lower, range(skipped, len(extents), _SAMPLE_STEP))
         skipped = (skipped - len(extents)) % _SAMPLE_STEP
     done = dict.fromkeys(tables, 0)
+    formats = {number: extents.row_format() for number, extents in tables.items()}
     for limit in [*sorted(samples)[_WINDOW_SAMPLES::_WINDOW_SAMPLES], END_OF_KEYS]:
         references: list[int] = []
         bounds: list[bytes] = []
@@ -277,7 +288,10 @@ def _windows(tables: dict[int, Extents]) -> Iterator[tuple[list[int], list[bytes
             if first < len(extents) and extents.lower(first) < limit:
                 stop = bisect_left(range(len(extents)), limit, first, key=extents.lower)
                 references += range(base + first, base + stop)
-                bounds += extents.bounds(first, stop)
+                if row_format := formats[number]:
+                    bounds += extents.regular_bounds(first, stop, row_format)
+                else:
+                    bounds += extents.bounds(first, stop)
                 done[number] = stop
         yield references, bounds[::2], bounds[1::2]
 
