@@ -290,10 +290,16 @@ class FetchSessions:
 
     def remove_partition(self, partition_id: int) -> None:
         """Drop a partition from all sessions: leadership was lost, or the leader epoch changed."""
-        for pair in [each for each in self.rates if each[0] == partition_id]:
+        self.remove_partitions([partition_id])
+
+    def remove_partitions(self, partition_ids: list[int]) -> None:
+        """Like `remove_partition` for each id, with one pass over `rates`."""
+        ids = set(partition_ids)
+        for pair in [each for each in self.rates if each[0] in ids]:
             del self.rates[pair]
-        for session in list(self._followers.sessions_for(partition_id)):
-            self._remove_from_session(session, partition_id)
+        for partition_id in filter(self._followers.sessions_for, partition_ids):
+            for session in list(self._followers.sessions_for(partition_id)):
+                self._remove_from_session(session, partition_id)
 
     def sweep(self) -> None:
         """End the sessions of connections that are gone."""

@@ -52,6 +52,9 @@ class LeaderSide(Protocol):
     def record_follower_read(self, broker_id: int) -> None:
         """Note that consumers read from a follower."""
 
+    def remove_partitions(self, partition_ids: list[int]) -> None:
+        """Drop many partitions from all sessions."""
+
     def remove_partition(self, partition_id: int) -> None:
         """Note that this broker no longer leads a partition."""
 

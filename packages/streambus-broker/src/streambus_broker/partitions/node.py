@@ -44,7 +44,6 @@ from streambus_broker.log.keys import (
 from streambus_broker.log.partition import PartitionLog
 from streambus_broker.log.producers import ProducerLimits, ProducerStates
 from streambus_broker.log.retention import RetentionClock
-from streambus_broker.network.calls import free_gradually
 from streambus_broker.partitions.backlog import SLICE_PARTITIONS, Backlog
 from streambus_broker.partitions.consumer_sessions import SessionCache
 from streambus_broker.partitions.disk_guard import DiskGuard
@@ -142,9 +141,9 @@ class Node:
         users_changed: Called when a user is removed or gets a new password.
         changed_count: How many partition changes this process has applied from the metadata log.
         wake_jobs: Wakes all background jobs. Called when the metadata changes or storage fails.
-        backlog: Deferred work that opens the replicas of a large new topic. The work is completed
-            before the next metadata change is applied, so the delay looks like ordinary metadata
-            lag.
+        backlog: Deferred work that opens or frees the replicas of a large topic. The work is
+            completed before the next metadata change is applied, so the delay looks like ordinary
+            metadata lag.
         missing_producer_state: Replicas that this broker leads, but whose producer state it cannot
             read. It refuses writes to them.
         may_have_strays: Whether `remove_stray_partitions` still has to delete unassigned
@@ -582,27 +581,31 @@ class Node:
         `remove_stray_partitions` deletes them later.
         """
         local_ids = [each for each in partition_ids if each in self.replicas]
-        closed = [self.replicas[each] for each in local_ids]
+        closed = []
         for partition_id in local_ids:
-            self._close(self.replicas.pop(partition_id))
+            closed.append(replica := self.replicas.pop(partition_id))
+            self.logs.pop((replica.topic, replica.partition), None)
+            self.missing_producer_state.pop(partition_id, None)
+            replica.stop_leading("this broker no longer holds the partition")
+            if replica.fetches_from != NO_BROKER:
+                replica.fetches_from = NO_BROKER
+                self.fetchers.follow(replica)
+        self.fetch_sessions.remove_partitions(local_ids)
+        if self._ids_on_disk is not None:
+            self._ids_on_disk.update(local_ids)  # recover any remaining records if they return
         if local_ids and self.is_caught_up:
             self._remove_records(local_ids)
-        free_gradually(closed)
+        while len(closed) > SLICE_PARTITIONS:
+            self.backlog.add(partial(self._release, closed[-SLICE_PARTITIONS:]))
+            del closed[-SLICE_PARTITIONS:]
+        self._release(closed)
 
-    def _close(self, replica: Replica) -> None:
-        partition_id = replica.partition_id
-        self.missing_producer_state.pop(partition_id, None)
-        replica.stop_leading("this broker no longer holds the partition")
-        replica.fetches_from = NO_BROKER
-        self.fetchers.follow(replica)
-        self.fetch_sessions.remove_partition(partition_id)
-        self.logs.pop((replica.topic, replica.partition), None)
-        replica.stored.producers.clear()
-        self.server.due += self.waits.pop_partition(partition_id)
-        if (
-            self._ids_on_disk is not None
-        ):  # records may remain: recover them if the partition returns
-            self._ids_on_disk.add(partition_id)
+    def _release(self, closed: list[Replica]) -> None:
+        """Free dropped replicas, and wake the fetches that wait for them."""
+        for replica in closed:
+            replica.stored.producers.clear()
+            self.server.due += self.waits.pop_partition(replica.partition_id)
+        self.server.flush_soon()
 
     def remove_stray_partitions(self) -> None:
         """Delete the records of partitions that are not assigned to this broker.

@@ -202,6 +202,7 @@ class TopicsApi:
         state_machine.plan(node.state, DeleteTopic(name, topic_id))
         if not validate_only:
             await self._quorum.propose(DeleteTopic(name, topic_id))
+            await node.backlog.done.wait()
             node.topics_logger.info("delete_topic", "topic deleted", topic=name)
 
     def _describe(self, name: str) -> TopicSettings:
