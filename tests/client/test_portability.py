@@ -50,13 +50,13 @@ with Consumer(address, "library", group="g", start="earliest") as consumer:
 assert sorted(values) == sorted([b"async", b"small", *[large] * 8])
 """
 SEVERAL_SOCKETS = """
-from streambus_client._blocking._pending_fetch import _wait_readable
+from streambus_client._blocking._pending_fetch import wait_readable
 (quiet, _), (busy, other) = socket.socketpair(), socket.socketpair()
 numbers = [quiet.fileno(), busy.fileno()]
-assert _wait_readable(numbers, 0.01) == set()
+assert wait_readable(numbers, 0.01) == set()
 other.send(b"x")
-assert _wait_readable(numbers, 60) == {busy.fileno()}
-assert _wait_readable([-1], 0) == set()
+assert wait_readable(numbers, 60) == {busy.fileno()}
+assert wait_readable([-1], 0) == set()
 """
 
 

@@ -5,12 +5,16 @@ expires overdue batches.
 
 Each loop takes due work under the producer's lock, sends the request without the lock, and reports
 the result. ``_producer.sender`` makes all decisions.
+
+In a process with many sender threads, each delegates its small requests to a shared I/O loop
+(``_io_loop``), unless a caller waits for them. The sender thread still does everything that may
+take long: connecting, large requests, overdue responses, failures and callbacks.
 """
 
 from __future__ import annotations
 
-import contextlib
 import logging
+import math
 import os
 import threading
 import time
@@ -18,13 +22,22 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from streambus_client._blocking import _finalizers
+from streambus_client._blocking._io_loop import (
+    ROUND_S_MAX,
+    Steps,
+    Task,
+    has_many_senders,
+    in_io_loop,
+)
+from streambus_client._blocking._produce_exchange import ProduceExchange
 from streambus_client._blocking._signal import Signal, wake
 from streambus_client._callbacks import run_callbacks
 from streambus_client._network.operations import refresh_metadata
 from streambus_client._producer.encoding import encode_pending
 from streambus_client._producer.pacer import Pacer
+from streambus_client._producer.sender import is_acknowledged
 from streambus_client._producer.wakeups import MAINTENANCE, LoopId
-from streambus_client.errors import ClientError, ConnectionLostError
+from streambus_client.errors import ClientError
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -32,11 +45,19 @@ if TYPE_CHECKING:
     from streambus_client._blocking._driver import Runner
     from streambus_client._producer.core import ProducerCore
     from streambus_client._producer.sender import Callbacks, CallResult, ProduceCall
-    from streambus_protocol import ProduceResponse
+
+    _Work = ProduceExchange | Callbacks | None
+    """The work that the I/O loop returns to a sender thread."""
 
 _JOIN_S = 2.0
 _ERROR_BACKOFF_S = 0.5
 """The delay before retrying a step that raised an unexpected exception."""
+_DELEGATED_BYTES_MAX = 256 * 1024
+"""The largest request that the I/O loop encodes and sends."""
+_DELEGATED_TIMEOUT_S_MIN = 10 * ROUND_S_MAX
+"""With a shorter delivery timeout, a batch could expire while it waits for the I/O loop."""
+_LOCK_WAIT_S = 0.002
+"""How long the I/O loop waits for a producer's lock, which a slow partitioner may hold."""
 _log = logging.getLogger("streambus_client")
 _pacer: Pacer[threading.Lock] = Pacer()
 if hasattr(os, "register_at_fork"):  # pragma: no branch - missing where nothing can fork
@@ -71,7 +92,7 @@ class BackgroundSender:
         if MAINTENANCE not in self._wakeups.alarms:
             with self._lock:
                 _finalizers.register_at_exit(self)
-                self._spawn(MAINTENANCE, "streambus-producer", self._maintenance_step)
+                self._spawn(MAINTENANCE, "streambus-producer")
 
     def start_or_wake(self) -> None:
         """Start the threads, or wake them all, so that due batches are sent."""
@@ -101,7 +122,7 @@ class BackgroundSender:
 
     def in_background_thread(self) -> bool:
         """Whether the caller runs in a background thread, as a callback does."""
-        return threading.current_thread() in self._threads.values()
+        return in_io_loop() or threading.current_thread() in self._threads.values()
 
     def request_stop(self) -> None:
         """Stop once all submitted records have completed. Takes no lock."""
@@ -132,31 +153,43 @@ class BackgroundSender:
 
     # --- The loops --------------------------------------------------------------------------------
 
-    def _spawn(self, loop: LoopId, name: str, step: Callable[[threading.Lock], bool]) -> None:
+    def _spawn(self, loop: LoopId, name: str) -> None:
         """Start the thread of a background loop if it is not running. Call under the lock."""
         thread = self._threads.get(loop)
         if not self._stopping and (thread is None or not thread.is_alive()):
-            thread = threading.Thread(target=self._run, args=(loop, step), name=name, daemon=True)
+            thread = threading.Thread(target=self._run, args=(loop,), name=name, daemon=True)
             self._threads[loop] = thread
             thread.start()
 
-    def _run(self, loop: LoopId, step: Callable[[threading.Lock], bool]) -> None:
-        """Run a background loop by calling ``step`` repeatedly.
+    def _run(self, loop: LoopId) -> None:
+        """Run a background loop by repeating its step.
 
         A step sleeps by blocking on a lock (the waiter), which another thread releases to wake it.
         """
-        waiter, work = threading.Lock(), Signal(self._lock)
+        waiter = threading.Lock()
+        task: Task | None = None
+        step: Callable[[threading.Lock], bool] = self._maintenance_step
+
+        def notify() -> None:
+            wake(waiter)
+            if task is not None:
+                task.wake()
+
         with self._lock:
             if self._threads[loop] is not threading.current_thread():
                 return  # another thread replaced this thread after an interrupted start
-            work.register(waiter)
-            self._wakeups.attach(loop, work.notify)
+            self._wakeups.attach(loop, notify)
         try:
+            if loop is not None:
+                task = Task()
+                step = partial(self._send_step, loop, task)
             self._run_loop(step, waiter)
         finally:
             with self._lock:
                 self._wakeups.detach(loop)
             self._wakeups.wake_all()
+            if task is not None:
+                task.close()
 
     def _run_loop(self, step: Callable[[threading.Lock], bool], waiter: threading.Lock) -> None:
         """Repeat a step until it returns False; if a step fails, fail all pending futures."""
@@ -193,7 +226,7 @@ class BackgroundSender:
             topics = sender.topics_without_leader(now)
             needs_sequencer = sender.needs_sequencer(now)
             for node in sender.ready_nodes(now):
-                self._spawn(node, f"streambus-producer-{node}", partial(self._send_step, node))
+                self._spawn(node, f"streambus-producer-{node}")
             waiter.acquire(blocking=False)
             pause_s = sender.pause_s(now)
         self._notify_completed(callbacks or [])
@@ -233,7 +266,7 @@ class BackgroundSender:
         self._wakeups.wake_all()
         self._notify_completed(callbacks)
 
-    def _send_step(self, node: int, waiter: threading.Lock) -> bool:
+    def _send_step(self, node: int, task: Task, waiter: threading.Lock) -> bool:
         """Send the next produce request to one leader, or wait until a batch is ready."""
         sender, clock = self._core.sender, self._core.session.clock
         with self._lock:
@@ -244,15 +277,27 @@ class BackgroundSender:
                 pause_s = sender.pause_s(now, node)
         if call is None:
             return self._wait_idle(waiter, pause_s)
+        work: _Work = ProduceExchange(self._core, self._runner, call)
+        while work is not None:
+            if isinstance(work, list):
+                run_callbacks(work)
+            elif not self._complete(work, waiter):
+                break
+            work = task.run(self._delegated_steps(node))
+        return True
+
+    def _complete(self, exchange: ProduceExchange, waiter: threading.Lock) -> bool:
+        """Finish an exchange and report it; return whether to delegate the next requests."""
         try:
-            result = self._deliver(call)
+            result = self._deliver(exchange)
         except Exception as error:  # noqa: BLE001 - a bug fails only these batches
             result = ClientError(f"the background sender failed: {error!r}")
         is_awaited = self.batch_completed.has_waiters
-        self._notify_completed(self._report(call, result))
-        if not is_awaited:
-            self._throttle(waiter, len(call.batches))
-        return True
+        may_delegate = self._may_delegate(exchange.call)
+        self._notify_completed(self._report(exchange.call, result))
+        if not (is_awaited or may_delegate):
+            self._throttle(waiter, len(exchange.call.batches))
+        return may_delegate
 
     def _throttle(self, waiter: threading.Lock, batch_count: int) -> None:
         """Wait for the request rate limiter, unless a caller is waiting for the batches."""
@@ -274,13 +319,60 @@ class BackgroundSender:
             if successor is not None:
                 wake(successor)
 
-    def _deliver(self, call: ProduceCall) -> CallResult:
-        """Send a produce request, and return its response or error.
+    def _may_delegate(self, call: ProduceCall) -> bool:
+        return (
+            has_many_senders()
+            and not (call.is_urgent or self.batch_completed.has_waiters)
+            and call.size_bytes <= _DELEGATED_BYTES_MAX
+            and self._core.options.delivery_timeout_s >= _DELEGATED_TIMEOUT_S_MIN
+        )
+
+    def _delegated_steps(self, node: int) -> Steps[_Work]:
+        """Send requests from the I/O loop, until there is work for the sender thread."""
+        sender, lock = self._core.sender, self._lock
+        is_late = yield None
+        while not (is_late or self._stopping or self._stop_requested):
+            if not lock.acquire(timeout=_LOCK_WAIT_S):
+                break
+            try:
+                now = time.monotonic()
+                call = sender.take(node, now)
+                pause_s = sender.pause_s(now, node) if call is None else None
+            finally:
+                lock.release()
+            if call is None:
+                is_late = yield None, math.inf if pause_s is None else now + pause_s
+            elif work := (yield from self._delegated_request(call)):
+                return work
+            elif self._core.options.acks == 0:  # no response has ended the round
+                is_late = yield None, now
+        return None
+
+    def _delegated_request(self, call: ProduceCall) -> Steps[_Work]:
+        exchange = ProduceExchange(self._core, self._runner, call)
+        if self._may_delegate(call):
+            yield from exchange.advance()
+        if not exchange.is_done or (yield None):
+            return exchange
+        # Reporting a failure may log, and log handlers are user code.
+        if not (
+            is_acknowledged(call, exchange.result) and self._lock.acquire(timeout=_LOCK_WAIT_S)
+        ):
+            return exchange
+        try:
+            callbacks = self._core.sender.complete_call(call, exchange.result, time.monotonic())
+        finally:
+            self._lock.release()
+        self.batch_completed.notify()
+        return callbacks
+
+    def _deliver(self, exchange: ProduceExchange) -> CallResult:
+        """Finish an exchange, and return its response or error.
 
         Return None if no batch could be encoded, or if no response is expected (``acks=0``).
         """
         try:
-            return self._exchange(call) if self._encode(call) else None
+            return exchange.finish() if self._encode(exchange.call) else None
         except ClientError as error:
             return error
 
@@ -299,35 +391,6 @@ class BackgroundSender:
                     callbacks = self._core.sender.fail_unencodable(call, batch, error)
                 self._notify_completed(callbacks)
         return bool(call.batches)
-
-    def _exchange(self, call: ProduceCall) -> ProduceResponse | None:
-        """Send a request, and encode the next batch while awaiting the response."""
-        core, expects_response = self._core, self._core.options.acks != 0
-        pool = self._runner.pool.for_requests(answered=expects_response)
-        address = core.session.cluster.brokers.get(call.node_id)
-        if address is None:
-            raise ConnectionLostError(f"broker {call.node_id}", "the broker left the cluster")
-        timeout_s = core.sender.response_timeout_s(call, core.session.clock())
-        connection = pool.take(address, min(timeout_s, core.sender.connect_timeout_s(call)))
-        request = call.request(core.options.acks, core.ack_timeout_ms)
-        correlation_id = connection.send_request(request, answered=expects_response)
-        if not expects_response:
-            pool.release(connection)
-            return None
-        with self._lock:
-            next_batch = core.sender.encode_ahead(call)
-        if next_batch is not None:
-            with contextlib.suppress(ClientError):  # reported when that batch is sent
-                encode_pending(next_batch, core.options.codec)
-        leader_check = core.sender.leader_check(call)
-        should_abandon = (
-            None if leader_check is None else partial(self._runner.run_leader_check, leader_check)
-        )
-        reply = pool.finish(connection, correlation_id, timeout_s, should_abandon)
-        if reply.error is not None:
-            raise reply.error
-        response: ProduceResponse = reply.message
-        return response
 
     def _notify_completed(self, callbacks: Callbacks) -> None:
         """Wake all waiters, then run the callbacks without the lock."""

@@ -83,6 +83,8 @@ class BlockingConnection:
         self._timeout_s: float | None = None
         self._receive_bytes = RECEIVE_BYTES_MIN
         self._spin = BusyPoll() if may_spin() else None
+        self._encrypt: Callable[[bytes], bytes] | None = None
+        self._queued: bytes | memoryview = b""
 
     def open(self, timeout_s: float, endpoints: Endpoints) -> None:
         """Connect and complete the handshake within ``timeout_s``.
@@ -158,6 +160,7 @@ class BlockingConnection:
         from streambus_client._blocking._tls import TlsSocket  # ssl is slow to import
 
         self.socket = secured = TlsSocket(self.socket, context, self.address.host)
+        self._encrypt = secured.encrypt
         secured.tls_handshake(deadline)
 
     def _log_in(self, login: Security, deadline: float) -> None:
@@ -199,6 +202,47 @@ class BlockingConnection:
             self.close()
             raise
         return correlation_id
+
+    def queue_request(self, message: tuple[Any, ...], *, answered: bool) -> int:
+        """Encode a request for `send_queued`, and return its correlation id."""
+        try:
+            correlation_id, frame = self.core.request(message, answered=answered)
+            self._queued = frame if self._encrypt is None else self._encrypt(frame)
+        except OSError as error:
+            self._fail(error)
+        except BaseException:
+            self.close()
+            raise
+        return correlation_id
+
+    def send_queued(self, *, blocking: bool) -> bool:
+        """Write the rest of the queued request; return whether all of it is written.
+
+        Raises:
+            ConnectionLostError: the write failed; the connection is closed.
+        """
+        try:
+            if not _DONT_WAIT:
+                self._set_timeout(self._options.request_timeout_s if blocking else 0.0)
+            while queued := self._queued:
+                sent = self.socket.send(queued, 0 if blocking else _DONT_WAIT)
+                self._queued = memoryview(queued)[sent:] if sent < len(queued) else b""
+        except OSError as error:
+            if blocking or not isinstance(error, BlockingIOError):
+                self._fail(error)
+        except BaseException:
+            self.close()
+            raise
+        return not self._queued
+
+    def poll_response(self, correlation_id: int) -> Response | None:
+        """Read once without blocking; return the response if it is complete."""
+        try:
+            responses = self.receive(0.0)
+            return self._match_response(responses, correlation_id) if responses else None
+        except BaseException:
+            self.close()
+            raise
 
     def finish(
         self,

@@ -81,7 +81,7 @@ def select_ready(
 ) -> list[InFlightFetch]:
     """Wait for response data; return the in-flight fetches that are readable or overdue."""
     fds = [fetch.connection.socket.fileno() for fetch in fetches]  # -1: it was closed
-    ready = _wait_readable(fds if wakeup is None else [*fds, wakeup.number], timeout_s)
+    ready = wait_readable(fds if wakeup is None else [*fds, wakeup.number], timeout_s)
     if wakeup is not None and wakeup.number in ready:
         wakeup.clear()
     now = time.monotonic()
@@ -92,7 +92,7 @@ def select_ready(
     ]
 
 
-def _wait_readable(fds: list[int], timeout_s: float) -> set[int]:
+def wait_readable(fds: list[int], timeout_s: float) -> set[int]:
     """Wait until some sockets are readable; return their descriptors."""
     if hasattr(select, "poll"):  # on Unix, select() refuses descriptors from 1024 on
         poller = select.poll()

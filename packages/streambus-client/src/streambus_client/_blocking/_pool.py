@@ -93,7 +93,7 @@ class ConnectionPool:
         timeout_s = min(timeout_s, self._session.options.connect_timeout_s)
         deadline = time.monotonic() + timeout_s
         while True:
-            connection = self._pop_idle(address)
+            connection = self.take_idle(address)
             if connection is not None:
                 return connection
             connection = self._reserve_connection(address)
@@ -211,7 +211,8 @@ class ConnectionPool:
         found = [reference() for reference in list(self._live_connections)]
         return [connection for connection in found if connection is not None]
 
-    def _pop_idle(self, address: Address) -> BlockingConnection | None:
+    def take_idle(self, address: Address) -> BlockingConnection | None:
+        """Take an idle connection, if there is one. Never blocks."""
         idle = self.idle(address)
         while idle:
             try:

@@ -67,8 +67,12 @@ class TlsSocket(SelfClosingSocket):
 
     def sendall(self, data: bytes, flags: int = 0) -> None:  # type: ignore[override]  # bytes are all we send
         """Encrypt and write all the data."""
+        super().sendall(self.encrypt(data), flags)
+
+    def encrypt(self, data: bytes) -> bytes:
+        """Return the TLS records for the data; they must be written next, with ``send``."""
         self._tls.write(data)
-        super().sendall(self._outgoing.read(), flags)
+        return self._outgoing.read()
 
     def recv(self, bytes_max: int, flags: int = 0) -> bytes:  # noqa: ARG002 - the interface's
         """Return all received data, at least one byte; empty at end of stream.

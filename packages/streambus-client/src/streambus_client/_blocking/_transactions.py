@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Self
 
 from streambus_client._blocking._background import BackgroundSender
 from streambus_client._blocking._member import MemberClient
+from streambus_client._blocking._produce_exchange import ProduceExchange
 from streambus_client._blocking._producer_io import SendingClient
 from streambus_client._group.dead_letters import (
     REASSIGNMENT_ERRORS,
@@ -73,7 +74,8 @@ class _TransactionBackground(BackgroundSender):
             nodes = sender.ready_nodes(now)
             call = sender.take(nodes.pop(), now) if len(nodes) == 1 else None
         if call is not None:
-            self._notify_completed(self._report(call, self._deliver(call)))
+            exchange = ProduceExchange(self._core, self._runner, call)
+            self._notify_completed(self._report(call, self._deliver(exchange)))
         return super().flush(timeout_s)
 
     def finish(self, deadline: float) -> None:

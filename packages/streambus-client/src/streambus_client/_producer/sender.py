@@ -20,6 +20,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
+from operator import attrgetter
 from typing import TYPE_CHECKING
 
 from streambus_client._backoff import Backoff, wait_before_retry_s
@@ -61,6 +62,7 @@ Callbacks = list[Callable[[], None]]
 CallResult = ProduceResponse | ClientError | None
 
 _new_tuple = tuple.__new__
+_error_of = attrgetter("error")
 _LEADER_REFRESH_S = 0.1
 _PAUSE_S_MIN = 0.001
 _OVERDUE_PAUSE_S = 0.02
@@ -82,6 +84,8 @@ class ProduceCall:
         failures: the highest number of previous attempts among the batches.
         deadline: the latest delivery deadline of any batch, in seconds.
         metadata_changes: the count of metadata changes when the broker was chosen.
+        is_urgent: whether a batch is full, flushed or retried, so that a delay cannot enlarge it.
+        size_bytes: the estimated size of the batches before compression.
     """
 
     node_id: int
@@ -89,6 +93,8 @@ class ProduceCall:
     failures: int
     deadline: float
     metadata_changes: int
+    is_urgent: bool = False
+    size_bytes: int = 0
 
     def request(self, acks: int, timeout_ms: int) -> ProduceRequest:
         """Build the request; every batch must already be encoded."""
@@ -97,6 +103,15 @@ class ProduceCall:
             for batch in self.batches
         ]
         return ProduceRequest(acks, timeout_ms, tuple(partitions))
+
+
+def is_acknowledged(call: ProduceCall, result: CallResult) -> bool:
+    """Whether every batch of a call succeeded."""
+    if result is None:
+        return True
+    if isinstance(result, ClientError) or len(result.partitions) != len(call.batches):
+        return False
+    return not any(map(_error_of, result.partitions))
 
 
 class Sender:
@@ -238,8 +253,10 @@ class Sender:
                 call.failures = batch.attempts
             if batch.deadline > call.deadline:
                 call.deadline = batch.deadline
+            call.is_urgent |= batch.closed
             call.batches.append(accumulator.take(batch.where))
             self._assign_sequence(batch)
+            call.size_bytes += batch.size_bytes
             room -= batch.size_bytes + _PER_PARTITION_BYTES
             if room < size_bytes_max or self._request_bytes_max - room >= _REQUEST_BYTES:
                 break

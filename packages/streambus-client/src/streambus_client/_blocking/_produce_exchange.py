@@ -1,0 +1,133 @@
+"""One produce request and its response, on a pooled connection.
+
+`ProduceExchange.advance` gets as far as it can without blocking. `ProduceExchange.finish` blocks,
+and continues from any stage.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from functools import partial
+from typing import TYPE_CHECKING
+
+from streambus_client._network.operations import OVERDUE_S
+from streambus_client._producer.encoding import encode_pending
+from streambus_client.errors import ClientError, ConnectionLostError
+
+if TYPE_CHECKING:
+    from streambus_client._blocking._connection import BlockingConnection
+    from streambus_client._blocking._driver import Runner
+    from streambus_client._blocking._io_loop import Steps
+    from streambus_client._producer.core import ProducerCore
+    from streambus_client._producer.sender import CallResult, ProduceCall
+
+
+class ProduceExchange:
+    """The progress of one produce request. One thread at a time uses it.
+
+    Attributes:
+        call: the broker and the batches.
+        is_done: whether the exchange has ended.
+        result: the response or the error; None with ``acks=0``.
+    """
+
+    __slots__ = (
+        "_connection",
+        "_core",
+        "_correlation_id",
+        "_pool",
+        "_runner",
+        "_sent_at",
+        "call",
+        "is_done",
+        "result",
+    )
+
+    def __init__(self, core: ProducerCore, runner: Runner, call: ProduceCall) -> None:
+        self._core = core
+        self._runner = runner
+        self._pool = runner.pool.for_requests(answered=core.options.acks != 0)
+        self._connection: BlockingConnection | None = None
+        self._correlation_id = 0
+        self._sent_at: float | None = None
+        self.call = call
+        self.is_done = False
+        self.result: CallResult = None
+
+    def advance(self) -> Steps[None]:
+        """Encode, send and receive in the I/O loop; stop at the first step that would block."""
+        core, call = self._core, self.call
+        try:
+            for batch in call.batches:
+                encode_pending(batch, core.options.codec)
+        except ClientError:
+            return  # the sender thread encodes the batch again, and fails it
+        address = core.session.cluster.brokers.get(call.node_id)
+        if address is None or (connection := self._pool.take_idle(address)) is None:
+            return
+        try:
+            self._queue_request(connection)
+            if (yield None) or not connection.send_queued(blocking=False):
+                return
+            if core.options.acks != 0:
+                self._sent_at = now = time.monotonic()
+                overdue_s = min(OVERDUE_S, core.sender.response_timeout_s(call, now))
+                if (yield connection.socket, now + overdue_s):
+                    return
+                reply = connection.poll_response(self._correlation_id)
+                if reply is None:
+                    return
+                self.result = reply.error or reply.message
+            self._pool.release(connection)
+        except ClientError as error:
+            if isinstance(error, ConnectionLostError):
+                self._pool.record_failure(address, error)
+            self.result = error
+        self.is_done = True
+
+    def finish(self) -> CallResult:
+        """Do the remaining steps, and return the result. The batches must be encoded.
+
+        Raises:
+            ClientError: the request could not be sent, or got no response.
+        """
+        if self.is_done:
+            return self.result
+        core, call, pool = self._core, self.call, self._pool
+        now = time.monotonic()
+        waited_s = 0.0 if self._sent_at is None else now - self._sent_at
+        timeout_s = core.sender.response_timeout_s(call, now - waited_s) - waited_s
+        connection = self._connection
+        if connection is None:
+            address = core.session.cluster.brokers.get(call.node_id)
+            if address is None:
+                raise ConnectionLostError(f"broker {call.node_id}", "the broker left the cluster")
+            connection = pool.take(address, min(timeout_s, core.sender.connect_timeout_s(call)))
+            self._queue_request(connection)
+        connection.send_queued(blocking=True)
+        if core.options.acks == 0:
+            pool.release(connection)
+            return None
+        self._encode_ahead()
+        check = core.sender.leader_check(call)
+        gives_up = None if check is None else partial(self._runner.run_leader_check, check)
+        reply = pool.finish(
+            connection, self._correlation_id, timeout_s, gives_up, overdue_s=OVERDUE_S - waited_s
+        )
+        result: CallResult = reply.error or reply.message
+        return result
+
+    def _queue_request(self, connection: BlockingConnection) -> None:
+        acks = self._core.options.acks
+        request = self.call.request(acks, self._core.ack_timeout_ms)
+        self._correlation_id = connection.queue_request(request, answered=acks != 0)
+        self._connection = connection
+
+    def _encode_ahead(self) -> None:
+        """Encode the next batch while the broker handles this request."""
+        with self._runner.lock:
+            batch = self._core.sender.encode_ahead(self.call)
+        if batch is not None:
+            with contextlib.suppress(ClientError):  # reported when that batch is sent
+                encode_pending(batch, self._core.options.codec)
