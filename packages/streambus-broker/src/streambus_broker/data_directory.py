@@ -42,8 +42,6 @@ _FOREIGN_FILES = {"meta.properties": "a log directory of Kafka", "CURRENT": "a s
 _META_MEMTABLE_BYTES = 1024 * 1024
 _META_CACHE_BYTES = 1024 * 1024
 _RESERVE_BYTES_MAX = 4 * 1024 * 1024
-_LARGE_MEMTABLE_BYTES = 16 * 1024 * 1024
-"""From this size on, writes stall at two full memtables instead of three, to bound the memory."""
 
 
 def data_tree_options(config: BrokerConfig) -> dict[str, Any]:
@@ -52,7 +50,7 @@ def data_tree_options(config: BrokerConfig) -> dict[str, Any]:
         "compaction_style": "tiered",
         "key_partitioner": partition_of,
         "memtable_bytes": config.memtable_bytes,
-        "memtables_max": 1 if config.memtable_bytes >= _LARGE_MEMTABLE_BYTES else 2,
+        "memtables_max": 2,
         "table_bytes": 4 * config.memtable_bytes,
         "purge_seconds": config.purge_delay_ms / 1000,
         "cache_bytes": config.block_cache_bytes,

@@ -15,7 +15,7 @@ import sys
 from typing import TYPE_CHECKING, TextIO
 
 from streambus_broker._compat import RENAMED_SETTINGS
-from streambus_broker.commands.allocator import share_one_arena, trim_heap
+from streambus_broker.commands.allocator import share_one_arena
 from streambus_broker.commands.collector import CHECK_S, FullCollections, tune_collector
 from streambus_broker.commands.flags import FlagParser
 from streambus_broker.commands.supervision import notify, reexec, stop_on_signals
@@ -132,8 +132,6 @@ async def _serve(config: BrokerConfig, log_stream: TextIO) -> bool:
         tune_collector()
         collections = FullCollections(lambda: _count_items(broker))
         broker.jobs.every(CHECK_S, "collect_garbage", collections.check)
-        server = broker.node.server
-        broker.jobs.spawn(trim_heap(lambda: server.bytes_in + server.bytes_out))
         waiters = {loop.create_task(one.wait()) for one in (stop, restart, broker.failed)}
         await asyncio.wait(waiters, return_when=asyncio.FIRST_COMPLETED)
         for task in waiters:
