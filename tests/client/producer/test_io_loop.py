@@ -3,6 +3,7 @@
 import math
 import signal
 import socket
+import sys
 import threading
 import time
 from contextlib import ExitStack, closing
@@ -12,7 +13,7 @@ import pytest
 
 from streambus_client import Consumer, Producer
 from streambus_client._blocking._io_loop import ROUND_S_MAX, SENDERS_MIN, Task, in_io_loop
-from streambus_client.errors import DeliveryTimedOutError, RecordTooLargeError
+from streambus_client.errors import ClientError, DeliveryTimedOutError, RecordTooLargeError
 
 
 @pytest.fixture(autouse=True)
@@ -90,13 +91,39 @@ def test_small_requests_are_sent_by_the_loop_which_ends_with_its_producers(addre
         if event == "call" and frame.f_code.co_name == "send_queued":
             sent.append(in_io_loop())
 
-    threading.setprofile(profile)
-    try:
-        with Producer(address) as producer:
-            wait_until(lambda: deliver(producer, topic) and sent[-3:] == [True] * 3)
-    finally:
-        threading.setprofile(None)
+    def profile_loop(function):  # the loop's thread may be running already
+        yield
+        sys.setprofile(function)
+
+    with closing(Task()) as task:
+        task.run(profile_loop(profile))
+        threading.setprofile(profile)
+        try:
+            with Producer(address) as producer:
+                wait_until(lambda: deliver(producer, topic) and sent[-3:] == [True] * 3)
+        finally:
+            threading.setprofile(None)
+            task.run(profile_loop(None))
     wait_until(lambda: all("producer" not in t.name for t in set(threading.enumerate()) - before))
+
+
+def test_finalizer_that_waits_in_the_loop_gets_an_error(broker_process):
+    topic = broker_process.new_topic()
+
+    def finalizer():
+        yield
+        producer.flush()
+
+    with Producer(broker_process.address) as producer, closing(Task()) as task:
+        deliver(producer, topic)
+        broker_process.send(signal.SIGSTOP)
+        try:
+            future = producer.submit(topic, b"")
+            with pytest.raises(ClientError, match="would deadlock"):
+                task.run(finalizer())
+        finally:
+            broker_process.revive()
+        assert future.result().offset == 1
 
 
 @pytest.mark.parametrize("acks", [0, 1, "all"])

@@ -28,7 +28,7 @@ from collections.abc import Generator
 from typing import Any, TypeAlias, TypeVar
 
 from streambus_client._blocking._pending_fetch import wait_readable
-from streambus_client._blocking._signal import wake
+from streambus_client._blocking._signal import SharedThread, wake
 from streambus_client._network.sockets import SelfClosingSocket
 
 T = TypeVar("T")
@@ -113,7 +113,7 @@ class _Loop:
             SelfClosingSocket(fileno=end.detach()) for end in socket.socketpair()
         )
         self._sender.settimeout(0)
-        self.thread = threading.Thread(target=self._run, name="streambus-producer-io", daemon=True)
+        self.thread = SharedThread(target=self._run, name="streambus-producer-io", daemon=True)
 
     def interrupt(self) -> None:
         """End the current or next wait."""

@@ -24,6 +24,10 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 
+class SharedThread(threading.Thread):
+    """A thread that serves many clients, and therefore must not wait for any of them."""
+
+
 class Signal:
     """A condition variable that is safe against exceptions from signal handlers.
 
@@ -66,9 +70,14 @@ class Signal:
         """Wait for a condition, checked under the lock; False on timeout.
 
         Raises:
-            ClientError: the caller is a signal handler that interrupted this client, so waiting
-                would deadlock.
+            ClientError: the caller is a signal handler that interrupted this client, or a finalizer
+                that interrupted a `SharedThread`, so waiting would deadlock.
         """
+        if isinstance(threading.current_thread(), SharedThread) and not holds():
+            raise ClientError(
+                "this call would deadlock: a finalizer has interrupted the producers' I/O thread;"
+                " flush and close producers explicitly"
+            )
         if is_lock_owned(self.lock) and not holds():
             raise ClientError(
                 "this call would deadlock: a signal handler has "
