@@ -477,7 +477,8 @@ class DataServer:
         for index, connection in enumerate(list(self.connections)):
             if index % _SWEEP_SLICE == _SWEEP_SLICE - 1:
                 await asyncio.sleep(0)
-            if connection.is_held:
+            awaits_decoder = self.is_over_budget(connection) and not self._exempt()
+            if connection.is_held or awaits_decoder:
                 self._reset_timeouts(connection)
             began = connection.frame_began_tick
             if connection.ready and tick >= connection.expiry_tick:
