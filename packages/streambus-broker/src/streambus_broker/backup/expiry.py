@@ -87,15 +87,17 @@ class BackupExpirer:
             self.delete_scratch_file()
         ended = ManifestPosition(horizon.number, now_ms + int((node.steady_s() - began_s) * 1000))
         await repository.create(ended.name(PASSES), b"")
-        with contextlib.suppress(_StoppedError):
-            after = self._last_examined.get(repository.url, "")
-            after = await delete_orphans(repository, horizon, after, pace)
-            self._last_examined = {repository.url: after}
-        if repacker.damage:
-            name, problem = min(repacker.damage.items())
-            remedy = "`streambus backup verify` lists all damaged objects"
-            raise BackupError(repository.url, f"cannot repack {name}: {problem}", remedy)
-        if repacker.oversized:
-            problem = f"keeps the overwritten records of {len(repacker.oversized)} partitions"
-            remedy = f"make room for their keys on the disk of {node.config.data_dir}"
-            raise BackupError(repository.url, problem, remedy)
+        try:
+            with contextlib.suppress(_StoppedError):
+                after = self._last_examined.get(repository.url, "")
+                after = await delete_orphans(repository, horizon, after, pace)
+                self._last_examined = {repository.url: after}
+        finally:  # a failed search must not hide the problems of the pass
+            if repacker.damage:
+                name, problem = min(repacker.damage.items())
+                remedy = "`streambus backup verify` lists all damaged objects"
+                raise BackupError(repository.url, f"cannot repack {name}: {problem}", remedy)
+            if repacker.oversized:
+                problem = f"keeps the overwritten records of {len(repacker.oversized)} partitions"
+                remedy = f"make room for their keys on the disk of {node.config.data_dir}"
+                raise BackupError(repository.url, problem, remedy)
