@@ -1,6 +1,7 @@
 """Producers share one I/O loop, and none of them can block another."""
 
 import math
+import os
 import signal
 import socket
 import sys
@@ -8,7 +9,6 @@ import threading
 import time
 from contextlib import ExitStack, closing
 
-import psutil
 import pytest
 
 from streambus_client import Consumer, Producer
@@ -118,6 +118,7 @@ def test_finalizer_that_waits_in_the_loop_gets_an_error(broker_process):
         deliver(producer, topic)
         broker_process.send(signal.SIGSTOP)
         try:
+            os.waitid(os.P_PID, broker_process.pid, os.WSTOPPED | os.WNOWAIT)
             future = producer.submit(topic, b"")
             with pytest.raises(ClientError, match="would deadlock"):
                 task.run(finalizer())
@@ -199,7 +200,7 @@ def test_silent_broker_fails_the_batch_at_its_deadline(broker_process):
         producer._core.accumulator._delivery_timeout_s = 0.5  # only for the next record
         broker_process.send(signal.SIGSTOP)
         try:
-            wait_until(lambda: psutil.Process(broker_process.pid).status() == "stopped")
+            os.waitid(os.P_PID, broker_process.pid, os.WSTOPPED | os.WNOWAIT)
             with pytest.raises(DeliveryTimedOutError):
                 deliver(producer, topic)
         finally:
