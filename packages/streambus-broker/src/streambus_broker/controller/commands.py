@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
 FORMAT_VERSION = 1
-LEVEL_MIN, LEVEL_MAX = 1, 4
+LEVEL_MIN, LEVEL_MAX = 1, 5
 """The range of metadata levels that this release supports. The first new command or field after a
 release raises the maximum. The minimum rises when a release drops support for an old format.
 """
