@@ -208,8 +208,8 @@ class Manifest(NamedTuple):
     Attributes:
         number: The manifest's number, from 0.
         before: Digest of the manifest before it; empty in the first.
-        anew: The partitions whose logs were truncated. They are saved again from the start, and
-            later restore points ignore their data in earlier manifests.
+        reset_ids: The partitions whose logs were truncated. They are saved again from the start,
+            and later restore points ignore their data in earlier manifests.
         objects: The objects that hold the new batches.
         moments: The restore points whose records are all saved as of this manifest, in order.
         standing: A checkpoint of all earlier manifests; present in every `STANDING_EVERY`-th one.
@@ -219,7 +219,7 @@ class Manifest(NamedTuple):
 
     number: int
     before: bytes
-    anew: tuple[int, ...]
+    reset_ids: tuple[int, ...]
     objects: tuple[SavedObject, ...]
     moments: tuple[RestorePoint, ...]
     standing: Checkpoint | None

@@ -96,7 +96,7 @@ class BackupState:
             self._written_state = checkpoint.state
             self.first_ms, self.last_ms = checkpoint.first_ms, checkpoint.last_ms
             self.exact_ms = checkpoint.exact_ms
-        for partition_id in manifest.anew:
+        for partition_id in manifest.reset_ids:
             self._forget_saved(partition_id)
         self._add_objects(manifest.objects)
         self._add_restore_points(manifest.moments)

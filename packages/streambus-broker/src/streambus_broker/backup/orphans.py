@@ -77,7 +77,7 @@ class _OrphanSearch:
         self.next_number, self._digest = manifest.number + 1, digest
 
     def _add_ranges(self, manifest: Manifest) -> None:
-        for key in manifest.anew:
+        for key in manifest.reset_ids:
             self._listed.pop(key, None)
         for piece in (piece for each in manifest.objects for piece in each.pieces):
             start, known = piece.base_offset, self._listed.get(piece.partition_id)

@@ -106,7 +106,7 @@ class RestorePlanner:
         if counts and checkpoint is not None and self._first_ms < 0:
             self._ends = dict(checkpoint.ends)
             self._metadata, self._saved_before = checkpoint.state, checkpoint.saved
-        for partition_id in manifest.anew:
+        for partition_id in manifest.reset_ids:
             self._invalid_before[partition_id] = len(self._objects)
         for saved in manifest.objects:
             self._objects.append(saved)

@@ -85,7 +85,7 @@ class Repacker:
         volumes = [each for each in await self._repository.list_latest(VOLUMES) if each < horizon]
         for volume in volumes:
             for manifest, _ in await self._repository.read_volume(volume):
-                self._invalid_before.update(dict.fromkeys(manifest.anew, manifest.number))
+                self._invalid_before.update(dict.fromkeys(manifest.reset_ids, manifest.number))
         state = ClusterState()
         state.load(checkpoint.state)
         unlisted = dict(checkpoint.ends)

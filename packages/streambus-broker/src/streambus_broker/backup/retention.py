@@ -133,7 +133,7 @@ async def delete_expired(
         objects = [saved for each in manifests for saved in each.objects]
         dead = [each.name for each in objects if not is_needed(each, checkpoint)]
         await repository.store.delete(dead)
-        has_truncation = volume != volumes[0] and any(each.anew for each in manifests)
+        has_truncation = volume != volumes[0] and any(each.reset_ids for each in manifests)
         if len(dead) == len(objects) and not has_truncation and versions[volume.number] == [volume]:
             await repository.store.delete([volume.name(VOLUMES)])
     return RetentionResult(to_scan[-1].number if to_scan else 0, first_ms)
