@@ -9,25 +9,53 @@ from __future__ import annotations
 
 import argparse
 import contextlib
+import math
 import random
 import socket
 import subprocess
 import sys
 import tempfile
 import time
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from bench.report import Report, Row, at_most
+from bench.report import Report, Row, Sample, Target, at_most
 from streambus_client import Admin, Producer
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
 MARK = b"record of the large topic"
+STARTS = 5
 WAIT_S_MAX = 900.0
 ROUND_BYTES = 8 << 20
 """Every partition gets a batch per round, so by default every flush holds all partitions."""
+
+
+@dataclass(frozen=True)
+class Load:
+    """The data that one run writes to the large topic."""
+
+    partitions: int
+    gigabytes: float
+    batch_bytes: int
+
+    @property
+    def rounds(self) -> int:
+        """The number of batches in each partition."""
+        return math.ceil(self.gigabytes * 1e9 / (self.partitions * self.batch_bytes))
+
+    @property
+    def total_bytes(self) -> int:
+        """The size of all values."""
+        return self.rounds * self.partitions * self.batch_bytes
+
+    def row(self, what: str, figure: float, unit: str, target: Target | None) -> Row:
+        """Label a figure with this load."""
+        part = f"{self.partitions:,} partition{'s' * (self.partitions != 1)}"
+        note = f"{self.gigabytes:g} GB in batches of {self.batch_bytes:,} bytes"
+        return Row(f"{what}, {part}", figure, unit, target=target, note=note, part=part)
 
 
 def _wait(condition: Callable[[], bool], interval_s: float) -> None:
@@ -68,21 +96,22 @@ def _counter(pid: int, file: str, name: str) -> int:
     return int(words[words.index(f"{name}:") + 1]) + sum(_counter(c, file, name) for c in children)
 
 
-def _fill(address: str, partitions: int, total_bytes: float, batch_bytes: int) -> int:
-    """Write rounds of one batch to each partition; return the bytes of the values."""
+def _peak_mb(pid: int) -> float:
+    return _counter(pid, "status", "VmHWM") * 1024 / 1e6
+
+
+def _fill(address: str, load: Load) -> None:
+    """Write rounds of one batch to each partition."""
     with Admin(address) as admin:
         admin.create_topic("slow")
-        admin.create_topic("large", partitions=partitions)
-    value = MARK + random.Random(1).randbytes(max(0, batch_bytes - len(MARK)))
-    written = 0
+        admin.create_topic("large", partitions=load.partitions)
+    value = MARK + random.Random(1).randbytes(load.batch_bytes - len(MARK))
     with Producer(address, acks="all") as producer:
-        while written < total_bytes:
-            for partition in range(partitions):
+        for _ in range(load.rounds):
+            for partition in range(load.partitions):
                 producer.submit("large", value, partition=partition)
             producer.submit("slow", b"slow")
             producer.flush()
-            written += partitions * len(value)
-    return written
 
 
 def _is_idle(pid: int) -> bool:
@@ -99,44 +128,48 @@ def _is_purged(tree: Path) -> bool:
         return False
 
 
-def measure(folder: Path, partitions: int, gigabytes: float, batch_bytes: int | None) -> list[Row]:
-    """Fill a broker, restart it and delete its topic."""
-    batch_bytes = batch_bytes or min(512 << 10, ROUND_BYTES // partitions)
-    tree = folder / "data"
+def measure_writes(folder: Path, load: Load) -> list[Row]:
+    """Fill a new broker, and stop it once its merges have ended."""
     with _running_broker(folder) as (address, pid):
         began = time.monotonic()
-        written = _fill(address, partitions, gigabytes * 1e9, batch_bytes)
-        rate = written / (time.monotonic() - began) / 1e6
+        _fill(address, load)
+        rate = load.total_bytes / (time.monotonic() - began) / 1e6
         _wait(lambda: _is_idle(pid), 0)
-        amplification = _counter(pid, "io", "wchar") / written
-        peak_kib = _counter(pid, "status", "VmHWM")
-        files = len(list(tree.iterdir()))
-    began = time.monotonic()
+        amplification = _counter(pid, "io", "wchar") / load.total_bytes
+        files = len(list((folder / "data").iterdir()))
+        files_max = 2 * load.partitions + 100 * load.total_bytes / 2**30
+        return [
+            load.row("write rate", rate, "MB/s", None),
+            load.row("write amplification", amplification, "×", at_most(3)),
+            load.row("files", files, "files", at_most(files_max)),
+            load.row("peak memory while writing", _peak_mb(pid), "MB", at_most(125)),
+        ]
+
+
+def measure_start(folder: Path, load: Load) -> list[Row]:
+    """Time restarts, from the new process until a client has every partition's end offset."""
+    times = []
+    for _ in range(STARTS):
+        began = time.monotonic()
+        with _running_broker(folder) as (address, _), Admin(address) as admin:
+            ends = {each.latest for each in admin.describe_topic("large").partitions}
+            times.append(time.monotonic() - began)
+        assert ends == {load.rounds}, ends
+    sample = Sample(tuple(times))
+    return [replace(load.row("start", sample.median, "s", at_most(1)), sample=sample)]
+
+
+def measure_deletion(folder: Path, load: Load) -> list[Row]:
+    """Delete the large topic, and wait until no file holds one of its records."""
     with _running_broker(folder) as (address, pid), Admin(address) as admin:
-        ends = {each.latest for each in admin.describe_topic("large").partitions}
-        start_s = time.monotonic() - began
-        assert ends == {written // max(batch_bytes, len(MARK)) // partitions}, ends
+        admin.describe_topic("large")  # waits for the start to finish
         began = time.monotonic()
         admin.delete_topic("large")
-        _wait(lambda: _is_purged(tree), 0.5)
-        deletion_s = time.monotonic() - began
-        peak_kib = max(peak_kib, _counter(pid, "status", "VmHWM"))
-    figures = [
-        ("write rate", rate, "MB/s", None),
-        ("write amplification", amplification, "×", at_most(3)),
-        ("files", files, "files", at_most(2 * partitions + 100 * written / 2**30)),
-        ("start", start_s, "s", at_most(1)),
-        ("peak memory", peak_kib * 1024 / 1e6, "MB", at_most(125)),
-        ("time to deletion", deletion_s, "s", at_most(60)),
-    ]
-    part, note = (
-        f"{partitions:,} partitions",
-        f"{gigabytes:g} GB in batches of {batch_bytes:,} bytes",
-    )
-    return [
-        Row(f"{what}, {part}", figure, unit, target=target, note=note, part=part)
-        for what, figure, unit, target in figures
-    ]
+        _wait(lambda: _is_purged(folder / "data"), 0.5)
+        return [
+            load.row("time to deletion", time.monotonic() - began, "s", at_most(60)),
+            load.row("peak memory while deleting", _peak_mb(pid), "MB", at_most(125)),
+        ]
 
 
 def main(arguments: list[str]) -> int:
@@ -150,6 +183,9 @@ def main(arguments: list[str]) -> int:
     options = parser.parse_args(arguments)
     report = Report("disk", title="Disk", options={"gigabytes": options.gigabytes})
     for partitions in options.partitions:
+        batch_bytes = options.batch_bytes or min(512 << 10, ROUND_BYTES // partitions)
+        load = Load(partitions, options.gigabytes, max(batch_bytes, len(MARK)))
         with tempfile.TemporaryDirectory(prefix="streambus-bench-") as folder:
-            report.add(*measure(Path(folder), partitions, options.gigabytes, options.batch_bytes))
+            for measure in (measure_writes, measure_start, measure_deletion):
+                report.add(*measure(Path(folder), load))
     return report.finish(save=options.record, strict=options.strict)
