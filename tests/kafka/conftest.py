@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shutil
 import subprocess
 import time
 from contextlib import ExitStack, suppress
@@ -32,8 +33,8 @@ ON_REQUEST = [
 ]
 
 
-def java(example: str | None = None) -> list[str]:
-    """The command of a JVM with the jars of an example, or of Kafka; skips where there is none."""
+def java(example: str | Path | None = None) -> list[str]:
+    """The command of a JVM with the jars of a Maven project or of Kafka; skips without them."""
     try:
         folder = jars() if example is None else jars_of(EXAMPLES / example / "pom.xml")
     except KafkaMissingError as missing:
@@ -45,6 +46,18 @@ def java(example: str | None = None) -> list[str]:
         "-cp",
         f"{folder}/*",
     ]
+
+
+def run(*command: str, folder: Path | None = None, text: str = "") -> str:
+    """Run a program that must succeed, and return its output."""
+    if shutil.which(command[0]) is None:
+        pytest.skip(f"{command[0]} is not installed")
+    done = subprocess.run(
+        command, cwd=folder, input=text, capture_output=True, text=True, check=False,
+        timeout=WAIT_S_MAX,
+    )  # fmt: skip
+    assert done.returncode == 0, done.stdout[-2000:] + done.stderr[-2000:]
+    return done.stdout
 
 
 class Program:

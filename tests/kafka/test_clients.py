@@ -14,7 +14,7 @@ import pytest
 from streambus_client import Consumer
 from streambus_protocol import Codec, coordination_partition, kafka
 from streambus_protocol.kafka.messages import describe_producers, describe_transactions
-from tests.kafka.conftest import ON_REQUEST, WAIT_S_MAX, Site, java
+from tests.kafka.conftest import ON_REQUEST, WAIT_S_MAX, Site, java, run
 from tests.support.kafka_client import KafkaClient
 
 if TYPE_CHECKING:
@@ -22,17 +22,6 @@ if TYPE_CHECKING:
 
 pytestmark = ON_REQUEST
 GREETERS = Path(__file__).with_name("greeters")
-
-
-def run(*command: str, folder: Path | None = None, text: str = "") -> str:
-    if shutil.which(command[0]) is None:
-        pytest.skip(f"{command[0]} is not installed")
-    done = subprocess.run(
-        command, cwd=folder, input=text, capture_output=True, text=True, check=False,
-        timeout=WAIT_S_MAX,
-    )  # fmt: skip
-    assert done.returncode == 0, done.stdout[-2000:] + done.stderr[-2000:]
-    return done.stdout
 
 
 def producer_for(site: Site, settings: dict[str, Any]) -> Any:
