@@ -194,8 +194,12 @@ def dual_write(
         advertised = parse_address(advertise) if advertise else None
         target = KafkaCluster(target_kafka, read_security_config(target_config))
         stop = asyncio.Event()
+        loop = asyncio.get_running_loop()
         for number in (signal.SIGINT, signal.SIGTERM):
-            asyncio.get_running_loop().add_signal_handler(number, stop.set)
+            try:
+                loop.add_signal_handler(number, stop.set)
+            except NotImplementedError:  # Windows
+                signal.signal(number, lambda *_: loop.call_soon_threadsafe(stop.set))
         async with run_gateway(
             read_plan(plan_file), target, (host, port), advertised, tell=print_message
         ) as writing:
