@@ -8,7 +8,13 @@ from typing import TYPE_CHECKING
 import pytest
 
 from tests.repository.conftest import ROOT
-from tools import errors_document, kafka_document, settings_document, versions_document
+from tools import (
+    errors_document,
+    kafka_document,
+    languages_document,
+    settings_document,
+    versions_document,
+)
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -90,6 +96,11 @@ def test_settings_reference_is_current() -> None:
     written = settings_document.DOCUMENT.read_text(encoding="utf-8")
     remedy = "run: hatch run python -m tools.settings_document"
     assert written == settings_document.render(), remedy
+
+
+def test_the_quick_starts_page_is_current():
+    written = languages_document.DOCUMENT.read_text(encoding="utf-8")
+    assert written == languages_document.render(), "run: python -m tools.languages_document"
 
 
 def test_versions_page_is_current() -> None:
