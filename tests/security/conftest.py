@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import io
+import socket
 from http.client import HTTPSConnection
 from typing import TYPE_CHECKING
 
@@ -46,12 +47,15 @@ class Target(Tried):
 def target(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Target]:
     path, log = tmp_path_factory.mktemp("target"), io.StringIO()
     certificates = Certificates(path / "certificates")
+    issuer = socket.socket()
+    issuer.bind(("127.0.0.1", 0))  # it does not listen, so fetching the keys fails
+    keys = f"https://127.0.0.1:{issuer.getsockname()[1]}/keys?key=planted-in-a-setting"
     config = config_for(
         path / "data", security=certificates.broker(1), kafka_listen="127.0.0.1:0",
         http="127.0.0.1:0", log_level="debug", oauth_issuer="https://issuer.example",
-        oauth_audience="streambus", oauth_keys="https://127.0.0.1:1/keys?key=planted-in-a-setting",
+        oauth_audience="streambus", oauth_keys=keys,
     )  # fmt: skip
-    with EmbeddedBroker(config, log_stream=log) as broker:
+    with issuer, EmbeddedBroker(config, log_stream=log) as broker:
         found = Target(broker, certificates, log)
         with found.admin:
             for name in ("mine", "secret"):
