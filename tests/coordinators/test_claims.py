@@ -9,6 +9,7 @@ import pytest
 from streambus_broker.coordinators.group import membership
 from streambus_broker.coordinators.group import offsets as claims
 from streambus_broker.coordinators.group.assignor import AssignablePartition
+from streambus_broker.coordinators.group.names import check_name
 from streambus_broker.coordinators.group.offsets import OffsetReset
 from streambus_broker.errors import RefusedError
 from streambus_protocol import (
@@ -216,7 +217,7 @@ def test_internal_topics_match_by_name_only() -> None:
     assert membership.unmatched_subscriptions(catalogue, ("t", "x*", "y")) == ("x*", "y")
 
 
-@pytest.mark.parametrize("name", ["", "x" * 250, "a\nb"])
+@pytest.mark.parametrize("name", ["", pytest.param("x" * 32_768, id="long"), "a\nb"])
 def test_invalid_names_are_refused(name: str) -> None:
     with pytest.raises(RefusedError, match="printable"):
-        membership.check_name(name)
+        check_name(name)

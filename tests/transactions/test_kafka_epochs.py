@@ -226,7 +226,7 @@ def test_only_a_producer_without_a_successor_recovers(
     assert writer.send(b"too slow", 0) == 0
     with Admin(broker.address) as admin:
         admin.abort_transaction(writer.id)
-    assert writer.end(0, commit=True)[0] == Code.PRODUCER_FENCED
+    assert writer.end(0, commit=True)[0] == Code.INVALID_TXN_STATE
     assert writer.end(0, commit=False) == (0, 1)
     for _ in range(2):  # the first response is lost
         assert writer.initialize(writer.id, 1)[1:4] == (0, writer.id, 2)

@@ -11,9 +11,6 @@ from streambus_client import Consumer, Producer
 from streambus_protocol.kafka import KafkaErrorCode as Code
 from streambus_protocol.kafka.messages import (
     consumer_group_describe,
-    describe_groups,
-    join_group,
-    leave_group,
     list_groups,
 )
 from streambus_protocol.kafka.messages.consumer_group_heartbeat import (
@@ -21,7 +18,7 @@ from streambus_protocol.kafka.messages.consumer_group_heartbeat import (
     TopicPartitions,
 )
 from tests.broker.kafka.test_kafka_admin import id_of
-from tests.broker.kafka.test_kafka_groups import commit, connect, fetch, join
+from tests.broker.kafka.test_kafka_groups import commit, connect, fetch
 from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
@@ -98,7 +95,7 @@ def test_partitions_move_without_stopping_anybody(client: KafkaClient) -> None:
     shown = {one.member_id: set(one.assignment[0][0].partitions) for one in group.members}
     assert shown == {"one": first.owned, "two": second.owned}
     (listed,) = client.ask(list_groups.ListGroupsRequest(types_filter=("consumer",)), 5).groups
-    assert listed == ("g", "consumer", "Stable", "Consumer")
+    assert listed == ("g", "consumer", "Stable", "consumer")
     first.beat(ConsumerGroupHeartbeatRequest("g", "one", -1))
     assert first.beat() == Code.UNKNOWN_MEMBER_ID
     wait_until(lambda: not second.beat() and second.owned == {0, 1, 2, 3})
@@ -129,19 +126,6 @@ def test_both_kinds_of_client_share_a_group(running: EmbeddedBroker, client: Kaf
 
         wait_until(is_shared)
         assert found | member.owned == {0, 1, 2, 3}
-
-
-def test_members_of_the_older_protocol_go_first(client: KafkaClient) -> None:
-    """So that a rolling restart changes a group over."""
-    old = join(client)
-    assert Member(client, "new").error == Code.COORDINATOR_LOAD_IN_PROGRESS, "it tries again"
-    client.ask(leave_group.LeaveGroupRequest("g", old.member_id), 2)
-    assert Member(client, "new").owned == {0, 1, 2, 3}
-    protocols = (join_group.JoinGroupRequestProtocol("range", b"meta"),)
-    request = join_group.JoinGroupRequest("g", 10_000, 10_000, "", None, "consumer", protocols)
-    assert client.ask(request, 9).error_code == Code.INCONSISTENT_GROUP_PROTOCOL
-    (described,) = client.ask(describe_groups.DescribeGroupsRequest(("g",)), 5).groups
-    assert [one.member_id for one in described.members] == ["new"]
 
 
 def test_topics_by_a_regular_expression(client: KafkaClient) -> None:

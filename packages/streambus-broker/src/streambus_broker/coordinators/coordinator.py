@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from streambus_broker.coordinators import recovery
 from streambus_broker.coordinators.deferred_responses import DeferredResponses
 from streambus_broker.coordinators.entries import EncodedEntries, Kind, prepare_entries
-from streambus_broker.coordinators.group import membership
+from streambus_broker.coordinators.group import membership, names
 from streambus_broker.coordinators.group import offsets as claims
 from streambus_broker.coordinators.group.membership import NO_UPDATES
 from streambus_broker.coordinators.group.pending_heartbeats import (
@@ -199,6 +199,10 @@ class Coordinator:
             )  # a stale heartbeat
             return
         entries = membership.heartbeat(group, sessions, request, call.connection.address)
+        if not request.leaving:
+            membership.check_subscription(
+                group, self._catalogue(), request.member_id, request.topics
+            )
         if entries:
             self._store_group_change(name, entries)
         pending = self._heartbeats.register(name, request, call.connection)
@@ -208,17 +212,14 @@ class Coordinator:
             sessions.record_heartbeat(request, now_s)
             pending.topics = self._group(name).members[request.member_id].topics  # share the tuple
         if not sessions.is_stable:
-            if sessions.paused_until_s <= now_s:
-                self._rebalance(name, now_s)
-            else:
-                self._schedule_check(name, sessions.paused_until_s)
+            self._rebalance_soon(name, now_s)
         wait_s = min(request.wait_max_ms / 1000, INTERVAL_S)
         updates = NO_UPDATES if request.leaving else self._updates(pending)
         if request.leaving or any(updates) or wait_s <= 0:
             self._respond(DeferredResponse(call), self._build_response(request.topics, updates))
         else:
             self._heartbeats.park(pending, DeferredResponse(call), now_s, wait_s)
-            if not (entries or request.returning):
+            if not (entries or request.returning or names.is_long(name)):
                 pending.mark_validated(call, group.moves)
 
     def repeat(
@@ -295,6 +296,7 @@ class Coordinator:
         Raises:
             RefusedError: The change is invalid or cannot be stored; nothing changed.
         """
+        self.check_room(name, offsets)
         draft = yield from run_optimistically(
             partial(self.prepare_offsets, claims.reset, name, offsets),
             partial(self.group_version, name),
@@ -302,6 +304,16 @@ class Coordinator:
         self._check_not_classic(name)
         if not dry_run:
             self.store_prepared(name, draft, offsets)
+
+    def check_room(self, name: str, offsets: Sequence[OffsetUpdate | OffsetReset]) -> None:
+        """Check that a group can store offsets for these partitions.
+
+        Raises:
+            RefusedError: The group would be too large for its name.
+        """
+        if names.is_long(name):
+            pending = self.shard.transactions.unstable_partitions(name)
+            names.check_room(self._group(name), pending.union(one.partition_id for one in offsets))
 
     def group_version(self, name: str) -> tuple[int, int]:
         """Return a value that changes with a group's stored state and with the cluster's metadata.
@@ -362,17 +374,17 @@ class Coordinator:
         if not dry_run:
             self._write(self.discard_pending_offsets(name, entries, None))
 
-    def store_offsets(self, name: str, offsets: Sequence[OffsetUpdate]) -> None:
+    def store_offsets(
+        self, name: str, offsets: Sequence[OffsetUpdate], retention_ms: int = -1
+    ) -> None:
         """Store offsets that a Kafka client commits or deletes outside a transaction.
 
         Raises:
             RefusedError: The change is invalid or cannot be stored; nothing changed.
         """
-        self.store_prepared(
-            name,
-            run_to_completion(self.prepare_offsets(claims.store_offsets, name, offsets)),
-            offsets,
-        )
+        build = partial(claims.store_offsets, retention_ms=retention_ms)
+        draft = run_to_completion(self.prepare_offsets(build, name, offsets))
+        self.store_prepared(name, draft, offsets)
 
     def discard_pending_offsets(
         self, name: str, entries: list[Entry], partition_ids: Sequence[int] | None
@@ -391,6 +403,32 @@ class Coordinator:
             RefusedError: The change is invalid or cannot be stored; nothing changed.
         """
         self._write(entries)
+
+    def change_members(
+        self, name: str, entries: Sequence[Entry], *, rebalance: bool = True
+    ) -> None:
+        """Store a change of a group's members that is not the result of `heartbeat`.
+
+        Args:
+            name: The group's name.
+            entries: The change.
+            rebalance: False leaves the rebalance to the next heartbeat or `check`.
+
+        Raises:
+            RefusedError: The change cannot be stored; nothing changed.
+        """
+        self._store_group_change(name, entries)
+        self._sessions_of(name).sync_members(self._group(name), self.now_s())
+        for (kind, _, part), value in entries:
+            is_removal = kind == Kind.MEMBER and value is None
+            if is_removal and (pending := self._heartbeats.find(name, str(part))):
+                if deferred := self._heartbeats.take(pending):
+                    error = claims.unknown_member_error(name, pending.member_id)
+                    deferred.respond_error(error.code, error.detail)
+                self._heartbeats.remove(pending)
+        if rebalance:
+            with contextlib.suppress(RefusedError):  # the next `check` retries
+                self._rebalance_soon(name, self.now_s())
 
     def _check_not_classic(self, name: str) -> None:
         if name in self.foreign:
@@ -539,6 +577,14 @@ class Coordinator:
         self._write(entries)
         if any(entry.key.kind != Kind.GROUP for entry in entries):
             self._sessions_of(name).is_stable = False
+
+    def _rebalance_soon(self, name: str, now_s: float) -> None:
+        """Rebalance now, or at the end of the pause that follows the last rebalance."""
+        paused_until_s = self._sessions_of(name).paused_until_s
+        if paused_until_s <= now_s:
+            self._rebalance(name, now_s)
+        else:
+            self._schedule_check(name, paused_until_s)
 
     def _rebalance(self, name: str, now_s: float) -> None:
         """Rebalance: expire silent members, assign free partitions, answer held heartbeats."""

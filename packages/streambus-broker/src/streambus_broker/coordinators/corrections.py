@@ -13,6 +13,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from streambus_broker.coordinators.entries import Entry, Key, Kind, OffsetUpdate, encode_entries
+from streambus_broker.coordinators.group.membership import leave
 from streambus_broker.coordinators.group.offsets import store_generation
 from streambus_broker.coordinators.recovery import clamp_offsets
 from streambus_broker.coordinators.txn.transactional_ids import fence_all
@@ -23,7 +24,7 @@ if TYPE_CHECKING:
 
     from streambus_broker.coordinators.shard import Shard
 
-_ENTRIES_MAX = 500
+_ENTRIES_MAX = 250
 """The maximum number of entries in a batch; chosen to fit even with the longest names."""
 
 
@@ -40,6 +41,7 @@ def build_corrections(shard: Shard, ends: Mapping[int, int], now_ms: int) -> lis
     for name, group in shard.groups.items():
         if group.classic and group.value:
             entries += store_generation(group, name, group.value.kind, None, now_ms)
+        entries += leave(group, [each for each, one in group.members.items() if one.classic])
     for (name, transaction_id), value in shard.transactions.pending.items():
         offsets = tuple(_clamp_offset(OffsetUpdate(*each), ends) for each in value.offsets)
         if offsets != value.offsets:

@@ -16,11 +16,15 @@ from streambus_protocol import NO_OFFSET, NamedTuple
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-ENTRY_VERSION = 2
+ENTRY_VERSION = 3
 NO_MEMBER = ""
 """The owner of an unassigned partition."""
 NOT_EMPTY = -1
 """The value of ``emptied_ms`` while a group has members."""
+OFFSETS_ONLY = "simple"
+"""The type of a group that has never had a member."""
+SERVER_ASSIGNED = "consumer"
+"""The type of a group that members of Kafka's consumer protocol (KIP-848) have joined."""
 
 
 class Kind(StrEnum):
@@ -69,6 +73,8 @@ class GroupValue(NamedTuple):
         new_from: Partitions with this id or higher were created after the group started consuming,
             and are read from the beginning. 0 until the group starts.
         transactional: Whether a transaction has ever committed offsets of the group.
+        group_type: `OFFSETS_ONLY`, `SERVER_ASSIGNED`, or empty for a classic or native group.
+        generation: The highest generation that members of Kafka's classic protocol were given.
     """
 
     kind: str
@@ -76,12 +82,33 @@ class GroupValue(NamedTuple):
     emptied_ms: int
     new_from: int = 0
     transactional: bool = False
+    group_type: str = ""
+    generation: int = 0
+
+
+class ClassicState(NamedTuple):
+    """The state of a classic member in a group whose coordinator assigns the partitions.
+
+    Attributes:
+        generation: The generation of the member's last join.
+        session_ms: The session timeout.
+        rebalance_ms: How long the member may take to release a revoked partition.
+        protocols: The supported assignment protocols with their metadata, in order of preference.
+        assignment: The member's assignment in that generation.
+    """
+
+    generation: int
+    session_ms: int
+    rebalance_ms: int
+    protocols: tuple[tuple[str, bytes], ...]
+    assignment: bytes
 
 
 class MemberValue(NamedTuple):
     """The stored state of a group member.
 
-    ``host`` is the client's address. `GroupHeartbeatRequest` describes the other fields.
+    ``host`` is the client's address, and ``classic`` is set for a member of Kafka's classic
+    protocol. `GroupHeartbeatRequest` describes the other fields.
     """
 
     name: str | None
@@ -89,6 +116,7 @@ class MemberValue(NamedTuple):
     host: str
     rack: str | None
     topics: tuple[str, ...]
+    classic: ClassicState | None = None
 
 
 class ClaimValue(NamedTuple):
@@ -105,6 +133,8 @@ class ClaimValue(NamedTuple):
         finished: Offset ranges beyond ``offset`` that are already processed, ascending.
         committed_ms: The time of the last commit; -1 if there was none.
         metadata: The text that a Kafka client commits with its offset.
+        retention_ms: How long after the commit a Kafka client wants the offset kept; -1 for the
+            cluster's retention.
     """
 
     topic: str
@@ -116,6 +146,7 @@ class ClaimValue(NamedTuple):
     finished: tuple[tuple[int, int], ...] = ()
     committed_ms: int = -1
     metadata: str = ""
+    retention_ms: int = -1
 
     def clamp_to(self, end: int) -> ClaimValue:
         """Return a copy whose committed offset and processed ranges do not exceed ``end``."""
@@ -363,6 +394,8 @@ def decode_entry(key: bytes, value: bytes | None) -> Entry | None:
         if isinstance(found, TransactionValue):
             partitions = tuple(Participant(*each) for each in found.partitions)
             found = found._replace(state=State(found.state), partitions=partitions)
+        elif isinstance(found, MemberValue) and found.classic is not None:
+            found = found._replace(classic=ClassicState(*found.classic))
         return Entry(entry_key, found)
     except (TypeError, ValueError, msgpack.UnpackException) as error:
         raise ValueError(f"not an entry of the coordination log: {key!r}: {error}") from error

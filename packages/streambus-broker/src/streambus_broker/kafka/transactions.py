@@ -14,6 +14,7 @@ from streambus_broker.controller.acl_checks import is_allowed
 from streambus_broker.coordinators.entries import Participant
 from streambus_broker.coordinators.txn.limits import owner_of
 from streambus_broker.coordinators.txn.state import FENCING_EPOCH
+from streambus_broker.coordinators.txn.transactional_ids import check_outcome, is_mapped
 from streambus_broker.errors import RefusedError
 from streambus_broker.kafka.group.classic_requests import DirectHandler
 from streambus_broker.kafka.group.offsets import OffsetCommit
@@ -25,6 +26,7 @@ from streambus_protocol import (
     ApiKey,
     ErrorCode,
     coordination_partition,
+    transaction_coordinator,
     transaction_id,
 )
 from streambus_protocol.kafka import KafkaErrorCode
@@ -46,7 +48,7 @@ _CODES = {
     ErrorCode.TRANSACTION_ENDED: KafkaErrorCode.INVALID_TXN_STATE,
     ErrorCode.TOO_BUSY: KafkaErrorCode.CONCURRENT_TRANSACTIONS,
     ErrorCode.NOT_ALLOWED: KafkaErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
-    ErrorCode.UNKNOWN_PRODUCER_ID: KafkaErrorCode.UNKNOWN_PRODUCER_ID,
+    ErrorCode.UNKNOWN_PRODUCER_ID: KafkaErrorCode.INVALID_PRODUCER_ID_MAPPING,
     ErrorCode.INVALID_REQUEST: KafkaErrorCode.INVALID_REQUEST,
 }
 _OFFSET_CODES: dict[int, int] = {
@@ -55,6 +57,14 @@ _OFFSET_CODES: dict[int, int] = {
     KafkaErrorCode.STALE_MEMBER_EPOCH: KafkaErrorCode.ILLEGAL_GENERATION,
 }
 """Replaces codes that clients do not expect from TxnOffsetCommit, and treat as fatal."""
+_IDEMPOTENT_CODES = {
+    KafkaErrorCode.NOT_COORDINATOR: KafkaErrorCode.COORDINATOR_LOAD_IN_PROGRESS,
+    KafkaErrorCode.INVALID_PRODUCER_ID_MAPPING: KafkaErrorCode.UNKNOWN_PRODUCER_ID,
+    KafkaErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED: (
+        KafkaErrorCode.CLUSTER_AUTHORIZATION_FAILED
+    ),
+}
+"""Replaces the codes that do not apply to a producer without a ``transactional.id``."""
 _EPOCH_BUMP_VERSION = 5
 
 
@@ -70,15 +80,22 @@ class TransactionRequest(DirectHandler):
         name: str = self.request.transactional_id
         return name
 
-    def coordinator(self, call: Any) -> Coordinator:
+    def coordinator(self, call: Any, producer_id: int | None = None) -> Coordinator:
         """Return the coordinator of this request's ``transactional.id``.
 
         Raises:
-            RefusedError: The caller may not use the transactional id, or another broker coordinates
-                it.
+            RefusedError: The caller may not use the transactional id, it is empty or does not
+                belong to ``producer_id``, or another broker coordinates it.
         """
         authorize_transactional_id(self, call, self.name)
-        return self.groups.coordinators.for_group(self.name)
+        if not self.name:
+            raise RefusedError(ErrorCode.INVALID_REQUEST, "the transactional.id is empty")
+        coordinator = self.groups.coordinators.for_group(self.name)
+        known = coordinator.transactor.known
+        if producer_id is not None and not is_mapped(known, self.name, producer_id):
+            detail = f"producer {producer_id} does not have this transactional.id"
+            raise RefusedError(ErrorCode.UNKNOWN_PRODUCER_ID, detail)
+        return coordinator
 
     async def allocate_producer_id(self) -> int:
         """Allocate an unused producer id that maps to this transactional id's coordinator."""
@@ -124,6 +141,8 @@ class InitProducerId(TransactionRequest):
         claimed = None
         if (request.producer_id, request.producer_epoch) != (-1, -1):
             claimed = ProducerIdentity(request.producer_id, request.producer_epoch)
+            if -1 in claimed:
+                return self.error_response(KafkaErrorCode.INVALID_REQUEST)
         if request.transactional_id is None:
             identity = await (ids.take() if claimed is None else ids.bump_epoch(claimed))
             return init_producer_id.InitProducerIdResponse(0, 0, *identity)
@@ -136,9 +155,9 @@ class InitProducerId(TransactionRequest):
         return init_producer_id.InitProducerIdResponse(0, 0, *given)
 
     def error_response(self, code: KafkaErrorCode) -> Any:
-        """Build an error response; only transactional producers get NOT_COORDINATOR."""
-        if code is KafkaErrorCode.NOT_COORDINATOR and self.request.transactional_id is None:
-            code = KafkaErrorCode.COORDINATOR_LOAD_IN_PROGRESS
+        """Build an error response."""
+        if self.request.transactional_id is None:
+            code = _IDEMPOTENT_CODES.get(code, code)
         return init_producer_id.InitProducerIdResponse(0, code, -1, -1)
 
 
@@ -147,7 +166,8 @@ class AddPartitionsToTxn(TransactionRequest):
 
     async def serve(self, call: Any) -> Any:
         """Add the partitions to the transaction atomically."""
-        request, transactor = self.request, self.coordinator(call).transactor
+        request = self.request
+        authorize_transactional_id(self, call, self.name)
         state, caller = self.node.state, call.connection.principal
         partitions, problems = {}, {}
         for topic, numbers in request.v3_and_below_topics:
@@ -161,6 +181,7 @@ class AddPartitionsToTxn(TransactionRequest):
         if problems:
             return self._response(KafkaErrorCode.OPERATION_NOT_ATTEMPTED, problems)
         claimed = (request.v3_and_below_producer_id, request.v3_and_below_producer_epoch)
+        transactor = self.coordinator(call, request.v3_and_below_producer_id).transactor
         await transactor.add(self.name, claimed, list(partitions.values()), call.connection.address)
         return self.error_response(KafkaErrorCode.NONE)
 
@@ -197,7 +218,11 @@ class AddOffsetsToTxn(TransactionRequest):
 
     async def serve(self, call: Any) -> Any:
         """Add the log partition that stores the group's offsets to the producer's transaction."""
-        request, transactor = self.request, self.coordinator(call).transactor
+        request = self.request
+        transactor = self.coordinator(call, request.producer_id).transactor
+        if not self.may("read", "group", request.group_id):
+            call.audit_denial(f"group {request.group_id}")
+            return self.error_response(KafkaErrorCode.GROUP_AUTHORIZATION_FAILED)
         found = self.participant(COORDINATION_TOPIC, coordination_partition(request.group_id))
         assert found is not None, "this broker coordinates, so the topic exists"
         claimed = (request.producer_id, request.producer_epoch)
@@ -224,12 +249,11 @@ class EndTxn(TransactionRequest):
             await self.allocate_producer_id() if request.producer_epoch + 1 >= FENCING_EPOCH else -1
         )
         await self.groups.coordinators.commit_gate.wait_open()
-        following = await self.coordinator(call).transactor.end_by_transactional_id(
-            self.name,
-            claimed,
-            spare_id,
-            commit=request.committed,
-            bump=self.version >= _EPOCH_BUMP_VERSION,
+        transactor = self.coordinator(call, request.producer_id).transactor
+        commit, bump = request.committed, self.version >= _EPOCH_BUMP_VERSION
+        check_outcome(transactor.known, self.name, claimed, commit=commit, bump=bump)
+        following = await transactor.end_by_transactional_id(
+            self.name, claimed, spare_id, commit=commit, bump=bump
         )
         return end_txn.EndTxnResponse(0, 0, *following)
 
@@ -241,22 +265,37 @@ class EndTxn(TransactionRequest):
 class TxnOffsetCommit(OffsetCommit):
     """Handles TxnOffsetCommit: stores offsets that take effect when the transaction commits."""
 
+    _is_group_authorized = False
+
     async def serve(self, call: Any) -> Any:
         """Store the offsets as pending until the transaction ends."""
         request = self.request
-        authorize_transactional_id(self, call, request.transactional_id)
+        try:
+            authorize_transactional_id(self, call, request.transactional_id)
+        except RefusedError:
+            return self.error_response(KafkaErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED)
+        if coordination_partition(request.transactional_id) != transaction_coordinator(
+            request.producer_id
+        ):
+            return self.error_response(KafkaErrorCode.INVALID_PRODUCER_ID_MAPPING)
+        self._is_group_authorized = True
         producer = (request.producer_id, request.producer_epoch)
         coordinator = self.groups.get_group(request.group_id).coordinator
         user = user_of(call.connection.principal)
         await coordinator.transactor.add_offsets_partition(request.group_id, *producer, user)
         # The member is checked after the wait: a successor may have read the offsets meanwhile.
         group = self.groups.get_group(request.group_id)
-        known = coordinator.shard.groups.get(group.name)
-        if request.member_id or request.generation_id_or_member_epoch >= 0:
-            problem = self._problem(group.classic, known)
+        codes, kept = self._validate_offsets(call, group)
+        if (
+            request.member_id
+            or request.group_instance_id
+            or request.generation_id_or_member_epoch >= 0
+        ):
+            problem = self._problem(group)
             if problem not in (0, KafkaErrorCode.REBALANCE_IN_PROGRESS):
-                return self.error_response(KafkaErrorCode(problem))
-        codes, kept = self._validate_offsets(call, known)
+                return self._response(self._refused(codes, problem))
+        if kept and not group.exists:  # tools can list and delete the group from now on
+            coordinator.store_offsets(group.name, [])
         coordinator.transactor.store_pending_offsets(group.name, *producer, kept)
         await coordinator.committed()
         return self._response(codes)
@@ -280,4 +319,6 @@ class TxnOffsetCommit(OffsetCommit):
     def rejection_response(self, code: ErrorCode, detail: str) -> Any:
         """Return the same error code for every partition."""
         del detail
+        if code is ErrorCode.NOT_ALLOWED and not self._is_group_authorized:
+            return self.error_response(KafkaErrorCode.GROUP_AUTHORIZATION_FAILED)
         return self.error_response(_CODES.get(code) or group_code(code))

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from streambus_broker.controller.acl_checks import is_allowed
 from streambus_broker.coordinators.coordinator import unknown_group_error
 from streambus_broker.coordinators.group.classic import assigned_partitions, classic_members
-from streambus_broker.coordinators.group.membership import check_name
+from streambus_broker.coordinators.group.names import check_name
 from streambus_broker.coordinators.group.offsets import OffsetReset
 from streambus_broker.errors import RefusedError
 from streambus_broker.network.calls import TimeSlice, free_gradually
@@ -217,7 +217,7 @@ def _members(coordinator: Coordinator, group: Group) -> tuple[GroupMember, ...]:
         if busy_ms:  # add the time since the member's last heartbeat
             busy_ms += silent_ms
         busy_at = () if session is None else session.busy_at
-        found.append(GroupMember(member_id, *member, busy_ms, silent_ms, busy_at))
+        found.append(GroupMember(member_id, *member[:5], busy_ms, silent_ms, busy_at))
     for one in classic_members(group):
         topics = tuple(sorted({topic for topic, _ in assigned_partitions(one.assignment)}))
         found.append(

@@ -24,6 +24,7 @@ OnPartitions: TypeAlias = Callable[[list[TopicPartition]], Any]
 """A callback for assigned or revoked partitions."""
 
 NAME_CHARACTERS_MAX = 249
+_GROUP_CHARACTERS_MAX = 32_767
 WORKERS_MAX = 1000
 
 
@@ -76,20 +77,20 @@ class GroupOptions:
                     "group", "is missing: member_name, on_assigned and on_revoked require a group"
                 )
             return None
-        _check_name("group", group)
+        _check_name("group", group, _GROUP_CHARACTERS_MAX)
         if member_name is not None:
-            _check_name("member_name", member_name)
+            _check_name("member_name", member_name, NAME_CHARACTERS_MAX)
         return cls(
             group, member_name, commit == "manual", handler_timeout_s, on_assigned, on_revoked
         )
 
 
-def _check_name(argument: str, value: object) -> None:
+def _check_name(argument: str, value: object, characters_max: int) -> None:
     if type(value) is not str or not value.isprintable():
         raise InvalidArgumentError(argument, f"is {value!r}; use printable text")
-    if not 1 <= len(value) <= NAME_CHARACTERS_MAX:
+    if not 1 <= len(value) <= characters_max:
         raise InvalidArgumentError(
-            argument, f"has {len(value)} characters; use 1 to {NAME_CHARACTERS_MAX}"
+            argument, f"has {len(value)} characters; use 1 to {characters_max}"
         )
 
 

@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING
 from streambus_broker.coordinators.entries import (
     NO_MEMBER,
     NOT_EMPTY,
+    OFFSETS_ONLY,
     ClaimValue,
     Entry,
     GroupValue,
@@ -36,6 +37,7 @@ from streambus_broker.coordinators.group.assignor import (
     assign,
     assign_ranges,
 )
+from streambus_broker.coordinators.group.names import check_room, has_room, is_long
 from streambus_broker.coordinators.group.offsets import unknown_member_error
 from streambus_broker.errors import RefusedError
 from streambus_protocol import (
@@ -106,7 +108,8 @@ def heartbeat(
             free = claim._replace(owner=NO_MEMBER)
             entries.append(Entry(Key(Kind.CLAIM, group.name, partition_id), free))
     if group.value is None or epoch != value.epoch or value.emptied_ms != NOT_EMPTY:
-        value = value._replace(epoch=epoch, emptied_ms=NOT_EMPTY)
+        group_type = "" if value.group_type == OFFSETS_ONLY else value.group_type
+        value = value._replace(epoch=epoch, emptied_ms=NOT_EMPTY, group_type=group_type)
         entries.insert(0, Entry(group_key(group.name), value))
     return entries
 
@@ -178,17 +181,19 @@ def _validate_heartbeat(group: Group, request: GroupHeartbeatRequest) -> None:
         raise RefusedError(ErrorCode.INVALID_REQUEST, problem)
 
 
-def check_name(name: str) -> None:
-    """Refuse an invalid group name.
+def check_subscription(
+    group: Group, catalogue: TopicCatalog, member_id: str, topics: Iterable[str]
+) -> None:
+    """Refuse a member whose partitions `rebalance` could not store.
 
     Raises:
-        RefusedError: It is empty, too long, or has characters that cannot be printed.
+        RefusedError: The group would be too large for its name.
     """
-    if not 1 <= len(name) <= NAME_CHARACTERS_MAX or not name.isprintable():
-        raise RefusedError(
-            ErrorCode.INVALID_REQUEST,
-            f"a group name needs 1 to {NAME_CHARACTERS_MAX} printable characters, not {name!r}",
-        )
+    if is_long(group.name):
+        others = (member.topics for each, member in group.members.items() if each != member_id)
+        names = {name for each in set(topics).union(*others) for name in catalogue.matching(each)}
+        partition_ids = (each.partition_id for name in names for each in catalogue.topics[name])
+        check_room(group, partition_ids, member_id not in group.members)
 
 
 # --- Assignment -----------------------------------------------------------------------------------
@@ -261,6 +266,40 @@ class RebalanceResult(NamedTuple):
     concerned: set[str]
 
 
+class AssignmentPlan(NamedTuple):
+    """The current and the desired assignment of a group.
+
+    Attributes:
+        partitions: The partitions of all subscribed topics.
+        owners: The current owner of each assigned partition, by partition id.
+        target: The member that should own each partition, by partition id.
+    """
+
+    partitions: list[AssignablePartition]
+    owners: dict[int, str]
+    target: dict[int, str]
+
+
+def plan_assignment(
+    group: Group, sessions: GroupSessions, catalogue: TopicCatalog
+) -> AssignmentPlan:
+    """Run the group's assignor."""
+    members = _member_specs(group, sessions, catalogue)
+    topics = {topic for member in members.values() for topic in member.topics}
+    partitions = [each for topic in sorted(topics) for each in catalogue.topics[topic]]
+    if not has_room(group, (each.partition_id for each in partitions)):
+        # The topics have grown. `check_subscription` reports that to the members.
+        partitions = [each for each in partitions if each.partition_id in group.claims]
+    owners = {
+        partition_id: claim.owner
+        for partition_id, claim in group.claims.items()
+        if claim.owner in members
+    }
+    if sessions.uses_range_assignor:
+        return AssignmentPlan(partitions, owners, assign_ranges(members, partitions))
+    return AssignmentPlan(partitions, owners, assign(members, partitions, owners))
+
+
 def rebalance(
     group: Group,
     sessions: GroupSessions,
@@ -276,18 +315,7 @@ def rebalance(
     An ``unstable`` partition gets no new owner: a Kafka client's open transaction holds an offset
     for it, and the owner would read those records again (KIP-447).
     """
-    members = _member_specs(group, sessions, catalogue)
-    topics = {topic for member in members.values() for topic in member.topics}
-    partitions = [each for topic in sorted(topics) for each in catalogue.topics[topic]]
-    owners = {
-        partition_id: claim.owner
-        for partition_id, claim in group.claims.items()
-        if claim.owner in members
-    }
-    if sessions.uses_range_assignor:
-        target = assign_ranges(members, partitions)
-    else:
-        target = assign(members, partitions, owners)
+    partitions, owners, target = plan_assignment(group, sessions, catalogue)
     deleted = deleted_partitions(group, catalogue)
     entries = [Entry(Key(Kind.CLAIM, group.name, part), None) for part in deleted]
     value = group.value or GroupValue(KINDS[0], 0, NOT_EMPTY)
@@ -318,7 +346,7 @@ def rebalance(
             affected.add(owners.get(entry.key.part, NO_MEMBER))
         if isinstance(entry.value, ClaimValue):
             affected.add(entry.value.owner)
-    if members and (epoch, new_from) != (value.epoch, value.new_from):
+    if group.members and (epoch, new_from) != (value.epoch, value.new_from):
         placed_value = value._replace(epoch=epoch, new_from=new_from)
         entries.insert(0, Entry(group_key(group.name), placed_value))
     return RebalanceResult(entries, revocation_deadlines, affected)

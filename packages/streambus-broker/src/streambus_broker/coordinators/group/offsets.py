@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING
 from streambus_broker.coordinators.entries import (
     NO_MEMBER,
     NOT_EMPTY,
+    OFFSETS_ONLY,
     ClaimValue,
     ClassicValue,
     Entry,
@@ -95,6 +96,7 @@ def commit(
             finished=offset.finished,
             committed_ms=now_ms,
             metadata="",
+            retention_ms=-1,
         )
         is_stale = offset.offset < claim.offset and not offset.rewinds
         if not is_stale and _progress(moved) != _progress(claim):
@@ -144,29 +146,33 @@ def reset(
     if group is not None and group.members:
         raise _not_empty_error(group)
     value = None if group is None else group.value
-    value = value or GroupValue("consumer", 0, now_ms)
+    value = value or GroupValue("consumer", 0, now_ms, group_type=OFFSETS_ONLY)
     epoch, entries = value.epoch, []
     kind = Kind.CLAIM.value
     for partition_id, topic, partition, offset in offsets:
         epoch += 1
         claim = _new_tuple(
-            ClaimValue, (topic, partition, NO_MEMBER, epoch, offset, -1, (), now_ms, "")
+            ClaimValue, (topic, partition, NO_MEMBER, epoch, offset, -1, (), now_ms, "", -1)
         )
         entries.append(_new_tuple(Entry, (_new_tuple(Key, (kind, name, partition_id)), claim)))
     return [Entry(group_key(name), value._replace(epoch=epoch)), *entries]
 
 
 def store_offsets(
-    group: Group | None, name: str, offsets: Sequence[OffsetUpdate], now_ms: int
+    group: Group | None,
+    name: str,
+    offsets: Sequence[OffsetUpdate],
+    now_ms: int,
+    retention_ms: int = -1,
 ) -> list[Entry]:
     """Store offsets for clients whose partitions this coordinator does not assign.
 
     Partition ownership does not change. A commit restarts the offset retention period of an empty
     group. If the commit changes no offset, the new start time is stored at most once per
-    `LAST_USE_INTERVAL_MS`.
+    `LAST_USE_INTERVAL_MS`. A ``retention_ms`` of 0 or more replaces that period, and starts now.
     """
     known = None if group is None else group.value
-    value = known or GroupValue("consumer", 0, now_ms)
+    value = known or GroupValue("consumer", 0, now_ms, group_type=OFFSETS_ONLY)
     epoch, entries = value.epoch, []
     claims, kind = {} if group is None else group.claims, Kind.CLAIM.value
     for partition_id, topic, partition, offset, leader_epoch, metadata in offsets:
@@ -178,11 +184,13 @@ def store_offsets(
             offset,
             leader_epoch,
             metadata,
-        ):
+        ) and retention_ms == before.retention_ms == -1:
             continue
         else:
             ownership = before[:4]
-        claim = _new_tuple(ClaimValue, (*ownership, offset, leader_epoch, (), now_ms, metadata))
+        claim = _new_tuple(
+            ClaimValue, (*ownership, offset, leader_epoch, (), now_ms, metadata, retention_ms)
+        )
         entries.append(_new_tuple(Entry, (_new_tuple(Key, (kind, name, partition_id)), claim)))
     has_members = group is not None and bool(group.members)
     if (
@@ -208,7 +216,12 @@ def mark_transactional(group: Group | None, name: str, entries: Sequence[Entry])
 
 
 def store_generation(
-    group: Group | None, name: str, kind: str, last: ClassicValue | None, now_ms: int
+    group: Group | None,
+    name: str,
+    kind: str,
+    last: ClassicValue | None,
+    now_ms: int,
+    generation: int = 0,
 ) -> list[Entry]:
     """Store the latest generation of a classic group (client-side assignment).
 
@@ -217,10 +230,9 @@ def store_generation(
     """
     known = None if group is None else group.value
     value = known or GroupValue(kind, 0, now_ms)
-    return [
-        Entry(group_key(name), value._replace(kind=kind, emptied_ms=now_ms)),
-        Entry(classic_key(name), last),
-    ]
+    generation = max(generation, value.generation)
+    value = value._replace(kind=kind, emptied_ms=now_ms, group_type="", generation=generation)
+    return [Entry(group_key(name), value), Entry(classic_key(name), last)]
 
 
 def drop(name: str, partition_ids: Iterable[int]) -> list[Entry]:
@@ -252,16 +264,21 @@ def expire(group: Group, retention_ms: int, now_ms: int) -> list[Entry]:
     if value is None or group.members or group.classic or value.emptied_ms == NOT_EMPTY:
         return []
     empty_ms = now_ms - value.emptied_ms
-    if empty_ms < retention_ms:
-        return []
-    if not group.claims or empty_ms >= DELETE_AFTER_RETENTIONS * retention_ms:
+    is_old = empty_ms >= retention_ms
+    expired = {
+        partition_id: claim
+        for partition_id, claim in group.claims.items()
+        if (is_old if claim.retention_ms < 0 else now_ms - claim.committed_ms >= claim.retention_ms)
+    }
+    is_abandoned = empty_ms >= DELETE_AFTER_RETENTIONS * retention_ms if group.claims else is_old
+    if is_abandoned and len(expired) == len(group.claims):
         return delete(group)
     return [
         Entry(
             Key(Kind.CLAIM, group.name, partition_id),
             claim._replace(offset=OFFSET_EXPIRED, leader_epoch=-1, finished=()),
         )
-        for partition_id, claim in group.claims.items()
+        for partition_id, claim in expired.items()
         if claim.offset >= 0
     ]
 

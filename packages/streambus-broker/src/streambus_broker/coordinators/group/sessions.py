@@ -131,9 +131,12 @@ class GroupSessions:
 
     def sync_members(self, group: Group, now_s: float) -> None:
         """Start a session for each stored member that lacks one; drop those of former members."""
-        for member_id in group.members:
+        for member_id, member in group.members.items():
             if member_id not in self.by_member:
                 self.by_member[member_id] = MemberSession(now_s)
+            if (classic := member.classic) is not None:
+                session_s, return_s = classic.session_ms / 1000, classic.rebalance_ms / 1000
+                self.by_member[member_id].timeouts = MemberTimeouts(session_s, session_s, return_s)
         for member_id in [each for each in self.by_member if each not in group.members]:
             del self.by_member[member_id]
 

@@ -82,6 +82,48 @@ def initialize(
     return [*aborted, _producer_entry(name, bumped, spare_id)]
 
 
+def is_mapped(transactions: Transactions, name: str, producer_id: int) -> bool:
+    """Whether a transactional ID has this producer id, or had it before the last epoch bump."""
+    producer = transactions.producers.get(name)
+    if producer is None:
+        return False
+    return producer_id in (producer.transaction_id, producer.previous and producer.previous[0])
+
+
+def check_outcome(
+    transactions: Transactions,
+    name: str,
+    id_and_epoch: tuple[int, int],
+    *,
+    commit: bool,
+    bump: bool,
+) -> None:
+    """Check a request to end a transaction while none is open; `end` describes the arguments.
+
+    The request must repeat the last outcome. With transactions v2 a producer may also abort,
+    because it cannot know whether a failed write has opened a transaction.
+
+    Raises:
+        RefusedError: There is nothing to end, or the last transaction has the opposite outcome.
+    """
+    producer = transactions.producers[name]
+    last = transactions.by_id.get(producer.transaction_id)
+    if last is not None and last.state is State.OPEN:
+        return
+    if id_and_epoch != (producer.transaction_id, producer.epoch):
+        is_retry = bump and id_and_epoch == producer.previous
+        is_valid = not is_retry or commit == producer.committed  # `end` fences other epochs
+    elif bump:
+        is_valid = not commit
+    elif last is not None and last.epoch == producer.epoch:
+        is_valid = commit == (last.state is State.COMMITTED)
+    else:
+        is_valid = producer.repeats_epoch  # the outcome has expired
+    if not is_valid:
+        detail = f"there is no open transaction to {'commit' if commit else 'abort'}"
+        raise RefusedError(ErrorCode.TRANSACTION_ENDED, detail)
+
+
 def end(
     transactions: Transactions,
     name: str,

@@ -2,15 +2,26 @@
 
 from __future__ import annotations
 
-from functools import partial
+from functools import cache, partial
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.controller.acl_checks import is_allowed
-from streambus_broker.coordinators.entries import OffsetUpdate
+from streambus_broker.coordinators.entries import OFFSETS_ONLY, SERVER_ASSIGNED, OffsetUpdate
+from streambus_broker.coordinators.group.classic import encode_assignment, encode_subscription
 from streambus_broker.errors import RefusedError
-from streambus_broker.kafka.group.classic import ClassicGroup, State
-from streambus_broker.kafka.group.classic_requests import DirectHandler, NamedGroups
-from streambus_broker.kafka.group.service import group_code
+from streambus_broker.kafka.group.classic import CONSUMER, ClassicGroup, State
+from streambus_broker.kafka.group.classic_requests import (
+    DETAIL_CHARACTERS_MAX,
+    DirectHandler,
+    NamedGroups,
+)
+from streambus_broker.kafka.group.consumer_requests import assignor_of
+from streambus_broker.kafka.group.service import (
+    KafkaGroup,
+    client_host,
+    group_code,
+    is_server_assigned,
+)
 from streambus_broker.network.calls import TimeSlice
 from streambus_broker.requests.authorizer import Operation
 from streambus_protocol import NO_OFFSET, AlterGroupRequest, ApiKey, GroupOffset
@@ -25,12 +36,12 @@ from streambus_protocol.kafka.messages import (
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
+    from streambus_broker.coordinators.shard import Group
     from streambus_broker.network.steps import Steps
     from streambus_broker.partitions.node import Node
 
-_CONSUMER = "consumer"
-_CLASSIC_TYPE, _CONSUMER_TYPE = "Classic", "Consumer"
-"""Kafka's group types: Classic uses client-side assignment, Consumer server-side assignment."""
+_CLASSIC_TYPE, _CONSUMER_TYPE = "classic", "consumer"
+"""Kafka's group types: classic uses client-side assignment, consumer server-side assignment."""
 _DEAD = "Dead"
 _NOT_FOUND_VERSION = 6
 
@@ -55,29 +66,43 @@ class DescribeGroups(DirectHandler):
             group = self.groups.get_group(name)
         except RefusedError as error:
             return describe_groups.DescribedGroup(group_code(error.code), group_id=name)
-        classic, native = group.classic, group.coordinator.shard.groups.get(name)
-        if native is not None and native.members:  # members of StreamBus's own group protocol
-            members = tuple(
-                describe_groups.DescribedGroupMember(member_id, one.name, one.client_id, one.host)
-                for member_id, one in native.members.items()
-            )
-            return describe_groups.DescribedGroup(
-                group_id=name, group_state=State.STABLE, protocol_type=_CONSUMER, members=members
-            )
-        if native is None and not classic.members:
-            if self.version < _NOT_FOUND_VERSION:
-                return describe_groups.DescribedGroup(group_id=name, group_state=_DEAD)
-            detail = f"there is no group {name!r}"
+        classic, stored = group.classic, group.stored
+        if not group.exists and self.version < _NOT_FOUND_VERSION:
+            return describe_groups.DescribedGroup(group_id=name, group_state=_DEAD)
+        # Older clients lack ConsumerGroupDescribe, so they are shown groups of every type.
+        is_upgraded = stored.value is not None and stored.value.group_type == SERVER_ASSIGNED
+        is_classic = group.exists and (classic.members or not is_upgraded)
+        if self.version >= _NOT_FOUND_VERSION and not is_classic:
+            detail = "the group is not a classic group" if group.exists else "no such group"
             return describe_groups.DescribedGroup(
                 KafkaErrorCode.GROUP_ID_NOT_FOUND, detail, name, _DEAD
+            )
+        if stored.members:
+            members = tuple(self._assigned_members(group))
+            return describe_groups.DescribedGroup(
+                0, None, name, State.STABLE, CONSUMER, assignor_of(group), members
             )
         return describe_groups.DescribedGroup(
             group_id=name,
             group_state=classic.state,
-            protocol_type=classic.kind or _CONSUMER,
-            protocol_data=classic.protocol,
+            protocol_type=classic.kind or _protocol_type(stored),
+            protocol_data=classic.protocol if classic.state is State.STABLE else "",
             members=tuple(_members(classic)),
         )
+
+    def _assigned_members(
+        self, group: KafkaGroup
+    ) -> Iterable[describe_groups.DescribedGroupMember]:
+        """Describe members with server-side assignment in the classic protocol's format."""
+        known = self.node.state.topics
+        is_shown = cache(lambda topic: topic in known and self.may("describe", "topic", topic))
+        for member_id, member in group.stored.members.items():
+            partitions = self.groups.sent_partitions(group, member_id)
+            yield describe_groups.DescribedGroupMember(
+                member_id, member.name, member.client_id, client_host(member.host),
+                encode_subscription([each for each in member.topics if is_shown(each)]),
+                encode_assignment(each for each in partitions if is_shown(each[0])),
+            )  # fmt: skip
 
     def error_response(self, code: KafkaErrorCode) -> Any:
         """Build a response with the same error for every group."""
@@ -90,10 +115,21 @@ class DescribeGroups(DirectHandler):
 def _members(classic: ClassicGroup) -> Iterable[describe_groups.DescribedGroupMember]:
     for member_id, member in classic.members.items():
         declared = member.join_request
-        metadata = declared.protocols.get(classic.protocol, b"")
-        yield describe_groups.DescribedGroupMember(
-            member_id, declared.name, declared.client_id, declared.host, metadata, member.assignment
+        described = describe_groups.DescribedGroupMember(
+            member_id, declared.name, declared.client_id, client_host(declared.host)
         )
+        if classic.state is State.STABLE:  # otherwise the assignment is outdated
+            described = described._replace(
+                member_metadata=declared.protocols.get(classic.protocol, b""),
+                member_assignment=member.assignment,
+            )
+        yield described
+
+
+def _protocol_type(group: Group) -> str:
+    """The protocol type of a group's latest members; empty if it has never had any."""
+    value = group.value
+    return "" if value is None or value.group_type == OFFSETS_ONLY else value.kind
 
 
 class ListGroups(DirectHandler):
@@ -116,15 +152,20 @@ class ListGroups(DirectHandler):
         found: dict[str, list_groups.ListedGroup] = {}
         for group in self.groups.coordinators.groups():
             yield
-            state, kind = (
-                (State.STABLE, _CONSUMER_TYPE) if group.members else (State.EMPTY, _CLASSIC_TYPE)
+            state: str = State.EMPTY
+            if group.members:
+                state = self.groups.state_of(self.groups.get_group(group.name))
+            kind = _CONSUMER_TYPE if is_server_assigned(group) else _CLASSIC_TYPE
+            found[group.name] = list_groups.ListedGroup(
+                group.name, _protocol_type(group), state, kind
             )
-            protocol = _CONSUMER if group.value is None else group.value.kind
-            found[group.name] = list_groups.ListedGroup(group.name, protocol, state, kind)
         for name, classic in self.groups.all():
             yield
-            found[name] = list_groups.ListedGroup(name, classic.kind, classic.state, _CLASSIC_TYPE)
-        states = {one.lower() for one in self.request.states_filter}
+            if classic.members or name not in found:
+                found[name] = list_groups.ListedGroup(
+                    name, classic.kind, classic.state, _CLASSIC_TYPE
+                )
+        states = {one.strip().lower() for one in self.request.states_filter}
         kinds = {one.lower() for one in self.request.types_filter}
         listed = []
         for one in found.values():
@@ -139,6 +180,8 @@ class ListGroups(DirectHandler):
 
     def error_response(self, code: KafkaErrorCode) -> Any:
         """Build the response for an error."""
+        if code is KafkaErrorCode.NOT_COORDINATOR:  # clients do not retry that code here
+            code = KafkaErrorCode.COORDINATOR_LOAD_IN_PROGRESS
         return list_groups.ListGroupsResponse(error_code=code)
 
 
@@ -157,13 +200,13 @@ class DeleteGroups(DirectHandler):
         results, turn = [], TimeSlice(self.node.server, self.node.steady_s)
         for name in self.request.groups_names:
             await turn.yield_if_expired()
-            code = KafkaErrorCode.NONE
+            code, detail = KafkaErrorCode.NONE, None
             native = AlterGroupRequest(name, (), delete=True, validate_only=False)
             try:
                 await self.pipeline.execute_change(call, native, partial(self._delete, name))
             except RefusedError as error:
-                code = group_code(error.code)
-            results.append(delete_groups.DeletableGroupResult(name, code))
+                code, detail = group_code(error.code), error.detail[:DETAIL_CHARACTERS_MAX]
+            results.append(delete_groups.DeletableGroupResult(name, code, detail))
         return delete_groups.DeleteGroupsResponse(results=tuple(results))
 
     async def _delete(self, name: str) -> None:
@@ -199,36 +242,35 @@ class DeleteOffsets(DirectHandler):
     async def _delete_offsets(self) -> Any:
         name, topics = self.request.group_id, self.request.topics
         group = self.groups.get_group(name)
-        known = group.coordinator.shard.groups.get(name)
-        if known is None:
+        if not group.exists:
             return self.error_response(KafkaErrorCode.GROUP_ID_NOT_FOUND)
         subscribed = group.classic.subscribed_topics()
         if subscribed is None:
             return self.error_response(KafkaErrorCode.NON_EMPTY_GROUP)
-        subscribed.update(topic for member in known.members.values() for topic in member.topics)
-        wanted = {(topic.name, one.partition_index) for topic in topics for one in topic.partitions}
-        offsets = [
-            OffsetUpdate(partition_id, claim.topic, claim.partition, NO_OFFSET, -1, "")
-            for partition_id, claim in known.claims.items()
-            if (claim.topic, claim.partition) in wanted and claim.topic not in subscribed
-        ]
-        group.coordinator.store_offsets(name, offsets)
-        refusal = KafkaErrorCode.GROUP_SUBSCRIBED_TO_TOPIC
+        stored, catalogue = group.stored, self.groups.coordinators.catalogue()
+        for wanted in {topic for member in stored.members.values() for topic in member.topics}:
+            subscribed.update(catalogue.matching(wanted))
+        held = group.coordinator.shard.transactions.unstable_partitions(name).union(stored.claims)
+        offsets, results = {}, []
+        for topic in topics:
+            partitions, rows = catalogue.topics.get(topic.name, ()), []
+            may_read = self.may("read", "topic", topic.name)
+            for one in topic.partitions:
+                number, code = one.partition_index, KafkaErrorCode.NONE
+                if not may_read:
+                    code = KafkaErrorCode.TOPIC_AUTHORIZATION_FAILED
+                elif not 0 <= number < len(partitions):
+                    code = KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+                elif topic.name in subscribed:
+                    code = KafkaErrorCode.GROUP_SUBSCRIBED_TO_TOPIC
+                elif (part := partitions[number].partition_id) in held:
+                    offsets[part] = OffsetUpdate(part, topic.name, number, NO_OFFSET, -1, "")
+                rows.append(offset_delete.OffsetDeleteResponsePartition(number, code))
+            results.append(offset_delete.OffsetDeleteResponseTopic(topic.name, tuple(rows)))
+        if offsets:
+            group.coordinator.store_offsets(name, list(offsets.values()))
         await group.coordinator.committed()
-        return offset_delete.OffsetDeleteResponse(
-            topics=tuple(
-                offset_delete.OffsetDeleteResponseTopic(
-                    topic.name,
-                    tuple(
-                        offset_delete.OffsetDeleteResponsePartition(
-                            one.partition_index, refusal if topic.name in subscribed else 0
-                        )
-                        for one in topic.partitions
-                    ),
-                )
-                for topic in topics
-            )
-        )
+        return offset_delete.OffsetDeleteResponse(topics=tuple(results))
 
     def error_response(self, code: KafkaErrorCode) -> Any:
         """Build the response for an error."""

@@ -15,11 +15,11 @@ Source: KIP-62 (session and rebalance timeouts), KIP-345 (static members), KIP-3
 
 from __future__ import annotations
 
-import struct
 from enum import StrEnum
 from typing import TYPE_CHECKING, Self
 
 from streambus_broker.coordinators.entries import ClassicMember, ClassicValue
+from streambus_broker.coordinators.group.classic import Subscription, decode_subscription
 from streambus_protocol import NamedTuple
 from streambus_protocol.kafka import KafkaErrorCode as Code
 
@@ -30,6 +30,8 @@ INITIAL_REBALANCE_DELAY_S = 0.2
 """The initial rebalance delay: how long a new group waits for more members."""
 SESSION_S_MIN, SESSION_S_MAX = 0.1, 1800.0
 MEMBERS_MAX = 10_000
+CONSUMER = "consumer"
+"""The protocol type of consumers."""
 
 
 class State(StrEnum):
@@ -93,20 +95,16 @@ class JoinRequest(NamedTuple):
     kind: str
     protocols: Mapping[str, bytes]
 
+    def subscription(self) -> Subscription | None:
+        """The member's subscription; None if it does not use the consumer protocol."""
+        if self.kind != CONSUMER:
+            return None
+        return decode_subscription(bytes(next(iter(self.protocols.values()), b"")))
+
     def topics(self) -> set[str] | None:
         """The subscribed topics; None if the member does not use the consumer protocol."""
-        if self.kind != "consumer":
-            return None
-        # Every subscription format starts with its version number, followed by the topics.
-        metadata, at, topics = bytes(next(iter(self.protocols.values()))), 6, set()
-        try:
-            for _ in range(struct.unpack_from(">2xI", metadata)[0]):
-                (size,) = struct.unpack_from(">H", metadata, at)
-                at += 2 + size
-                topics.add(metadata[at - size : at].decode())
-        except (struct.error, UnicodeDecodeError):
-            return None
-        return topics
+        subscription = self.subscription()
+        return None if subscription is None else set(subscription.topics)
 
     def has_same_subscription(self, other: JoinRequest) -> bool:
         """Whether a restarted member can keep its predecessor's assignment.
@@ -121,9 +119,13 @@ class JoinRequest(NamedTuple):
 
 
 class Member:
-    """A member: its request to join, its last contact, and its pending requests."""
+    """A member: its request to join, its last contact, and its pending requests.
 
-    def __init__(self, join_request: JoinRequest, now_s: float) -> None:
+    Its generation is the group's, except during the rebalance that follows a downgrade.
+    """
+
+    def __init__(self, join_request: JoinRequest, now_s: float, generation: int) -> None:
+        self.generation = generation
         self.join_request = join_request
         self.last_heartbeat_s = now_s
         self.assignment = b""
@@ -149,10 +151,10 @@ class ClassicGroup:
         has_updates: whether the current generation still has to be stored.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, generation: int = 0) -> None:
         self.state = State.EMPTY
         self.kind = ""
-        self.generation = 0
+        self.generation = generation
         self.protocol = ""
         self.leader = ""
         self.members: dict[str, Member] = {}
@@ -181,9 +183,15 @@ class ClassicGroup:
                 member_id, instance_id, client_id, host, session_ms / 1000, rebalance_ms / 1000,
                 kind, dict(protocols),
             )  # fmt: skip
-            group.members[member_id] = Member(join_request, now_s)
+            group.members[member_id] = Member(join_request, now_s, group.generation)
             group.members[member_id].assignment = part
         return group
+
+    def rebalance_from(self, generations: Mapping[str, int], now_s: float) -> None:
+        """Rebalance a downgraded group; until then its members commit in their own generations."""
+        for member_id, generation in generations.items():
+            self.members[member_id].generation = generation
+        self._prepare_rebalance(now_s)
 
     def last_generation(self) -> ClassicValue | None:
         """The state that the next coordinator needs; None if the group is empty."""
@@ -241,6 +249,9 @@ class ClassicGroup:
                 duplicate, join_request._replace(member_id=new_id), now_s, respond, can_skip
             )
             return
+        if member_id and join_request.name is not None and duplicate is None:
+            respond(JoinResult(Code.UNKNOWN_MEMBER_ID, member_id))
+            return
         if not member_id:
             if asks_twice and join_request.name is None:
                 self._pending_ids[new_id] = now_s + join_request.session_s
@@ -263,7 +274,7 @@ class ClassicGroup:
             return
         self.kind = join_request.kind
         if member is None:
-            member = self.members[member_id] = Member(join_request, now_s)
+            member = self.members[member_id] = Member(join_request, now_s, self.generation)
         elif (
             member.join_callback is not None
         ):  # an unanswered request would keep its connection forever
@@ -315,13 +326,13 @@ class ClassicGroup:
 
     def leave(self, member_id: str, name: str | None, now_s: float) -> int:
         """Remove a member; a static member may be identified by its instance id alone."""
-        found = self._static_member_id(name) if name is not None and not member_id else member_id
-        if found is None or (found not in self.members and found not in self._pending_ids):
-            return Code.UNKNOWN_MEMBER_ID
-        self._pending_ids.pop(found, None)
-        if found in self.members:
-            self._remove([found], now_s)
-        return 0
+        if self._pending_ids.pop(member_id, None) is not None:
+            return 0
+        member_id = member_id or self._static_member_id(name) or ""
+        problem = self.identify(member_id, name)
+        if not problem:
+            self._remove([member_id], now_s)
+        return problem
 
     def subscribed_topics(self) -> set[str] | None:
         """All subscribed topics; None if a member does not use the consumer protocol."""
@@ -332,18 +343,28 @@ class ClassicGroup:
             topics |= found
         return topics
 
-    def is_replaced(self, member_id: str, name: str | None) -> bool:
-        """Whether another member has taken over this instance id (KIP-345).
+    def identify(self, member_id: str, name: str | None) -> int:
+        """Check that a member exists, and still has its instance id; return an error code, or 0.
 
-        The replaced member must stop. If it joined again, the two would replace each other forever.
+        A replaced static member must stop. If it joined again, the two would replace each other
+        forever (KIP-345).
         """
-        return member_id not in self.members and self._static_member_id(name) is not None
+        member = self.members.get(member_id)
+        if member is not None and name in (None, member.join_request.name):
+            return 0
+        return (
+            Code.FENCED_INSTANCE_ID if self.is_replaced(member_id, name) else Code.UNKNOWN_MEMBER_ID
+        )
 
-    def validate_member(self, member_id: str, generation: int) -> int:
-        """Validate a member id and generation; return an error code, or 0."""
-        if member_id not in self.members:
-            return Code.UNKNOWN_MEMBER_ID
-        return 0 if generation == self.generation else Code.ILLEGAL_GENERATION
+    def is_replaced(self, member_id: str, name: str | None) -> bool:
+        """Whether another member has this instance id."""
+        return self._static_member_id(name) not in (None, member_id)
+
+    def validate_member(self, member_id: str, generation: int, name: str | None = None) -> int:
+        """Validate a member id, generation and instance id; return an error code, or 0."""
+        if problem := self.identify(member_id, name):
+            return problem
+        return 0 if generation == self.members[member_id].generation else Code.ILLEGAL_GENERATION
 
     # --- time ----------------------------------------------------------------------------------
 
@@ -368,15 +389,15 @@ class ClassicGroup:
             self._remove(expired, now_s)
         self._try_complete_join(now_s)
 
-    def end(self) -> None:
-        """Fail all pending requests: this broker is no longer the coordinator."""
+    def end(self, error: int = Code.NOT_COORDINATOR) -> None:
+        """Fail all pending requests, because the coordinator or the group's type has changed."""
         for member_id, member in self.members.items():
             join_callback, member.join_callback = member.join_callback, None
             sync_callback, member.sync_callback = member.sync_callback, None
             if join_callback is not None:
-                join_callback(JoinResult(Code.NOT_COORDINATOR, member_id))
+                join_callback(JoinResult(error, member_id))
             if sync_callback is not None:
-                sync_callback(SyncResult(Code.NOT_COORDINATOR))
+                sync_callback(SyncResult(error))
         self.members.clear()
 
     # --- rebalancing ---------------------------------------------------------------------------
@@ -387,7 +408,8 @@ class ClassicGroup:
         others = [each for each in self.members if each != join_request.member_id]
         if len(others) >= MEMBERS_MAX:
             return Code.GROUP_MAX_SIZE_REACHED
-        if not join_request.protocols or (others and join_request.kind != self.kind):
+        is_complete = join_request.protocols and join_request.kind
+        if not is_complete or (others and join_request.kind != self.kind):
             return Code.INCONSISTENT_GROUP_PROTOCOL
         shared = self._common_protocols(others)
         return (
@@ -423,7 +445,7 @@ class ClassicGroup:
             old.join_callback(JoinResult(Code.FENCED_INSTANCE_ID, old_id))
         if old.sync_callback is not None:
             old.sync_callback(SyncResult(Code.FENCED_INSTANCE_ID))
-        member = self.members[new_id] = Member(join_request, now_s)
+        member = self.members[new_id] = Member(join_request, now_s, self.generation)
         member.assignment = old.assignment
         if self.leader == old_id:
             self.leader = new_id
@@ -463,14 +485,16 @@ class ClassicGroup:
         # Do not wait for issued member ids: they may never be used (librdkafka#5570).
         if now_s < self._deadline_s and (missing or self._in_initial_delay):
             return
-        for member_id in missing:
-            del self.members[member_id]
+        joined = [each for each, member in self.members.items() if member.join_callback is not None]
+        for member_id in missing:  # a static member stays until its session expires (KIP-345)
+            if self.members[member_id].join_request.name is None or not joined:
+                del self.members[member_id]
         self.generation += 1
         if not self.members:
             self._become_empty()
             return
-        if self.leader not in self.members:
-            self.leader = next(iter(self.members))
+        if self.leader not in joined:
+            self.leader = joined[0]
         self.protocol = self._select_protocol()
         self.state = State.COMPLETING
         wait_limit_s = (
@@ -480,8 +504,9 @@ class ClassicGroup:
         self._deadline_s = now_s + max(wait_limit_s)
         for member_id, member in self.members.items():
             join_callback, member.join_callback = member.join_callback, None
-            member.last_heartbeat_s = now_s
+            member.generation = self.generation
             if join_callback is not None:
+                member.last_heartbeat_s = now_s
                 join_callback(self._join_result(member_id))
 
     def _select_protocol(self) -> str:

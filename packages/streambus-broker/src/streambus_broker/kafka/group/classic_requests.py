@@ -5,7 +5,17 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from streambus_broker.kafka.group.classic import JoinRequest, JoinResult, State, SyncResult
+from streambus_broker.controller.acl_checks import is_allowed
+from streambus_broker.coordinators.group.classic import encode_assignment
+from streambus_broker.coordinators.group.membership import leave
+from streambus_broker.kafka.group import mixed
+from streambus_broker.kafka.group.classic import (
+    CONSUMER,
+    JoinRequest,
+    JoinResult,
+    State,
+    SyncResult,
+)
 from streambus_broker.kafka.group.service import group_code
 from streambus_broker.kafka.translation import Translation
 from streambus_broker.network.calls import DeferredResponse, TimeSlice
@@ -17,7 +27,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
     from streambus_broker.kafka.group.classic import ClassicGroup
-    from streambus_broker.kafka.group.service import KafkaGroups
+    from streambus_broker.kafka.group.service import KafkaGroup, KafkaGroups
     from streambus_broker.partitions.node import Node
     from streambus_broker.requests.pipeline import Pipeline
     from streambus_protocol import ErrorCode
@@ -26,7 +36,9 @@ _REBALANCE_TIMEOUT_VERSION = 1
 _MEMBER_ID_REQUIRED_VERSION = 4
 _SKIP_ASSIGNMENT_VERSION = 9
 _BATCH_LEAVE_VERSION = 3
-_PROTOCOL_TYPE_FROM = 7
+_NULL_PROTOCOL_VERSION = 7
+DETAIL_CHARACTERS_MAX = 1_000
+"""Error messages are cut to this length: one that quotes a long name would not fit its field."""
 
 
 class NamedGroups(NamedTuple):
@@ -75,6 +87,26 @@ class DirectHandler(Translation):
         """Build an error response."""
         raise NotImplementedError
 
+    def respond_when_committed(self, call: Any, group: KafkaGroup, response: Any) -> None:
+        """Send a response once the group's current state is committed."""
+        deferred = DeferredResponse(call)
+        failed = self.error_response(KafkaErrorCode.COORDINATOR_NOT_AVAILABLE)
+        group.coordinator.when_committed(
+            lambda problem: deferred.respond(response if problem is None else failed)
+        )
+
+    def may(self, operation: str, kind: str, name: str) -> bool:
+        """Whether the caller may perform an operation on a resource."""
+        return is_allowed(self.node.state, self.caller, operation, kind, name)
+
+    def log_reason(self, event: str, member_id: str, reason: str | None) -> None:
+        """Log the reason that a client gives for a rebalance (KIP-800)."""
+        if reason:
+            self.node.cluster_logger.info(
+                "group", event, group=self.request.group_id, member=member_id,
+                reason=reason[:DETAIL_CHARACTERS_MAX], sparse=True,
+            )  # fmt: skip
+
     async def describe_each(
         self, names: Iterable[str], describe: Callable[[str], Any]
     ) -> tuple[Any, ...]:
@@ -83,21 +115,21 @@ class DirectHandler(Translation):
         groups, turn = [], TimeSlice(self.node.server, self.node.steady_s)
         for name in names:
             await turn.yield_if_expired()
-            operations = self.authorized_operations("group", name, asked=requested)
-            groups.append(describe(name)._replace(authorized_operations=operations))
+            found = describe(name)
+            asked = requested and not found.error_code
+            operations = self.authorized_operations("group", name, asked=asked)
+            groups.append(found._replace(authorized_operations=operations))
         return tuple(groups)
 
 
 class JoinGroup(DirectHandler):
-    """Handles JoinGroup: adds a new member to a classic group, or lets a member rejoin."""
+    """Handles JoinGroup: adds a classic member to a group, or lets a member rejoin."""
 
     def serve(self, call: Any) -> Any:
         """Respond when all members have joined."""
         request, groups = self.request, self.groups
-        group = groups.get_group(request.group_id)
-        known = group.coordinator.shard.groups.get(group.name)
-        if known is not None and known.members:  # the group uses server-side assignment
-            return self.error_response(KafkaErrorCode.INCONSISTENT_GROUP_PROTOCOL)
+        group = groups.maybe_downgrade(groups.get_group(request.group_id))
+        self.log_reason("a member joins", request.member_id, request.reason)
         rebalance_ms = request.rebalance_timeout_ms
         if self.version < _REBALANCE_TIMEOUT_VERSION:
             rebalance_ms = request.session_timeout_ms
@@ -112,16 +144,45 @@ class JoinGroup(DirectHandler):
             request.protocol_type,
             {one.name: one.metadata for one in request.protocols},
         )
+        new_id = groups.new_member_id(request.group_instance_id or client_id)
+        if group.stored.members:
+            return self._join_mixed(call, group, join_request, new_id)
         deferred = DeferredResponse(call)
         group.classic.join(
             join_request,
             groups.now_s,
             partial(self._notify, deferred, group.classic),
-            new_id=groups.new_member_id(client_id),
+            new_id=new_id,
             asks_twice=self.version >= _MEMBER_ID_REQUIRED_VERSION,
             can_skip=self.version >= _SKIP_ASSIGNMENT_VERSION,
         )
         groups.on_group_changed(group)
+        return None
+
+    def _join_mixed(self, call: Any, group: KafkaGroup, request: JoinRequest, new_id: str) -> Any:
+        """Join a group whose coordinator assigns the partitions; no other member has to rejoin."""
+        stored, sessions = group.stored, group.sessions
+        if problem := mixed.validate_join(stored, request):
+            return self.error_response(KafkaErrorCode(problem))
+        self.groups.check_mixing()
+        if not request.member_id:
+            if request.name is None and self.version >= _MEMBER_ID_REQUIRED_VERSION:
+                required = JoinResult(KafkaErrorCode.MEMBER_ID_REQUIRED, new_id)
+                return self._build_response(required, CONSUMER)
+            request = request._replace(member_id=new_id)
+        member_id, catalogue = request.member_id, self.groups.coordinators.catalogue()
+        is_visible = partial(self.may, "describe", "topic")
+        entries = mixed.join(stored, sessions, catalogue, request, is_visible)
+        if session := sessions.by_member.get(member_id):
+            session.record_heartbeat(0, 0, (), self.groups.now_s)
+        group.coordinator.change_members(group.name, entries)
+        if member_id not in stored.members:  # a very short session has expired already
+            return self.error_response(KafkaErrorCode.UNKNOWN_MEMBER_ID)
+        assignment = encode_assignment(mixed.current_partitions(stored, sessions, member_id))
+        group.coordinator.store(mixed.record_assignment(stored, member_id, assignment))
+        generation = mixed.classic_state(stored, member_id).generation
+        joined = JoinResult(0, member_id, generation, next(iter(request.protocols)))
+        self.respond_when_committed(call, group, self._build_response(joined, CONSUMER))
         return None
 
     def _notify(
@@ -138,11 +199,12 @@ class JoinGroup(DirectHandler):
         )
 
     def _build_response(self, joined: JoinResult, kind: str) -> join_group.JoinGroupResponse:
+        is_null = joined.error and self.version >= _NULL_PROTOCOL_VERSION
         return join_group.JoinGroupResponse(
             error_code=joined.error,
             generation_id=joined.generation,
-            protocol_type=kind,
-            protocol_name=joined.protocol,
+            protocol_type=None if joined.error else kind,
+            protocol_name=None if is_null else joined.protocol,
             leader=joined.leader,
             skip_assignment=joined.skips_assignment,
             member_id=joined.member_id,
@@ -151,7 +213,7 @@ class JoinGroup(DirectHandler):
 
     def error_response(self, code: KafkaErrorCode) -> Any:
         """Build an error response."""
-        return join_group.JoinGroupResponse(error_code=code, member_id=self.request.member_id)
+        return self._build_response(JoinResult(code, self.request.member_id), "")
 
 
 class SyncGroup(DirectHandler):
@@ -161,10 +223,14 @@ class SyncGroup(DirectHandler):
         """Respond once the leader has sent the assignment."""
         request = self.request
         group = self.groups.get_group(request.group_id)
-        if group.classic.is_replaced(request.member_id, request.group_instance_id):
-            return self.error_response(KafkaErrorCode.FENCED_INSTANCE_ID)
+        if problem := group.validate_classic(
+            request.member_id, request.group_instance_id, request.generation_id
+        ):
+            return self.error_response(KafkaErrorCode(problem))
+        if group.stored.members:
+            return self._sync_mixed(call, group)
         classic = group.classic
-        if request.protocol_name not in (None, classic.protocol) and classic.protocol:
+        if not self._is_consistent(classic.kind, classic.protocol):
             return self.error_response(KafkaErrorCode.INCONSISTENT_GROUP_PROTOCOL)
         deferred = DeferredResponse(call)
         classic.sync(
@@ -177,6 +243,27 @@ class SyncGroup(DirectHandler):
         self.groups.on_group_changed(group)
         return None
 
+    def _sync_mixed(self, call: Any, group: KafkaGroup) -> Any:
+        """Return the assignment that the coordinator computed when the member joined."""
+        state, protocol = (
+            mixed.classic_state(group.stored, self.request.member_id),
+            self.request.protocol_name,
+        )
+        if protocol not in dict(state.protocols):
+            protocol = state.protocols[0][0]
+        if not self._is_consistent(CONSUMER, protocol):
+            return self.error_response(KafkaErrorCode.INCONSISTENT_GROUP_PROTOCOL)
+        if not state.assignment:  # the upgrade has interrupted the member's first rebalance
+            return self.error_response(KafkaErrorCode.REBALANCE_IN_PROGRESS)
+        response = sync_group.SyncGroupResponse(0, 0, CONSUMER, protocol, state.assignment)
+        self.respond_when_committed(call, group, response)
+        return None
+
+    def _is_consistent(self, kind: str, protocol: str) -> bool:
+        """Whether the request names the group's protocol, or none (KIP-559)."""
+        request = self.request
+        return request.protocol_type in (None, kind) and request.protocol_name in (None, protocol)
+
     def _notify(
         self, deferred: DeferredResponse, kind: str, protocol: str, synced: SyncResult
     ) -> None:
@@ -187,7 +274,7 @@ class SyncGroup(DirectHandler):
             assignment=synced.assignment,
         )
         if synced.error:
-            deferred.respond(response)
+            deferred.respond(self.error_response(KafkaErrorCode(synced.error)))
             return
         unknown = self.error_response(KafkaErrorCode.COORDINATOR_NOT_AVAILABLE)
         self.groups.when_stored(
@@ -208,10 +295,13 @@ class Heartbeat(DirectHandler):
         """Tell the member whether it must rejoin."""
         del call
         request = self.request
-        group = self.groups.get_group(request.group_id)
-        if group.classic.is_replaced(request.member_id, request.group_instance_id):
-            return self.error_response(KafkaErrorCode.FENCED_INSTANCE_ID)
-        code = group.classic.heartbeat(request.member_id, request.generation_id, self.groups.now_s)
+        group = self.groups.maybe_downgrade(self.groups.get_group(request.group_id))
+        member_id, generation = request.member_id, request.generation_id
+        code = group.validate_classic(member_id, request.group_instance_id, generation)
+        if not code and not group.stored.members:
+            code = group.classic.heartbeat(member_id, generation, self.groups.now_s)
+        elif not code and mixed.must_rejoin(group.stored, group.sessions, member_id):
+            code = KafkaErrorCode.REBALANCE_IN_PROGRESS
         return heartbeat.HeartbeatResponse(error_code=code)
 
     def error_response(self, code: KafkaErrorCode) -> Any:
@@ -226,23 +316,46 @@ class LeaveGroup(DirectHandler):
 
     def serve(self, call: Any) -> Any:
         """Remove the members, and rebalance."""
-        del call
-        request, now_s = self.request, self.groups.now_s
+        request = self.request
         group = self.groups.get_group(request.group_id)
-        if self.version < _BATCH_LEAVE_VERSION:
-            code = group.classic.leave(request.member_id, None, now_s)
-            self.groups.on_group_changed(group)
-            return leave_group.LeaveGroupResponse(error_code=code)
-        responses = tuple(
-            leave_group.MemberResponse(
-                one.member_id,
-                one.group_instance_id,
-                group.classic.leave(one.member_id, one.group_instance_id, now_s),
-            )
-            for one in request.members
-        )
+        is_batch = self.version >= _BATCH_LEAVE_VERSION
+        members = request.members if is_batch else (leave_group.MemberIdentity(request.member_id),)
+        is_classic = not group.stored.members
+        codes = (self._leave_classic if is_classic else self._leave_assigned)(group, members)
+        results = []
+        for one, code in zip(members, codes, strict=True):
+            results.append(leave_group.MemberResponse(one.member_id, one.group_instance_id, code))
+            if not code:
+                self.log_reason("a member leaves", one.member_id, one.reason)
+        if is_batch:
+            response = leave_group.LeaveGroupResponse(members=tuple(results))
+        else:
+            response = leave_group.LeaveGroupResponse(error_code=codes[0])
+        if is_classic:
+            return response
+        self.respond_when_committed(call, group, response)
+        return None
+
+    def _leave_classic(self, group: KafkaGroup, members: Iterable[Any]) -> list[int]:
+        now_s = self.groups.now_s
+        codes = [
+            group.classic.leave(one.member_id, one.group_instance_id, now_s) for one in members
+        ]
         self.groups.on_group_changed(group)
-        return leave_group.LeaveGroupResponse(members=responses)
+        return codes
+
+    def _leave_assigned(self, group: KafkaGroup, members: Iterable[Any]) -> list[int]:
+        """Remove members of any protocol from a group whose coordinator assigns the partitions."""
+        stored, codes, leaving = group.stored, [], set()
+        for one in members:
+            member_id = one.member_id or mixed.static_member_id(stored, one.group_instance_id) or ""
+            codes.append(mixed.identify(stored, member_id, one.group_instance_id))
+            if not codes[-1]:
+                leaving.add(member_id)
+        if leaving:
+            group.coordinator.change_members(group.name, leave(stored, sorted(leaving)))
+            self.groups.maybe_downgrade(group)
+        return codes
 
     def error_response(self, code: KafkaErrorCode) -> Any:
         """Build an error response."""

@@ -3,19 +3,28 @@
 Native groups work the same way, so KIP-848 members and native clients can share a group. Only the
 messages differ: see `member_assignment`.
 
-While a group has classic members, KIP-848 members are told to wait. So a rolling restart migrates
-the group when its last classic member leaves.
+Classic members can be in the group too: see `mixed`.
 """
 
 from __future__ import annotations
 
+import contextlib
 from typing import TYPE_CHECKING, Any
 
-from streambus_broker.controller.acl_checks import is_allowed
+from streambus_broker.coordinators.group.membership import plan_assignment
 from streambus_broker.errors import RefusedError
-from streambus_broker.kafka.group.classic import State
-from streambus_broker.kafka.group.classic_requests import DirectHandler, NamedGroups
-from streambus_broker.kafka.group.service import group_code
+from streambus_broker.kafka.group import mixed
+from streambus_broker.kafka.group.classic_requests import (
+    DETAIL_CHARACTERS_MAX,
+    DirectHandler,
+    NamedGroups,
+)
+from streambus_broker.kafka.group.service import (
+    STATIC_LEAVE_EPOCH,
+    client_host,
+    group_code,
+    is_server_assigned,
+)
 from streambus_broker.kafka.patterns import PatternError
 from streambus_broker.kafka.topic_ids import names_by_id
 from streambus_protocol import (
@@ -23,18 +32,21 @@ from streambus_protocol import (
     ErrorCode,
     GroupHeartbeatRequest,
     GroupHeartbeatResponse,
-    NamedTuple,
 )
 from streambus_protocol.kafka import KafkaErrorCode
 from streambus_protocol.kafka.messages import consumer_group_describe, consumer_group_heartbeat
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable
+
     from streambus_broker.coordinators.shard import Group
     from streambus_broker.kafka.group.member_assignment import MemberAssignment, Partition
     from streambus_broker.kafka.group.service import KafkaGroup
     from streambus_broker.partitions.node import Node
 
-_JOIN_EPOCH, _LEAVE_EPOCH, _STATIC_LEAVE_EPOCH = 0, -1, -2
+_JOIN_EPOCH, _LEAVE_EPOCH = 0, -1
+_OWN_ID_VERSION = 1
+_CLASSIC_MEMBER, _CONSUMER_MEMBER = 0, 1
 INTERVAL_MS = 1000
 """The heartbeat interval; moving a partition takes two or three heartbeats."""
 _UNIFORM, _RANGE = _ASSIGNORS = ("uniform", "range")
@@ -44,37 +56,86 @@ _NO_TOPIC = ""
 _CODES = {
     ErrorCode.UNKNOWN_MEMBER: KafkaErrorCode.UNKNOWN_MEMBER_ID,
     ErrorCode.DUPLICATE_MEMBER: KafkaErrorCode.UNRELEASED_INSTANCE_ID,
-    ErrorCode.GROUP_NOT_EMPTY: KafkaErrorCode.COORDINATOR_LOAD_IN_PROGRESS,  # retried
     ErrorCode.INVALID_REQUEST: KafkaErrorCode.INVALID_REQUEST,
 }
-
-
-class _Subscription(NamedTuple):
-    """A member's group and topics, for authorisation."""
-
-    group: str
-    topics: tuple[str, ...]
 
 
 class ConsumerHeartbeat(DirectHandler):
     """A member's heartbeat, which is answered with its assignment."""
 
-    api = ApiKey.GROUP_HEARTBEAT
-
     def __init__(self, request: Any, version: int, node: Node) -> None:
         super().__init__(request, version, node)
-        self.native = _Subscription(request.group_id, request.subscribed_topic_names or ())
         self._member_id = request.member_id
         self._group: KafkaGroup | None = None
 
     def serve(self, call: Any) -> Any:
         """Respond once the member's assignment is committed."""
         request, epoch = self.request, self.request.member_epoch
+        if detail := self._invalid_field():
+            raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
         if request.server_assignor not in (None, *_ASSIGNORS):
-            return self.error_response(KafkaErrorCode.UNSUPPORTED_ASSIGNOR)
+            detail = f"the supported assignors are {', '.join(_ASSIGNORS)}"
+            return self.error_response(KafkaErrorCode.UNSUPPORTED_ASSIGNOR, detail)
+        for topic in request.subscribed_topic_names or ():
+            if not self.may("read", "topic", topic):
+                call.audit_denial(f"topic {topic}")
+                detail = f"the caller needs the grant `read {topic}`"
+                return self.error_response(KafkaErrorCode.TOPIC_AUTHORIZATION_FAILED, detail)
+        try:
+            if request.subscribed_topic_regex:
+                self.groups.matching_topics(request.subscribed_topic_regex)
+        except PatternError as error:
+            return self.error_response(KafkaErrorCode.INVALID_REGULAR_EXPRESSION, str(error))
         group = self._group = self.groups.get_group(request.group_id)
-        member_id = self._member_id = request.member_id or self.groups.new_member_id(call.client_id)
-        if epoch == _STATIC_LEAVE_EPOCH:
+        self._member_id = request.member_id or self.groups.new_member_id(call.client_id)
+        if problem := self._validate_member(group):
+            return self.error_response(KafkaErrorCode(problem))
+        if epoch == _JOIN_EPOCH:
+            group = self._group = self.groups.upgrade(group)
+            previous_id = mixed.static_member_id(group.stored, request.instance_id)
+            if previous_id is not None and group.stored.members[previous_id].classic:
+                self.groups.expect_rejoin(group, previous_id)  # it stops without leaving
+        return self._heartbeat(call, group)
+
+    def _invalid_field(self) -> str | None:
+        """Describe why the request is invalid in any state of the group; None if it is valid."""
+        request, epoch = self.request, self.request.member_epoch
+        if not request.member_id and (epoch != _JOIN_EPOCH or self.version >= _OWN_ID_VERSION):
+            return "the member id is empty"
+        if "" in (request.instance_id, request.rack_id):
+            return "the instance id or the rack is empty"
+        if epoch < STATIC_LEAVE_EPOCH:
+            return f"{epoch} is not a member epoch"
+        if epoch != _JOIN_EPOCH:
+            return None
+        if request.rebalance_timeout_ms < 0 or request.topic_partitions != ():
+            return "a joining member needs a rebalance timeout, and an empty list of partitions"
+        if request.subscribed_topic_names is None and request.subscribed_topic_regex is None:
+            return "a joining member needs topics or a regular expression"
+        return None
+
+    def _validate_member(self, group: KafkaGroup) -> int:
+        """Validate the member's id, instance id and epoch; return an error code, or 0."""
+        stored, member_id, epoch = group.stored, self._member_id, self.request.member_epoch
+        member = stored.members.get(member_id)
+        if member_id in group.classic.members or (member is not None and member.classic):
+            return KafkaErrorCode.UNKNOWN_MEMBER_ID
+        if epoch == _JOIN_EPOCH:
+            return 0
+        if not group.exists:
+            return KafkaErrorCode.GROUP_ID_NOT_FOUND
+        if problem := mixed.identify(stored, member_id, self.request.instance_id):
+            return problem
+        if epoch == STATIC_LEAVE_EPOCH and stored.members[member_id].name is None:
+            return KafkaErrorCode.INVALID_REQUEST
+        if epoch > _JOIN_EPOCH and not self.groups.assignment(group, member_id).accepts(epoch):
+            return KafkaErrorCode.FENCED_MEMBER_EPOCH
+        return 0
+
+    def _heartbeat(self, call: Any, group: KafkaGroup) -> Any:
+        """Pass a valid heartbeat to the coordinator."""
+        request, member_id, epoch = self.request, self._member_id, self.request.member_epoch
+        if epoch == STATIC_LEAVE_EPOCH:
             self.groups.expect_rejoin(group, member_id)
             return consumer_group_heartbeat.ConsumerGroupHeartbeatResponse(
                 member_id=member_id, member_epoch=epoch
@@ -88,11 +149,8 @@ class ConsumerHeartbeat(DirectHandler):
         if epoch == _JOIN_EPOCH:
             assignment.reset()
         self._update_member(assignment)
-        try:
-            topics = self._subscribed_topics(assignment, call)
-        except PatternError as error:
-            code = KafkaErrorCode.INVALID_REGULAR_EXPRESSION
-            return self.error_response(code)._replace(error_message=str(error))
+        assignment.confirmed_epoch = min(epoch, epoch_of(group.stored))
+        topics = self._subscribed_topics(assignment)
         names = names_by_id(self.node)
         if request.server_assignor is not None:
             self.groups.set_assignor(group, by_range=request.server_assignor == _RANGE)
@@ -111,6 +169,9 @@ class ConsumerHeartbeat(DirectHandler):
             ),
         )  # fmt: skip
         self.groups.set_timeouts(group, member_id, assignment.rebalance_s)
+        if epoch == _LEAVE_EPOCH:
+            with contextlib.suppress(RefusedError):  # the next classic heartbeat retries
+                self.groups.maybe_downgrade(group)
         return None
 
     def _update_member(self, assignment: MemberAssignment) -> None:
@@ -121,27 +182,18 @@ class ConsumerHeartbeat(DirectHandler):
         if request.instance_id is not None:
             assignment.name = request.instance_id
         if request.rack_id is not None:
-            assignment.rack = request.rack_id or None
+            assignment.rack = request.rack_id
         if request.subscribed_topic_names is not None:
             assignment.topics = request.subscribed_topic_names
         if request.subscribed_topic_regex is not None:
             assignment.pattern = request.subscribed_topic_regex
 
-    def _subscribed_topics(self, assignment: MemberAssignment, call: Any) -> tuple[str, ...]:
-        """The names of the topics that a member reads now.
-
-        Raises:
-            PatternError: Its regular expression is invalid.
-        """
-        if not assignment.pattern:
-            return assignment.topics or (_NO_TOPIC,)
-        state, caller = self.node.state, call.connection.principal
-        matching = (
-            name
-            for name in self.groups.matching_topics(assignment.pattern)
-            if is_allowed(state, caller, "read", "topic", name)
-        )
-        return tuple(dict.fromkeys((*assignment.topics, *matching))) or (_NO_TOPIC,)
+    def _subscribed_topics(self, assignment: MemberAssignment) -> tuple[str, ...]:
+        """The names of the topics that a member reads now."""
+        matching = self.groups.matching_topics(assignment.pattern) if assignment.pattern else ()
+        readable = (name for name in matching if self.may("read", "topic", name))
+        named = mixed.literal_topics(assignment.topics)
+        return tuple(dict.fromkeys((*named, *readable))) or (_NO_TOPIC,)
 
     def to_response(self, found: Any, throttle_ms: int) -> Any:
         """Build the response with the member's assignment."""
@@ -162,8 +214,9 @@ class ConsumerHeartbeat(DirectHandler):
         )
         assignment = self.groups.assignment(group, self._member_id)
         partitions = assignment.apply_response(found, wants_all=send_full)
+        assignment.epoch = epoch_of(known)
         return response._replace(
-            member_epoch=epoch_of(known),
+            member_epoch=assignment.epoch,
             heartbeat_interval_ms=INTERVAL_MS,
             assignment=None if partitions is None else self._assignment(partitions),
         )
@@ -184,17 +237,30 @@ class ConsumerHeartbeat(DirectHandler):
     def rejection_response(self, code: ErrorCode, detail: str) -> Any:
         """Build the error response, with its message."""
         found = _CODES.get(ErrorCode(code)) or group_code(code)
-        return self.error_response(found)._replace(error_message=detail)
+        return self.error_response(found, detail)
 
-    def error_response(self, code: KafkaErrorCode) -> Any:
+    def error_response(self, code: KafkaErrorCode, detail: str = "") -> Any:
         """Build the response for an error."""
-        return consumer_group_heartbeat.ConsumerGroupHeartbeatResponse(error_code=code)
+        message = detail[:DETAIL_CHARACTERS_MAX] or None
+        return consumer_group_heartbeat.ConsumerGroupHeartbeatResponse(0, code, message)
 
 
 def epoch_of(group: Group | None) -> int:
     """The epoch reported to members: it rises whenever a partition changes its owner."""
     value = None if group is None else group.value
     return 1 if value is None else min(max(1, value.epoch), EPOCH_MAX)
+
+
+def assignor_of(group: KafkaGroup) -> str:
+    """Kafka's name for the assignor that the group's coordinator uses."""
+    return _RANGE if group.sessions.uses_range_assignor else _UNIFORM
+
+
+def topics_of(group: Group) -> set[str]:
+    """The topics that the members of a group read, or subscribe to."""
+    topics = {topic for member in group.members.values() for topic in member.topics}
+    topics |= {claim.topic for claim in group.claims.values() if claim.owner in group.members}
+    return topics - {_NO_TOPIC}
 
 
 class DescribeConsumerGroups(DirectHandler):
@@ -218,49 +284,61 @@ class DescribeConsumerGroups(DirectHandler):
             group = self.groups.get_group(name)
         except RefusedError as error:
             return kind(group_code(error.code), error.detail, name)
-        known = group.coordinator.shard.groups.get(name)
-        if known is None or not known.members:  # tools then fall back to DescribeGroups
-            detail = f"group {name!r} has no members that use server-side assignment"
+        stored = group.stored
+        if group.classic.members or not is_server_assigned(stored):  # tools try DescribeGroups
+            detail = "the group is not a consumer group" if group.exists else "no such group"
             return kind(KafkaErrorCode.GROUP_ID_NOT_FOUND, detail, name)
-        if not self._may_see_topics(known):  # KAFKA-18813
-            detail = f"group {name!r} reads a topic that you may not see"
+        if not all(self.may("describe", "topic", each) for each in topics_of(stored)):
+            detail = "the group reads a topic that you may not see"  # KAFKA-18813
             return kind(KafkaErrorCode.TOPIC_AUTHORIZATION_FAILED, detail, name)
-        epoch = epoch_of(known)
-        sessions = group.coordinator.sessions(name)
-        state = "Reconciling" if sessions.revocation_deadlines else State.STABLE
+        epoch, targets = epoch_of(stored), self._targets(group)
         return kind(
-            0, None, name, state, epoch, epoch,
-            _RANGE if sessions.uses_range_assignor else _UNIFORM,
-            tuple(self._member(known, member_id, epoch) for member_id in known.members),
+            0, None, name, self.groups.state_of(group), epoch, epoch,
+            assignor_of(group),
+            tuple(self._member(group, each, targets[each]) for each in stored.members),
         )  # fmt: skip
 
-    def _may_see_topics(self, group: Group) -> bool:
-        """Whether the caller may see every topic that a member reads, or subscribes to."""
-        topics = {topic for member in group.members.values() for topic in member.topics}
-        topics |= {claim.topic for claim in group.claims.values() if claim.owner in group.members}
-        state = self.node.state
-        return all(is_allowed(state, self.caller, "describe", "topic", each) for each in topics)
+    def _targets(self, group: KafkaGroup) -> dict[str, set[Partition]]:
+        """The partitions that each member will have once all revoked partitions are released."""
+        stored, sessions = group.stored, group.sessions
+        if sessions.is_stable and not sessions.revocation_deadlines:
+            return {one: mixed.current_partitions(stored, sessions, one) for one in stored.members}
+        plan = plan_assignment(stored, sessions, self.groups.coordinators.catalogue())
+        targets: dict[str, set[Partition]] = {each: set() for each in stored.members}
+        for each in plan.partitions:
+            if each.partition_id in plan.target and self.may("describe", "topic", each.topic):
+                targets[plan.target[each.partition_id]].add((each.topic, each.partition))
+        return targets
 
-    def _member(self, group: Group, member_id: str, epoch: int) -> consumer_group_describe.Member:
-        member = group.members[member_id]
+    def _member(
+        self, group: KafkaGroup, member_id: str, target: Iterable[Partition]
+    ) -> consumer_group_describe.Member:
+        member = group.stored.members[member_id]
+        epoch, topics, pattern = epoch_of(group.stored), member.topics, ""
+        if member.classic:
+            epoch = member.classic.generation
+        elif known := self.groups.find_assignment(group, member_id):
+            epoch, topics, pattern = known.epoch or epoch, known.topics, known.pattern
+        return consumer_group_describe.Member(
+            member_id, member.name, member.rack, epoch, member.client_id, client_host(member.host),
+            tuple(each for each in topics if each != _NO_TOPIC), pattern,
+            self._assignment(self.groups.sent_partitions(group, member_id)),
+            self._assignment(target),
+            member_type=_CLASSIC_MEMBER if member.classic else _CONSUMER_MEMBER,
+        )  # fmt: skip
+
+    def _assignment(self, partitions: Iterable[Partition]) -> consumer_group_describe.Assignment:
         topics: dict[str, list[int]] = {}
-        for partition_id in group.owned.get(member_id, ()):
-            claim = group.claims[partition_id]
-            topics.setdefault(claim.topic, []).append(claim.partition)
+        for name, number in sorted(partitions):
+            topics.setdefault(name, []).append(number)
         known = self.node.state.topics
-        assignment = consumer_group_describe.Assignment(
+        return consumer_group_describe.Assignment(
             tuple(
-                consumer_group_describe.TopicPartitions(
-                    known[name].topic_id, name, tuple(sorted(numbers))
-                )
+                consumer_group_describe.TopicPartitions(known[name].topic_id, name, tuple(numbers))
                 for name, numbers in topics.items()
                 if name in known
             )
         )
-        return consumer_group_describe.Member(
-            member_id, member.name, member.rack, epoch, member.client_id, member.host,
-            member.topics, None, assignment, assignment, member_type=1,
-        )  # fmt: skip
 
     def error_response(self, code: KafkaErrorCode) -> Any:
         """Build a response with the same error for every group."""

@@ -43,6 +43,8 @@ class MemberAssignment:
         rebalance_s: How long the member may take to release a revoked partition.
         is_partial: Whether this state was restored from the coordination log, which does not store
             the pattern, assignor and timeout.
+        epoch: The member epoch of the last response; None if this coordinator has sent none.
+        confirmed_epoch: The member epoch of the last accepted heartbeat.
     """
 
     def __init__(self) -> None:
@@ -52,6 +54,8 @@ class MemberAssignment:
         self.rack: str | None = None
         self.rebalance_s = REVOCATION_TIMEOUT_S
         self.is_partial = False
+        self.epoch: int | None = None
+        self.confirmed_epoch = 0
         self._claims: dict[int, Partition] = {}
         self._revoking: set[int] = set()
         self._last_sent: dict[int, Partition] | None = None
@@ -64,6 +68,15 @@ class MemberAssignment:
         """
         self._claims, self._may_read = dict(claims), set(claims.values())
         self.is_partial = True
+
+    def accepts(self, epoch: int) -> bool:
+        """Whether the member may have this epoch; it may have missed the latest responses."""
+        return self.confirmed_epoch <= epoch and (self.epoch is None or epoch <= self.epoch)
+
+    @property
+    def sent(self) -> set[Partition]:
+        """The partitions that the member was last told to read."""
+        return set((self._claims if self._last_sent is None else self._last_sent).values())
 
     def reset(self) -> None:
         """Clear the member's partition ownerships when it joins or rejoins the group."""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from functools import partial
-from itertools import repeat
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.controller.acl_checks import is_allowed
@@ -12,9 +11,10 @@ from streambus_broker.coordinators.entries import EncodedEntries, OffsetUpdate
 from streambus_broker.coordinators.group.offsets import store_offsets
 from streambus_broker.coordinators.recovery import clamp_update
 from streambus_broker.errors import RefusedError
-from streambus_broker.kafka.group.classic import ClassicGroup, State
+from streambus_broker.kafka.group.classic import State
 from streambus_broker.kafka.group.classic_requests import DirectHandler, NamedGroups
 from streambus_broker.kafka.group.consumer_requests import EPOCH_MAX
+from streambus_broker.kafka.group.service import KafkaGroup, group_code, is_server_assigned
 from streambus_broker.kafka.large_responses import LARGE_REQUEST_BYTES, SlicedTranslation
 from streambus_broker.kafka.topic_ids import NO_ID, names_by_id
 from streambus_broker.network.calls import DeferredResponse, TimeSlice
@@ -42,13 +42,21 @@ if TYPE_CHECKING:
 _GROUP, _TRANSACTION = 0, 1
 _BATCHED_KEYS_VERSION = 4
 _MULTI_GROUP_VERSION = 8
+_TOPIC_ID_VERSION = 10
 _METADATA_CHARACTERS_MAX = 4096
-_NO_GENERATION = -1
-_EARLIEST = -2
-"""The offset that KafkaJS commits to mean "earliest".
+_TOPIC_ERRORS = frozenset(
+    {
+        KafkaErrorCode.UNKNOWN_TOPIC_ID,
+        KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION,
+        KafkaErrorCode.TOPIC_AUTHORIZATION_FAILED,
+    }
+)
+_GROUP_NOT_FOUND_VERSION = 9
+_OFFSET_MIN = -(2**31)
+"""The lowest offset that can be committed; KafkaJS commits -2 to mean "earliest".
 
-As a stored offset, this value would mean "expired". So the commit is stored without an offset, and
-with this value in its leader epoch field.
+Negative stored offsets have their own meanings, such as "expired". So such a commit is stored
+without an offset, and with its value in the leader epoch field.
 """
 
 
@@ -107,16 +115,15 @@ class OffsetCommit(DirectHandler):
         """Store the offsets; respond when they are committed."""
         request = self.request
         group = self.groups.get_group(request.group_id)
-        known = group.coordinator.shard.groups.get(group.name)
-        problem = self._problem(group.classic, known)
-        if problem:
-            return self.error_response(KafkaErrorCode(problem))
         if call.size_bytes >= LARGE_REQUEST_BYTES:
             self.pipeline.respond_async(call, self._serve_large(call, group.coordinator))
             call.connection.hold_requests()
             return None
-        codes, updates = self._validate_offsets(call, known)
-        group.coordinator.store_offsets(group.name, updates)
+        codes, updates = self._validate_offsets(call, group)
+        if problem := self._problem(group):
+            return self._response(self._refused(codes, problem))
+        if updates:
+            group.coordinator.store_offsets(group.name, updates, self._retention_ms)
         group.coordinator.when_committed(partial(self._notify, DeferredResponse(call), codes))
         return None
 
@@ -141,30 +148,31 @@ class OffsetCommit(DirectHandler):
 
     def _store_large(self, call: Any, coordinator: Coordinator) -> Steps[Iterable[int]]:
         """Store the offsets in one batch; return an error code for each partition."""
-        name, groups = self.request.group_id, coordinator.shard.groups
+        name = self.request.group_id
+        build = partial(store_offsets, retention_ms=self._retention_ms)
 
         def prepare() -> Steps[tuple[list[int], list[OffsetUpdate], EncodedEntries]]:
-            codes, updates = self._validate_offsets(call, groups.get(name))
+            codes, updates = self._validate_offsets(call, self.groups.get_group(name))
             return (
                 codes,
                 updates,
-                (yield from coordinator.prepare_offsets(store_offsets, name, updates)),
+                (yield from coordinator.prepare_offsets(build, name, updates)),
             )
 
         version = partial(coordinator.group_version, name)
         codes, updates, draft = yield from run_optimistically(prepare, version)
         # The sender may have been fenced meanwhile.
-        if problem := self._problem(self.groups.get_group(name).classic, groups.get(name)):
-            return repeat(problem)
+        if problem := self._problem(self.groups.get_group(name)):
+            return self._refused(codes, problem)
         coordinator.store_prepared(name, draft, updates)
         yield  # freeing the draft takes time, too
         return codes
 
     def _validate_offsets(
-        self, call: Any, known: Group | None
+        self, call: Any, group: KafkaGroup
     ) -> tuple[list[int], list[OffsetUpdate]]:
         """Return an error code for each partition, and the offsets to store."""
-        request = self.request
+        request, known = self.request, group.stored
         codes: list[int] = []
         updates = []
         catalogue = self.groups.coordinators.catalogue()
@@ -172,7 +180,7 @@ class OffsetCommit(DirectHandler):
         for topic in request.topics:
             # A large request may outlive its topic, and another topic may have the name by now.
             topic_id = bytes(getattr(topic, "topic_id", NO_ID))
-            if not topic.name or (topic_id != NO_ID and topic_id not in names_by_id(self.node)):
+            if self.version >= _TOPIC_ID_VERSION and topic_id not in names_by_id(self.node):
                 codes += [KafkaErrorCode.UNKNOWN_TOPIC_ID] * len(topic.partitions)
                 continue
             if not is_allowed(state, caller, "read", "topic", topic.name):
@@ -182,15 +190,18 @@ class OffsetCommit(DirectHandler):
             name, topic_partitions = topic.name, catalogue.topics.get(topic.name, ())
             for one in topic.partitions:
                 number, metadata = one.partition_index, one.committed_metadata or ""
-                if len(metadata) > _METADATA_CHARACTERS_MAX:
-                    codes.append(KafkaErrorCode.OFFSET_METADATA_TOO_LARGE)
-                    continue
                 if not 0 <= number < len(topic_partitions):
                     codes.append(KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
                     continue
+                if len(metadata) > _METADATA_CHARACTERS_MAX:
+                    codes.append(KafkaErrorCode.OFFSET_METADATA_TOO_LARGE)
+                    continue
+                if one.committed_offset < _OFFSET_MIN:
+                    codes.append(KafkaErrorCode.OFFSET_OUT_OF_RANGE)
+                    continue
                 partition_id = topic_partitions[number].partition_id
-                if known is not None and known.members and self._is_stale(known, partition_id):
-                    codes.append(KafkaErrorCode.STALE_MEMBER_EPOCH)
+                if known.members and (problem := self._ownership_problem(known, partition_id)):
+                    codes.append(problem)
                     continue
                 codes.append(0)
                 offset = max(-1, one.committed_offset)
@@ -198,36 +209,53 @@ class OffsetCommit(DirectHandler):
                 updates.append(OffsetUpdate(partition_id, name, number, offset, epoch, metadata))
         if state.truncations:
             updates = [clamp_update(each, state.truncations) for each in updates]
+        group.coordinator.check_room(group.name, updates)
         return codes, updates
 
-    def _is_stale(self, group: Group, partition_id: int) -> bool:
-        """Whether the partition has changed its owner since the sender's epoch (KIP-1251)."""
+    def _ownership_problem(self, group: Group, partition_id: int) -> int:
+        """Refuse a partition that has changed its owner since the sender's epoch (KIP-1251)."""
         member_id: str = self.request.member_id
         epoch: int = self.request.generation_id_or_member_epoch
         claim, member = group.claims.get(partition_id), group.members.get(member_id)
-        if claim is None:
-            return False
-        if member is None or claim.topic not in member.topics:
-            return claim.owner in group.members and claim.owner != member_id
-        return claim.owner != member_id or epoch < min(claim.epoch, EPOCH_MAX)
+        if claim is None or member is None:  # older transactional producers name no member
+            return 0
+        is_stale = claim.owner in group.members and claim.owner != member_id
+        if member.classic:
+            return KafkaErrorCode.ILLEGAL_GENERATION if is_stale else 0
+        if claim.topic in member.topics:
+            is_stale = claim.owner != member_id or epoch < min(claim.epoch, EPOCH_MAX)
+        return KafkaErrorCode.STALE_MEMBER_EPOCH if is_stale else 0
 
-    def _problem(self, classic: ClassicGroup, native: Group | None) -> int:
+    def _problem(self, group: KafkaGroup) -> int:
         """Check whether this client may commit offsets; return an error code, or 0."""
-        request = self.request
-        generation = request.generation_id_or_member_epoch
-        if generation == _NO_GENERATION and not request.member_id:
-            busy = classic.members or (native is not None and native.members)
-            return KafkaErrorCode.UNKNOWN_MEMBER_ID if busy else 0
-        if native is not None and request.member_id in native.members:
-            return 0  # `_is_stale` checks a KIP-848 member's ownership of each partition
-        if classic.is_replaced(request.member_id, request.group_instance_id):
-            return KafkaErrorCode.FENCED_INSTANCE_ID
-        problem = classic.validate_member(request.member_id, generation)
-        if not problem:
-            classic.members[request.member_id].last_heartbeat_s = self.groups.now_s
-            if classic.state is State.COMPLETING:
-                return KafkaErrorCode.REBALANCE_IN_PROGRESS
+        request, stored = self.request, group.stored
+        member_id, generation = request.member_id, request.generation_id_or_member_epoch
+        if generation < 0 and not (group.classic.members or stored.members):
+            return 0
+        if not group.exists:
+            is_new = self.version >= _GROUP_NOT_FOUND_VERSION
+            return (
+                KafkaErrorCode.GROUP_ID_NOT_FOUND if is_new else KafkaErrorCode.ILLEGAL_GENERATION
+            )
+        if member_id in stored.members and not stored.members[member_id].classic:
+            # An older epoch is valid for some partitions: see `_ownership_problem`.
+            known = self.groups.find_assignment(group, member_id)
+            latest = EPOCH_MAX if known is None or known.epoch is None else known.epoch
+            return 0 if 0 <= generation <= latest else KafkaErrorCode.STALE_MEMBER_EPOCH
+        problem = group.validate_classic(member_id, request.group_instance_id, generation)
+        if not problem and group.classic.state is State.COMPLETING:
+            return KafkaErrorCode.REBALANCE_IN_PROGRESS
         return problem
+
+    def _refused(self, codes: Iterable[int], problem: int) -> list[int]:
+        """Give the group's error to each partition, unless its topic has an error of its own."""
+        return [each if each in _TOPIC_ERRORS else problem for each in codes]
+
+    @property
+    def _retention_ms(self) -> int:
+        """How long the client wants its offsets kept; -1 for the cluster's retention."""
+        retention_ms: int = self.request.retention_time_ms
+        return max(-1, retention_ms)
 
     def _notify(self, deferred: DeferredResponse, codes: list[int], problem: str | None) -> None:
         if problem is not None:
@@ -253,6 +281,8 @@ class OffsetCommit(DirectHandler):
 
     def error_response(self, code: KafkaErrorCode) -> Any:
         """Build a response with the same error for every partition."""
+        if code is KafkaErrorCode.GROUP_MAX_SIZE_REACHED:
+            code = KafkaErrorCode.INVALID_COMMIT_OFFSET_SIZE
         count = sum(len(topic.partitions) for topic in self.request.topics)
         return self._response([code] * count)
 
@@ -264,8 +294,8 @@ def _epoch_to_store(offset: int, leader_epoch: int) -> int:
     they know none. A consumer that validated its position against epoch 0 (KIP-320) would return to
     the start of the log.
     """
-    if offset == _EARLIEST:
-        return _EARLIEST
+    if offset < -1:
+        return offset
     return leader_epoch if leader_epoch > 0 else -1
 
 
@@ -288,15 +318,14 @@ class OffsetFetch(DirectHandler):
         broker's lease may have expired.
         """
         self._caller = call.connection.principal
-        self._coordinators = {
-            name: self.groups.get_group(name).coordinator for name in self.native.groups
-        }
+        if self.version < _MULTI_GROUP_VERSION:
+            name = self.request.group_id
+            self._coordinators[name] = self.groups.get_group(name).coordinator
+            response = self._single_group_response()
+        else:
+            groups = tuple(map(self._group_result, self.request.groups))
+            response = offset_fetch.OffsetFetchResponse(groups=groups)
         waiting = dict.fromkeys(self._coordinators.values())
-        response = (
-            self._single_group_response()
-            if self.version < _MULTI_GROUP_VERSION
-            else self._multi_group_response()
-        )
         deferred, missing = DeferredResponse(call), len(waiting)
 
         def on_done(problem: str | None) -> None:
@@ -324,26 +353,31 @@ class OffsetFetch(DirectHandler):
         )
         return offset_fetch.OffsetFetchResponse(topics=topics)
 
-    def _multi_group_response(self) -> offset_fetch.OffsetFetchResponse:
-        return offset_fetch.OffsetFetchResponse(
-            groups=tuple(
-                offset_fetch.OffsetFetchResponseGroup(
-                    each.group_id,
-                    tuple(
-                        offset_fetch.OffsetFetchResponseTopics(
-                            name,
-                            topic_id,
-                            tuple(
-                                offset_fetch.OffsetFetchResponsePartitions(*one)
-                                for one in partitions
-                            ),
-                        )
-                        for name, topic_id, partitions in self._offsets(each.group_id, each.topics)
-                    ),
-                )
-                for each in self.request.groups
-            )
+    def _group_result(self, wanted: Any) -> offset_fetch.OffsetFetchResponseGroup:
+        """Read one group of a batch; its error does not affect the other groups."""
+        name = wanted.group_id
+        try:
+            group = self.groups.get_group(name)
+        except RefusedError as error:
+            return offset_fetch.OffsetFetchResponseGroup(name, (), group_code(error.code))
+        if problem := self._validate_member(group, wanted.member_id, wanted.member_epoch):
+            return offset_fetch.OffsetFetchResponseGroup(name, (), problem)
+        self._coordinators[name] = group.coordinator
+        row = offset_fetch.OffsetFetchResponsePartitions
+        topics = tuple(
+            offset_fetch.OffsetFetchResponseTopics(topic, topic_id, tuple(map(row._make, rows)))
+            for topic, topic_id, rows in self._offsets(name, wanted.topics)
         )
+        return offset_fetch.OffsetFetchResponseGroup(name, topics)
+
+    def _validate_member(self, group: KafkaGroup, member_id: str | None, epoch: int) -> int:
+        """Validate the KIP-848 member that a request names; return an error code, or 0."""
+        if epoch < 0 or group.classic.members or not is_server_assigned(group.stored):
+            return 0
+        if member_id is None or member_id not in group.stored.members:
+            return KafkaErrorCode.UNKNOWN_MEMBER_ID
+        known = self.groups.find_assignment(group, member_id)
+        return 0 if known is None or known.accepts(epoch) else KafkaErrorCode.STALE_MEMBER_EPOCH
 
     def _reported_epoch(self, partition_id: int, epoch: int) -> int:
         """Return the leader epoch to report, or -1 if it predates a log truncation.
@@ -401,8 +435,12 @@ class OffsetFetch(DirectHandler):
                         topic_partitions[partition].partition_id, claim.leader_epoch
                     )
                     rows.append((partition, claim.offset, epoch, claim.metadata, 0))
-                elif claim is not None and claim.leader_epoch == _EARLIEST:
-                    rows.append((partition, _EARLIEST, -1, claim.metadata, 0))
+                elif (
+                    claim is not None
+                    and claim.offset == -1
+                    and (claim.leader_epoch < -1 or claim.metadata)
+                ):
+                    rows.append((partition, min(-1, claim.leader_epoch), -1, claim.metadata, 0))
                 elif topics is not None:
                     error = 0 if topic else KafkaErrorCode.UNKNOWN_TOPIC_ID
                     rows.append((partition, -1, -1, "", error))

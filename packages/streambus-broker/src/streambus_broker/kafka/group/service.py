@@ -1,7 +1,7 @@
 """Kafka clients' groups on this broker: membership in memory, offsets in the coordination log.
 
 Kafka and native clients share the stored offsets, so either kind can take over a group and resume
-from them. While a group has members of one kind, the other kind is refused.
+from them. `mixed` describes how members of different protocols share a group.
 """
 
 from __future__ import annotations
@@ -10,12 +10,17 @@ from typing import TYPE_CHECKING
 from weakref import WeakKeyDictionary
 
 from streambus_broker.controller.commands import TakeProducerIds
-from streambus_broker.coordinators.group.membership import check_name
+from streambus_broker.coordinators.entries import SERVER_ASSIGNED
+from streambus_broker.coordinators.group.classic import assigned_partitions
+from streambus_broker.coordinators.group.membership import leave
+from streambus_broker.coordinators.group.names import check_name
 from streambus_broker.coordinators.group.offsets import store_generation
 from streambus_broker.coordinators.group.sessions import MemberTimeouts
+from streambus_broker.coordinators.shard import Group
 from streambus_broker.errors import RefusedError
-from streambus_broker.kafka.group.classic import ClassicGroup
-from streambus_broker.kafka.group.member_assignment import MemberAssignment
+from streambus_broker.kafka.group import mixed
+from streambus_broker.kafka.group.classic import CONSUMER, ClassicGroup, State
+from streambus_broker.kafka.group.member_assignment import MemberAssignment, Partition
 from streambus_broker.kafka.offsets_topic import map_topic_name
 from streambus_broker.kafka.patterns import Pattern
 from streambus_broker.requests.producer_ids import ProducerIdAllocator
@@ -28,6 +33,7 @@ if TYPE_CHECKING:
 
     from streambus_broker.coordinators.coordinator import Coordinator
     from streambus_broker.coordinators.group.membership import TopicCatalog
+    from streambus_broker.coordinators.group.sessions import GroupSessions
     from streambus_broker.coordinators.service import CoordinatorService
     from streambus_broker.partitions.node import Node
 
@@ -39,12 +45,16 @@ RECONNECT_TIMEOUT_S = 6.0
 Clients reconnect at their next heartbeat, with backoff.
 """
 _PATTERNS_MAX = 1_000
+_MEMBER_PREFIX_CHARACTERS_MAX = 200
+STATIC_LEAVE_EPOCH = -2
+"""The epoch of a static member that has stopped, and keeps its partitions."""
 _CODES = {
     ErrorCode.OFFSET_NOT_AVAILABLE: KafkaErrorCode.COORDINATOR_LOAD_IN_PROGRESS,
     ErrorCode.NOT_ENOUGH_REPLICAS: KafkaErrorCode.COORDINATOR_NOT_AVAILABLE,
     ErrorCode.GROUP_NOT_EMPTY: KafkaErrorCode.NON_EMPTY_GROUP,
     ErrorCode.INVALID_REQUEST: KafkaErrorCode.INVALID_GROUP_ID,
     ErrorCode.NOT_ALLOWED: KafkaErrorCode.GROUP_AUTHORIZATION_FAILED,
+    ErrorCode.MESSAGE_TOO_LARGE: KafkaErrorCode.GROUP_MAX_SIZE_REACHED,
     ErrorCode.UNKNOWN_GROUP: KafkaErrorCode.GROUP_ID_NOT_FOUND,
 }
 
@@ -54,18 +64,56 @@ def group_code(code: int) -> KafkaErrorCode:
     return _CODES.get(ErrorCode(code), KafkaErrorCode.NOT_COORDINATOR)
 
 
+def client_host(address: str) -> str:
+    """Format a client's address as Kafka does; programs remove the leading slash."""
+    return f"/{address}"
+
+
+def is_server_assigned(group: Group) -> bool:
+    """Whether Kafka's tools see a group as being of the type Consumer, rather than Classic."""
+    return bool(group.members or (group.value and group.value.group_type == SERVER_ASSIGNED))
+
+
 class KafkaGroup(NamedTuple):
     """A group and its coordinator.
 
     Attributes:
         coordinator: the group's coordinator, which stores the offsets.
         name: the group's name.
-        classic: its members.
+        classic: its members, if they assign the partitions themselves.
     """
 
     coordinator: Coordinator
     name: str
     classic: ClassicGroup
+
+    @property
+    def stored(self) -> Group:
+        """The group's state in the coordination log; empty if it has none."""
+        return self.coordinator.shard.groups.get(self.name) or Group(self.name)
+
+    @property
+    def sessions(self) -> GroupSessions:
+        """The sessions of the members to which the coordinator assigns partitions."""
+        return self.coordinator.sessions(self.name)
+
+    @property
+    def exists(self) -> bool:
+        """Whether the group is stored, or its first members are joining."""
+        return self.name in self.coordinator.shard.groups or self.name in self.coordinator.foreign
+
+    def validate_classic(self, member_id: str, instance_id: str | None, generation: int) -> int:
+        """Validate a classic member, and extend its session; return an error code, or 0."""
+        stored, now_s = self.stored, self.coordinator.now_s()
+        if stored.members:
+            problem = mixed.validate_member(stored, member_id, instance_id, generation)
+            if not problem:
+                self.sessions.by_member[member_id].record_heartbeat(0, 0, (), now_s)
+        else:
+            problem = self.classic.validate_member(member_id, generation, instance_id)
+            if not problem:
+                self.classic.members[member_id].last_heartbeat_s = now_s
+        return problem
 
 
 class KafkaGroups:
@@ -109,7 +157,8 @@ class KafkaGroups:
 
     def new_member_id(self, client_id: str) -> str:
         """Generate a random member id."""
-        return f"{client_id or 'member'}-{self._node.random.getrandbits(96):024x}"
+        prefix = client_id[:_MEMBER_PREFIX_CHARACTERS_MAX] or "member"
+        return f"{prefix}-{self._node.random.getrandbits(96):024x}"
 
     def get_group(self, name: str) -> KafkaGroup:
         """The group of this name.
@@ -119,7 +168,10 @@ class KafkaGroups:
         """
         check_name(name)
         coordinator = self.coordinators.for_group(name)
-        classic = self._load_groups(coordinator).get(name) or ClassicGroup()
+        classic = self._load_groups(coordinator).get(name)
+        if classic is None:
+            stored = coordinator.shard.groups.get(name)
+            classic = ClassicGroup(stored.value.generation if stored and stored.value else 0)
         return KafkaGroup(coordinator, name, classic)
 
     def _load_groups(self, coordinator: Coordinator) -> dict[str, ClassicGroup]:
@@ -176,7 +228,87 @@ class KafkaGroups:
                 check_s, self._run_check, group
             )
 
+    # --- mixed groups --------------------------------------------------------------------------
+
+    def check_mixing(self) -> None:
+        """Make a member wait that would create a mixed group during a cluster upgrade.
+
+        Raises:
+            RefusedError: Another broker could not take the group over; clients retry.
+        """
+        if self._node.state.cluster.level < mixed.LEVEL:
+            detail = f"members of both group protocols need cluster version {mixed.LEVEL}"
+            raise RefusedError(ErrorCode.OFFSET_NOT_AVAILABLE, detail)
+
+    def upgrade(self, group: KafkaGroup) -> KafkaGroup:
+        """Prepare a group for a KIP-848 member, converting its classic members.
+
+        Raises:
+            RefusedError: The group cannot be converted, or the change cannot be stored.
+        """
+        coordinator, name, classic = group
+        value = group.stored.value
+        if value and value.group_type == SERVER_ASSIGNED and name not in coordinator.foreign:
+            return group
+        if classic.members:
+            self.check_mixing()
+        if not mixed.can_upgrade(classic):
+            detail = "the group's classic members are not consumers, or need their own assignor"
+            raise RefusedError(ErrorCode.UNKNOWN_GROUP, detail)
+        entries = mixed.upgrade(group.stored, classic, self.coordinators.catalogue())
+        coordinator.change_members(name, entries, rebalance=False)
+        classic.end(KafkaErrorCode.REBALANCE_IN_PROGRESS)
+        group = group._replace(classic=ClassicGroup())
+        self.on_group_changed(group)
+        return group
+
+    def maybe_downgrade(self, group: KafkaGroup) -> KafkaGroup:
+        """Convert a mixed group into a classic group if only classic members are left.
+
+        Raises:
+            RefusedError: The change cannot be stored.
+        """
+        stored = group.stored
+        last = mixed.downgraded(stored)
+        if last is None:
+            return group
+        generations = {
+            each: mixed.classic_state(stored, each).generation for each in stored.members
+        }
+        now_ms = self._node.local_time_ms()
+        entries = store_generation(stored, group.name, CONSUMER, last, now_ms, last.generation)
+        group.coordinator.change_members(group.name, entries + leave(stored, list(generations)))
+        group = group._replace(classic=ClassicGroup.restore(CONSUMER, last, self.now_s))
+        group.classic.rebalance_from(generations, self.now_s)
+        self.on_group_changed(group)
+        return group
+
+    def sent_partitions(self, group: KafkaGroup, member_id: str) -> set[Partition]:
+        """The partitions that the coordinator has told a member of any protocol to read."""
+        if classic := group.stored.members[member_id].classic:
+            return set(assigned_partitions(classic.assignment))
+        if assignment := self.find_assignment(group, member_id):
+            return assignment.sent
+        return mixed.current_partitions(group.stored, group.sessions, member_id)
+
+    def state_of(self, group: KafkaGroup) -> str:
+        """Kafka's name for the state of a group whose coordinator assigns the partitions."""
+        stored = group.stored
+        if not stored.members:
+            return State.EMPTY
+        sessions = group.sessions
+        is_moving = sessions.revocation_deadlines or any(
+            self.sent_partitions(group, each) != mixed.current_partitions(stored, sessions, each)
+            for each, member in stored.members.items()
+            if member.classic or self.find_assignment(group, each)
+        )
+        return "Reconciling" if is_moving else State.STABLE
+
     # --- members of KIP-848 --------------------------------------------------------------------
+
+    def find_assignment(self, group: KafkaGroup, member_id: str) -> MemberAssignment | None:
+        """A member's assignment; None unless it has sent this coordinator a KIP-848 heartbeat."""
+        return self._assignments.get(group.coordinator, {}).get((group.name, member_id))
 
     def assignment(self, group: KafkaGroup, member_id: str) -> MemberAssignment:
         """Return a member's assignment, restoring it from the log after a coordinator change."""
@@ -187,9 +319,9 @@ class KafkaGroups:
             assignment = known[group.name, member_id] = MemberAssignment()
             entries = group.coordinator.shard.groups.get(group.name)
             if entries is not None and member_id in entries.members:
-                assignment.name, _, _, assignment.rack, assignment.topics = entries.members[
-                    member_id
-                ]
+                member = entries.members[member_id]
+                assignment.name, assignment.rack = member.name, member.rack
+                assignment.topics = member.topics
                 claims = (entries.claims[each] for each in entries.owned.get(member_id, ()))
                 assignment.restore({each.epoch: (each.topic, each.partition) for each in claims})
         return assignment
@@ -227,7 +359,7 @@ class KafkaGroups:
         session = group.coordinator.sessions(group.name).by_member.get(member_id)
         if session is not None:
             session.disconnected_s = self.now_s
-        self.drop_assignment(group, member_id)
+        self.assignment(group, member_id).epoch = STATIC_LEAVE_EPOCH
 
     def matching_topics(self, pattern: str) -> list[str]:
         """The topics that a regular expression matches; internal ones too, as in Kafka.
@@ -267,6 +399,8 @@ class KafkaGroups:
             return
         known, now_ms = coordinator.shard.groups.get(name), self._node.local_time_ms()
         coordinator.store(
-            store_generation(known, name, classic.kind, classic.last_generation(), now_ms)
+            store_generation(
+                known, name, classic.kind, classic.last_generation(), now_ms, classic.generation
+            )
         )
         classic.has_updates = False
