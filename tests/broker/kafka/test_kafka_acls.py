@@ -227,7 +227,7 @@ def test_acls_are_listed_and_deleted_as_written(root):
 
 @pytest.mark.parametrize(
     "change",
-    [{"host": "10.0.0.1"}, {"principal": "bob"}, {"operation": ANY}, {"pattern_type": MATCH}],
+    [{"host": "10.0.0.1/99"}, {"principal": "bob"}, {"operation": ANY}, {"pattern_type": MATCH}],
 )
 def test_one_invalid_acl_refuses_the_whole_request(root, change):
     assert root.add(acl(ALL, "*"), deny(ALL)._replace(**change)) == Code.INVALID_REQUEST

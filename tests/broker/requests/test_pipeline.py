@@ -61,7 +61,7 @@ class Stage:
     def is_visible(self, connection: Connection, resource: Resource) -> bool:
         return True
 
-    def meter(self, connection: Connection) -> Meter | None:
+    def meter(self, connection: Connection, api: ApiKey) -> Meter | None:
         self._pass("meter", connection)
         return None
 
@@ -84,12 +84,14 @@ def test_each_api_is_refused_at_each_stage(
     for stage in STAGES:
         rules = Stage(stage)
         broker.pipeline.set_authorizer(rules)
+        broker.pipeline.set_meters(rules)
         try:
             if stage == "authorise" and not _names_something(broker, api.key, request):
                 continue
             answer = client.call(request, api.version_max)
         finally:
             broker.pipeline.set_authorizer(None)
+            broker.pipeline.set_meters(None)
         assert (answer.error, answer.detail) == (
             ErrorCode.INVALID_REQUEST,
             f"refused to {stage}",

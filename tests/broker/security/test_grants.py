@@ -16,6 +16,8 @@ from streambus_client.errors import BrokerError, NotAllowedError
 from streambus_protocol import (
     COORDINATION_TOPIC,
     AbortTransactionRequest,
+    AlterAclsRequest,
+    AlterClientQuotasRequest,
     AlterClusterRequest,
     AlterGrantsRequest,
     AlterGroupRequest,
@@ -155,6 +157,8 @@ TABLE: dict[ApiKey, tuple[Any, tuple[str, ...]]] = {
     ApiKey.COUNT_MARKERS: (CountMarkersRequest((MarkerQuery("t", 0, 0, 1, ()),)), ("read t",)),
     ApiKey.REPLICA_DIGEST: (ReplicaDigestRequest("t", 0, 0, 0, 1), ("monitor",)),
     ApiKey.ALTER_GRANTS: (AlterGrantsRequest("", (), ()), ("admin",)),
+    ApiKey.ALTER_ACLS: (AlterAclsRequest((), ()), ("admin",)),
+    ApiKey.ALTER_CLIENT_QUOTAS: (AlterClientQuotasRequest(()), ("operate",)),
     ApiKey.ALTER_QUOTA: (AlterQuotaRequest("", {}), ("operate",)),
     ApiKey.REVOKE_CERTIFICATES: (RevokeCertificatesRequest("user", "b b"), ("admin",)),
     ApiKey.READ_AUDIT: (ReadAuditRequest(1, 1), ("audit",)),

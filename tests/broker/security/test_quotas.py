@@ -12,7 +12,7 @@ import pytest
 from streambus_broker.controller.grants import parse_grant
 from streambus_broker.controller.quotas import NO_LIMIT, effective_quota
 from streambus_broker.embedded import EmbeddedBroker
-from streambus_broker.requests.meters import BYTES_IN, CHANGES, Meter
+from streambus_broker.requests.meters import BYTES_IN, CHANGES, Bucket, Meter
 from streambus_client import Admin, AsyncProducer, Consumer, Producer, TopicPartition
 from streambus_client.errors import BrokerError, InvalidSettingError
 from streambus_protocol import ProducePartition, ProduceRequest, encode_batch, kafka
@@ -222,7 +222,7 @@ def test_quota_precedence_is_user_then_role_then_default() -> None:
 
 
 def test_a_meter_holds_its_rate_over_time() -> None:
-    meter = Meter({BYTES_IN: 1000})
+    meter = Meter(Bucket(BYTES_IN, 1000))
     now_s, sent = 0.0, 0
     while now_s < 100:
         meter.charge(BYTES_IN, 700, now_s)

@@ -7,6 +7,7 @@ import shutil
 import socket
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, NoReturn
+from urllib.parse import quote
 
 import typer
 
@@ -23,7 +24,7 @@ from streambus_broker.commands.certificates import (
 from streambus_broker.commands.output import Output, OutputOption, write_json
 from streambus_broker.config.addresses import parse_voters
 from streambus_broker.errors import BrokerError
-from streambus_broker.security.principal import BROKER, USER, Principal, parse_uri
+from streambus_broker.security.principal import BROKER, USER, USER_NAME_RULE, is_valid_user_name
 from streambus_client import Security
 from streambus_client.errors import ClientError
 from streambus_client.inputs import options
@@ -35,6 +36,7 @@ EXIT_FAILED, EXIT_USAGE, EXIT_EXISTS, EXIT_CHECK_FAILED = 1, 2, 6, 8
 _LOCAL_HOSTS = ("localhost", "127.0.0.1", "::1")
 _STAGING_FOLDER = ".streambus-init-draft"
 """The staging folder's name. `init` deletes any such folder, so the name must be unusual."""
+_FILE_NAME_BYTES_MAX = 255
 _OWN_PROFILE = ".own-profile"
 """A file in the staging folder with a copy of the client certificate that `init` issued.
 
@@ -149,6 +151,9 @@ def issue(
             parser=options.path, metavar="FOLDER", help="Output folder. [a new subfolder]"
         ),
     ] = None,
+    is_user: Annotated[
+        bool, typer.Option("--user", help="The name is a user's, though it looks like ID@HOST.")
+    ] = False,
 ) -> None:
     """Issue a new or replacement certificate for a user or broker.
 
@@ -157,18 +162,23 @@ def issue(
     from streambus_broker.security.authority import Authority, write_files
 
     folder = data_dir / "security"
-    number, is_broker, host = name.partition("@")
-    kind = BROKER if is_broker else USER
-    if parse_uri(Principal("x", kind, number).uri) is None or (
-        is_broker and not (number.isdecimal() and all(host.split(",")))
+    number, at, host = name.partition("@")
+    is_email = bool(number) and not number.isdecimal() and "." in host
+    is_broker = bool(at) and not (is_user or is_email)
+    kind, number = (BROKER, number) if is_broker else (USER, name)
+    if not is_valid_user_name(number) or (
+        is_broker and not (number.isascii() and number.isdecimal() and all(host.split(",")))
     ):
-        _fail(f"{name!r} is neither a user's name (a-z A-Z 0-9 . _ -) nor ID@HOST", EXIT_USAGE)
+        advice = "pass --user for a user" if is_broker else USER_NAME_RULE
+        _fail(f"{name!r} is neither a user's name nor ID@HOST: {advice}", EXIT_USAGE)
     try:
         authority = Authority.load(folder)
         authority.check_valid()
     except (BrokerError, OSError) as exc:
         _fail(str(exc), EXIT_FAILED)
-    target = to or folder / f"{kind}-{number}"
+    target = to or folder / f"{kind}-{quote(number, safe='@=,')}"
+    if len(target.name) > _FILE_NAME_BYTES_MAX:
+        _fail("the name is too long for a folder: choose one with --to", EXIT_USAGE)
     if is_broker:
         _write_broker(authority, target, int(number), host)
     else:

@@ -124,6 +124,10 @@ class BrokerConfig(ConfigAliases):
         "HOST:PORT advertised to Kafka clients; empty means the bound kafka_listen address",
         check=check_optional_address,
     )
+    kafka_sasl_plaintext: bool = setting(
+        False,
+        "also accept SASL_PLAINTEXT on kafka_listen: clients log in, but nothing is encrypted",
+    )
     kafka_check_records: bool = setting(
         True, "validate each batch from Kafka clients; consumers cannot read past an invalid batch"
     )

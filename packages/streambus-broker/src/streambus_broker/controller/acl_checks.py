@@ -3,6 +3,7 @@
 Rules:
 
 - Brokers and the user ``admin`` may do everything, like Kafka's super users.
+- Create or Delete on the cluster allows creating or deleting every topic, whatever its own ACLs.
 - Otherwise an ACL that denies an operation wins over every grant and every other ACL.
 - Otherwise a grant or an ACL must allow the operation.
 - An ACL that allows Read, Write, Delete or Alter also allows Describe, and AlterConfigs also allows
@@ -55,6 +56,8 @@ _RESOURCE_TYPES = {
     "acls": a.CLUSTER,
 }
 """Kafka's ACL resource type for each kind of resource that ACLs can apply to."""
+_CLUSTER_WIDE_LEVEL = 5
+"""Below this level, only Create on the cluster extends to topics, and a topic's DENY ACL wins."""
 _IMPLIED_BY = {
     a.DESCRIBE: (a.READ, a.WRITE, a.DELETE, a.ALTER),
     a.DESCRIBE_CONFIGS: (a.ALTER_CONFIGS,),
@@ -92,22 +95,25 @@ def is_allowed(
     )
     if not state.acls:
         return is_granted
-    user = caller.name
-    if denying_acl(state, user, operation, kind, name) is not None:
+    if state.cluster.level >= _CLUSTER_WIDE_LEVEL and _is_allowed_cluster_wide(
+        state, caller, operation, kind
+    ):
+        return True
+    if denying_acl(state, caller, operation, kind, name) is not None:
         return False
-    if kind == "user" and _would_escalate(state, name, user):
+    if kind == "user" and _would_escalate(state, name, caller):
         return False
-    return is_granted or _acls_allow(state, user, operation, kind, name)
+    return is_granted or _acls_allow(state, caller, operation, kind, name)
 
 
 def denying_acl(
-    state: ClusterState, user: str, operation: str, kind: str, name: str
+    state: ClusterState, caller: Principal, operation: str, kind: str, name: str
 ) -> a.Acl | None:
     """Find an ACL that denies a user the operation."""
     needed = _required_operations(operation, kind)
     if operation == "inspect":
         needed += (a.DESCRIBE_CONFIGS,)
-    for acl in _matching_acls(state, user, kind, name) if needed else ():
+    for acl in _matching_acls(state, caller, kind, name) if needed else ():
         if acl.permission_type == a.DENY and acl.operation in (a.ALL, *needed):
             return acl
     return None
@@ -119,40 +125,53 @@ def _required_operations(operation: str, kind: str) -> tuple[int, ...]:
     return _COMBINED.get((operation, kind), ())
 
 
-def _matching_acls(state: ClusterState, user: str, kind: str, name: str) -> list[a.Acl]:
+def _matching_acls(state: ClusterState, caller: Principal, kind: str, name: str) -> list[a.Acl]:
     resource_type = _RESOURCE_TYPES[kind]
     name = a.CLUSTER_NAME if resource_type == a.CLUSTER else name
-    return list(state.acls.matching(user, resource_type, name))
+    matching = state.acls.matching(caller.name, resource_type, name)
+    return [acl for acl in matching if acl.applies_from(caller.host)]
 
 
-def _acls_allow(state: ClusterState, user: str, operation: str, kind: str, name: str) -> bool:
+def _acls_allow(
+    state: ClusterState, caller: Principal, operation: str, kind: str, name: str
+) -> bool:
     """Whether the ACLs alone allow an operation."""
     if kind == ANY_TOPIC:  # KIP-679: any writer may be idempotent
-        return _acls_allow(state, user, "idempotent_write", "cluster", "") or any(
+        return _acls_allow(state, caller, "idempotent_write", "cluster", "") or any(
             (acl.resource_type, acl.permission_type) == (a.TOPIC, a.ALLOW)
             and acl.operation in (a.ALL, a.WRITE)
-            for acl in state.acls.of_user(user)
+            and acl.applies_from(caller.host)
+            for acl in state.acls.of_user(caller.name)
         )
     needed = _required_operations(operation, kind)
-    if not needed or denying_acl(state, user, operation, kind, name) is not None:
+    if not needed or denying_acl(state, caller, operation, kind, name) is not None:
         return False
-    if (operation, kind) == ("create", "topic") and _acls_allow(
-        state, user, operation, "cluster", ""
-    ):
+    if operation == "create" and _is_allowed_cluster_wide(state, caller, operation, kind):
         return True
-    matching = _matching_acls(state, user, kind, name)
+    matching = _matching_acls(state, caller, kind, name)
     allowed = {acl.operation for acl in matching if acl.permission_type == a.ALLOW}
     return all(allowed & {a.ALL, each, *_IMPLIED_BY.get(each, ())} for each in needed)
 
 
-def _would_escalate(state: ClusterState, target: str, user: str) -> bool:
-    """Whether ``user`` would gain privileges by setting the password of ``target``.
+def _is_allowed_cluster_wide(
+    state: ClusterState, caller: Principal, operation: str, kind: str
+) -> bool:
+    """Whether an ACL on the cluster allows creating or deleting every topic."""
+    return (
+        kind == "topic"
+        and operation in ("create", "delete")
+        and _acls_allow(state, caller, operation, "cluster", "")
+    )
+
+
+def _would_escalate(state: ClusterState, target: str, caller: Principal) -> bool:
+    """Whether ``caller`` would gain privileges by setting the password of ``target``.
 
     This is the case if only ``target`` is an administrator, or only ``target`` may manage ACLs.
     """
-    if is_admin(state.grants, user):
+    if is_admin(state.grants, caller.name):
         return False
     return is_admin(state.grants, target) or (
-        _acls_allow(state, target, "manage", "acls", "")
-        and not _acls_allow(state, user, "manage", "acls", "")
+        _acls_allow(state, caller._replace(name=target, host=a.WILDCARD), "manage", "acls", "")
+        and not _acls_allow(state, caller, "manage", "acls", "")
     )

@@ -7,9 +7,12 @@ group is deleted, or when its user's password is removed.
 from __future__ import annotations
 
 from collections import defaultdict
+from functools import lru_cache
+from ipaddress import IPv4Network, IPv6Network, ip_network
 from typing import TYPE_CHECKING
 
-from streambus_protocol import COORDINATION_TOPIC, NamedTuple
+from streambus_broker.errors import RefusedError
+from streambus_protocol import COORDINATION_TOPIC, ErrorCode, NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -33,6 +36,9 @@ CLUSTER_NAME = "kafka-cluster"
 OFFSETS_TOPIC = "__consumer_offsets"
 USER_PREFIX = "User:"
 WILDCARD = "*"
+_HOSTS_LEVEL = 5
+"""The cluster level from which every broker evaluates the host of an ACL."""
+_TEXT_CHARACTERS_MAX = 1_000
 
 
 class Acl(NamedTuple):
@@ -50,10 +56,74 @@ class Acl(NamedTuple):
         """Format the ACL for display."""
         permission = "allow" if self.permission_type == ALLOW else "deny"
         pattern = "prefix " if self.pattern_type == PREFIXED else ""
+        host = "" if self.host == WILDCARD else f" from {self.host}"
         return (
-            f"{permission} {self.principal} {OPERATION_NAMES[self.operation]} on"
+            f"{permission} {self.principal}{host} {OPERATION_NAMES[self.operation]} on"
             f" {RESOURCE_NAMES[self.resource_type]} {pattern}{self.resource_name}"
         )
+
+    def applies_from(self, host: str) -> bool:
+        """Whether the ACL applies to a client at an IP address.
+
+        An unknown (empty) address gets the least access that any address could have, and
+        `WILDCARD` gets the most. As in Kafka, host names are not resolved, so they match no client.
+        """
+        if self.host == WILDCARD:
+            return True
+        if host == WILDCARD:
+            return self.permission_type == ALLOW
+        client, network = _network(host), _network(self.host)
+        if client is None:
+            return self.permission_type == DENY
+        return network is not None and client.network_address in network
+
+
+@lru_cache(maxsize=4096)
+def _network(text: str) -> IPv4Network | IPv6Network | None:
+    """Parse an address or a CIDR range; an IPv4-mapped address counts as IPv4."""
+    try:
+        return ip_network(text.removeprefix("::ffff:").partition("%")[0], strict=False)
+    except ValueError:
+        return None
+
+
+def check_acls(acls: Iterable[Acl], level: int) -> None:
+    """Check that all ACLs of a request can be stored at a cluster level.
+
+    Raises:
+        RefusedError: An ACL is invalid, or needs a higher level.
+    """
+    for number, acl in enumerate(acls, 1):
+        problem = _validation_error(acl)
+        if not problem and acl.host != WILDCARD and level < _HOSTS_LEVEL:
+            problem = "ACLs for single hosts need `streambus cluster upgrade --finalize`"
+        if problem:
+            detail = f"no ACL was created, because of ACL {number} of the request: {problem}"
+            raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
+
+
+def _validation_error(acl: Acl) -> str | None:
+    """The reason why an ACL cannot be stored; None if it is valid."""
+    texts = (acl.resource_name, acl.principal, acl.host)
+    checks = (
+        (acl.resource_type in RESOURCE_NAMES, "invalid resource type"),
+        (acl.pattern_type in (LITERAL, PREFIXED), "the pattern must be literal or prefixed"),
+        (acl.operation in OPERATION_NAMES, "invalid operation"),
+        (acl.permission_type in (ALLOW, DENY), "the permission must be allow or deny"),
+        (acl.resource_name, "the resource name is empty"),
+        (
+            acl.resource_type != CLUSTER or acl.resource_name == CLUSTER_NAME,
+            f"the name of the cluster resource is {CLUSTER_NAME}",
+        ),
+        (":" in acl.principal, "a principal is written as User:NAME"),
+        (acl.host, "the host is empty"),
+        ("/" not in acl.host or _network(acl.host), "the host is not a valid CIDR range"),
+        (
+            max(map(len, texts)) <= _TEXT_CHARACTERS_MAX,
+            f"a name is longer than {_TEXT_CHARACTERS_MAX} characters",
+        ),
+    )
+    return next((problem for is_valid, problem in checks if not is_valid), None)
 
 
 def names_of(resource_type: int, name: str) -> tuple[str, ...]:

@@ -221,6 +221,7 @@ def restore(state: ClusterState, command: c.Restore) -> MetadataDelta:
     saved.grants = {**saved.grants, **state.grants}
     saved.acls = Acls((*saved.acls, *state.acls))
     saved.quotas = {**saved.quotas, **state.quotas}
+    saved.client_quotas = {**saved.client_quotas, **state.client_quotas}
     saved.revoked = {**saved.revoked, **state.revoked}
     saved.users = Users(
         state.users.secret or saved.users.secret,
@@ -233,6 +234,7 @@ def restore(state: ClusterState, command: c.Restore) -> MetadataDelta:
         grants=saved.grants,
         acls=saved.acls,
         quotas=saved.quotas,
+        client_quotas=saved.client_quotas,
         revoked=saved.revoked,
         users=saved.users,
         restored=saved,

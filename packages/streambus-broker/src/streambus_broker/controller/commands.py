@@ -384,6 +384,20 @@ class AlterQuota:
     limits: tuple[tuple[str, int | None], ...]
 
 
+@_command(46, level=5)
+class AlterClientQuotas:
+    """Change Kafka's client quotas atomically (`controller.client_quotas`).
+
+    Attributes:
+        alterations: For each entity, its (type, name) pairs and its (quota, value) pairs. A name of
+            None selects the default, and a value of None removes the quota.
+    """
+
+    alterations: tuple[
+        tuple[tuple[tuple[str, str | None], ...], tuple[tuple[str, float | None], ...]], ...
+    ]
+
+
 @_command(23)
 class NoteAudit:
     """Record the newest entry of a broker's audit log, so that its removal is detected.
@@ -779,6 +793,7 @@ Command = (
     | AlterGrants
     | AlterAcls
     | AlterQuota
+    | AlterClientQuotas
     | NoteAudit
     | NoteStamp
     | SetPassword

@@ -20,7 +20,7 @@ import re
 from typing import TYPE_CHECKING
 
 from streambus_broker.errors import RefusedError
-from streambus_broker.security.principal import BROKER
+from streambus_broker.security.principal import BROKER, USER_NAME_RULE, is_valid_user_name
 from streambus_protocol import ErrorCode, NamedTuple
 
 if TYPE_CHECKING:
@@ -56,6 +56,8 @@ ANY_TOPIC = "some topic"
 _INTERNAL_PREFIX = "__"
 """The prefix of internal topics; a grant covers them only if its pattern has this prefix."""
 _GRANTEE_NAME = re.compile(rf"(?:{ROLE})?[A-Za-z0-9._-]{{1,100}}")
+"""The names of roles, and those of users below `_USER_NAMES_LEVEL`."""
+_USER_NAMES_LEVEL = 5
 _PATTERN = re.compile(r"[^\s*]{1,249}\*?|\*")
 
 
@@ -103,8 +105,32 @@ class Grant(NamedTuple):
 
 
 def is_valid_grantee(name: str) -> bool:
-    """Whether a user or a role may have this name."""
+    """Whether a user or a role may have this name at every cluster level."""
     return _GRANTEE_NAME.fullmatch(name) is not None
+
+
+def check_grantee(name: str, level: int) -> None:
+    """Check that a user or a role may have this name at a cluster level.
+
+    Raises:
+        RefusedError: The name is invalid.
+    """
+    if not is_valid_grantee(name):
+        check_user_name(name, level)
+
+
+def check_user_name(name: str, level: int) -> None:
+    """Check that a user may have this name at a cluster level.
+
+    Raises:
+        RefusedError: The name is invalid.
+    """
+    problem = f"{name!r:.300} is not a valid user name"
+    if not is_valid_user_name(name):
+        raise RefusedError(ErrorCode.INVALID_REQUEST, f"{problem}: {USER_NAME_RULE}")
+    if level < _USER_NAMES_LEVEL and not is_valid_grantee(name):
+        detail = f"{problem} before `streambus cluster upgrade --finalize`"
+        raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
 
 
 def parse_grant(text: str) -> Grant:
@@ -138,8 +164,6 @@ def apply_grant_changes(
 
     The errors are those of `security.alter_grants`.
     """
-    if not is_valid_grantee(holder):
-        raise RefusedError(ErrorCode.INVALID_REQUEST, f"{holder!r:.300} is not a valid user name")
     held = dict.fromkeys(before.get(holder, ()))
     for grant in map(Grant._make, remove):
         if grant not in held:

@@ -1,7 +1,7 @@
 """Quotas: rate limits per user, per role and by default. Pure.
 
-A quota applies to the authenticated user, never to the client id. Each broker enforces it
-separately.
+A quota applies to the authenticated user, never to the client id; `client_quotas` has Kafka's
+quotas. Each broker enforces a quota separately.
 """
 
 from __future__ import annotations
@@ -10,7 +10,8 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from streambus_broker.config.table import INT64_MAX, parse_setting, setting, settings_of
-from streambus_broker.controller.grants import ADMIN, ROLE, is_valid_grantee
+from streambus_broker.controller.client_quotas import altered
+from streambus_broker.controller.grants import ADMIN, ROLE, check_grantee
 from streambus_broker.controller.state import MetadataDelta
 from streambus_broker.errors import RefusedError, SettingError
 from streambus_protocol import ErrorCode
@@ -18,7 +19,7 @@ from streambus_protocol import ErrorCode
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from streambus_broker.controller.commands import AlterQuota
+    from streambus_broker.controller.commands import AlterClientQuotas, AlterQuota
     from streambus_broker.controller.grants import Grants
     from streambus_broker.controller.state import ClusterState
 
@@ -74,8 +75,8 @@ def alter(state: ClusterState, command: AlterQuota) -> MetadataDelta:
         RefusedError: The holder's name is invalid.
     """
     holder = command.holder
-    if holder != DEFAULT_ENTITY and not is_valid_grantee(holder):
-        raise RefusedError(ErrorCode.INVALID_REQUEST, f"{holder!r:.300} is not a valid user name")
+    if holder != DEFAULT_ENTITY:
+        check_grantee(holder, state.cluster.level)
     limits = {**state.quotas.get(holder, {})}
     for key, value in command.limits:
         limits.pop(key, None)
@@ -83,6 +84,15 @@ def alter(state: ClusterState, command: AlterQuota) -> MetadataDelta:
             limits[key] = value
     quotas = {name: each for name, each in state.quotas.items() if name != holder}
     return MetadataDelta(quotas=quotas | {holder: limits} if limits else quotas)
+
+
+def alter_client_quotas(state: ClusterState, command: AlterClientQuotas) -> MetadataDelta:
+    """Change Kafka's client quotas.
+
+    Raises:
+        RefusedError: An entity, a key or a value is invalid.
+    """
+    return MetadataDelta(client_quotas=altered(state.client_quotas, command.alterations))
 
 
 def effective_quota(quotas: Quotas, grants: Grants, user: str) -> dict[str, int]:

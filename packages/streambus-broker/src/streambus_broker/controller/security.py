@@ -5,11 +5,15 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from streambus_broker.controller.acls import WILDCARD, Acl, Acls
-from streambus_broker.controller.grants import Grant, apply_grant_changes
+from streambus_broker.controller.grants import (
+    Grant,
+    apply_grant_changes,
+    check_grantee,
+    check_user_name,
+)
 from streambus_broker.controller.state import MetadataDelta
 from streambus_broker.controller.users import Users, as_set_password
 from streambus_broker.errors import RefusedError
-from streambus_broker.security.principal import is_valid_user_name
 from streambus_protocol import ErrorCode
 from streambus_protocol.sasl import (
     ITERATIONS_MAX,
@@ -40,6 +44,7 @@ def alter_grants(state: ClusterState, command: AlterGrants) -> MetadataDelta:
     Raises:
         RefusedError: The name is invalid, or a grant to remove or a role to add does not exist.
     """
+    check_grantee(command.user, state.cluster.level)
     return MetadataDelta(
         grants=apply_grant_changes(state.grants, command.user, command.add, command.remove)
     )
@@ -63,9 +68,7 @@ def set_password(state: ClusterState, command: SetPassword) -> MetadataDelta:
         RefusedError: The name is invalid, taken or unknown; or the keys are not valid SCRAM keys.
     """
     user, known = command.user, state.users.passwords
-    if not is_valid_user_name(user):
-        detail = f"{user!r:.300} is not a valid user name: use 1 to 100 of a-z A-Z 0-9 . _ -"
-        raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
+    check_user_name(user, state.cluster.level)
     if command.is_new and user in known:
         detail = f"user {user} exists; `streambus user password {user}` changes the password"
         raise RefusedError(ErrorCode.INVALID_REQUEST, detail)

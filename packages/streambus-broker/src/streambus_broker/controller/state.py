@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgpack
 
-from streambus_broker.controller import election, placement
+from streambus_broker.controller import client_quotas, election, placement
 from streambus_broker.controller.acls import Acl, Acls
 from streambus_broker.controller.brokers import BrokerRecord
 from streambus_broker.controller.grants import Grant
@@ -29,6 +29,7 @@ from streambus_protocol import ErrorCode, NamedTuple
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
+    from streambus_broker.controller.client_quotas import ClientQuotas
     from streambus_broker.controller.commands import ChangeSchemas
     from streambus_broker.controller.truncations import Truncations
 
@@ -58,7 +59,8 @@ class MetadataDelta(NamedTuple):
         grants: The grants of all users and roles; None if unchanged.
         acls: All ACLs; None if unchanged. An ACL change also sets ``grants`` to a new object,
             because authorization caches detect changes by that object's identity.
-        quotas: All quotas; None if unchanged.
+        quotas: All native quotas; None if unchanged.
+        client_quotas: All of Kafka's client quotas; None if unchanged.
         revoked: For each owner, the time before which its certificates are revoked; None if
             unchanged.
         audited: The newest known entry of each broker's audit log; None if unchanged.
@@ -88,6 +90,7 @@ class MetadataDelta(NamedTuple):
     grants: dict[str, tuple[Grant, ...]] | None = None
     acls: Acls | None = None
     quotas: dict[str, Mapping[str, int]] | None = None
+    client_quotas: ClientQuotas | None = None
     revoked: dict[str, int] | None = None
     audited: dict[int, tuple[int, str]] | None = None
     stamps: dict[int, int] | None = None
@@ -129,6 +132,7 @@ class ClusterState:
         join_tokens: The tokens with which new brokers may join.
         removed: The storage id of each removed broker. It cannot rejoin with that data directory.
         quotas: The per-broker quotas of users and roles, and the default quota.
+        client_quotas: Kafka's client quotas, by entity.
         revoked: For each user or broker, a time in seconds since 1970. Its certificates issued
             before that time are rejected.
         audited: For each broker, the number and hash of the newest audit entry that it has
@@ -168,6 +172,7 @@ class ClusterState:
     checkpoints: dict[str, Checkpoint] = field(default_factory=dict)
     truncations: Truncations = field(default_factory=dict)
     acls: Acls = field(default_factory=Acls)
+    client_quotas: ClientQuotas = field(default_factory=dict)
     index: int = 0
     changed_index: int = field(default=0, compare=False)
 
@@ -191,7 +196,14 @@ class ClusterState:
 
         Consumer groups are stored in an internal topic.
         """
-        made = (self.settings, self.grants, self.quotas, self.users.passwords, self.links)
+        made = (
+            self.settings,
+            self.grants,
+            self.quotas,
+            self.client_quotas,
+            self.users.passwords,
+            self.links,
+        )
         internal = any(name.startswith("__") for name in self.topics)
         return not (any(made) or self.acls or internal or self.schemas.revision or self.backup)
 
@@ -323,6 +335,8 @@ class ClusterState:
             self.acls = changes.acls
         if changes.quotas is not None:
             self.quotas = changes.quotas
+        if changes.client_quotas is not None:
+            self.client_quotas = changes.client_quotas
         if changes.revoked is not None:
             self.revoked = changes.revoked
         if changes.audited is not None:
@@ -382,6 +396,9 @@ class ClusterState:
     def encode(self) -> bytes:
         """The whole state as bytes."""
         cluster = self.cluster
+        optional: list[Any] = [self.checkpoints, client_quotas.to_rows(self.client_quotas)]
+        while optional and not optional[-1]:  # keep the bytes that earlier releases write
+            optional.pop()
         packed: bytes = msgpack.packb(
             [
                 SNAPSHOT_VERSION,
@@ -412,7 +429,7 @@ class ClusterState:
                 self.topic_defaults,
                 list(self.acls),
                 self.truncations,
-                *([self.checkpoints] if self.checkpoints else []),
+                *optional,
             ]
         )
         return packed
@@ -463,6 +480,7 @@ class ClusterState:
             self.truncations = {key: tuple(map(Truncation._make, lost[key])) for key in lost}
             atomic = row[22] if len(row) > 22 else {}
             self.checkpoints = {name: Checkpoint.from_row(atomic[name]) for name in atomic}
+            self.client_quotas = client_quotas.from_rows(row[23] if len(row) > 23 else ())
         except (TypeError, ValueError, IndexError, msgpack.UnpackException) as exc:
             raise ValueError(f"not a snapshot of the metadata: {exc}") from exc
         self.index, self.changed_index, self.next_producer_id = index, index, next_producer_id

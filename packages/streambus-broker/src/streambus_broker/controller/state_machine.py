@@ -220,6 +220,7 @@ _HANDLERS: dict[type, Callable[..., MetadataDelta]] = {
     c.AlterGrants: security.alter_grants,
     c.AlterAcls: security.alter_acls,
     c.AlterQuota: quotas.alter,
+    c.AlterClientQuotas: quotas.alter_client_quotas,
     c.RevokeCertificates: _revoke,
     c.NoteAudit: _record_audit_head,
     c.SetPassword: security.set_password,

@@ -89,7 +89,7 @@ class TransactionCoordinator:
 
     # --- requests ------------------------------------------------------------------------------
 
-    def authorise(self, user: str, transaction_id: int) -> None:
+    def authorise(self, user: str, transaction_id: int, host: str = "*") -> None:
         """Check that a user may write to or end a transaction; an empty ``user`` always may.
 
         A transaction with a transactional ID requires the grant for that ID; any other requires the
@@ -97,12 +97,15 @@ class TransactionCoordinator:
         Beginning a transaction ends the producer's previous transaction, so the user must be
         authorized for both. A user who cannot write to any topic cannot use transactions.
 
+        ``host`` is the client's address; ``*`` if the broker that received the request has checked
+        the ACLs for that address.
+
         Raises:
             RefusedError: The user is not authorized.
         """
         if not user:
             return
-        known, state, caller = self.known, self._node.state, Principal("", USER, user)
+        known, state, caller = self.known, self._node.state, Principal("", USER, user, host)
         needed = {(ANY_TOPIC, "")}
         others = known.latest_of(transaction_id), known.reserved_of(transaction_id)
         for each in (transaction_id, *others):

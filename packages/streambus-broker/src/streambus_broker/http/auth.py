@@ -105,7 +105,7 @@ class AuthMiddleware:
         if self._audit is not None and caller not in (None, self._audited_caller):
             self._audited_caller = caller
             self._audit.log_event("login", caller, self._address, "http")
-        return caller
+        return None if caller is None else caller._replace(host=self._address)
 
     async def _authenticate_header(self, header: bytes) -> Principal | None:
         """Authenticate the user in an ``Authorization`` header.

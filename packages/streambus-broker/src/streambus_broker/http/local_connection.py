@@ -184,7 +184,7 @@ class LocalConnection(Connection):
                 would show a misleading empty page.
         """
         call = _LocalCall(self, request)
-        call.meter = self._pipeline.meter_of(self)
+        call.meter = self._pipeline.meter_of(self, call.api)
         if call.api is ApiKey.FETCH and call.withholds_records:
             detail = "you have read more than your quota allows; try again later"
             raise RefusedError(ErrorCode.TOO_BUSY, detail)

@@ -25,7 +25,6 @@ if TYPE_CHECKING:
 
 ACL_LEVEL = 3
 _ANY, _MATCH = 1, 2
-_TEXT_CHARACTERS_MAX = 1_000
 _KINDS = {"topic": a.TOPIC, "group": a.GROUP, "transaction": a.TRANSACTION, "user": a.USER}
 _TYPES = {number: kind for kind, number in _KINDS.items() if kind != "user"}
 _OPERATIONS = {"read": {a.READ}, "write": {a.WRITE}, "manage": {a.CREATE, a.DELETE, a.ALTER}}
@@ -146,29 +145,6 @@ def list_acls(state: ClusterState) -> set[Acl]:
         for acl in grant_to_acls(holder, grant)
     )
     return {*state.acls, *granted}
-
-
-def validation_error(acl: Acl) -> str | None:
-    """The reason why an ACL cannot be stored; None if it is valid."""
-    texts = (acl.resource_name, acl.principal)
-    checks = (
-        (acl.resource_type in a.RESOURCE_NAMES, "invalid resource type"),
-        (acl.pattern_type in (a.LITERAL, a.PREFIXED), "the pattern must be literal or prefixed"),
-        (acl.operation in a.OPERATION_NAMES, "invalid operation"),
-        (acl.permission_type in (a.ALLOW, a.DENY), "the permission must be allow or deny"),
-        (acl.resource_name, "the resource name is empty"),
-        (
-            acl.resource_type != a.CLUSTER or acl.resource_name == a.CLUSTER_NAME,
-            f"the name of the cluster resource is {a.CLUSTER_NAME}",
-        ),
-        (":" in acl.principal, "a principal is written as User:NAME"),
-        (acl.host == a.WILDCARD, "ACLs for single hosts are not supported: use the host *"),
-        (
-            max(map(len, texts)) <= _TEXT_CHARACTERS_MAX,
-            f"a name is longer than {_TEXT_CHARACTERS_MAX} characters",
-        ),
-    )
-    return next((problem for is_valid, problem in checks if not is_valid), None)
 
 
 def plan_deletion(state: ClusterState, filters: Sequence[Filter]) -> Deletion:

@@ -18,6 +18,7 @@ from types import CoroutineType
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.errors import RefusedError
+from streambus_broker.kafka.admin.client_quotas import mutation_refusal
 from streambus_broker.kafka.authorization import (
     DeniedItems,
     reject_duplicate_items,
@@ -38,8 +39,9 @@ from streambus_broker.kafka.sasl import (
 )
 from streambus_broker.kafka.table import API_VERSIONS, SUPPORTED_APIS, api_versions_response
 from streambus_broker.kafka.topic_ids import resolve_topic_ids
-from streambus_broker.network.calls import TimeSlice, run_in_thread
+from streambus_broker.network.calls import PAUSE_MS_MAX, TimeSlice, run_in_thread
 from streambus_broker.network.connection import ApiStats, Connection
+from streambus_broker.requests.meters import HANDLER, MUTATIONS
 from streambus_protocol import ACKS_NONE, ApiKey, ErrorCode, ProtocolError, kafka
 from streambus_protocol.kafka.messages.sasl_authenticate import SaslAuthenticateRequest
 
@@ -50,7 +52,7 @@ if TYPE_CHECKING:
     from streambus_broker.kafka.group.service import KafkaGroups
     from streambus_broker.kafka.table import ApiSpec
     from streambus_broker.kafka.translation import Translation
-    from streambus_broker.network.calls import Call
+    from streambus_broker.network.calls import Call, Meter
     from streambus_broker.partitions.node import Node
     from streambus_broker.requests.pipeline import Pipeline
 
@@ -124,6 +126,27 @@ class KafkaCall(OrderedCall):
         except Exception as error:  # noqa: BLE001 - one bad response must not affect others
             self.connection.server.log_unexpected(self.api, error)
             return self.encode_error(ErrorCode.INTERNAL, ErrorCode.INTERNAL.advice)
+
+    def finish_immediate(self, found: Any) -> bytes:
+        """Build the immediate response of a `DirectHandler`, such as that to a heartbeat.
+
+        Only handler time throttles it, and only briefly, so that no group session expires.
+        """
+        if self.meter is not None:
+            throttle_ms = self.meter.throttle_time_ms(self.connection.server.loop.time(), HANDLER)
+            self.impose_throttle(min(throttle_ms, PAUSE_MS_MAX))
+        return self.build_response(found)
+
+    def refuse_mutation(self, key: int, meter: Meter | None) -> bool:
+        """Answer a request if the mutation quota forbids it now; return whether it does."""
+        if meter is None:
+            return False
+        throttle_ms = meter.throttle_time_ms(self.connection.server.loop.time(), MUTATIONS)
+        response = mutation_refusal(key, self.translation, throttle_ms) if throttle_ms else None
+        if response is not None:
+            self.impose_throttle(throttle_ms)
+            self.frame = self._frame(response)
+        return response is not None
 
     def defer(self, message: Any) -> bool:
         """Build a large response in a task; the connection's later requests wait for it."""
@@ -243,6 +266,11 @@ class KafkaConnection(Connection):
             busy_poll.begin()
 
     @property
+    def accepts_secrets(self) -> bool:
+        """Whether the client may log in by sending its password or token."""
+        return self.is_encrypted or self._node.config.kafka_sasl_plaintext
+
+    @property
     def is_backed_up(self) -> bool:
         """Whether the queued responses exceed the per-connection limit.
 
@@ -303,7 +331,8 @@ class KafkaConnection(Connection):
         except ProtocolError as error:
             self.server.close_on_protocol_error(self, error)
             return None
-        if rest and self._pipeline.meter_of(self) is None:  # a quota may pause after any request
+        # A quota may pause the connection after any request.
+        if rest and self._pipeline.meter_of(self, call.api) is None:
             call.join(rest)
         self._response_queue.append(call)
         if not self._advance_produce(call, began_s, is_new=True):
@@ -318,12 +347,11 @@ class KafkaConnection(Connection):
         If validation is complete, serve the request and return True.
         """
         pipeline = self._pipeline
-        has_rules = pipeline.has_authorizer
         try:
-            if has_rules and is_new:
+            if is_new and pipeline.has_authorizer:
                 call.authorize(pipeline)
             request = call.translate()
-            if has_rules:
+            if pipeline.meters is not None:
                 pipeline.charge_time(self, began_s)
             if request is None:
                 return False
@@ -349,6 +377,9 @@ class KafkaConnection(Connection):
         """
         is_admitted = self.ready or not self.server.requires_login(self)
         head = frame[:4] if is_admitted and not self.uses_raw_sasl else b""
+        if self._pipeline.meters is not None and head:  # each request names its client id
+            length = max(0, int.from_bytes(frame[8:10], signed=True))
+            self.client_id = str(frame[10 : 10 + length], errors="replace")
         if head in _PRODUCE_HEADS:
             return self._produce(frame, rest)
         if head in _FETCH_HEADS:
@@ -448,6 +479,8 @@ class KafkaConnection(Connection):
             reject_duplicate_items(key, request)
             if refused is not None:
                 call.merge_denied = self._make_denial_merger(spec, refused, version)
+            if call.refuse_mutation(key, self._pipeline.meter_of(self, call.api)):
+                return stats
             if isinstance(translation, DirectHandler):
                 self._pipeline.authorize_request(call, translation.native)
                 translation.groups, translation.pipeline = self._groups, self._pipeline
@@ -456,7 +489,7 @@ class KafkaConnection(Connection):
                 if type(found) is CoroutineType:
                     self._pipeline.respond_async(call, found)
                 elif found is not None and not call.defer(found):
-                    call.frame = call.build_response(found)
+                    call.frame = call.finish_immediate(found)
             else:
                 self._pipeline.charge_time(self, began_s)
                 call.frame = self._pipeline.dispatch(

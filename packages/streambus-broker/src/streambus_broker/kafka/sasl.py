@@ -53,7 +53,7 @@ def handle_handshake(connection: Connection, mechanism: str) -> SaslHandshakeRes
     """Handle SaslHandshake."""
     if connection.server.credentials is None:
         return SaslHandshakeResponse(KafkaErrorCode.ILLEGAL_SASL_STATE, ())
-    served = mechanisms(is_encrypted=connection.is_encrypted)
+    served = mechanisms(is_encrypted=connection.accepts_secrets)
     code = KafkaErrorCode.NONE if mechanism in served else KafkaErrorCode.UNSUPPORTED_SASL_MECHANISM
     return SaslHandshakeResponse(code, served)
 

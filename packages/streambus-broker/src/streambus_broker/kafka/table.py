@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from streambus_broker.kafka.admin.acl_requests import CreateAcls, DeleteAcls, DescribeAcls
+from streambus_broker.kafka.admin.client_quotas import AlterQuotas, DescribeQuotas
 from streambus_broker.kafka.admin.configs import (
     AlterConfigsTranslation,
     DescribeConfigsTranslation,
@@ -174,6 +175,8 @@ SUPPORTED_APIS: dict[int, ApiSpec] = {
         _row(69, "kafka_consumer_group_describe", 0, 1, DescribeConsumerGroups),
         _row(74, "kafka_list_config_resources", 0, 1, ListConfigResources),
         _row(75, "kafka_describe_topic_partitions", 0, 0, DescribeTopicPartitions, is_costly=True),
+        _row(48, "kafka_describe_client_quotas", 0, 1, DescribeQuotas),
+        _row(49, "kafka_alter_client_quotas", 0, 1, AlterQuotas),
         _row(50, "kafka_describe_user_scram_credentials", 0, 0, DescribeScramUsers),
         _row(51, "kafka_alter_user_scram_credentials", 0, 0, AlterScramUsers),
         _row(60, "kafka_describe_cluster", 0, 2, DescribeClusterTranslation),

@@ -12,6 +12,8 @@ from dataclasses import dataclass, field
 
 PEER_CONNECTIONS = 16
 """The reserve of connections for each other broker."""
+_RATE_WINDOW_S = 10.0
+"""How many seconds' worth of a ``connection_creation_rate`` quota may be used at once."""
 
 
 @dataclass(slots=True, eq=False)
@@ -32,6 +34,7 @@ class _AddressQuota:
     open_count: int = 0
     tokens: float = 0.0
     filled_s: float = 0.0
+    paid_s: float = float("-inf")  # when its connections are paid off at its quota's rate
 
 
 @dataclass(slots=True, eq=False, repr=False)
@@ -54,6 +57,11 @@ class ConnectionQuotas:
     peers: dict[int, str] = field(default_factory=dict)
     _addresses: dict[str, _AddressQuota] = field(default_factory=dict)
     _reserved: Counter[str] = field(default_factory=Counter)
+    _rates: dict[str, float] = field(default_factory=dict)
+
+    def set_rates(self, rates: dict[str, float]) -> None:
+        """Apply the ``connection_creation_rate`` quotas, by address; "" is the default."""
+        self._rates = rates
 
     def try_admit(self, address: str, now_s: float) -> str:
         """Admit a connection, or return the limit that it exceeds.
@@ -78,6 +86,11 @@ class ConnectionQuotas:
             return "connections_per_address_max"
         if quota.tokens < 1:
             return "connections_new_per_address_per_s_max"
+        if rate := self._rates.get(address.removeprefix("::ffff:")) or self._rates.get(""):
+            paid_s = max(quota.paid_s, now_s - _RATE_WINDOW_S) + 1 / rate
+            if paid_s > now_s:
+                return "connection_creation_rate"
+            quota.paid_s = paid_s
         quota.tokens -= 1
         quota.open_count += 1
         self.open_count += 1
@@ -106,5 +119,6 @@ class ConnectionQuotas:
         """Forget addresses that have no connections and a full token bucket."""
         for address, quota in list(self._addresses.items()):
             full_s = self.per_address_max / self.new_per_s_max
-            if not quota.open_count and now_s - quota.filled_s > full_s:
+            is_full = now_s - quota.filled_s > full_s and now_s - quota.paid_s > _RATE_WINDOW_S
+            if is_full and not quota.open_count:
                 del self._addresses[address]

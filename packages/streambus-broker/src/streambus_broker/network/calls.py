@@ -137,6 +137,8 @@ def _worker(process_id: int) -> ThreadPoolExecutor:
 class Meter(Protocol):
     """Tracks one user's usage of this broker against quotas."""
 
+    fetch_bytes_max: float
+
     def charge(self, limit: str, amount: float, now_s: float) -> None:
         """Count usage against one of the limits."""
 
@@ -146,8 +148,8 @@ class Meter(Protocol):
     def withholds_records(self, now_s: float) -> bool:
         """Whether the user is so far over its fetch quota that responses omit records."""
 
-    def throttle_time_ms(self, now_s: float) -> int:
-        """The time until the user is back within all quotas."""
+    def throttle_time_ms(self, now_s: float, limit: str | None = None) -> int:
+        """The time until the user is back within all quotas, or those of one kind of usage."""
 
 
 class Call:
@@ -232,11 +234,15 @@ class Call:
 
     def _is_throttled(self, meter: Meter, frame: bytes) -> bool:
         """Charge a response to the quota; return whether it has to carry a throttle time."""
-        self.throttle_ms = meter.charge_response(len(frame), self.connection.server.loop.time())
-        if self.throttle_ms:
-            self.connection.server.quota_pauses += 1
-            self.connection.pause_for(min(self.throttle_ms, self.pause_ms_max))
+        self.impose_throttle(meter.charge_response(len(frame), self.connection.server.loop.time()))
         return bool(self.throttle_ms)
+
+    def impose_throttle(self, throttle_ms: int) -> None:
+        """Set the response's throttle time, and stop reading from the client meanwhile."""
+        self.throttle_ms = throttle_ms
+        if throttle_ms:
+            self.connection.server.quota_pauses += 1
+            self.connection.pause_for(min(throttle_ms, self.pause_ms_max))
 
     def defer(self, message: Any) -> bool:
         """Let a subclass build a large response later; return whether the response was deferred."""

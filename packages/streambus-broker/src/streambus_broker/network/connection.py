@@ -142,6 +142,7 @@ class Connection(asyncio.Protocol):
         "_write_paused",
         "address",
         "channel_binding",
+        "client_id",
         "exceeded_limit",
         "expiry_tick",
         "fetch_fast_path",
@@ -168,6 +169,7 @@ class Connection(asyncio.Protocol):
         self.server = server
         self.transport: asyncio.Transport = cast("asyncio.Transport", None)
         self.address = ""  # empty until admitted
+        self.client_id = ""  # selects the client quotas
         self.exceeded_limit = ""  # the connection limit exceeded, if it uses a reserved slot
         self.principal: Principal | None = None  # the authenticated identity
         self.permission_cache: Set[Any] = (
@@ -416,6 +418,11 @@ class Connection(asyncio.Protocol):
     def is_encrypted(self) -> bool:
         """Whether the client speaks TLS."""
         return self.transport.get_extra_info("ssl_object") is not None
+
+    @property
+    def accepts_secrets(self) -> bool:
+        """Whether the client may log in by sending its password or token."""
+        return self.is_encrypted
 
     def complete_handshake(self) -> None:
         """Record that the handshake is done; a login may have to follow."""

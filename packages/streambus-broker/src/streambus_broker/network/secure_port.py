@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 from typing import TYPE_CHECKING
 
 from streambus_broker.network.connection import error_frame
@@ -11,7 +12,6 @@ from streambus_broker.network.tls_port import TlsPort
 from streambus_protocol import ApiKey, ErrorCode
 
 if TYPE_CHECKING:
-    import socket
     import ssl
     from collections.abc import Callable
 
@@ -91,6 +91,7 @@ class SecurePort(TlsPort):
         timeout_s: The timeout for the whole TLS handshake.
         is_native: Whether the port speaks StreamBus's own protocol. If so, other brokers connect to
             it, and clients without TLS are told why they are refused.
+        allows_plaintext: Whether clients may connect without TLS; they still have to log in.
     """
 
     def __init__(
@@ -102,12 +103,14 @@ class SecurePort(TlsPort):
         timeout_s: float,
         *,
         is_native: bool,
+        allows_plaintext: bool = False,
     ) -> None:
         super().__init__(listener, server.handshakes, timeout_s)
         self._server = server
         self._make = make
         self._credentials = credentials
         self._is_native = is_native
+        self._allows_plaintext = allows_plaintext
         self._buffer = memoryview(bytearray(_BUFFER_BYTES))
 
     def try_admit(self, arrival: IncomingConnection) -> bool:
@@ -133,9 +136,12 @@ class SecurePort(TlsPort):
     def protocol_without_tls(
         self, accepted: socket.socket, arrival: IncomingConnection
     ) -> asyncio.BaseProtocol | None:
-        """Serve a plaintext client while certificates are optional; else refuse it."""
+        """Serve a plaintext client where that is allowed; else refuse it."""
         if self._credentials.optional:
             self._server.accepted_plaintext(arrival.address)
+            return self._connection(arrival)
+        if self._allows_plaintext:
+            accepted.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             return self._connection(arrival)
         if self._is_native:  # send the error as the response to the client's first request
             accepted.recv(_BUFFER_BYTES)  # unread bytes would turn the response into a reset

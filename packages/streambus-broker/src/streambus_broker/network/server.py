@@ -9,7 +9,7 @@ from time import perf_counter_ns
 from typing import TYPE_CHECKING, Any, Protocol
 
 from streambus_broker.config.addresses import join_address, split_address
-from streambus_broker.errors import AddressInUseError
+from streambus_broker.errors import AddressInUseError, ConfigError, SettingError
 from streambus_broker.network.admission import ConnectionQuotas, IncomingConnection
 from streambus_broker.network.busy_poll import BusyPoll, core_count
 from streambus_broker.network.coalescing import RequestCoalescer
@@ -139,6 +139,7 @@ class DataServer:
 
         Raises:
             AddressInUseError: The address cannot be bound.
+            ConfigError: SASL is requested on a broker without authentication.
         """
         if self.credentials is not None:
             from streambus_broker.network.secure_port import SecurePort  # ssl is slow to import
@@ -147,9 +148,21 @@ class DataServer:
             timeout_s = self._config.handshake_timeout_ms / 1000
             is_native = name == "listen"
             self._ports.append(
-                SecurePort(self, listener, make, self.credentials, timeout_s, is_native=is_native)
+                SecurePort(
+                    self,
+                    listener,
+                    make,
+                    self.credentials,
+                    timeout_s,
+                    is_native=is_native,
+                    allows_plaintext=not is_native and self._config.kafka_sasl_plaintext,
+                )
             )
             return bound
+        if self._config.kafka_sasl_plaintext:  # the port would be open to everybody
+            problem = "needs authentication, which is disabled without certificates"
+            remedy = "run `streambus security init`"
+            raise ConfigError([SettingError("kafka_sasl_plaintext", True, problem, remedy)])
         host, port = split_address(address)
         try:
             opened = await self._loop.create_server(make, host, port, backlog=self._backlog)
@@ -198,8 +211,9 @@ class DataServer:
         """Identify a client by its certificate, until the certificate expires."""
         if self._close_if_distrusted(connection):  # the CAs may have changed during the handshake
             return
-        connection.principal = credentials.owner_of(certificate)
-        if connection.principal is not None:
+        owner = credentials.owner_of(certificate)
+        if owner is not None:
+            connection.principal = owner._replace(host=connection.address)
             connection.expiry_tick = (
                 self.tick + int(credentials.remaining_validity_s(certificate)) + 1
             )

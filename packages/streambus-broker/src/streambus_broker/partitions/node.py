@@ -346,7 +346,7 @@ class Node:
             self.users_changed()
         if changes.revoked is not None:
             self._apply_revocations()
-        if changes.grants is not None or changes.quotas is not None:
+        if (changes.grants, changes.quotas, changes.client_quotas) != (None, None, None):
             self._apply_grants()
         self.server.flush_soon()
 

@@ -86,6 +86,23 @@ def _quota_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
     return {request.holder: dict(state.quotas.get(request.holder, {}))} if request.limits else None
 
 
+def _client_quotas_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
+    """The client quotas of the entities that a request names."""
+    named = {frozenset(each.entity.items()) for each in request.changes}
+    found = {
+        str(entity): dict(limits)
+        for entity, limits in state.client_quotas.items()
+        if frozenset(entity.components.items()) in named
+    }
+    return {"quotas": found} if named else None
+
+
+def _acls_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
+    """The stored ACLs among those that a request names."""
+    named = {*request.add, *request.remove}
+    return {"acls": [str(acl) for acl in state.acls if acl in named]} if named else None
+
+
 def _user_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
     """Whether a user has a password, and its grants; never the password's keys."""
     if request.action == "list":
@@ -193,6 +210,8 @@ _DESCRIBERS: dict[ApiKey, DescribeChanges] = {
     ApiKey.REBALANCE: _balance_changed,
     ApiKey.ALTER_CLUSTER: _settings_changed,
     ApiKey.ALTER_GRANTS: _grants_changed,
+    ApiKey.ALTER_ACLS: _acls_changed,
+    ApiKey.ALTER_CLIENT_QUOTAS: _client_quotas_changed,
     ApiKey.ALTER_QUOTA: _quota_changed,
     ApiKey.ABORT_TRANSACTION: _abort_changed,
     ApiKey.IMPORT: _import_changed,

@@ -6,19 +6,18 @@ configured as insecure.
 
 from __future__ import annotations
 
+import shlex
 from enum import IntEnum, StrEnum
 from typing import TYPE_CHECKING, Protocol
 
 from streambus_broker.controller.acl_checks import denying_acl, grant_operation_for, is_allowed
 from streambus_broker.controller.grants import ADMIN, ANY_TOPIC, Grant
 from streambus_broker.errors import RefusedError
-from streambus_broker.requests.meters import Meters
 from streambus_broker.security.principal import BROKER
 from streambus_protocol import COORDINATION_TOPIC, ErrorCode, NamedTuple
 
 if TYPE_CHECKING:
     from streambus_broker.controller.state import ClusterState
-    from streambus_broker.network.calls import Meter
     from streambus_broker.network.connection import Connection
     from streambus_broker.security.principal import Principal
 
@@ -98,9 +97,6 @@ class Authorizer(Protocol):
     def is_visible(self, connection: Connection, resource: Resource) -> bool:
         """Whether a listing for this connection may include the resource."""
 
-    def meter(self, connection: Connection) -> Meter | None:
-        """Return the caller's quota meter; None if it has no quota."""
-
 
 class GrantAuthorizer:
     """The rules for authenticated clients: each user is limited by its grants and ACLs.
@@ -121,7 +117,6 @@ class GrantAuthorizer:
         self._cache: dict[Principal, set[tuple[Operation, Resource]]] = {}
         self._cached_grants = state.grants  # replaced whenever a grant or an ACL changes
         self._cache_size = 0
-        self._meters = Meters(state)
 
     def authenticate(self, connection: Connection, callers: Callers) -> None:
         """Reject a connection whose session has expired, or whose caller ``callers`` excludes."""
@@ -174,7 +169,7 @@ class GrantAuthorizer:
             detail = f"{caller} may not act as broker {resource.name}"
             raise RefusedError(ErrorCode.NOT_ALLOWED, detail)
         if not self._is_allowed(caller, operation, resource):
-            if acl := denying_acl(self._state, caller.name, operation.value, *resource):
+            if acl := denying_acl(self._state, caller, operation.value, *resource):
                 detail = f"{caller.name} is denied by the ACL `{acl!s:.400}`"
                 raise RefusedError(ErrorCode.NOT_ALLOWED, detail)
             operation = Operation(grant_operation_for(operation.value, resource.kind))
@@ -184,7 +179,8 @@ class GrantAuthorizer:
             what = f"{operation.value} {resource.kind} {resource.name}".rstrip()
             if operation.value == resource.kind == "audit":
                 what = "read the audit log"
-            detail = f"{caller.name} may not {what}: `streambus grant {caller.name} {wanted}`"
+            command = f"streambus grant {shlex.quote(caller.name)} {wanted}"
+            detail = f"{caller.name} may not {what}: `{command}`"
             if operation is Operation.DESCRIBE and resource.kind not in ("cluster", "acls", "user"):
                 detail += ", or write, or manage"
             raise RefusedError(ErrorCode.NOT_ALLOWED, detail)
@@ -197,10 +193,6 @@ class GrantAuthorizer:
         if caller is None or caller.domain != self._domain:
             return False  # a health request needs no login
         return self._is_allowed(caller, Operation.DESCRIBE, resource)
-
-    def meter(self, connection: Connection) -> Meter | None:
-        """Return the caller's quota meter; None if the caller has no quota."""
-        return self._meters.for_principal(connection.principal)
 
     def _caller(self, connection: Connection) -> Principal:
         caller = connection.principal

@@ -164,7 +164,7 @@ class Authenticator:
 
     def _begin(self, connection: Connection, mechanism: str) -> _PendingLogin:
         channel = Channel(
-            connection.is_encrypted, connection.channel_binding, connection.offers_binding
+            connection.accepts_secrets, connection.channel_binding, connection.offers_binding
         )
         nonce = f"{self._node.random.getrandbits(192):048x}"
         users = self._node.state.users
@@ -203,7 +203,9 @@ class Authenticator:
         """Bind the user to the connection; return the ms until it must reauthenticate."""
         node, server = self._node, self._server
         assert server.credentials is not None
-        principal = Principal(server.credentials.principal.domain, USER, passed.user)
+        principal = Principal(
+            server.credentials.principal.domain, USER, passed.user, connection.address
+        )
         if connection.principal not in (None, principal):
             raise SaslError(f"the connection is already authenticated as {connection.principal}")
         keys = pending.users.session_keys(pending.mechanism, passed.user)

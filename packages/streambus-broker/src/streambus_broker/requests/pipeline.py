@@ -31,8 +31,9 @@ from streambus_broker.network.calls import (
     encode_incrementally,
 )
 from streambus_broker.network.connection import ApiStats, Route
-from streambus_broker.requests.meters import BYTES_IN, CHANGES, HANDLER
+from streambus_broker.requests.meters import BYTES_IN, CHANGES, HANDLER, MUTATING_APIS, MUTATIONS
 from streambus_protocol import (
+    ACKS_NONE,
     APIS,
     ApiKey,
     ErrorCode,
@@ -50,6 +51,7 @@ if TYPE_CHECKING:
     from streambus_broker.network.server import DataServer
     from streambus_broker.network.steps import Steps
     from streambus_broker.requests.authorizer import Authorizer, Callers, Operation, Resource
+    from streambus_broker.requests.meters import Meters
     from streambus_broker.security.audit import AuditLog
 
     Serve = Callable[[Connection, int, int, bytes], bytes | None]
@@ -119,6 +121,7 @@ class Pipeline:
     Attributes:
         rows: How each API is served.
         stats: API name (lower case) → counters.
+        meters: Count the callers' usage; None while there are no quotas.
         check_current: Called before each audited change; rejects the change while the access rules
             may be stale.
     """
@@ -127,6 +130,7 @@ class Pipeline:
         self.rows = tuple(rows)
         self.stats: dict[str, ApiStats] = {}
         self.check_current: Callable[[Call, Any], None] = lambda _call, _message: None
+        self.meters: Meters | None = None
         self._server = server
         self._authorizer: Authorizer | None = None
         self._tasks: dict[asyncio.Task[None], Connection] = {}
@@ -152,11 +156,16 @@ class Pipeline:
         return self._authorizer is not None
 
     def set_authorizer(self, rules: Authorizer | None) -> None:
-        """Apply these rules from the next request on; None disables authorization.
-
-        Call this again whenever grants or ACLs change, even if ``rules`` is the same object.
-        """
+        """Apply these rules from the next request on; None disables authorization."""
         self._authorizer = rules
+        self._invalidate_fast_paths()
+
+    def set_meters(self, meters: Meters | None) -> None:
+        """Apply quotas, and check each connection's next request in full.
+
+        Call this whenever quotas, grants or ACLs change.
+        """
+        self.meters = meters
         self._invalidate_fast_paths()
 
     def _invalidate_fast_paths(self) -> None:
@@ -201,7 +210,11 @@ class Pipeline:
         """
         row, server = self._by_api[call.api], self._server
         if self._authorizer is not None:
-            self._authorize(self._authorizer, row, call, message if named is None else named)
+            self._check_request_access(
+                self._authorizer, row, call, message if named is None else named
+            )
+        if self.meters is not None:
+            message = self._charge_request(self.meters, row, call, message)
         if server.audit is not None and row.changes and row.changes(message) is not None:
             self.check_current(call, message)
             work = partial(self._handle, row, call, message)
@@ -228,8 +241,28 @@ class Pipeline:
         with nullcontext() if tracer is None else tracer.handler_span(row.api):
             response = row.handle(call, message)
         if meter is not None:
-            meter.charge(HANDLER, perf_counter() - began_s, self._server.loop.time())
+            now_s = self._server.loop.time()
+            meter.charge(HANDLER, perf_counter() - began_s, now_s)
+            if row.api is ApiKey.PRODUCE and message.acks == ACKS_NONE:  # there is no response
+                call.impose_throttle(meter.throttle_time_ms(now_s))
+            elif row.api in MUTATING_APIS:
+                return self._count_mutations(row, call, message, lambda: response)
         return response
+
+    async def _count_mutations(
+        self, row: ApiHandler, call: Call, message: Any, work: Callable[[], Awaitable[Any]]
+    ) -> Any:
+        """Run a change, and charge the partitions that it creates or deletes."""
+        meters, meter = self.meters, call.meter
+        if meters is None or meter is None:
+            return await work()
+        topics = {each.name for each in row.resources(message)}
+        before = meters.partition_count(topics)
+        try:
+            return await work()
+        finally:
+            count = abs(meters.partition_count(topics) - before)
+            meter.charge(MUTATIONS, count, self._server.loop.time())
 
     @staticmethod
     async def _run_audited(
@@ -279,8 +312,11 @@ class Pipeline:
         Raises:
             RefusedError: The caller is not authorized.
         """
+        row = self._by_api[call.api]
         if self._authorizer is not None:
-            self._authorize(self._authorizer, self._by_api[call.api], call, named)
+            self._check_request_access(self._authorizer, row, call, named)
+        if self.meters is not None:
+            self._charge_request(self.meters, row, call, named)
 
     async def execute_change(
         self,
@@ -304,6 +340,8 @@ class Pipeline:
         row, audit = self._by_api[call.api], self._server.audit
         if self._authorizer is not None:
             self._check_request_access(self._authorizer, row, call, message)
+        if row.api in MUTATING_APIS:
+            work = partial(self._count_mutations, row, call, message, work)
         if audit is not None and row.changes is not None:
             tell = tell or partial(row.changes, message)
             if tell() is not None:
@@ -358,9 +396,9 @@ class Pipeline:
                 audit.log_event("refusal", connection.principal, connection.address, requested)
             raise
 
-    def meter_of(self, connection: Connection) -> Meter | None:
-        """The meter of a connection's caller; None if it has no quota."""
-        return None if self._authorizer is None else self._authorizer.meter(connection)
+    def meter_of(self, connection: Connection, api: ApiKey | None = None) -> Meter | None:
+        """The meter for a connection's requests, or those of one API; None if no quota applies."""
+        return None if self.meters is None else self.meters.meter(connection, api)
 
     def charge_time(self, connection: Connection, began_s: float) -> None:
         """Charge a listener's work since ``began_s`` (`perf_counter`) to the handler quota."""
@@ -387,15 +425,9 @@ class Pipeline:
             found = self.stats[name] = ApiStats()
         return found
 
-    def _authorize(self, rules: Authorizer, row: ApiHandler, call: Call, message: Any) -> None:
-        """Authenticate, authorise, and charge the request to the caller's quota.
-
-        Raises:
-            RefusedError: The caller is not authorized.
-        """
-        connection = call.connection
-        self._check_request_access(rules, row, call, message)
-        call.meter = meter = rules.meter(connection)
+    def _charge_request(self, meters: Meters, row: ApiHandler, call: Call, message: Any) -> Any:
+        """Charge a request to the caller's quotas; return it, limited to the size they allow."""
+        call.meter = meter = meters.meter(call.connection, row.api)
         if meter is not None:
             now_s = self._server.loop.time()
             meter.charge(BYTES_IN, call.size_bytes, now_s)
@@ -403,6 +435,10 @@ class Pipeline:
                 meter.charge(CHANGES, sum(1 for _ in row.resources(message)), now_s)
             if row.changes is not None or row.api is ApiKey.PRODUCE:
                 call.pause_ms_max = WRITER_PAUSE_MS_MAX  # group members neither write nor alter
+            if row.api is ApiKey.FETCH and getattr(message, "bytes_max", 0) > meter.fetch_bytes_max:
+                size = int(meter.fetch_bytes_max)
+                return message._replace(bytes_max=size, bytes_min=min(size, message.bytes_min))
+        return message
 
     # --- asynchronous handlers -----------------------------------------------------------------
 

@@ -1,14 +1,16 @@
-"""Sets up a broker with certificates: access rules, certificate renewal and audit log jobs."""
+"""Sets up quotas and, with certificates, access rules, certificate renewal and audit log jobs."""
 
 from __future__ import annotations
 
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from streambus_broker.controller.client_quotas import connection_rates
 from streambus_broker.quorum.staleness import check_metadata_current
 from streambus_broker.requests.audit import NOTE_S, checkpoint_audit_head
 from streambus_broker.requests.authorizer import GrantAuthorizer
 from streambus_broker.requests.certificates import CertificateRenewer
+from streambus_broker.requests.meters import Meters
 from streambus_broker.security.audit import MAINTENANCE_INTERVAL_S
 from streambus_broker.security.loader import RELOAD_S
 from streambus_broker.security.principal import BROKER
@@ -27,13 +29,20 @@ if TYPE_CHECKING:
 def install_authorizer(
     node: Node, quorum: MetadataQuorum, pipeline: Pipeline, logins: Authenticator
 ) -> None:
-    """Turn on authentication and authorisation, if the broker has certificates."""
-    credentials = node.server.credentials
+    """Turn on quotas; also authentication and authorisation, if the broker has certificates."""
+    credentials, meters = node.server.credentials, Meters(node.state)
+
+    def apply_rules() -> None:
+        pipeline.set_meters(meters if meters.refresh() else None)
+        node.server.admission.set_rates(connection_rates(node.state.client_quotas))
+
+    node.grants_changed = apply_rules
+    apply_rules()
     if credentials is None:
         return
-    rules = GrantAuthorizer(credentials.principal.domain, node.state, optional=credentials.optional)
-    node.grants_changed = lambda: pipeline.set_authorizer(rules)
-    node.grants_changed()
+    pipeline.set_authorizer(
+        GrantAuthorizer(credentials.principal.domain, node.state, optional=credentials.optional)
+    )
     pipeline.check_current = partial(_check_change, node, quorum)
     node.users_changed = logins.users_changed
     credentials.on_reload = node.server.close_revoked

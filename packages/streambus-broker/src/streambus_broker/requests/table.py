@@ -121,6 +121,7 @@ def build_api_table(
     describe, read, write = Operation.DESCRIBE, Operation.READ, Operation.WRITE
     manage, operate = Operation.MANAGE, Operation.OPERATE
     key = ApiKey
+    grants, quotas = GrantsApi(node.state, quorum), QuotasApi(node.state, quorum)
     rows = (
         ApiHandler(key.HANDSHAKE, metadata.handshake, anybody, describe, _no_resources),
         ApiHandler(key.HEALTH, health, anybody, describe, _no_resources, shown=_filter_health),
@@ -180,8 +181,10 @@ def build_api_table(
         ApiHandler(key.ELECT_LEADERS, operations.elect, client, operate, _cluster),
         ApiHandler(key.REBALANCE, operations.rebalance, client, operate, _cluster),
         ApiHandler(key.ALTER_CLUSTER, operations.settings, client, operate, _cluster),
-        ApiHandler(key.ALTER_GRANTS, GrantsApi(node.state, quorum).alter, client, manage, _access),
-        ApiHandler(key.ALTER_QUOTA, QuotasApi(node.state, quorum).alter, client, operate, _cluster),
+        ApiHandler(key.ALTER_GRANTS, grants.alter, client, manage, _access),
+        ApiHandler(key.ALTER_QUOTA, quotas.alter, client, operate, _cluster),
+        ApiHandler(key.ALTER_ACLS, grants.alter_acls, client, manage, _access),
+        ApiHandler(key.ALTER_CLIENT_QUOTAS, quotas.alter_client_quotas, client, operate, _cluster),
         ApiHandler(key.RENEW_CERTIFICATE, certificates.renew, client, describe, _no_resources),
         ApiHandler(key.REVOKE_CERTIFICATES, certificates.revoke, client, manage, _grants),
         ApiHandler(key.READ_AUDIT, AuditApi(node).read, client, Operation.AUDIT, _audit),
@@ -268,6 +271,7 @@ _ACL_OPERATIONS: dict[ApiKey, Callable[[Any], Operation]] = {
     ApiKey.ALTER_TOPICS: _alter_topics_operation,
     ApiKey.DESCRIBE_TOPICS: lambda _: Operation.INSPECT,
     ApiKey.ALTER_GROUP: lambda request: Operation.DELETE if request.delete else Operation.MANAGE,
+    ApiKey.ALTER_CLIENT_QUOTAS: lambda _: Operation.ALTER_CONFIGS,
     ApiKey.ALTER_QUOTA: lambda _: Operation.ALTER_CONFIGS,
     ApiKey.ALTER_CLUSTER: lambda request: (
         Operation.ALTER if LEVEL in request.settings else Operation.ALTER_CONFIGS
@@ -297,7 +301,7 @@ def _grants(_: Any) -> Iterable[Resource]:
 
 
 def _access(request: Any) -> Iterable[Resource]:
-    """The resource to authorize: grants for native requests, ACLs for Kafka requests."""
+    """The resource to authorize: the grants or the ACLs, depending on the request."""
     return (GRANTS,) if isinstance(request, AlterGrantsRequest) else (ACLS,)
 
 

@@ -69,7 +69,7 @@ class TransactionsApi:
         coordinator = self._coordinators.for_partition(number)
         user = user_of(call.connection.principal)
         try:
-            coordinator.transactor.authorise(user, request.transaction_id)
+            coordinator.transactor.authorise(user, request.transaction_id, call.connection.address)
         except RefusedError:
             call.audit_denial(f"transaction {request.transaction_id}")
             raise

@@ -379,7 +379,8 @@ def _now() -> dt.datetime:
 
 
 def _x509_name(text: str) -> x509.Name:
-    return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, text[:64])])
+    common_name = text.encode()[:64].decode(errors="ignore")
+    return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, common_name)])
 
 
 def _subject_alt_name(host: str) -> x509.GeneralName:

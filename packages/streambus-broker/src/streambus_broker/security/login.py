@@ -33,7 +33,7 @@ class Channel(NamedTuple):
     """The connection that carries a login.
 
     Attributes:
-        is_encrypted: Whether it is TLS.
+        is_encrypted: Whether it is TLS, or the operator accepts cleartext secrets on it.
         end_point: The channel binding; None if there is none.
         offers_binding: Whether the channel-binding (``-PLUS``) mechanisms were advertised to the
             client.

@@ -2,13 +2,14 @@
 
 A certificate of StreamBus carries one URI, ``streambus://DOMAIN/broker/4`` or
 ``streambus://DOMAIN/user/alice``. The domain is chosen with the CA, so that a certificate of
-another cluster is not accepted. The common name is for display only.
+another cluster is not accepted. The name is percent-encoded. The common name is for display only.
 """
 
 from __future__ import annotations
 
 import re
 from typing import TYPE_CHECKING, Any
+from urllib.parse import quote, unquote
 
 from streambus_protocol import NamedTuple
 
@@ -16,8 +17,16 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
 BROKER, USER = "broker", "user"
-_NAME = re.compile(r"[A-Za-z0-9._-]{1,100}")
-_URI = re.compile(r"streambus://([a-z0-9]{1,64})/(broker|user)/([A-Za-z0-9._-]{1,100})")
+USER_NAME_RULE = (
+    "use 1 to 512 printable characters without * or the prefix role:, and spaces only within a"
+    " distinguished name"
+)
+# Explicit ranges: the state machine must not depend on Python's version of Unicode.
+_NAME = (
+    r"(?!role:| )[^*\x00-\x1f\x7f-\xa0\u200b-\u200f\u2028-\u202e\u2060-\u2069\ud800-\udfff\ufeff]"
+    r"{1,512}(?<! )"
+)
+_URI = re.compile(r"streambus://([a-z0-9]{1,64})/(broker|user)/([A-Za-z0-9._~%-]+)")
 
 
 class Principal(NamedTuple):
@@ -27,11 +36,13 @@ class Principal(NamedTuple):
         domain: The CA's own name.
         kind: ``broker`` or ``user``.
         name: The node id of a broker, or the name of a user.
+        host: The address that a caller connects from, for ACLs; empty if it is not known.
     """
 
     domain: str
     kind: str
     name: str
+    host: str = ""
 
     def __str__(self) -> str:
         """Format the principal for messages."""
@@ -40,7 +51,8 @@ class Principal(NamedTuple):
     @property
     def uri(self) -> str:
         """The URI that identifies this principal in a certificate."""
-        return f"streambus://{self.domain}/{self.kind}/{self.name}"
+        name = quote(self.name, safe="", errors="surrogatepass")
+        return f"streambus://{self.domain}/{self.kind}/{name}"
 
 
 def user_of(caller: Principal | None) -> str:
@@ -50,13 +62,17 @@ def user_of(caller: Principal | None) -> str:
 
 def is_valid_user_name(text: str) -> bool:
     """Whether a string is a valid user name."""
-    return _NAME.fullmatch(text) is not None
+    return re.fullmatch(_NAME, text) is not None and (" " not in text or "=" in text)
 
 
 def parse_uri(uri: str) -> Principal | None:
     """Parse a principal URI; None unless the whole string matches."""
     found = _URI.fullmatch(uri)
-    return None if found is None else Principal(*found.groups())
+    if found is None:
+        return None
+    principal = Principal(found[1], found[2], unquote(found[3]))
+    is_canonical = principal.uri == found[0]
+    return principal if is_canonical and is_valid_user_name(principal.name) else None
 
 
 def principal_of(certificate: Mapping[str, Any] | None) -> Principal | None:

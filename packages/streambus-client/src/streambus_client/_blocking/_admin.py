@@ -16,7 +16,13 @@ from streambus_client._admin.cluster import (
     reassign,
     set_replication_factor,
 )
-from streambus_client._admin.grants import alter_grants, alter_quota, revoke_certificates
+from streambus_client._admin.grants import (
+    alter_acls,
+    alter_client_quotas,
+    alter_grants,
+    alter_quota,
+    revoke_certificates,
+)
 from streambus_client._admin.groups import (
     delete_group,
     describe_group,
@@ -88,6 +94,7 @@ if TYPE_CHECKING:
         TopicListing,
         TopicPartition,
     )
+    from streambus_protocol import AclBinding, ClientQuota
 
 
 class Admin(Client):
@@ -594,6 +601,38 @@ class Admin(Client):
             BrokerUnreachableError: no broker responded in time.
         """
         return self._run(alter_quota(self._session, holder, limits, self._deadline()))
+
+    def alter_acls(
+        self, *, add: Sequence[AclBinding] = (), remove: Sequence[AclBinding] = ()
+    ) -> list[AclBinding]:
+        """Add and remove Kafka ACLs atomically; return all stored ACLs, without the grants.
+
+        Args:
+            add: the ACLs to store, as ``streambus_protocol.AclBinding``.
+            remove: the ACLs to remove; one that is not stored is ignored.
+
+        Raises:
+            BrokerError: an ACL is invalid. Nothing is changed.
+            NotAllowedError: the caller may not change ACLs.
+            UnsupportedByBrokerError: the cluster has to be upgraded first.
+            BrokerUnreachableError: no broker responded in time.
+        """
+        return self._run(alter_acls(self._session, add, remove, self._deadline()))
+
+    def alter_client_quotas(self, changes: Sequence[ClientQuota] = ()) -> list[ClientQuota]:
+        """Change Kafka's client quotas atomically; return all of them.
+
+        Args:
+            changes: for example ``[ClientQuota({"user": "shop"}, {"producer_byte_rate": "1000"})]``
+                with ``streambus_protocol.ClientQuota``; empty to change nothing.
+
+        Raises:
+            BrokerError: an entity or a limit is invalid. Nothing is changed.
+            NotAllowedError: the caller may not operate the cluster.
+            UnsupportedByBrokerError: the cluster has to be upgraded first.
+            BrokerUnreachableError: no broker responded in time.
+        """
+        return self._run(alter_client_quotas(self._session, changes, self._deadline()))
 
     def revoke_certificates(self, name: str, kind: Literal["user", "broker"] = "user") -> None:
         """Revoke all current certificates of a user or broker, and close its connections.

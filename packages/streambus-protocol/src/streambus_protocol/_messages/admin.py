@@ -201,6 +201,38 @@ class AlterGrantsResponse(NamedTuple):
     grants: dict[str, tuple[str, ...]]
 
 
+class AclBinding(NamedTuple):
+    """One Kafka ACL; the numbers are those of Kafka's protocol.
+
+    ``resource_type``: 2 topic, 3 group, 4 cluster, 5 transactional id. ``pattern_type``: 3 literal,
+    4 prefixed. ``operation``: 2 All, 3 Read, 4 Write, 5 Create, 6 Delete, 7 Alter, 8 Describe,
+    10 DescribeConfigs, 11 AlterConfigs. ``permission_type``: 2 deny, 3 allow.
+    """
+
+    resource_type: UInt16
+    resource_name: str
+    pattern_type: UInt16
+    principal: str
+    host: str
+    operation: UInt16
+    permission_type: UInt16
+
+
+class AlterAclsRequest(NamedTuple):
+    """Add and remove Kafka ACLs atomically. An empty request only reads them."""
+
+    add: tuple[AclBinding, ...]
+    remove: tuple[AclBinding, ...]
+
+
+class AlterAclsResponse(NamedTuple):
+    """All stored ACLs, without the grants."""
+
+    error: UInt16
+    detail: str | None
+    acls: tuple[AclBinding, ...]
+
+
 # --- Quotas --------------------------------------------------------------------------------------
 
 
@@ -220,6 +252,31 @@ class AlterQuotaResponse(NamedTuple):
     error: UInt16
     detail: str | None
     quotas: dict[str, dict[str, Int64]]
+
+
+class ClientQuota(NamedTuple):
+    """Kafka's client quotas of one entity.
+
+    ``entity``: names by type (``user``, ``client-id``, ``ip``); None selects the default.
+    ``limits``: decimal numbers, by Kafka's name of the quota; None removes the quota.
+    """
+
+    entity: dict[str, str | None]
+    limits: dict[str, str | None]
+
+
+class AlterClientQuotasRequest(NamedTuple):
+    """Change Kafka's client quotas atomically. An empty request only reads them."""
+
+    changes: tuple[ClientQuota, ...]
+
+
+class AlterClientQuotasResponse(NamedTuple):
+    """All client quotas."""
+
+    error: UInt16
+    detail: str | None
+    quotas: tuple[ClientQuota, ...]
 
 
 # --- Certificates --------------------------------------------------------------------------------

@@ -71,6 +71,8 @@ class ApiKey(IntEnum):
     ALTER_USER = 61
     NEW_TOKEN = 62
     ENROL = 63
+    ALTER_ACLS = 64
+    ALTER_CLIENT_QUOTAS = 65
     SCHEMAS = 70
     ALTER_LINK = 80
     DESCRIBE_LINKS = 81
@@ -169,6 +171,14 @@ APIS: dict[int, Api] = {
             om.RevokeCertificatesResponse,
         ),
         Api(ApiKey.ALTER_QUOTA, 0, 0, om.AlterQuotaRequest, om.AlterQuotaResponse),
+        Api(ApiKey.ALTER_ACLS, 0, 0, om.AlterAclsRequest, om.AlterAclsResponse),
+        Api(
+            ApiKey.ALTER_CLIENT_QUOTAS,
+            0,
+            0,
+            om.AlterClientQuotasRequest,
+            om.AlterClientQuotasResponse,
+        ),
         Api(ApiKey.READ_AUDIT, 0, 0, om.ReadAuditRequest, om.ReadAuditResponse),
         Api(ApiKey.BROKER_STATUS, 0, 0, sm.BrokerStatusRequest, sm.BrokerStatusResponse),
         Api(ApiKey.GROUP_HEARTBEAT, 0, 1, gm.GroupHeartbeatRequest, gm.GroupHeartbeatResponse),

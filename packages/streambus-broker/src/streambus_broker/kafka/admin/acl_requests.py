@@ -11,7 +11,7 @@ from itertools import groupby
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.controller.acl_checks import is_allowed
-from streambus_broker.controller.acls import Acl
+from streambus_broker.controller.acls import Acl, check_acls
 from streambus_broker.controller.commands import AlterAcls, AlterGrants
 from streambus_broker.controller.grants import ADMIN
 from streambus_broker.errors import RefusedError, UncertainError
@@ -22,7 +22,6 @@ from streambus_broker.kafka.acls import (
     acls_to_grants,
     list_acls,
     plan_deletion,
-    validation_error,
 )
 from streambus_broker.kafka.group.classic_requests import DirectHandler
 from streambus_broker.kafka.translation import kafka_code
@@ -140,10 +139,7 @@ class CreateAcls(_AclRequest):
         )
 
     async def _create(self, acls: list[Acl]) -> Any:
-        for number, acl in enumerate(acls, 1):
-            if problem := validation_error(acl):
-                detail = f"no ACL was created, because of ACL {number} of the request: {problem}"
-                raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
+        check_acls(acls, self.node.state.cluster.level)
         if self.stores_acls:
             await self.node.propose(AlterAcls(tuple(map(tuple, acls))))
             return self.with_error(KafkaErrorCode.NONE, None)

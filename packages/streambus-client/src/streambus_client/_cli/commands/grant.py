@@ -96,6 +96,9 @@ def quota(
         ),
     ] = None,
     remove: Annotated[bool, typer.Option("--remove", help="Remove all limits.")] = False,
+    kafka: Annotated[
+        bool, typer.Option("--kafka", help="List Kafka's client quotas, which also apply.")
+    ] = False,
     output: OutputOption = Output.table,
     brokers: Brokers = DEFAULT_BROKERS,
 ) -> None:
@@ -105,6 +108,11 @@ def quota(
     limits of the user's roles, which override the default. The user 'admin' is subject only to
     limits set for that user.
     """
+    if kafka:
+        if holder or limits or remove:
+            raise typer.BadParameter("--kafka lists all client quotas; kafka-configs changes them")
+        _list_client_quotas(output, brokers)
+        return
     wanted: dict[str, object | None] = {**parse_settings(limits, "LIMIT=VALUE")}
     with open_admin(brokers, 30.0) as admin:
         if remove:
@@ -114,6 +122,21 @@ def quota(
         {"user": name} | {key: held.get(key) for key in _LIMITS}
         for name, held in sorted(quotas.items())
         if holder in ("", name)
+    ]
+    write_rows(rows, output)
+
+
+def _list_client_quotas(output: Output, brokers: str) -> None:
+    with open_admin(brokers, 30.0) as admin:
+        quotas = admin.alter_client_quotas()
+    rows = [
+        {
+            "entity": ", ".join(f"{kind} {name or '<default>'}" for kind, name in entity.items()),
+            "quota": key,
+            "value": value,
+        }
+        for entity, limits in quotas
+        for key, value in limits.items()
     ]
     write_rows(rows, output)
 
