@@ -5,13 +5,20 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.controller.backup import is_restoring
+from streambus_broker.errors import RefusedError
 from streambus_broker.kafka.leader_hints import LeaderHints
 from streambus_broker.kafka.offsets_topic import FETCH_BYTES_MAX, OffsetRecords
-from streambus_broker.kafka.translation import READ_COMMITTED, Translation, kafka_code
+from streambus_broker.kafka.translation import (
+    READ_COMMITTED,
+    Translation,
+    check_isolation_level,
+    kafka_code,
+)
 from streambus_protocol import (
     COORDINATION_TOPIC,
     ApiKey,
     BatchFlags,
+    ErrorCode,
     FetchPartition,
     FetchRequest,
     encode_batch,
@@ -20,6 +27,7 @@ from streambus_protocol import (
 from streambus_protocol.errors import BatchError
 from streambus_protocol.kafka import KafkaErrorCode, restore_record_batches, unwrap_record_batch
 from streambus_protocol.kafka.messages.fetch import (
+    EpochEndOffset,
     FetchableTopicResponse,
     FetchResponse,
     LeaderIdAndEpoch,
@@ -30,7 +38,6 @@ from streambus_protocol.kafka.messages.fetch import (
 if TYPE_CHECKING:
     from streambus_broker.partitions.consumer_sessions import FetchResult
     from streambus_broker.partitions.node import Node
-    from streambus_protocol import ErrorCode
 
 TRANSLATED_BYTES_MAX = 16 * 1024 * 1024
 """The limit on the uncompressed bytes converted to Kafka's format for one response.
@@ -81,6 +88,13 @@ class FetchTranslation(Translation):
             committed,
         )
 
+    def validate(self) -> None:
+        """Refuse an unknown isolation level, and the fetch of a Kafka broker."""
+        request = self.request
+        check_isolation_level(request.isolation_level)
+        if max(request.replica_id, request.replica_state.replica_id) >= 0:
+            raise RefusedError(ErrorCode.NOT_LEADER, "replicas do not fetch over the Kafka port")
+
     def to_response(self, found: Any, throttle_ms: int) -> FetchResponse:
         """Put the fetched records into the request's order."""
         if self.request.session_epoch > 0:
@@ -108,6 +122,8 @@ class FetchTranslation(Translation):
                 )
                 if leader is not None:
                     reply = reply._replace(current_leader=LeaderIdAndEpoch(*leader))
+                if one.last_fetched_epoch > 0 and code in (0, KafkaErrorCode.OFFSET_OUT_OF_RANGE):
+                    reply = self._check_divergence(topic.topic, one, reply)
                 responses.append(reply)
             topics.append(FetchableTopicResponse(topic.topic, topic.topic_id, tuple(responses)))
         response = FetchResponse(throttle_ms, responses=tuple(topics))
@@ -115,6 +131,20 @@ class FetchTranslation(Translation):
             nodes = tuple(NodeEndpoint(*one) for one in endpoints.values())
             response = response._replace(node_endpoints=nodes)
         return response
+
+    def _check_divergence(self, topic: str, wanted: Any, reply: PartitionData) -> PartitionData:
+        """Replace the records if the client's last record is not in this log (KIP-595)."""
+        log = self.node.logs.get((topic, wanted.partition))
+        if log is None or wanted.fetch_offset <= log.earliest_offset:
+            return reply
+        epochs = self.node.replicas[log.partition_id].stored.epochs
+        end = epochs.divergence(wanted.fetch_offset, wanted.last_fetched_epoch, log.next_offset)
+        if end is None:
+            return reply
+        if end.end_offset < 0:
+            return reply._replace(error_code=KafkaErrorCode.OFFSET_OUT_OF_RANGE, records=b"")
+        diverging = EpochEndOffset(end.epoch, end.end_offset)
+        return reply._replace(error_code=0, diverging_epoch=diverging, records=b"")
 
     def rejection_response(self, code: ErrorCode, detail: str) -> Any:
         """Refuse every partition."""

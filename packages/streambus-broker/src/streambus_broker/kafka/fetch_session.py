@@ -70,7 +70,7 @@ def serve_in_session(
         limits, topics, trailer = wire.split(frame, at, entries_max)
         wait_ms, bytes_min, bytes_max, isolation, session_id, epoch = limits
         committed = isolation == READ_COMMITTED
-        if epoch <= 0 and not (topics and epoch >= NO_SESSION):
+        if (isolation and not committed) or (epoch <= 0 and not (topics and epoch >= NO_SESSION)):
             raise UnusualRequestError
         if session is None or not session.continues(wire, committed, session_id, epoch):
             if epoch > 0:
@@ -265,6 +265,8 @@ class KafkaSession(ConsumerSession):
         wire = self._wire
         body = wire.without_topics(trailer)
         request = kafka.decode_message(FetchRequest, body, wire.version, entries_max=entries_max)
+        if request.replica_state.replica_id >= 0:
+            raise UnusualRequestError
         rack, forgotten = request.rack_id or None, request.forgotten_topics_data
         if len(request.rack_id) > RACK_CHARACTERS_MAX or (self.entries and rack != self.rack):
             raise UnusualRequestError

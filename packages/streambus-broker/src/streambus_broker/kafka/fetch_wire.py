@@ -32,6 +32,7 @@ _number = itemgetter(0)
 _NUMBER_BYTES = 4
 _RUN_COUNT = 16  # partitions that are compared at once
 _ID_BYTES = 16
+_LAST_EPOCH_AT = 16
 _LENGTH_BYTES = 4
 _TWO_BYTES = struct.Struct("BB")
 _CURRENT_LEADER = struct.Struct(">3siix")
@@ -92,6 +93,8 @@ class FetchWire:
         repeated: dict[bytes, list[bytes]] = {}  # librdkafka's rotation splits topics
         try:
             limits = self._limits.unpack_from(frame, at)
+            if self.version < _REPLICA_STATE and frame[at] < 128:  # the replica id of a broker
+                raise UnusualRequestError
             topic_count, at = self._read_length(frame, at + self._limits.size)
             entries_max -= topic_count
             for _ in range(topic_count):
@@ -120,11 +123,16 @@ class FetchWire:
         """Decode a topic's partitions.
 
         Raises:
-            UnusualRequestError: A partition has tagged fields, which only Kafka's own brokers send.
+            UnusualRequestError: A partition has tagged fields or a last fetched epoch, which
+                consumers do not send.
         """
         size = self.position_bytes
         if self._is_flexible and block[size - 1 :: size].strip(b"\0"):
             raise UnusualRequestError
+        if self._is_flexible and block[_LAST_EPOCH_AT::size].strip(b"\xff"):  # not negative
+            starts = range(_LAST_EPOCH_AT, len(block), size)
+            if any(int.from_bytes(block[at : at + 4], signed=True) > 0 for at in starts):
+                raise UnusualRequestError
         found = self._position.iter_unpack(block)
         if self.version >= _LEADER_EPOCH:
             return found

@@ -29,10 +29,14 @@ if TYPE_CHECKING:
     from streambus_broker.partitions.node import Node
 
 
-def _kafka_brokers(node: Node) -> Iterator[BrokerRecord]:
-    """The live brokers that listen for Kafka clients."""
+_NULL_NAME_VERSION = 12
+_BROKER_ENDPOINT, _CONTROLLER_ENDPOINT = 1, 2
+
+
+def _kafka_brokers(node: Node, *, include_fenced: bool = False) -> Iterator[BrokerRecord]:
+    """The brokers that listen for Kafka clients; by default, only the live ones."""
     for broker in node.state.brokers.values():
-        if broker.kafka_port and not broker.fenced:
+        if broker.kafka_port and (include_fenced or not broker.fenced):
             yield broker
 
 
@@ -50,7 +54,7 @@ class MetadataTranslation(SlicedTranslation):
         by_id = names_by_id(node)
         unique: dict[str | bytes, tuple[str | None, bytes]] = {}  # deduplicated, as in Kafka
         for topic in request.topics:
-            name = topic.name or by_id.get(topic.topic_id)
+            name = topic.name if topic.topic_id == NO_ID else by_id.get(topic.topic_id)
             unique.setdefault(name or topic.topic_id, (name, topic.topic_id))
         self._names = list(unique.values())
         wanted = [name for name, _ in self._names if name is not None]
@@ -68,7 +72,7 @@ class MetadataTranslation(SlicedTranslation):
             if name in topics:
                 responses.append((yield from self._topic(topics[name], set(brokers))))
             else:
-                responses.append(_missing(name, topic_id))
+                responses.append(_missing(name, topic_id, self.version))
             yield
         return metadata.MetadataResponse(
             throttle_ms,
@@ -99,7 +103,13 @@ class MetadataTranslation(SlicedTranslation):
             offline = tuple(one for one in replicas if one not in alive)
             partitions.append(
                 metadata.MetadataResponsePartition(
-                    code, number, leader, epoch, replicas, in_sync, offline
+                    code,
+                    number,
+                    leader if leader in reachable else -1,
+                    epoch,
+                    replicas,
+                    in_sync,
+                    offline,
                 )
             )
         code = kafka_code(topic.error) if topic.error else KafkaErrorCode.NONE
@@ -160,9 +170,11 @@ def _unknown_topic_code(name: str) -> KafkaErrorCode:
     return KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION
 
 
-def _missing(name: str | None, topic_id: bytes) -> metadata.MetadataResponseTopic:
-    code = _unknown_topic_code(name) if name else KafkaErrorCode.UNKNOWN_TOPIC_ID
-    return metadata.MetadataResponseTopic(code, name or "", topic_id)
+def _missing(name: str | None, topic_id: bytes, version: int) -> metadata.MetadataResponseTopic:
+    code = KafkaErrorCode.UNKNOWN_TOPIC_ID if name is None else _unknown_topic_code(name)
+    if version < _NULL_NAME_VERSION:
+        name = name or ""
+    return metadata.MetadataResponseTopic(code, name, topic_id)
 
 
 class DescribeClusterTranslation(Translation):
@@ -176,11 +188,17 @@ class DescribeClusterTranslation(Translation):
 
     def to_response(self, found: Any, throttle_ms: int) -> describe_cluster.DescribeClusterResponse:
         """Build the response with the cluster id and the list of brokers."""
+        if self.request.endpoint_type != _BROKER_ENDPOINT:
+            code = KafkaErrorCode.UNSUPPORTED_ENDPOINT_TYPE
+            if self.request.endpoint_type == _CONTROLLER_ENDPOINT:
+                code = KafkaErrorCode.MISMATCHED_ENDPOINT_TYPE
+            detail = "this is a broker's endpoint: use bootstrap.servers"
+            return describe_cluster.DescribeClusterResponse(throttle_ms, code, detail)
         brokers = tuple(
             describe_cluster.DescribeClusterBroker(
-                one.broker_id, one.kafka_host, one.kafka_port, one.rack
+                one.broker_id, one.kafka_host, one.kafka_port, one.rack, one.fenced
             )
-            for one in _kafka_brokers(self.node)
+            for one in _kafka_brokers(self.node, include_fenced=self.request.include_fenced_brokers)
         )
         if isinstance(found, ErrorCode):
             return describe_cluster.DescribeClusterResponse(throttle_ms, kafka_code(found))

@@ -5,16 +5,16 @@ from __future__ import annotations
 from functools import cache
 from typing import TYPE_CHECKING, Any, ClassVar
 
+from streambus_broker.errors import RefusedError
 from streambus_broker.kafka.acls import authorized_operations
 from streambus_protocol import ErrorCode
-from streambus_protocol.kafka import kafka_code_of
+from streambus_protocol.kafka import KafkaErrorCode, kafka_code_of
 
 if TYPE_CHECKING:
     from streambus_broker.partitions.node import Node
     from streambus_broker.requests.authorizer import Operation
     from streambus_broker.security.principal import Principal
     from streambus_protocol import ApiKey
-    from streambus_protocol.kafka import KafkaErrorCode
 
 _NOT_REQUESTED = -(2**31)
 READ_COMMITTED = 1
@@ -49,6 +49,13 @@ class Translation:
         self.version = version
         self.node = node
 
+    def validate(self) -> None:
+        """Check the fields that apply to the whole request, before it is served.
+
+        Raises:
+            RefusedError: A field has an invalid or unsupported value.
+        """
+
     def authorized_operations(self, kind: str, name: str = "", *, asked: bool) -> int:
         """The response field that lists the caller's authorised operations on a resource."""
         if not asked:
@@ -68,3 +75,19 @@ class Translation:
 def kafka_code(code: int) -> KafkaErrorCode:
     """Convert a native error code into Kafka's."""
     return kafka_code_of(ErrorCode(code))
+
+
+def cluster_code(code: int) -> KafkaErrorCode:
+    """Convert the error code of a request that needs a permission on the cluster."""
+    is_denied = code == ErrorCode.NOT_ALLOWED
+    return KafkaErrorCode.CLUSTER_AUTHORIZATION_FAILED if is_denied else kafka_code(code)
+
+
+def check_isolation_level(level: int) -> None:
+    """Refuse an unknown isolation level.
+
+    Raises:
+        RefusedError: It is neither ``read_uncommitted`` nor ``read_committed``.
+    """
+    if not 0 <= level <= READ_COMMITTED:
+        raise RefusedError(ErrorCode.INVALID_REQUEST, f"{level} is not an isolation level")

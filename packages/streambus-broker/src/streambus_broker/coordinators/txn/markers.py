@@ -68,13 +68,14 @@ class MarkerSender:
     Attributes:
         ended: How many transactions coordinators here have ended, by outcome.
         timed_out: How many transactions were aborted because they were open for too long.
+        transport: The connections to other brokers.
     """
 
     def __init__(self, node: Node, transport: RaftTransport) -> None:
         self.ended = dict.fromkeys((State.COMMITTED, State.ABORTED), 0)
         self.timed_out = 0
         self._node = node
-        self._transport = transport
+        self.transport = transport
         self._queues: dict[int, list[_PendingMarker]] = {}
         self._tasks: dict[int, asyncio.Task[None]] = {}
 
@@ -152,7 +153,7 @@ class MarkerSender:
             except RefusedError as error:
                 return [PartitionAnswer(error.code, error.detail)] * len(markers)
             return await write_markers(self._node, markers)
-        link = self._transport.link(leader)
+        link = self.transport.link(leader)
         if link is None:
             return [PartitionAnswer(ErrorCode.LEADER_NOT_AVAILABLE, None)] * len(markers)
         try:

@@ -10,13 +10,15 @@ import shutil
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from streambus_broker.errors import RefusedError
 from streambus_broker.kafka.admin.configs import BROKER, TOPIC
-from streambus_broker.kafka.group.classic_requests import DirectHandler
+from streambus_broker.kafka.group.classic_requests import ClusterHandler
 from streambus_broker.kafka.large_responses import SlicedTranslation
 from streambus_broker.kafka.metadata import MetadataTranslation
 from streambus_broker.kafka.translation import Translation, kafka_code
 from streambus_broker.network.calls import TimeSlice
 from streambus_broker.network.steps import Steps, collect_in_steps
+from streambus_broker.requests.authorizer import Operation
 from streambus_protocol import ApiKey, ErrorCode, MetadataRequest
 from streambus_protocol.kafka import KafkaErrorCode
 from streambus_protocol.kafka.messages import (
@@ -41,6 +43,7 @@ class DescribeTopicPartitions(SlicedTranslation):
 
     def __init__(self, request: Any, version: int, node: Node) -> None:
         super().__init__(request, version, node)
+        self._is_refused = False
         names = sorted({one.name for one in request.topics})
         known = tuple(metadata.MetadataRequestTopic(name=name) for name in names)
         requested = metadata.MetadataRequest(known or None, allow_auto_topic_creation=False)
@@ -50,12 +53,20 @@ class DescribeTopicPartitions(SlicedTranslation):
             self._topics.request_to_authorize,
         )
 
+    def validate(self) -> None:
+        """Refuse a cursor that is outside the requested topics."""
+        cursor, names = self.request.cursor, {one.name for one in self.request.topics}
+        if cursor is not None and (
+            cursor.partition_index < 0 or (names and cursor.topic_name not in names)
+        ):
+            raise RefusedError(ErrorCode.INVALID_REQUEST, "the cursor is not in a requested topic")
+
     def response_steps(
         self, found: Any, throttle_ms: int
     ) -> Steps[describe_topic_partitions.DescribeTopicPartitionsResponse]:
         """Build one page of partitions, with the cursor for the next page."""
         cursor = self.request.cursor
-        first, number = ("", 0) if cursor is None else cursor
+        first, number = ("", 0) if cursor is None or self._is_refused else cursor
         remaining = min(max(1, self.request.response_partition_limit), _PAGE_MAX)
         described = yield from self._topics.response_steps(found, 0)
         topics = sorted(described.topics, key=lambda one: one.name or "")
@@ -89,6 +100,7 @@ class DescribeTopicPartitions(SlicedTranslation):
     def rejection_response(self, code: ErrorCode, detail: str) -> Any:
         """Return the same error code for every topic."""
         del detail
+        self._is_refused = code is not ErrorCode.NOT_ALLOWED
         return self._topics.error_response(code)
 
 
@@ -101,7 +113,7 @@ def _partition(
     )
 
 
-class DescribeLogDirs(DirectHandler):
+class DescribeLogDirs(ClusterHandler):
     """This broker's replicas and its free disk space."""
 
     api = ApiKey.DESCRIBE_REPLICAS
@@ -129,7 +141,11 @@ class DescribeLogDirs(DirectHandler):
             describe_log_dirs.DescribeLogDirsTopic(name, tuple(partitions))
             for name, partitions in sorted(topics.items())
         )
-        result = describe_log_dirs.DescribeLogDirsResult(0, str(folder), tuple(rows), total, free)
+        broker = node.state.brokers.get(node.config.node_id)
+        is_cordoned = broker is not None and not broker.accepts_replicas
+        result = describe_log_dirs.DescribeLogDirsResult(
+            0, str(folder), tuple(rows), total, free, is_cordoned
+        )
         return describe_log_dirs.DescribeLogDirsResponse(results=(result,))
 
     def error_response(self, code: KafkaErrorCode) -> Any:
@@ -137,13 +153,14 @@ class DescribeLogDirs(DirectHandler):
         return describe_log_dirs.DescribeLogDirsResponse(error_code=code)
 
 
-class AlterReplicaLogDirs(DirectHandler):
+class AlterReplicaLogDirs(ClusterHandler):
     """Handles AlterReplicaLogDirs.
 
     A broker has only one data directory, so any other target directory is an error.
     """
 
     api = ApiKey.DESCRIBE_REPLICAS
+    operation = Operation.ALTER
 
     def serve(self, call: Any) -> Any:
         """Succeed for each replica that is already in the requested directory."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from streambus_broker.kafka.translation import Translation, kafka_code
+from streambus_broker.kafka.translation import Translation, cluster_code
 from streambus_protocol import ApiKey, DescribeClusterRequest, ErrorCode
 from streambus_protocol.kafka import KafkaErrorCode
 from streambus_protocol.kafka.messages import describe_quorum
@@ -13,6 +13,8 @@ if TYPE_CHECKING:
     from streambus_broker.partitions.node import Node
 
 _TOPIC = "__cluster_metadata"
+_LISTENER = "STREAMBUS"
+"""The name of the native port, on which the voters reach each other."""
 
 
 class DescribeQuorum(Translation):
@@ -33,6 +35,12 @@ class DescribeQuorum(Translation):
         del throttle_ms  # the response has no field for it
         if isinstance(found, describe_quorum.DescribeQuorumResponse):
             return found
+        wanted = [
+            (one.topic_name, [each.partition_index for each in one.partitions])
+            for one in self.request.topics
+        ]
+        if wanted and wanted != [(_TOPIC, [0])]:
+            return _unknown_partitions(wanted)
         end = found.applied + 1
 
         def members(role: str) -> tuple[describe_quorum.ReplicaState, ...]:
@@ -49,10 +57,27 @@ class DescribeQuorum(Translation):
             0, 0, None, found.controller, found.term, end, members("voter"), members("learner")
         )
         topic = describe_quorum.ResponseTopicData(_TOPIC, (partition,))
-        return describe_quorum.DescribeQuorumResponse(0, None, (topic,))
+        nodes = tuple(
+            describe_quorum.Node(
+                one.broker_id, (describe_quorum.Listener(_LISTENER, one.host, one.port),)
+            )
+            for one in found.members
+            if one.role == "voter"
+        )
+        return describe_quorum.DescribeQuorumResponse(0, None, (topic,), nodes)
 
     def rejection_response(self, code: ErrorCode, detail: str) -> Any:
         """Build the response for an error."""
-        denied = code is ErrorCode.NOT_ALLOWED
-        error = KafkaErrorCode.CLUSTER_AUTHORIZATION_FAILED if denied else kafka_code(code)
-        return describe_quorum.DescribeQuorumResponse(error, detail)
+        return describe_quorum.DescribeQuorumResponse(cluster_code(code), detail)
+
+
+def _unknown_partitions(
+    wanted: list[tuple[str, list[int]]],
+) -> describe_quorum.DescribeQuorumResponse:
+    code, detail = KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"ask for {_TOPIC}[0] alone"
+    row = describe_quorum.ResponsePartitionData
+    topics = tuple(
+        describe_quorum.ResponseTopicData(name, tuple(row(each, code, detail) for each in numbers))
+        for name, numbers in wanted
+    )
+    return describe_quorum.DescribeQuorumResponse(0, None, topics)

@@ -8,8 +8,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from streambus_broker.kafka.group.classic_requests import DirectHandler
-from streambus_broker.kafka.translation import Translation, kafka_code
+from streambus_broker.errors import RefusedError
+from streambus_broker.kafka.group.classic_requests import ClusterHandler
+from streambus_broker.kafka.translation import Translation, cluster_code, kafka_code
 from streambus_protocol import (
     ApiKey,
     ElectLeadersRequest,
@@ -34,7 +35,8 @@ if TYPE_CHECKING:
     from streambus_broker.partitions.node import Node
 
 _Refusal = tuple[KafkaErrorCode, str | None]
-_PREFERRED = 0
+_PREFERRED, _UNCLEAN = 0, 1
+_WHOLE_REQUEST_ERRORS = (ErrorCode.NOT_ALLOWED, ErrorCode.INVALID_REQUEST)
 
 
 def _record(node: Node, topic: str, partition: int) -> PartitionRecord | None:
@@ -74,7 +76,7 @@ class AlterReassignments(Translation):
         if not replicas or len(set(replicas)) != len(replicas) or not set(replicas) <= set(brokers):
             detail = f"replicas {list(replicas)} must be distinct brokers from {sorted(brokers)}"
             return KafkaErrorCode.INVALID_REPLICA_ASSIGNMENT, detail
-        if len(replicas) != len(record.replicas) - len(record.adding) and (
+        if len(replicas) != len(record.replicas) - len(record.removing) and (
             not self.request.allow_replication_factor_change
         ):
             detail = "this request does not allow changing the replication factor"
@@ -83,12 +85,14 @@ class AlterReassignments(Translation):
 
     def to_response(self, found: ReassignResponse, throttle_ms: int) -> Any:
         """Report the outcome for each partition."""
-        code = kafka_code(found.error)
+        code = cluster_code(found.error)
         detail = found.detail if found.error else None
+        is_denied = found.error == ErrorCode.NOT_ALLOWED
         return alter_partition_reassignments.AlterPartitionReassignmentsResponse(
             throttle_ms,
             self.request.allow_replication_factor_change,
-            error_message=None,
+            code if is_denied else 0,
+            detail if is_denied else None,
             responses=tuple(
                 alter_partition_reassignments.ReassignableTopicResponse(
                     topic.name,
@@ -110,7 +114,7 @@ class AlterReassignments(Translation):
         return ReassignResponse(code, detail)
 
 
-class ListReassignments(DirectHandler):
+class ListReassignments(ClusterHandler):
     """Lists the reassignments in progress."""
 
     api = ApiKey.DESCRIBE_CLUSTER
@@ -159,7 +163,7 @@ class ElectLeaders(Translation):
 
     def __init__(self, request: Any, version: int, node: Node) -> None:
         super().__init__(request, version, node)
-        self._unclean = request.election_type != _PREFERRED
+        self._unclean = request.election_type == _UNCLEAN
         if request.topic_partitions is None:
             self._requested = [
                 (name, number)
@@ -178,6 +182,12 @@ class ElectLeaders(Translation):
         chosen = tuple(TopicPartition(*one) for one in needed)
         self.native = ElectLeadersRequest(chosen, self._unclean)
 
+    def validate(self) -> None:
+        """Refuse an unknown type of election."""
+        if self.request.election_type not in (_PREFERRED, _UNCLEAN):
+            detail = f"{self.request.election_type} is not an election type"
+            raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
+
     def _is_needed(self, topic: str, partition: int) -> bool:
         record = _record(self.node, topic, partition)
         if record is None:
@@ -193,10 +203,10 @@ class ElectLeaders(Translation):
             code, detail = self._outcome(topic, partition, found)
             result = elect_leaders.PartitionResult(partition, code, detail)
             topics.setdefault(topic, []).append(result)
-        is_denied = found.error == ErrorCode.NOT_ALLOWED
+        is_refused = found.error in _WHOLE_REQUEST_ERRORS
         return elect_leaders.ElectLeadersResponse(
             throttle_ms,
-            KafkaErrorCode.CLUSTER_AUTHORIZATION_FAILED if is_denied and self.version else 0,
+            cluster_code(found.error) if is_refused and self.version else 0,
             replica_election_results=tuple(
                 elect_leaders.ReplicaElectionResult(topic, tuple(results))
                 for topic, results in topics.items()
@@ -204,8 +214,8 @@ class ElectLeaders(Translation):
         )
 
     def _outcome(self, topic: str, partition: int, found: ElectLeadersResponse) -> _Refusal:
-        if found.error == ErrorCode.NOT_ALLOWED:  # checked first, to hide whether it exists
-            return kafka_code(found.error), found.detail
+        if found.error in _WHOLE_REQUEST_ERRORS:  # checked first, to hide whether it exists
+            return cluster_code(found.error), found.detail
         if _record(self.node, topic, partition) is None:
             return KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION, "there is no such partition"
         if (topic, partition) in self._not_needed:
@@ -222,6 +232,6 @@ class ElectLeaders(Translation):
     def rejection_response(self, code: ErrorCode, detail: str) -> ElectLeadersResponse:
         """Refuse every election."""
         self._not_needed.clear()
-        if code is ErrorCode.NOT_ALLOWED and self.request.topic_partitions is None:
+        if code in _WHOLE_REQUEST_ERRORS and self.request.topic_partitions is None:
             self._requested = []  # the caller has not named these topics, and may not see them
         return ElectLeadersResponse(code, detail, 0, ())

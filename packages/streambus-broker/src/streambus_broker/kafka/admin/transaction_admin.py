@@ -29,7 +29,8 @@ from streambus_protocol.kafka.messages import (
 from streambus_storage import StorageError
 
 if TYPE_CHECKING:
-    from streambus_broker.coordinators.entries import TransactionValue
+    from streambus_broker.coordinators.entries import ProducerValue, TransactionValue
+    from streambus_broker.coordinators.txn.state import Transactions
     from streambus_broker.log.partition import PartitionLog
     from streambus_broker.partitions.node import Node
     from streambus_protocol import ErrorCode
@@ -38,6 +39,14 @@ _STATES = frozenset({
     "Empty", "Ongoing", "PrepareCommit", "PrepareAbort", "CompleteCommit", "CompleteAbort", "Dead",
     "PrepareEpochFence",
 })  # fmt: skip
+
+
+def _last_transaction(known: Transactions, producer: ProducerValue) -> TransactionValue | None:
+    """A producer's last transaction; that of its predecessor counts only until it is complete."""
+    value = known.by_id.get(producer.transaction_id)
+    if value is None or value.partitions or value.epoch == producer.epoch:
+        return value
+    return None if producer.previous is None else value
 
 
 def _state(value: TransactionValue | None) -> str:
@@ -80,7 +89,7 @@ class ListTransactions(_FilteredRequest):
             known = coordinator.shard.transactions
             for name, producer in known.producers.items():
                 number = producer.transaction_id
-                value = known.by_id.get(number)
+                value = _last_transaction(known, producer)
                 age_ms = 0 if value is None else max(0, self.node.local_time_ms() - value.began_ms)
                 if (
                     (not states or _state(value) in states)
@@ -119,11 +128,13 @@ class DescribeTransactions(_FilteredRequest):
         described = describe_transactions.TransactionState
         if not self._may_describe(call, "transaction", name):
             return described(KafkaErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, name)
+        if not name:
+            return described(KafkaErrorCode.INVALID_REQUEST, name)
         coordinator = self.groups.coordinators.for_group(name)
         producer = coordinator.shard.transactions.producers.get(name)
         if producer is None:
             return described(KafkaErrorCode.TRANSACTIONAL_ID_NOT_FOUND, name)
-        value = coordinator.shard.transactions.by_id.get(producer.transaction_id)
+        value = _last_transaction(coordinator.shard.transactions, producer)
         await coordinator.committed()
         topics: dict[str, tuple[int, ...]] = {}
         for _, topic, partition in () if value is None else value.partitions:

@@ -17,7 +17,7 @@ from streambus_broker.kafka.group.classic import (
     SyncResult,
 )
 from streambus_broker.kafka.group.service import group_code
-from streambus_broker.kafka.translation import Translation
+from streambus_broker.kafka.translation import Translation, cluster_code
 from streambus_broker.network.calls import DeferredResponse, TimeSlice
 from streambus_protocol import ApiKey, NamedTuple
 from streambus_protocol.kafka import KafkaErrorCode
@@ -120,6 +120,15 @@ class DirectHandler(Translation):
             operations = self.authorized_operations("group", name, asked=asked)
             groups.append(found._replace(authorized_operations=operations))
         return tuple(groups)
+
+
+class ClusterHandler(DirectHandler):
+    """A `DirectHandler` for a request about the cluster, rather than a group."""
+
+    def rejection_response(self, code: ErrorCode, detail: str) -> Any:
+        """Build an error response for the whole request."""
+        del detail
+        return self.error_response(cluster_code(code))
 
 
 class JoinGroup(DirectHandler):

@@ -1,0 +1,144 @@
+"""WriteTxnMarkers, as `kafka-transactions.sh abort` and ``Admin.abortTransaction`` send it.
+
+Kafka writes an abort marker to the named partition only, and the producer can still commit the rest
+of its transaction. Here the transaction's coordinator aborts all of it, so that it stays atomic.
+
+Source: KIP-664 (tools for hanging transactions).
+"""
+
+from __future__ import annotations
+
+import asyncio
+from functools import partial
+from itertools import repeat
+from typing import TYPE_CHECKING, Any
+
+from streambus_broker.controller.links import check_not_mirror
+from streambus_broker.errors import RefusedError
+from streambus_broker.kafka.group.classic_requests import ClusterHandler
+from streambus_broker.kafka.translation import kafka_code
+from streambus_broker.network.calls import TimeSlice
+from streambus_broker.network.peers import PeerError
+from streambus_broker.partitions.node import wait_for_commit
+from streambus_protocol import (
+    COORDINATION_TOPIC,
+    AbortTransactionRequest,
+    AbortTransactionResponse,
+    ApiKey,
+    ErrorCode,
+    transaction_coordinator,
+)
+from streambus_protocol.kafka import KafkaErrorCode
+from streambus_protocol.kafka.messages import write_txn_markers
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from streambus_broker.partitions.replica import Replica
+
+_TIMEOUT_S = 20.0
+_POLL_S = 0.01
+
+
+class WriteTxnMarkers(ClusterHandler):
+    """Aborts transactions that are open in partitions that this broker leads."""
+
+    api = ApiKey.ABORT_TRANSACTION
+
+    async def serve(self, call: Any) -> Any:
+        """Abort each transaction, and respond once its partitions have their markers."""
+        codes, turn = [], TimeSlice(self.node.server, self.node.steady_s)
+        for marker in self.request.markers:
+            await turn.yield_if_expired()
+            native = AbortTransactionRequest(marker.producer_id)
+            codes += await self.pipeline.execute_change(call, native, partial(self._apply, marker))
+        return self._response(iter(codes))
+
+    async def _apply(self, marker: Any) -> list[int]:
+        codes: list[int] = []
+        for topic in marker.topics:
+            for number in topic.partition_indexes:
+                try:
+                    async with asyncio.timeout(_TIMEOUT_S):
+                        await self._abort(marker, topic.name, number)
+                except RefusedError as error:
+                    codes.append(kafka_code(error.code))
+                except TimeoutError:
+                    codes.append(KafkaErrorCode.REQUEST_TIMED_OUT)
+                else:
+                    codes.append(0)
+        return codes
+
+    async def _abort(self, marker: Any, topic: str, number: int) -> None:
+        """Make sure that a producer has no open transaction of the marker's epoch in a partition.
+
+        Raises:
+            RefusedError: The marker is invalid, the transaction was committed, or a leader changed.
+        """
+        if marker.transaction_result:
+            raise RefusedError(ErrorCode.INVALID_REQUEST, "only a producer can commit")
+        check_not_mirror(self.node.state, topic)
+        replica, producer_id = self._leader_replica(topic, number), marker.producer_id
+        epoch = self._open_epoch(replica, producer_id)
+        latest = replica.stored.log.producers.epoch_of(producer_id) if epoch is None else epoch
+        if marker.producer_epoch < latest:
+            raise RefusedError(ErrorCode.INVALID_PRODUCER_EPOCH, f"the epoch is {latest}")
+        if epoch is not None:
+            await self._abort_at_coordinator(producer_id)
+            while self._open_epoch(replica, producer_id) == epoch:
+                await asyncio.sleep(_POLL_S)
+                replica = self._leader_replica(topic, number)
+        if problem := await wait_for_commit(self.node, replica, replica.stored.log.next_offset):
+            raise RefusedError(ErrorCode.NOT_LEADER, problem)
+
+    def _leader_replica(self, topic: str, number: int) -> Replica:
+        log = self.node.logs.get((topic, number))
+        if log is None or not log.leads or self.node.is_lease_expired():
+            raise RefusedError(*self.node.partition_error(topic, number))
+        return self.node.replicas[log.partition_id]
+
+    def _open_epoch(self, replica: Replica, producer_id: int) -> int | None:
+        """The epoch of a producer's open transaction in a partition; None if it has none."""
+        if replica.topic == COORDINATION_TOPIC:
+            shard = self.groups.coordinators.for_partition(replica.partition).shard
+            pending = shard.transactions.pending.items()
+            return next((one.epoch for (_, each), one in pending if each == producer_id), None)
+        log = replica.stored.log
+        return log.producers.epoch_of(producer_id) if producer_id in log.transactions.open else None
+
+    async def _abort_at_coordinator(self, producer_id: int) -> None:
+        coordinators, number = self.groups.coordinators, transaction_coordinator(producer_id)
+        topic = self.node.state.topics.get(COORDINATION_TOPIC)
+        leader = -1 if topic is None else topic.partitions[number].leader
+        if leader == self.node.config.node_id:
+            (await coordinators.wait_loaded(number)).transactor.abort(producer_id)
+            return
+        link = coordinators.markers.transport.link(leader)
+        if link is None:
+            raise RefusedError(ErrorCode.NOT_LEADER, "the transaction has no coordinator")
+        try:
+            request = AbortTransactionRequest(producer_id)
+            await link.request(request, AbortTransactionResponse, _TIMEOUT_S)
+        except PeerError as error:
+            raise RefusedError(ErrorCode(error.code or ErrorCode.NOT_LEADER), str(error)) from error
+
+    def to_response(self, found: Any, throttle_ms: int) -> Any:
+        """Return the response unchanged; it has no field for a throttle time."""
+        del throttle_ms
+        return found
+
+    def error_response(self, code: KafkaErrorCode) -> Any:
+        """Build a response with the same error for every partition."""
+        return self._response(repeat(code))
+
+    def _response(self, codes: Iterator[int]) -> write_txn_markers.WriteTxnMarkersResponse:
+        row, results = write_txn_markers.WritableTxnMarkerPartitionResult, []
+        for marker in self.request.markers:
+            topics = tuple(
+                write_txn_markers.WritableTxnMarkerTopicResult(
+                    name, tuple(row(number, next(codes)) for number in numbers)
+                )
+                for name, numbers in marker.topics
+            )
+            results.append(write_txn_markers.WritableTxnMarkerResult(marker.producer_id, topics))
+        return write_txn_markers.WriteTxnMarkersResponse(tuple(results))
