@@ -144,8 +144,8 @@ later parts fail too, because they use settings of brokers or groups.
   by time. Kafka's retention uses the time of the segment's file, and its searches skip them.
 - The broker leaves aborted records out for `read_committed`. Clients see markers as control
   records of an unknown type.
-- Compaction appends such control records, too. So the last offset of a compacted partition may hold
-  no record. To read to the end, compare the consumer's position with the end offset.
+- Below cluster level 5, compaction appends such control records, too. ListOffsets excludes them from
+  the end offset, so a consumer's position may be beyond that offset until the next write.
 - The `Reader` of segmentio's kafka-go 0.4 skips no control record, from Kafka either. It delivers
   ours as tombstones with the key `00 00 ff ff`: ignore them.
   Empty batches in their place would make kafka-go repeat records, and KafkaJS spin.

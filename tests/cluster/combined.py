@@ -175,13 +175,16 @@ class CombinedScenario(Scenario):
     def _convergence_problem(self, topics):
         if problem := super()._convergence_problem(topics):
             return problem
-        ends = {}
+        ends, extents = {}, {}
         for host in self.hosts.all:
             for log in (each.stored.log for each in self._replicas(host)):
                 if log.stable_offset < log.high_watermark:
                     return f"broker {host.node_id} has an open transaction in {log}"
                 if ends.setdefault(log.partition_id, log.next_offset) != log.next_offset:
                     return f"the replicas of {log} end at different offsets"
+                extent = log.compaction.extent
+                if extents.setdefault(log.partition_id, extent) != extent:
+                    return f"the replicas of {log} have different compaction marks"
         return None
 
     async def _verify(self):
@@ -196,6 +199,9 @@ class CombinedScenario(Scenario):
         self.history.check(self._names(records[TOPIC]))
         self.transactions.check(records[ORDERS])
         self.table.check(records[TABLE])
+        for host in self.hosts.all:
+            if log := host.node.logs.get((TABLE, 0)):
+                self.table.check_end(records[TABLE], ends[log.partition_id])
         await self._eventually(self._check_backup, ends)
         await self._eventually(self._check_link, records)
         async with self._client(AsyncAdmin, self.hosts) as admin:

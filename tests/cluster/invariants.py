@@ -33,7 +33,7 @@ from streambus_storage import LSMTree, NotATreeError, Options, StorageError
 from streambus_storage.testing import SimulatedScheduler, random_source
 from tests.cluster.follower_reads import FollowerReads
 from tests.cluster.hosts import checked_replicas
-from tests.cluster.invariants_logs import check_followers, check_sessions
+from tests.cluster.invariants_logs import check_compacted_ends, check_followers, check_sessions
 from tests.cluster.invariants_metadata import MetadataChecker
 from tests.support.clients import TOPIC
 from tests.support.history import CheckFailedError
@@ -125,6 +125,7 @@ class InvariantChecker:
             self._check_derived_state(host, replica)
         self._check_lease(host, node)
         check_sessions(host, node)
+        check_compacted_ends(host, node)
 
     def _record_replica(self, replica: Replica) -> None:
         """Record a broker's view of one of its replicas."""

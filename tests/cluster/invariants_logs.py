@@ -3,12 +3,14 @@
 - Up to where a leader has taken a follower's log for a beginning of its own, the same epochs wrote
   both.
 - A leader serves one session per follower: an older session would undo the newer one's state.
+- Compaction never moves the end offset: it appends no batch, and keeps the log's last batch.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from streambus_broker.log.compaction import MARKS_BESIDE_LOG_LEVEL
 from tests.support.history import CheckFailedError
 
 if TYPE_CHECKING:
@@ -60,6 +62,22 @@ def _epochs(known: LeaderEpochs, begin: int, end: int) -> list[tuple[int, int]]:
         if begin < start < end
     ]  # fmt: skip
     return [(known.epoch_before(begin + 1), begin), *found]
+
+
+def check_compacted_ends(host: Host, node: Node) -> None:
+    """Check the compaction marks of a broker in a cluster that began at its current level.
+
+    Raises:
+        CheckFailedError: A mark has taken an offset, or would remove the log's last record.
+    """
+    if node.state.cluster.level < MARKS_BESIDE_LOG_LEVEL:
+        return
+    for log in node.logs.values():
+        for mark in log.compaction.marks:
+            if not (mark.is_beside_log and mark.forget_to <= mark.offset < log.next_offset):
+                raise CheckFailedError(
+                    f"compaction moves the end of {log.topic} on broker {host.node_id}: {mark}"
+                )
 
 
 def check_sessions(host: Host, node: Node) -> None:

@@ -22,6 +22,10 @@ FREQUENT = {
         "compacts-the-newest", "log.compaction_filter", "mask_superseded",
         "newest <= offset", "newest < offset", "compaction removes the last value of a key",
     ),
+    "compaction moves the end": Mutant(
+        "mark-takes-an-offset", "partitions.compaction_marks", "publish_mark",
+        "node.state.cluster.level < MARKS_BESIDE_LOG_LEVEL", "True", "readers wait at the end",
+    ),
     "the link's copy differs": Mutant(
         "copy-loses-its-head", "links.fetcher", "LinkFetcher._append",
         "min(data.log_start_offset, copy.high_watermark)", "copy.high_watermark",

@@ -12,6 +12,7 @@ import pytest
 from streambus_broker.log.keys import TOTALS_BYTES, partition_prefix
 from streambus_client import AsyncAdmin, AsyncConsumer, AsyncProducer, TopicPartition
 from streambus_client.errors import ClientError
+from streambus_protocol import decode_columns
 from tests.cluster.calm import ScriptedCluster
 
 if TYPE_CHECKING:
@@ -86,7 +87,8 @@ class Compacted:
         logs = [each.log for each in found if each is not None]
         return (
             len(logs) == 3
-            and len({(log.next_offset, log.high_watermark) for log in logs}) == 1
+            and len({(log.next_offset, log.high_watermark, log.compaction.extent) for log in logs})
+            == 1
             and not any(log.compaction.is_due(log.high_watermark) for log in logs)
         )
 
@@ -124,6 +126,8 @@ def compacted_topic_survives(world: Compacted, every: int) -> None:
         one, *others = [world.replica(host) for host in world.hosts.all]
         assert one is not None
         assert one.log.compaction.forgotten_to > 0
+        last = decode_columns(batches(one)[-1])
+        assert (last.offsets[-1], last.keys[-1][:1]) == (one.log.next_offset - 1, b"k"), seed
         for other in others:
             assert other is not None
             assert batches(other) == batches(one), seed

@@ -80,6 +80,12 @@ class Table:
             if found.get(key) not in allowed:
                 raise CheckFailedError(f"key {key} ends as {found.get(key)}, not in {allowed}")
 
+    @staticmethod
+    def check_end(records, end):
+        """A reader that waits for the record before the end offset receives it."""
+        if max(records) < (0, end - 1):
+            raise CheckFailedError(f"{TABLE} ends at {end}, its last record is {max(records)}")
+
 
 def last_values(records):
     """The last value of each key that is not deleted."""

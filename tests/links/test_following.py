@@ -147,8 +147,8 @@ async def test_a_copy_is_compacted_like_its_source(east: Site, west: Site) -> No
     await asyncio.sleep(6)
     await west.admin.create_link(LINK, east.address)
     await west.caught_up()
-    await east.write(b"new", key=b"0")
     await east.write(None, key=b"1")
+    await east.write(b"new", key=b"0")
     await asyncio.sleep(6)
     assert len(await west.records()) == 3
     assert await west.records() == await east.records()
@@ -159,6 +159,7 @@ async def test_a_missed_tombstone_stops_the_copy(east: Site, west: Site) -> None
     await create_linked_topic(east, west, b"a", **COMPACTED, delete_retention_ms=1000)
     await east.disconnect(west)
     await east.write(None)
+    await east.write(b"the last record always stays", key=b"other")
     await asyncio.sleep(6)
     east.heal()
     await stopped(west, "tombstones")

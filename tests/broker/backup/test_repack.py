@@ -93,9 +93,10 @@ AT_HORIZON = {
 }
 
 
-async def write(place):
+async def write(place, *, marks_in_log):
     """Save a manifest with one restore point for each step."""
     ledger, ends = BackupState(), dict.fromkeys(range(1, 6), 0)
+    extents = dict.fromkeys(ends, compaction.NO_EXTENT)
     for step in range(STEPS):
         if step == 140:
             ends[TRUNCATED] = 0
@@ -104,14 +105,22 @@ async def write(place):
         body, pieces = b"", []
         for key, batches in WRITES.get(step, {}).items():
             first, at = ends[key], len(body)
-            for each in batches:
+            for written in batches:
+                each = written
+                if not marks_in_log and (found := compaction.read_mark(written)):
+                    extents[key] = found[0].extent
+                    each = encode_marker(99, 0, 0, commit=True, reused=False)  # the same offsets
                 body += stamp_batch(each, ends[key], epochs[key])
                 ends[key] += read_batch_header(each).record_count
             pieces.append(SavedPiece(key, first, ends[key], at, len(body) - at, epochs[key]))
         for key, end in ends.items():
             start, epoch = 2 * (key == EXPIRING and step >= 140), epochs[key]
             ledger.update_end_offsets(
-                [PartitionEnds(key, epoch, start, end, end, (EpochStart(epoch, 0),))]
+                [
+                    PartitionEnds(
+                        key, epoch, start, end, end, (EpochStart(epoch, 0),), 0, *extents[key]
+                    )
+                ]
             )
         topics = {
             str(key): TopicRecord(str(key), bytes(16), (PartitionRecord(key, (1,), 1, 0, (1,)),))
@@ -144,10 +153,10 @@ def repository(objects, seed=0):
     return Repository("s3://b", bucket, None)
 
 
-@pytest.fixture(scope="module")
-def written():
+@pytest.fixture(scope="module", params=[True, False], ids=["marks in log", "marks in manifests"])
+def written(request):
     objects = {}
-    asyncio.run(write(repository(objects)))
+    asyncio.run(write(repository(objects), marks_in_log=request.param))
     return objects
 
 

@@ -52,7 +52,7 @@ def test_the_rest_stays_readable(
         first = kafka.encode_record_batch([b"first"], [b"a"], base_timestamp_ms=0)
         for batch in (first, batch_of(base_ms, delta_ms, header_count)):
             assert not client.produce("t", batch).error_code
-        with Admin(broker.address) as admin:  # only now: a compaction's mark takes an offset
+        with Admin(broker.address) as admin:
             admin.alter_topic("t", config={"cleanup_policy": "compact"})
         assert broker.broker is not None
         log = broker.broker.node.logs["t", 0]

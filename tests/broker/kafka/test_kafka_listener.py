@@ -469,7 +469,7 @@ def test_kafka_clients_receive_the_advertised_address(tmp_path: Path) -> None:
 
 
 def test_compacted_topic_is_read_to_its_end(tmp_path: Path) -> None:
-    """Kafka clients skip compaction gaps and compaction marks."""
+    """Kafka clients skip compaction gaps, and reach the last record."""
     config = config_for(
         tmp_path,
         kafka_listen="127.0.0.1:0",
@@ -501,7 +501,7 @@ def test_compacted_topic_is_read_to_its_end(tmp_path: Path) -> None:
                 return sum(len(one.values) for one in rows) < 100
 
             wait_until(is_clean)
-            end = client.fetch("state").high_watermark  # another pass may write a mark behind it
+            end = client.fetch("state").high_watermark
             read = client.read("state")
             last = {
                 key: value
@@ -512,5 +512,5 @@ def test_compacted_topic_is_read_to_its_end(tmp_path: Path) -> None:
             assert last == {b"%d" % key: b"%d" % (295 + key) for key in range(5)} | {
                 b"%d" % key: b"%d" % (297 + key) for key in range(3)
             }
-            assert read[-1].header.next_offset >= end
-            assert any(one.header.flags for one in read), "a mark is among them"
+            assert read[-1].offsets[-1] + 1 == end == 600
+            assert not any(one.header.flags for one in read), "no control batch"

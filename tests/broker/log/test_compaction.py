@@ -15,9 +15,11 @@ from streambus_broker.log.partition import PartitionLog
 from streambus_broker.log.retention import Expiry
 from streambus_broker.log.store import LogStore
 from streambus_broker.log.transactions import TRANSACTIONAL, encode_marker, filter_committed
+from streambus_broker.partitions.compaction_marks import missing_marks, store_marks
 from streambus_broker.partitions.replica_log import ReplicaLog
 from streambus_protocol import (
     ProducerStamp,
+    ReplicaPosition,
     decode_columns,
     encode_batch,
     iterate_batches,
@@ -75,10 +77,12 @@ class Disk:
         if not leader.copies.may_resume(id(self), end or None, leader.log.compaction):
             self.replica.truncate_fully(0)
             return  # it names its new end with the next request
+        position, found = ReplicaPosition(5, 0, end, 0, end, *self.log.compaction.extent), b""
         if end < leader.log.next_offset:
             stop = leader.log.next_offset
             found = leader.replica.store.read(leader.log, end, bytes_max, stop_offset=stop)
             self.replica.append_as_follower(found)
+        store_marks(self.replica, missing_marks(leader.log.compaction, position, found))
         self.log.advance_high_watermark(min(leader.log.high_watermark, self.log.next_offset))
 
     def batches(self) -> list[bytes]:
@@ -110,6 +114,7 @@ class Leader(Disk):
         self.transactions = 100
         self.marks: list[CompactionMark] = []
         self.copies = TombstoneGuard()
+        self.upgraded_at = random.choice((0, 0, 100, 10_000))  # earlier marks are control batches
 
     def produce(self) -> None:
         random, log = self.random, self.log
@@ -143,13 +148,18 @@ class Leader(Disk):
             self.written = dict(sorted({**self.written, **rows}.items()))
 
     def order(self, forget_to: int) -> None:
-        """Append a mark that goes up to the end of the log."""
+        """Add a mark that goes up to the end of the log."""
         log = self.log
         forget_to = max(forget_to, self.marks[-1].forget_to if self.marks else 0)
-        dirt = self.replica.store.dirty_range(log, log.stable_offset, now_ms=1_000)
-        mark = CompactionMark(-1, dirt.stop, forget_to, ())
-        self.append(encode_mark(mark, log.producers.encode(log.next_offset), 0))
-        self.marks.append(log.compaction.marks[-1])
+        limit = self.replica.store.compactable_extent(log)
+        dirt = self.replica.store.dirty_range(log, limit.clean_to, now_ms=1_000)
+        mark = CompactionMark(log.next_offset - 1, dirt.stop, min(forget_to, limit.forget_to), ())
+        if log.next_offset < self.upgraded_at:
+            self.append(encode_mark(mark, log.producers.encode(log.next_offset), 0))
+        else:
+            producers = log.producers.encode_before(mark.clean_to)
+            self.replica.add_compaction_mark(mark._replace(producers=producers))
+        self.marks.append(mark)
 
     def append(self, batch: bytes) -> None:
         self.replica.append(read_batch_header(batch), batch)
@@ -214,14 +224,21 @@ def test_replicas_that_clean_at_different_times_end_up_equal(seed: int) -> None:
         disk.clean()
         assert disk.batches() == leader.batches(), seed
         assert knows_producers(disk, leader), seed
+        if random.random() < 0.5:  # a truncation discards the snapshot of the producer state
+            batch = encode_batch([b"uncommitted"], [b"k"], base_timestamp_ms=5)
+            end, _ = disk.replica.append(read_batch_header(batch), batch)
+            disk.replica.checkpoint()
+            disk.replica.truncate(end)
         disk.tree.close()
         disk.open()
+        assert disk.log.next_offset == leader.log.next_offset, seed
         assert knows_producers(disk, leader), seed
         assert not disk.log.transactions.open, seed
         disk.log.advance_high_watermark(leader.log.next_offset)
         assert not disk.log.compaction.is_due(disk.log.high_watermark), seed
         assert disk.log.size_bytes == sum(map(len, disk.batches())), seed
     assert leader.rows() == leader.expected(), seed
+    assert max(leader.rows()) == max(leader.written), seed
 
 
 @pytest.mark.parametrize("seed", range(5))

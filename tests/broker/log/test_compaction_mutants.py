@@ -46,6 +46,22 @@ MUTANTS = [
         "a producer is refused after a run",
     ),
     Mutant(
+        "numbers-not-replicated",
+        "partitions.replica_log",
+        "ReplicaLog.add_compaction_mark",
+        "self.producers.load_before(mark.producers)",
+        "pass",
+        "a rebuilt replica refuses a producer",
+    ),
+    Mutant(
+        "numbers-not-replayed",
+        "log.producer_snapshots",
+        "replay_producer_state",
+        "log.producers.load_before(mark.producers)",
+        "pass",
+        "a producer is refused after a truncation",
+    ),
+    Mutant(
         "aborted-supersedes",
         "log.cleaner",
         "_is_aborted",

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+import msgpack
+
 from streambus_broker.config.topics import TopicSettings
 from streambus_broker.log.compaction import (
     NO_COMPACTION,
@@ -46,11 +48,24 @@ def test_a_log_is_compacted_once_a_part_of_it_is_new() -> None:
     assert ordered(new_bytes=151 * KIB, clean_bytes=1_000 * KIB) is not None
 
 
-def test_mark_alone_triggers_no_compaction() -> None:
-    last = CompactionMark(100, 100, 0, ((0, 100),))
-    assert ordered(last, stop=101) is None
-    assert ordered(last, stop=101, new_bytes=1, max_compaction_lag_ms=1, now_ms=DAY_MS) is None
-    assert ordered(last, stop=102) is not None
+def test_a_compacted_log_is_not_compacted_again() -> None:
+    last = CompactionMark(120, 100, 0, ((0, 100),))
+    assert ordered(last, stop=100) is None
+    assert ordered(last, stop=100, new_bytes=1, max_compaction_lag_ms=1, now_ms=DAY_MS) is None
+    assert ordered(last, stop=101) is not None, "it was too young for the last compaction"
+
+
+def test_marks_of_different_leaders_are_merged() -> None:
+    one, other = CompactionMark(9, 8, 6, (), b"8"), CompactionMark(9, 10, 2, (), b"10")
+    for first, second in ((one, other), (other, one)):
+        known = NO_COMPACTION.with_mark(first, 10).with_mark(second, 10)
+        assert known.marks == (CompactionMark(9, 10, 6, (), b"10"),)
+        assert decode_compaction(known.encode()) == known
+
+
+def test_a_mark_from_the_log_is_stored_as_earlier_releases_expect() -> None:
+    known = CompactionState((CompactionMark(9, 8, 7, ()),))
+    assert msgpack.unpackb(known.encode()) == [[[9, 8, 7, []]], 0, 0, 0, 0, 0, 0]
 
 
 def test_an_old_record_is_compacted_however_little_there_is() -> None:

@@ -261,10 +261,11 @@ def compacted(tmp_path: Path) -> Iterator[str]:
                 producer.send("prices", b"%d" % number, key=b"%d" % number)
             for number in range(300):
                 producer.send("prices", b"%0100d" % number, key=b"often")
-            last = producer.send("prices", b"x" * 20_000, key=b"large").offset
+            with producer.transaction() as transaction:  # its marker ends the log
+                transaction.send("prices", b"x" * 20_000, key=b"large")
         deadline = time.monotonic() + TIMEOUT_S
-        while admin.offsets("prices")[0].latest == last + 1:  # the order to compact comes behind it
-            assert time.monotonic() < deadline, "nothing was compacted"
+        while admin.offsets("prices")[0].latest < 312:
+            assert time.monotonic() < deadline, "the marker is missing"
             time.sleep(0.01)
         while len(lines(streambus("consume", "prices", "-e", address=broker.address))) > 100:
             assert time.monotonic() < deadline, "nothing was compacted"

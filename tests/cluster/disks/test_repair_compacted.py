@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from streambus_broker.log.compaction import CompactionMark
 from streambus_broker.log.keys import batch_key
 from streambus_broker.scrubbing.repair import NotRepairedError, Repairer
 from streambus_client import TopicPartition
@@ -18,7 +19,7 @@ if TYPE_CHECKING:
     from streambus_broker.broker import Broker
     from streambus_broker.log.partition import PartitionLog
 
-OLD, KEPT, NEW, MARK = range(4)
+OLD, KEPT, NEW = range(3)
 """The offsets of the log: `NEW` supersedes `OLD`."""
 
 
@@ -76,7 +77,7 @@ def test_a_hole_in_the_cleaned_part_is_filled(replicas: tuple[int, ...], faulty:
             lose(brokers[faulty], KEPT)
             await asyncio.sleep(5)
             for broker in brokers:
-                assert offsets(broker) == [KEPT, NEW, MARK]
+                assert offsets(broker) == [KEPT, NEW]
                 assert found(broker) == (broker is brokers[faulty])
 
     site.run(program)
@@ -91,16 +92,14 @@ def test_the_majority_removes_a_value_that_the_leader_kept_for_a_hole() -> None:
             brokers = await written(site, (1, 2, 3))
             lose(brokers[0], NEW)
             await compact(site, *brokers)
-            assert offsets(brokers[0]) == [OLD, KEPT, MARK]
+            assert offsets(brokers[0]) == [OLD, KEPT]
             await asyncio.sleep(25)
-            assert [offsets(each) for each in brokers] == [[KEPT, NEW, MARK]] * 3
+            assert [offsets(each) for each in brokers] == [[KEPT, NEW]] * 3
 
     site.run(program)
 
 
-@pytest.mark.parametrize(
-    ("replicas", "left"), [((2, 1), [KEPT, NEW, MARK]), ((1, 2, 3), [NEW, MARK])], ids=str
-)
+@pytest.mark.parametrize(("replicas", "left"), [((2, 1), [KEPT, NEW]), ((1, 2, 3), [NEW])], ids=str)
 def test_tie_erases_nothing_until_the_operator_decides(
     replicas: tuple[int, ...], left: list[int]
 ) -> None:
@@ -112,7 +111,7 @@ def test_tie_erases_nothing_until_the_operator_decides(
             await compact(site, leader, follower)
             lose(leader, KEPT)
             await asyncio.sleep(25)
-            assert (offsets(leader), offsets(follower)) == ([NEW, MARK], [KEPT, NEW, MARK])
+            assert (offsets(leader), offsets(follower)) == ([NEW], [KEPT, NEW])
             assert leader.scrubber is not None
             assert "there is no majority" in str(leader.scrubber.problem)
             await site.admin.reassign({TopicPartition(TOPIC, 0): replicas})
@@ -132,13 +131,17 @@ def test_followers_that_know_of_no_compaction_yet_bring_no_value_back() -> None:
     async def program() -> None:
         async with site.connected():
             leader, *followers = await written(site, (1, 2, 3))
+            await asyncio.sleep(1)  # until the followers' fetches are idle
+            stored = leader.node.replicas[log_of(leader).partition_id].stored
+            producers = stored.producers.encode_before(NEW + 1)
+            stored.add_compaction_mark(CompactionMark(NEW, NEW + 1, 0, (), producers))  # not sent
             await compact(site, leader)
             assert leader.scrubber is not None
             await leader.scrubber._scrub_replica(leader.node.replicas[log_of(leader).partition_id])
             assert not found(leader)
             with pytest.raises(NotRepairedError, match="has not finished compacting"):
                 await Repairer(leader.node, leader.quorum.transport.link).repair(ALL_LOGS)
-            assert [log_of(each).high_watermark for each in followers] == [MARK, MARK]
-            assert offsets(leader) == [KEPT, NEW, MARK]
+            assert [log_of(each).compaction.cleaned_to for each in followers] == [0, 0]
+            assert offsets(leader) == [KEPT, NEW]
 
     site.run(program)

@@ -36,7 +36,7 @@ def test_first_request_is_full_and_later_ones_are_incremental() -> None:
     session.follow(1, 3, 10, 2, 8)
     session.follow(2, 3, 0, -1, 0)
     named, forgotten = session.build_request(0.0)
-    assert [tuple(each) for each in named] == [(1, 3, 10, 2, 8), (2, 3, 0, -1, 0)]
+    assert [tuple(each) for each in named] == [(1, 3, 10, 2, 8, 0, 0), (2, 3, 0, -1, 0, 0, 0)]
     assert forgotten == ()
     assert session.build_request(0.0) == ((), ())
     session.update_position(2, 4, 3)

@@ -2,9 +2,9 @@
 
 That restore point is called the horizon.
 
-The saved logs contain compaction marks: control records that say how far to compact
-(`log.compaction`). A restored cluster would immediately compact up to the newest mark, so no
-restore point needs the records that this compaction removes.
+Compaction marks say how far the cluster had compacted (`log.compaction`). The horizon has the
+offsets of each log's mark; older logs hold their marks as control batches. No restore point needs
+the records that these marks remove.
 
 Each log is read three times, in offset order: to find marks and transactions, to index keys, and to
 remove records. A tombstone stays until an earlier pass has removed all older records of its key. A
@@ -19,7 +19,7 @@ import sqlite3
 import threading
 from typing import TYPE_CHECKING
 
-from streambus_broker.log.compaction import NO_MARK, is_control, read_mark
+from streambus_broker.log.compaction import CompactionExtent, is_control, read_mark
 from streambus_broker.log.compaction_filter import encode_retained
 from streambus_broker.log.transactions import TRANSACTIONAL, PartitionTransactions, is_marker
 from streambus_protocol import decode_columns, iterate_batches
@@ -27,6 +27,7 @@ from streambus_protocol import decode_columns, iterate_batches
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
+    from streambus_broker.backup.format import PartitionOffsets
     from streambus_protocol import BatchHeader
 
 _CREATE = """
@@ -98,23 +99,23 @@ class LogCompactor:
 
     Args:
         partition_id: The partition.
-        end_offset: Its end offset at the oldest retained restore point. Later compaction control
+        horizon: Its offsets at the oldest retained restore point. Later compaction control
             records are ignored, because some restore points do not include them.
         index: Stores the first and last offset of each key.
     """
 
-    def __init__(self, partition_id: int, end_offset: int, index: KeyIndex) -> None:
+    def __init__(self, partition_id: int, horizon: PartitionOffsets, index: KeyIndex) -> None:
         self._partition_id = partition_id
-        self._end_offset = end_offset
+        self._end_offset = horizon.end_offset
         self._index = index
-        self._mark = NO_MARK
+        self._extent = CompactionExtent(horizon.clean_to, horizon.forget_to)
         self._transactions = PartitionTransactions()
         self._needed_markers: set[int] = set()
 
     @property
     def clean_to(self) -> int:
         """The offset below which records may be removed; final after `find_marks`."""
-        return min(self._mark.clean_to, self._transactions.stable_offset(self._end_offset))
+        return min(self._extent.clean_to, self._transactions.stable_offset(self._end_offset))
 
     def find_marks(self, batches: memoryview) -> None:
         """Scan the next saved batches for compaction control records and transactions."""
@@ -126,7 +127,8 @@ class LogCompactor:
                     self._needed_markers.add(header.base_offset)
                 self._transactions.record_marker(header, header.base_offset)
             elif is_control(header):
-                self._mark = found[0] if (found := read_mark(batch)) else self._mark
+                if found := read_mark(batch):
+                    self._extent = self._extent.union(found[0].extent)
             elif header.flags & TRANSACTIONAL:
                 self._transactions.record_batch(header.producer_id, header.base_offset)
 
@@ -161,7 +163,7 @@ class LogCompactor:
         if key is None:
             return True
         first, last = self._index.offsets(self._partition_id, key)
-        is_expired_tombstone = value is None and offset == first and offset < self._mark.forget_to
+        is_expired_tombstone = value is None and offset == first and offset < self._extent.forget_to
         return offset == last and not is_expired_tombstone
 
     def _is_aborted(self, header: BatchHeader) -> bool:

@@ -21,7 +21,8 @@ from streambus_protocol import NamedTuple, SavedObject, SavedPiece
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
-FORMAT_VERSION = 1
+FORMAT_VERSION = 2
+"""Version 2 adds compaction offsets. A manifest without them is written as version 1."""
 OWNER = "owner"
 MANIFESTS = "manifests"
 VOLUMES = "volumes"
@@ -148,11 +149,17 @@ def decode_object(
 
 
 class PartitionOffsets(NamedTuple):
-    """A partition's leader epoch, start offset and end offset at a restore point."""
+    """A partition's leader epoch, start offset and end offset at a restore point.
+
+    ``clean_to`` and ``forget_to`` are the offsets of its committed compaction mark; 0 if there is
+    none, or if the mark is a batch in the log.
+    """
 
     leader_epoch: int
     start_offset: int
     end_offset: int
+    clean_to: int = 0
+    forget_to: int = 0
 
 
 class SavedRange(NamedTuple):
@@ -350,19 +357,22 @@ def decode_manifest(name: str, body: bytes | memoryview) -> Manifest:
 
 def _manifest_to_row(manifest: Manifest) -> list[Any]:
     restore_points = [
-        (time_ms, ends if is_exact else {**ends, _INEXACT_KEY: PartitionOffsets(0, 0, 0)}, state)
+        (time_ms, _offsets_to_rows(ends) | ({} if is_exact else {_INEXACT_KEY: (0, 0, 0)}), state)
         for time_ms, ends, state, is_exact in manifest.moments
     ]
     number, before, restarted, objects, _, checkpoint, writer = manifest
     stored = None if checkpoint is None else _checkpoint_to_row(checkpoint)
-    return [FORMAT_VERSION, number, before, restarted, objects, restore_points, stored, writer]
+    listed = [each.ends for each in manifest.moments] + ([checkpoint.ends] if checkpoint else [])
+    has_compaction = any(each.clean_to for ends in listed for each in ends.values())
+    version = FORMAT_VERSION if has_compaction else 1
+    return [version, number, before, restarted, objects, restore_points, stored, writer]
 
 
 def _checkpoint_to_row(checkpoint: Checkpoint) -> list[Any]:
     saved, ends, state, first_ms, last_ms, exact_ms = checkpoint
     if exact_ms != last_ms:
         ends = {**ends, _INEXACT_KEY: PartitionOffsets(0, 0, exact_ms)}
-    return [saved, ends, state, first_ms, last_ms]
+    return [saved, _offsets_to_rows(ends), state, first_ms, last_ms]
 
 
 def _restore_point_from_row(time_ms: int, ends: dict[int, list[int]], state: bytes) -> RestorePoint:
@@ -372,7 +382,7 @@ def _restore_point_from_row(time_ms: int, ends: dict[int, list[int]], state: byt
 
 def _manifest_from_row(name: str, row: list[Any]) -> Manifest:
     version, *fields = row
-    if version != FORMAT_VERSION:
+    if version not in (1, FORMAT_VERSION):
         raise DamagedObjectError(name, f"has format {version}: reading it needs a later release")
     number, before, restarted, objects, restore_points, checkpoint, *writer = fields
     return Manifest(
@@ -390,6 +400,10 @@ def _object_from_row(
     name: str, size_bytes: int, digest: bytes, pieces: list[list[int]]
 ) -> SavedObject:
     return SavedObject(name, size_bytes, digest, tuple(SavedPiece(*each) for each in pieces))
+
+
+def _offsets_to_rows(ends: dict[int, PartitionOffsets]) -> dict[int, tuple[int, ...]]:
+    return {key: each if each.clean_to else each[:3] for key, each in ends.items()}
 
 
 def _offsets_from_rows(rows: dict[int, list[int]]) -> dict[int, PartitionOffsets]:

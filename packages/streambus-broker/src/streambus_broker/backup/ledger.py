@@ -153,7 +153,11 @@ class BackupState:
                 self._drop_pending_below(partition_id, reported.log_start_offset)
             end = max(end, reported.high_watermark, self.ends.get(partition_id, _EMPTY).end_offset)
             self.ends[partition_id] = PartitionOffsets(
-                reported.leader_epoch, max(start, reported.log_start_offset), end
+                reported.leader_epoch,
+                max(start, reported.log_start_offset),
+                end,
+                reported.clean_to,
+                reported.forget_to,
             )
             epochs = self._epochs[partition_id]
             inherited = epochs.end_offset_for(

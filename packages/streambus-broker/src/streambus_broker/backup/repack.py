@@ -93,7 +93,7 @@ class Repacker:
             is_compacted = compacts(topic)
             for key in (each.partition_id for each in topic.partitions):
                 if (end := unlisted.pop(key, None)) and is_compacted:
-                    self._compactors[key] = LogCompactor(key, end.end_offset, index)
+                    self._compactors[key] = LogCompactor(key, end, index)
         # The checkpoints of a backup that is never idle still name deleted partitions.
         deleted = filter(state.cluster.has_allocated, unlisted)
         self._invalid_before.update(dict.fromkeys(deleted, horizon.number))

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.backup.format import DATA, DamagedObjectError
 from streambus_broker.errors import BackupError
+from streambus_broker.log.compaction import NO_EXTENT, CompactionExtent
 from streambus_broker.network.calls import TimeSlice
 from streambus_broker.network.steps import collect_in_steps
 from streambus_broker.partitions.node import wait_for_commit
@@ -58,11 +59,13 @@ class _ReportedState(NamedTuple):
         epochs: The leader epoch, and the epoch of the log's last record.
         offsets: The log's start, its high watermark, and its end.
         forgetting_to: Below this offset compaction may have removed tombstones.
+        compacted: The extent of the committed compaction mark, unless the log itself holds it.
     """
 
     epochs: tuple[int, int]
     offsets: tuple[int, int, int]
     forgetting_to: int
+    compacted: CompactionExtent
 
 
 def _build_report(
@@ -70,7 +73,9 @@ def _build_report(
 ) -> PartitionEnds:
     """Build a partition's report; ``history`` has its leader epochs and their start offsets."""
     starts = None if history is None else tuple(map(EpochStart, *history))
-    return PartitionEnds(partition_id, now.epochs[0], *now.offsets, starts, now.forgetting_to)
+    return PartitionEnds(
+        partition_id, now.epochs[0], *now.offsets, starts, now.forgetting_to, *now.compacted
+    )
 
 
 class Uploader:
@@ -118,9 +123,13 @@ class Uploader:
                 continue
             log, epochs, before = replica.stored.log, replica.stored.epochs, known.get(partition_id)
             offsets = log.log_start_offset, log.high_watermark, log.next_offset
-            forgetting_to = log.compaction.forgetting_to
+            forgetting_to, compacted = log.compaction.forgetting_to, NO_EXTENT
+            if log.compaction.marks:
+                mark = log.compaction.committed_mark(log.high_watermark)
+                compacted = mark.extent if mark.is_beside_log else NO_EXTENT
             now = _new_tuple(
-                _ReportedState, ((log.leader_epoch, epochs.latest), offsets, forgetting_to)
+                _ReportedState,
+                ((log.leader_epoch, epochs.latest), offsets, forgetting_to, compacted),
             )
             self._reported[partition_id] = now
             if now != before:

@@ -56,7 +56,7 @@ def detach_batches(
 ) -> Iterator[tuple[BatchHeader, bytes]]:
     """Yield the source's batches without producer state and transaction markers, for storage.
 
-    Compaction marks (control records that say how far to compact) are kept, so the copy removes the
+    Compaction marks that the source stores as control batches are kept, so the copy removes the
     same records as its source.
 
     Args:

@@ -17,6 +17,8 @@ from streambus_broker.jobs import wait_and_clear
 from streambus_broker.links.continuity import detach_batches, find_discontinuity
 from streambus_broker.links.lag import LagTracker
 from streambus_broker.links.source import RETRIABLE_ERRORS, TIMEOUT_S, open_source
+from streambus_broker.log.compaction import CompactionExtent
+from streambus_broker.partitions.compaction_marks import compact_to
 from streambus_broker.partitions.import_path import append_imported
 from streambus_broker.partitions.node import call_when_committed
 from streambus_protocol import (
@@ -257,6 +259,7 @@ class LinkFetcher:
         start = min(data.log_start_offset, copy.high_watermark)
         if start > log.log_start_offset:
             node.store.advance_log_start(log, start)
+        self._follow_compaction(replica, data)
         before = log.next_offset
         if data.end.offset > before:
             copy.last_append_s = now_s = node.loop.time()
@@ -269,6 +272,17 @@ class LinkFetcher:
                 if copy.is_leader and log.next_offset > max(before, copy.high_watermark):
                     call_when_committed(node, replica, log.next_offset, self._wake)
         copy.problem = None
+
+    def _follow_compaction(self, replica: Replica, data: LinkData) -> None:
+        """Compact the copy as far as its source, once the records up to there are committed."""
+        log = replica.stored.log
+        extent = CompactionExtent(max(data.cleaned_to, data.cleaning_to), data.forgetting_to)
+        if extent.clean_to and (limit := self._compaction_limit(replica)) is not None:
+            extent = extent.limited_to(limit, limit)
+        if extent.clean_to <= log.high_watermark and not log.compaction.extent.covers(extent):
+            clean_to, forget_to = self._node.store.compactable_extent(log)
+            extent = extent.limited_to(clean_to, min(forget_to, extent.clean_to))
+            compact_to(self._node, replica, extent)
 
     def _compaction_limit(self, replica: Replica) -> int | None:
         state, name = self._node.state, replica.topic

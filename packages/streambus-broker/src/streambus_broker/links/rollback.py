@@ -77,17 +77,17 @@ async def _ranges_to_drop(
     """Return the offset ranges to drop, and the end offset of the last scanned batch to keep."""
     log, dropped = stored.log, RangeCollector()
     end, undecided = checkpoint.for_partition(log.partition)
-    marks = {each.offset for each in log.compaction.marks}
+    marks = {each.offset for each in log.compaction.marks if not each.is_beside_log}
     is_tail, kept_to = False, 0
     async for header in scan_headers(
         stored, checkpoint.stable_offset(log.partition), log.next_offset
     ):
-        if header.base_offset in marks:  # a rebuilt replica must compact like the others
-            dropped.add(header, selected=False)
-        elif not header.flags & CONTROL:
+        if not header.flags & CONTROL:
             is_tail = is_tail or (header.base_offset >= end and header.was_transactional)
             selected = is_tail or in_ranges(undecided, header.base_offset)
             dropped.add(header, selected=selected)
             if not selected:
                 kept_to = header.next_offset
+        elif header.base_offset in marks:  # a rebuilt replica must compact like the others
+            dropped.add(header, selected=False)
     return tuple(dropped.found), kept_to

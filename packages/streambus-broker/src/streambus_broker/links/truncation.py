@@ -101,10 +101,19 @@ class Truncator:
         if offset < log.next_offset:
             offset, _, _ = self._node.store.end_after_truncation(log, offset)
         # Compaction may have removed a common record in favour of one that is now truncated.
-        compacted = any(mark.clean_to > offset for mark in log.compaction.marks)
+        compacted = self._compacted_to() > offset
         # Retention here may have deleted records that the new source keeps.
         shorter = log.log_start_offset > offset
         return 0 if compacted or shorter or find_discontinuity(offset, 0, source) else offset
+
+    def _compacted_to(self) -> int:
+        """Return an upper bound on the offset up to which any replica has compacted."""
+        self._mirror.check_leader()
+        log, leading = self._log, self._mirror.replica.leading
+        assert leading is not None
+        if (log.settings.compacts or log.compaction.marks) and not leading.all_have_fetched():
+            return log.next_offset  # a former leader may have a mark that no other replica has
+        return max(log.compaction.cleaning_to, leading.follower_compaction.clean_to)
 
     async def _has_marker(self, start: int) -> bool:
         found = False

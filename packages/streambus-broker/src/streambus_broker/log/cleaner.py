@@ -204,11 +204,11 @@ def _index_batch(last: OffsetMap, found: _StoredBatch) -> None:
     last.add(found.decode())
 
 
-def _write(tree: LSMTree, writes: WriteBatch) -> Run[None]:
+def _write(write: Work) -> Run[None]:
     """Write to the tree; retry while it stalls writes."""
     while True:
         try:
-            tree.write(writes)
+            write()
         except WriteStallError:
             yield None
         else:
@@ -217,9 +217,8 @@ def _write(tree: LSMTree, writes: WriteBatch) -> Run[None]:
 
 def _save_progress(tree: LSMTree, log: PartitionLog) -> Run[None]:
     """Store the compaction's progress; unsaved work is repeated after a crash."""
-    writes = WriteBatch()
-    writes.put(compaction_key(log.partition_id), log.compaction.encode())
-    yield from _write(tree, writes)
+    # Each attempt encodes the state again: a new mark may have been stored during a stall.
+    yield from _write(lambda: tree.put(compaction_key(log.partition_id), log.compaction.encode()))
 
 
 class _CleanerPass:
@@ -284,7 +283,7 @@ class _CleanerPass:
     def _flush(self) -> Run[None]:
         """Apply the queued writes, and yield to the event loop."""
         writes, self._writes, self._cost = self._writes, WriteBatch(), 0
-        yield from _write(self._tree, writes)
+        yield from _write(partial(self._tree.write, writes))
         yield None
 
     def _clean_batch(self, found: _StoredBatch) -> bytes | None:

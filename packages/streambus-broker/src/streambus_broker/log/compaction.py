@@ -1,9 +1,12 @@
 """The state of a log's compaction, and the decision when to compact. Pure.
 
 Compaction keeps the last record of each key. The leader decides how far to compact, and records
-that in a *mark*, a control batch in the partition's own log (``docs/formats/batch.md``). Once the
-mark is committed every replica applies it. So replicas converge, although they compact
-independently.
+that in a *mark*. A mark takes no offset: it is stored beside the log, attached to the log's last
+offset at that time. It is committed, or truncated, together with that offset. Every replica applies
+the committed marks. So replicas converge, although they compact independently.
+
+Below cluster level `MARKS_BESIDE_LOG_LEVEL`, a mark is instead appended to the log as a control
+batch (``docs/formats/batch.md``), because earlier releases look for it there.
 
 A mark specifies two things:
 
@@ -14,6 +17,10 @@ A mark specifies two things:
 old. The records that those tombstones delete were removed that long ago. So a consumer that read
 such a record has had that much time to reach its tombstone (KIP-534: retain tombstones after
 compaction).
+
+Compaction ends at the last committed batch of records, and keeps that batch's tombstones. So the
+log keeps its end offset, and a reader that waits for the last record receives it. Kafka achieves
+this by never compacting the active segment.
 
 Only the leader reads a clock. Running a mark twice, or restarting it after an interruption, gives
 the same log.
@@ -40,25 +47,68 @@ _HISTORY_PARTS = 16
 This keeps the stored history small, and retains tombstones for at most one extra interval.
 """
 
+MARKS_BESIDE_LOG_LEVEL = 5
 DIRTY_BYTES_MIN = 16 * 1024
 DIRTY_RATIO_MIN = 0.15
 """A log is compacted when its new bytes reach this share of its compacted bytes."""
 
 
-class CompactionMark(NamedTuple):
-    """A compaction instruction, as stored in the log.
+class CompactionExtent(NamedTuple):
+    """How far a log is compacted: equal logs are still equal after compaction to equal extents.
 
     Attributes:
-        offset: The mark's offset in the log.
+        clean_to: Below this offset only the last record of each key stays.
+        forget_to: Below this offset tombstones are removed too.
+    """
+
+    clean_to: int
+    forget_to: int
+
+    def covers(self, other: CompactionExtent) -> bool:
+        """Whether this extent removes every record that ``other`` removes."""
+        return self.clean_to >= other.clean_to and self.forget_to >= other.forget_to
+
+    def union(self, other: CompactionExtent) -> CompactionExtent:
+        """Return the smallest extent that covers both."""
+        return CompactionExtent(
+            max(self.clean_to, other.clean_to), max(self.forget_to, other.forget_to)
+        )
+
+    def limited_to(self, clean_to: int, forget_to: int) -> CompactionExtent:
+        """Return this extent, with upper bounds on its offsets."""
+        return CompactionExtent(min(self.clean_to, clean_to), min(self.forget_to, forget_to))
+
+
+NO_EXTENT = CompactionExtent(0, 0)
+
+
+class CompactionMark(NamedTuple):
+    """A compaction instruction.
+
+    Attributes:
+        offset: The mark takes effect once this offset is committed.
         clean_to: Below this offset only the last record of each key stays.
         forget_to: Below this offset tombstones are removed too.
         history: ``(time_ms, clean_to)`` of earlier instructions and this instruction, oldest first.
+        producers: The encoded producer state of the batches below ``clean_to``, which a replica
+            cannot rebuild once they are removed. Empty if the mark is a control batch in the log.
     """
 
     offset: int
     clean_to: int
     forget_to: int
     history: tuple[tuple[int, int], ...]
+    producers: bytes = b""
+
+    @property
+    def extent(self) -> CompactionExtent:
+        """How far the mark compacts."""
+        return CompactionExtent(self.clean_to, self.forget_to)
+
+    @property
+    def is_beside_log(self) -> bool:
+        """Whether the mark is not a control batch, and so must be replicated separately."""
+        return bool(self.producers)
 
 
 NO_MARK = CompactionMark(-1, 0, 0, ())
@@ -87,9 +137,19 @@ class CompactionState(NamedTuple):
     clean_bytes: int = 0
 
     @property
+    def last_mark(self) -> CompactionMark:
+        """The newest compaction instruction, committed or not; NO_MARK if there is none."""
+        return self.marks[-1] if self.marks else NO_MARK
+
+    @property
+    def extent(self) -> CompactionExtent:
+        """The extent of `last_mark`."""
+        return self.marks[-1].extent if self.marks else NO_EXTENT
+
+    @property
     def cleaning_to(self) -> int:
         """The offset below which compaction has changed batches, or may change them soon."""
-        return max(self.cleaned_to, self.marks[-1].clean_to if self.marks else 0)
+        return max(self.cleaned_to, self.last_mark.clean_to)
 
     def committed_mark(self, high_watermark: int) -> CompactionMark:
         """Return the newest committed compaction instruction, or NO_MARK if there is none."""
@@ -103,11 +163,22 @@ class CompactionState(NamedTuple):
         return mark.clean_to > self.cleaned_to or mark.forget_to > self.forgotten_to
 
     def with_mark(self, mark: CompactionMark, high_watermark: int) -> CompactionState:
-        """Return this state with a compaction instruction added, and superseded ones dropped."""
-        if self.marks and mark.offset <= self.marks[-1].offset:
+        """Return this state with a compaction instruction added, and superseded ones dropped.
+
+        Compaction cannot be undone, so the new mark is extended to cover the last one. That may
+        come from an earlier leader, and be unknown to the current one.
+        """
+        last = self.last_mark
+        if last.extent.covers(mark.extent):
             return self
+        older, newer = (last, mark) if mark.clean_to >= last.clean_to else (mark, last)
+        mark = newer._replace(
+            offset=max(older.offset, newer.offset),
+            forget_to=max(older.forget_to, newer.forget_to),
+            producers=newer.producers or older.producers,
+        )
         in_force = self.committed_mark(high_watermark).offset
-        kept = tuple(each for each in self.marks if each.offset >= in_force)
+        kept = tuple(each for each in self.marks if in_force <= each.offset < mark.offset)
         return self._replace(marks=(*kept, mark))
 
     def truncate(self, end: int) -> CompactionState:
@@ -119,8 +190,12 @@ class CompactionState(NamedTuple):
         return CompactionState(marks, end, forgetting_to, forgotten_to, self.deletions)
 
     def encode(self) -> bytes:
-        """Encode the state, to be stored beside the log."""
-        packed: bytes = msgpack.packb(self)
+        """Encode the state, to be stored beside the log.
+
+        Marks from control batches omit ``producers``, so that earlier releases can read them.
+        """
+        marks = [each if each.is_beside_log else each[:-1] for each in self.marks]
+        packed: bytes = msgpack.packb([marks, *self[1:]])
         return packed
 
 
@@ -285,7 +360,7 @@ def next_mark(
     dirty_range: DirtyRange,
     settings: TopicSettings,
     now_ms: int,
-    copied_to: int | None = None,
+    tombstones_from: int | None = None,
 ) -> CompactionMark | None:
     """Decide whether the leader should schedule a compaction now.
 
@@ -295,19 +370,18 @@ def next_mark(
         dirty_range: The log's dirty part.
         settings: The topic's settings.
         now_ms: The time.
-        copied_to: The lowest log end of the followers that are catching up, if any.
-            Tombstones from that offset on are kept until those followers have replicated them.
+        tombstones_from: Tombstones from this offset on are kept, whatever their age.
 
     Returns:
-        The mark to append, without its offset; None if no compaction is due.
+        The new mark, without its offset; None if no compaction is due.
     """
     forget_to = last.forget_to
     for time_ms, clean_to in last.history:
         if time_ms <= now_ms - settings.delete_retention_ms:
             forget_to = max(forget_to, clean_to)
-    if copied_to is not None:
-        forget_to = max(last.forget_to, min(forget_to, copied_to))
-    is_dirty = dirty_range.stop > max(last.offset + 1, last.clean_to)
+    if tombstones_from is not None:
+        forget_to = max(last.forget_to, min(forget_to, tombstones_from))
+    is_dirty = dirty_range.stop > last.clean_to
     enough = dirty_range.new_bytes >= max(
         DIRTY_BYTES_MIN, DIRTY_RATIO_MIN * dirty_range.clean_bytes
     )
@@ -317,7 +391,7 @@ def next_mark(
     if is_dirty and (enough or is_overdue):
         history = extend_history(last.history, now_ms, dirty_range.stop, settings)
         return CompactionMark(-1, dirty_range.stop, forget_to, history)
-    return last._replace(offset=-1, forget_to=forget_to) if drops_tombstones else None
+    return CompactionMark(-1, last.clean_to, forget_to, last.history) if drops_tombstones else None
 
 
 def extend_history(

@@ -4,9 +4,8 @@ The snapshot, or *mark* (`streambus_broker.log.keys`), holds the high watermark,
 and the transactions as they were at some offset. It is written periodically. The state beyond that
 offset is rebuilt from the batch headers. So an old or missing snapshot only slows recovery.
 
-Compaction removes batches, and with them the sequence numbers in their headers. The control batch
-that scheduled the compaction follows them in the log, and preserves those numbers. Pending
-compactions are also recovered from such control batches.
+Compaction removes batches, and with them the sequence numbers in their headers. The compaction mark
+preserves those numbers.
 """
 
 from __future__ import annotations
@@ -120,6 +119,9 @@ def replay_producer_state(tree: LSMTree, log: PartitionLog, offset: int) -> None
             update_producer_state(log, header, header.base_offset, value)
     finally:
         found.close()
+    mark = log.compaction.last_mark
+    if mark.is_beside_log and offset < mark.clean_to:
+        log.producers.load_before(mark.producers)
 
 
 def update_producer_state(

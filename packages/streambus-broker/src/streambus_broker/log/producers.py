@@ -12,8 +12,9 @@ says whether it may be in the log:
   the producer never wrote here.
 - ``INVALID_PRODUCER_EPOCH``: the outcome is unknown; a newer epoch of this id has written since.
 
-The producer state is derived entirely from the batch headers in the log. So followers have the same
-state, and a new leader or a restarted broker needs only its own log.
+The producer state is derived from the batch headers in the log, and from the compaction mark for
+batches that were removed. So followers have the same state, and a new leader or a restarted broker
+needs only its own replica.
 
 Memory is bounded. A partition evicts its longest-idle producers when it exceeds its own limit, or
 when all partitions together exceed the broker's limit. An evicted producer continues with a new
@@ -24,6 +25,7 @@ Source: KIP-98, KIP-360.
 
 from __future__ import annotations
 
+import sys
 from typing import TYPE_CHECKING
 
 import msgpack
@@ -255,6 +257,42 @@ class ProducerStates:
         ]
         packed: bytes = msgpack.packb([next_offset, rows])
         return packed
+
+    def encode_before(self, offset: int) -> bytes:
+        """Encode the state of the batches before ``offset``, for `load_before`."""
+        rows = [
+            [number, one.epoch, one.idle_rounds, batches]
+            for number, one in self._producers.items()
+            if (batches := [each for each in one.batches if each.base_offset < offset])
+        ]
+        packed: bytes = msgpack.packb([offset, rows])
+        return packed
+
+    def load_before(self, data: bytes) -> None:
+        """Replace the state of the batches before an offset with the output of `encode_before`.
+
+        The state of later batches is kept.
+
+        Raises:
+            ValueError: The data is not a producer snapshot; the state is unchanged.
+        """
+        earlier = ProducerStates(ProducerLimits(sys.maxsize, sys.maxsize))
+        offset = earlier.load(data)
+        for number, one in list(self._producers.items()):
+            if one.last_offset < offset:
+                self._remove(number)
+            else:
+                one.batches = [each for each in one.batches if each.base_offset >= offset]
+        for number, old in earlier._producers.items():
+            producer = self._producers.get(number)
+            if producer is None:
+                self._producers[number] = old
+                self._limits.count += 1
+            elif producer.epoch == old.epoch:
+                producer.batches = (old.batches + producer.batches)[-BATCHES_RETAINED:]
+        limits = self._limits
+        if len(self._producers) > limits.partition_max or limits.count > limits.broker_max:
+            self._evict()
 
     def load(self, data: bytes | memoryview) -> int:
         """Load the output of `encode`; return the offset up to which the state is valid.

@@ -13,9 +13,13 @@ from typing import TYPE_CHECKING
 from streambus_broker.errors import StoredStateError
 from streambus_broker.log.compaction import (
     NO_COMPACTION,
+    NO_EXTENT,
+    CompactionExtent,
+    CompactionState,
     DirtyRange,
     decode_compaction,
     is_control,
+    read_mark,
 )
 from streambus_broker.log.keys import (
     KEY,
@@ -41,6 +45,7 @@ from streambus_broker.log.producer_snapshots import (
     update_producer_state,
 )
 from streambus_broker.log.tail import TailCache
+from streambus_broker.log.transactions import TRANSACTIONAL
 from streambus_protocol import (
     BatchHeader,
     NamedTuple,
@@ -78,6 +83,8 @@ class StoredBatch(NamedTuple):
 
 PARTITION_IDS_END = 1 << 63
 """The upper bound of partition ids; key prefixes from here on store state derived from logs."""
+_TRAILING_BYTES_MAX = 64 * 1024
+"""How many bytes of aborted batches and transaction markers compaction spares at a log's end."""
 _STEPS_BEFORE_SEEK = 8
 """The number of one partition's batches that a scan iterates over before seeking past the rest.
 
@@ -138,7 +145,7 @@ class LogStore:
             log.log_start_offset = mark.log_start_offset
             log.start_position = first.position
             log.next_offset = last.header.next_offset
-            log.end_position = last.position + last.header.length
+            log.end_position = _end_position(last, compaction)
             log.max_timestamp_ms = last.max_timestamp_ms
         log.high_watermark = log.next_offset
         log.deleted_to = int.from_bytes(self.marks.get(deleted_key(log.partition_id)) or b"")
@@ -321,6 +328,45 @@ class LogStore:
             found = self.find_timestamp(log, max(times_ms)) if times_ms else None
         return found
 
+    def compactable_extent(self, log: PartitionLog) -> CompactionExtent:
+        """Find how far a log may be compacted without losing its last committed record.
+
+        Raises:
+            StorageError: The tree cannot be read.
+        """
+        transactions, skipped_bytes = log.transactions, 0
+        # Not `log.stable_offset`: DeleteRecords can move that into an open transaction.
+        for batch in self._iter_backwards(log, transactions.stable_offset(log.high_watermark)):
+            header, is_aborted = batch.header, False
+            if header.flags & TRANSACTIONAL:
+                is_aborted = transactions.is_aborted(header.producer_id, header.base_offset)
+                skipped_bytes += header.length
+            if not (is_aborted or is_control(header)):
+                return CompactionExtent(header.next_offset, header.base_offset)
+            if skipped_bytes > _TRAILING_BYTES_MAX:
+                return CompactionExtent(header.base_offset, header.base_offset)
+        return NO_EXTENT
+
+    def end_before_marks(self, log: PartitionLog, end: int) -> int:
+        """Lower an end offset to exclude the compaction marks that were appended last, if any.
+
+        Raises:
+            StorageError: The tree cannot be read.
+            BatchError: A batch is corrupt.
+        """
+        if not log.compaction.marks or not log.markers.may_contain(end - 1):
+            return end
+        has_mark, last_offset = False, -1
+        for batch in self._iter_backwards(log, end):
+            data = memoryview(batch.value)[TOTALS_BYTES:]
+            if is_control(batch.header) and read_mark(data):
+                has_mark = True
+                continue
+            if has_mark:  # an earlier release may have removed this batch's last records
+                last_offset = decode_columns(data).offsets[-1]
+            break
+        return min(end, max(log.earliest_offset, last_offset + 1)) if has_mark else end
+
     def dirty_range(self, log: PartitionLog, stable_offset: int, now_ms: int) -> DirtyRange:
         """Measure the part of a log that was appended since its last compaction.
 
@@ -493,8 +539,7 @@ class LogStore:
             )
         if last is None or last.header.next_offset <= log.log_start_offset:
             return min(offset, log.log_start_offset), log.start_position, -1
-        end_position = last.position + last.header.length
-        return last.header.next_offset, end_position, last.max_timestamp_ms
+        return last.header.next_offset, _end_position(last, log.compaction), last.max_timestamp_ms
 
     def _bisect_batches(
         self, log: PartitionLog, holds: Callable[[StoredBatch], bool]
@@ -554,6 +599,12 @@ class LogStore:
         finally:
             found.close()
 
+    def _iter_backwards(self, log: PartitionLog, stop: int) -> Iterator[StoredBatch]:
+        """Walk over the batches that begin before an offset, the newest first."""
+        with self.tree.scan(log.prefix, batch_key(log.partition_id, stop), reverse=True) as found:
+            for key, value in found:
+                yield _stored_batch(key, value)
+
     def _new_log_start(self, kept: StoredBatch | None, log: PartitionLog) -> tuple[int, int]:
         """The log's start after all readable batches before ``kept`` are deleted."""
         if kept is not None:
@@ -576,6 +627,14 @@ def _stored_batch(key: bytes, value: bytes | memoryview) -> StoredBatch:
     position, max_timestamp_ms = TOTALS.unpack_from(value)
     header = read_batch_header(value, TOTALS_BYTES)
     return StoredBatch(base_offset, value, header, position, max_timestamp_ms)
+
+
+def _end_position(batch: StoredBatch, compaction: CompactionState) -> int:
+    """The position after a log's last batch, including bytes that compaction removed from it."""
+    is_compacted = batch.header.next_offset == compaction.cleaned_to
+    if is_compacted and compaction.clean_position > batch.position:
+        return compaction.clean_position
+    return batch.position + batch.header.length
 
 
 def _collect_partition_ids(

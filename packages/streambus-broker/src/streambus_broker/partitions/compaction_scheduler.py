@@ -8,21 +8,16 @@ and the broker's health check reports it.
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 import anyio.to_thread
 
 from streambus_broker.errors import CompactionError, RefusedError
 from streambus_broker.log.cleaner import clean
-from streambus_broker.log.compaction import (
-    DIRTY_BYTES_MIN,
-    NO_MARK,
-    LaggedEndOffsets,
-    encode_mark,
-    next_mark,
-)
+from streambus_broker.log.compaction import DIRTY_BYTES_MIN, LaggedEndOffsets, next_mark
 from streambus_broker.log.keys import batch_key, partition_prefix
-from streambus_broker.partitions.append import append_internal
+from streambus_broker.partitions.compaction_marks import compact_to, publish_mark
 from streambus_protocol.errors import BatchError
 from streambus_storage import StorageError
 
@@ -64,12 +59,17 @@ class Compactor:
         for replica in list(node.replicas.values()):
             log = replica.stored.log
             try:
-                # Scheduling a compaction appends a control batch. During an import, that would use
-                # up an offset that belongs to the source cluster.
-                compacts = log.settings.compacts and not log.settings.importing
-                if now_ms is not None and replica.leading is not None and compacts:
-                    self._maybe_schedule(replica, now_ms)
-                    await asyncio.sleep(0)
+                if replica.leading is not None:
+                    # An importer compares the log with its source, and a link sets its own marks.
+                    compacts = log.settings.compacts and not log.settings.importing
+                    with suppress(RefusedError):  # this broker is losing the leadership
+                        compact_to(node, replica, replica.leading.follower_compaction)
+                        if now_ms is not None and compacts:
+                            self._maybe_schedule(replica, now_ms)
+                    if compacts:
+                        await asyncio.sleep(0)
+                if node.replicas.get(replica.partition_id) is not replica:
+                    continue  # the replica was dropped meanwhile
                 if log.compaction.is_due(log.high_watermark):
                     await self._clean(replica)
             except StorageError as error:
@@ -81,20 +81,18 @@ class Compactor:
             raise CompactionError(problems)
 
     def _maybe_schedule(self, replica: Replica, now_ms: int) -> None:
-        """Schedule a compaction by appending a control batch (a mark), if one is needed.
+        """Schedule a compaction if one is needed; raises as `publish_mark`.
 
         The log must be dirty enough, and this replica must have finished the previous compaction.
         """
         stored, leader_state = replica.stored, replica.leading
         assert leader_state is not None
         log = stored.log
-        # Not `log.stable_offset`: DeleteRecords can move that into an open transaction.
-        stop = log.transactions.stable_offset(log.high_watermark)
+        stop = log.high_watermark
         if self._node.state.backup is not None:
-            aged = self._aged.end(log.partition_id, log.high_watermark, self._node.steady_s())
-            stop = min(stop, aged)
+            stop = self._aged.end(log.partition_id, stop, self._node.steady_s())
         compaction = log.compaction
-        last = compaction.marks[-1] if compaction.marks else NO_MARK
+        last = compaction.last_mark
         if last.offset >= log.high_watermark or compaction.is_due(log.high_watermark):
             return
         new_bytes = log.end_position - max(log.start_position, compaction.clean_position)
@@ -106,18 +104,12 @@ class Compactor:
             for number, follower in leader_state.followers.items()
             if number not in leader_state.in_sync and follower.fetch_offset >= 0
         ]
-        dirty_range = stored.store.dirty_range(log, stop, now_ms)
-        mark = next_mark(
-            compaction, last, dirty_range, log.settings, now_ms, min(lagging_offsets, default=None)
-        )
+        limit = stored.store.compactable_extent(log)
+        dirty_range = stored.store.dirty_range(log, min(stop, limit.clean_to), now_ms)
+        tombstones_from = min([limit.forget_to, *lagging_offsets])
+        mark = next_mark(compaction, last, dirty_range, log.settings, now_ms, tombstones_from)
         if mark is not None:
-            producers = log.producers.encode(log.next_offset)
-            try:
-                append_internal(
-                    self._node, replica, encode_mark(mark, producers, max(0, log.max_timestamp_ms))
-                )
-            except RefusedError:
-                return  # this broker has lost the leadership, or is about to
+            publish_mark(self._node, replica, mark)
 
     async def _clean(self, replica: Replica) -> None:
         """Run a log's scheduled compaction; stop if the log is truncated or leaves this broker."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 from bisect import bisect_right
 from typing import TYPE_CHECKING
 
+from streambus_broker.log.compaction import CompactionExtent
 from streambus_broker.log.keys import TOTALS_BYTES, batch_key
 from streambus_broker.partitions.pacing import ReadPacer
 from streambus_protocol import (
@@ -96,6 +97,7 @@ async def compute_digest(
         comparable_start = max(
             comparable_start, after.cleaned_to
         )  # the log was compacted during the read
+    mark = after.committed_mark(log.high_watermark)
     return ReplicaDigestResponse(
         0,
         None,
@@ -107,6 +109,8 @@ async def compute_digest(
         batches,
         size_bytes,
         digest.digest(),
+        mark.clean_to,
+        mark.forget_to,
     )
 
 
@@ -128,17 +132,29 @@ def comparable_from(log: PartitionLog) -> int:
 def is_equally_compacted(log: PartitionLog, found: ReplicaDigestResponse, start: int) -> bool:
     """Whether a peer's digest and the local log are equally compacted from ``start`` on.
 
-    A replica runs a compaction only once its own high watermark has passed the control batch that
-    schedules it.
+    A replica runs a compaction only once its own high watermark has passed the mark's offset.
+    An earlier release does not report its mark, but keeps all marks in the log.
     """
     if found.error or found.log_start_offset > start:
         return False
+    if found.clean_to >= 0:
+        # After a restart, the high watermark may be below a mark that was already applied.
+        is_committed = log.compaction.last_mark.offset < log.high_watermark
+        return is_committed and log.compaction.extent == (found.clean_to, found.forget_to)
     if not (log.settings.compacts or log.compaction.marks):
         return True
     same_mark = log.compaction.committed_mark(
         found.high_watermark
     ) == log.compaction.committed_mark(log.high_watermark)
     return same_mark and found.high_watermark <= log.next_offset  # else it may know a later mark
+
+
+def has_committed_mark(log: PartitionLog, found: ReplicaDigestResponse) -> bool:
+    """Whether a peer's committed compaction mark goes at least as far as the local one."""
+    mark = log.compaction.committed_mark(log.high_watermark)
+    if found.clean_to < 0:  # an earlier release
+        return found.high_watermark > mark.offset
+    return CompactionExtent(found.clean_to, found.forget_to).covers(mark.extent)
 
 
 def _comparable_epochs(stored: ReplicaLog) -> tuple[EpochStart, ...]:

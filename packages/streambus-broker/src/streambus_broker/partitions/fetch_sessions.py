@@ -11,14 +11,17 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.errors import RefusedError
+from streambus_broker.log.compaction import CompactionExtent
 from streambus_broker.log.subscriptions import Subscriber, Subscriptions
 from streambus_broker.network.calls import DeferredResponse
+from streambus_broker.partitions.compaction_marks import marks_size_bytes, missing_marks
 from streambus_broker.partitions.epochs import NO_EPOCH
 from streambus_broker.partitions.node import publish_high_watermark
 from streambus_broker.partitions.rate import Rate
 from streambus_protocol import (
     FRAME_BYTES_MAX,
     ErrorCode,
+    ReplicaCompaction,
     ReplicaData,
     ReplicaFetchRequest,
     ReplicaFetchResponse,
@@ -211,6 +214,9 @@ class FetchSessions:
         end = None if position.last_epoch == NO_EPOCH else position.offset
         if not replica.leading.copies.may_resume(session.broker_id, end, log.compaction):
             return _error(position, ErrorCode.OFFSET_OUT_OF_RANGE, log.log_start_offset)
+        if position.clean_to and end and 0 <= position.forget_to <= position.clean_to <= end:
+            extent = CompactionExtent(position.clean_to, position.forget_to)
+            replica.leading.follower_compaction = extent.union(replica.leading.follower_compaction)
         session.positions[partition_id] = position
         self._followers.add(partition_id, session, partition_id)
         replica.leading.record_fetch(
@@ -221,12 +227,14 @@ class FetchSessions:
             session.due[partition_id] = None
         else:
             session.stale_watermarks[partition_id] = None
+            if log.compaction.marks and missing_marks(log.compaction, position):
+                session.due[partition_id] = None
         return None
 
     # --- events --------------------------------------------------------------------------------
 
     def on_append(self, partition_id: int) -> None:
-        """Respond to waiting followers after an append to the leader's log."""
+        """Respond to waiting followers after an append or a new compaction mark."""
         for session in self._followers.mark_changed(partition_id):
             if session.waiting is not None and not session.is_completion_scheduled:
                 session.is_completion_scheduled = True
@@ -419,7 +427,7 @@ class FetchSessions:
             if throttled and throttled_bytes is not None:
                 limit_bytes = min(remaining_bytes, throttled_bytes)
             try:
-                batches = node.store.read(
+                batches = b"" if position.offset == log.next_offset else node.store.read(
                     log, position.offset, limit_bytes, at_least_one=not responses,
                     stop_offset=log.next_offset,
                 )  # fmt: skip
@@ -428,7 +436,18 @@ class FetchSessions:
                 del session.due[partition_id]
                 responses.append(_error(position, ErrorCode.STORAGE_FAILED))
                 continue
-            if not batches:
+            marks = missing_marks(log.compaction, position, batches) if log.compaction.marks else ()
+            if marks:
+                marks_bytes = marks_size_bytes(marks)
+                used_bytes = session.bytes_max - remaining_bytes + len(batches)
+                if used_bytes and used_bytes + marks_bytes > _RESPONSE_BYTES_MAX:
+                    marks = ()  # they follow in the next response
+                else:
+                    remaining_bytes -= marks_bytes
+            elif position.offset == log.next_offset:  # the follower already had the new mark
+                del session.due[partition_id]
+                continue
+            if not (batches or marks):
                 if limit_bytes < remaining_bytes:
                     continue  # this partition is throttled; others may not be
                 break
@@ -444,7 +463,7 @@ class FetchSessions:
             if throttled and throttled_bytes is not None:
                 self.throttle.consume(len(batches))
                 throttled_bytes = max(0, throttled_bytes - len(batches))
-            responses.append(_data(partition_id, log, batches))
+            responses.append(_data(partition_id, log, batches, marks))
         return responses
 
     def _watermarks(self, session: _Session) -> list[ReplicaData]:
@@ -458,9 +477,19 @@ class FetchSessions:
         return responses
 
 
-def _data(partition_id: int, log: Any, batches: bytes) -> ReplicaData:
+def _data(
+    partition_id: int, log: Any, batches: bytes, marks: tuple[ReplicaCompaction, ...] = ()
+) -> ReplicaData:
     return ReplicaData(
-        partition_id, 0, log.leader_epoch, log.high_watermark, log.earliest_offset, -1, -1, batches
+        partition_id,
+        0,
+        log.leader_epoch,
+        log.high_watermark,
+        log.earliest_offset,
+        -1,
+        -1,
+        batches,
+        marks,
     )
 
 

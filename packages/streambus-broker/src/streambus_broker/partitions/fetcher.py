@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.controller.election import PROOF_LEVEL
 from streambus_broker.network.peers import PeerConnection, PeerError, connect
+from streambus_broker.partitions.compaction_marks import store_marks
 from streambus_broker.partitions.delete_records import shorten
 from streambus_broker.partitions.epochs import NO_EPOCH
 from streambus_broker.partitions.follower import (
@@ -26,6 +27,7 @@ from streambus_broker.partitions.rescue import LostRecordSaver
 from streambus_protocol import (
     ApiKey,
     ProtocolError,
+    ReplicaCompaction,
     ReplicaDurable,
     ReplicaFetchRequest,
     ReplicaFetchResponse,
@@ -89,6 +91,7 @@ class Fetcher:
             end,
             stored.epochs.epoch_before(end),
             stored.durable,
+            stored.log.compaction.extent,
         )
         self._has_partitions.set()
         self._signal_change()
@@ -250,9 +253,9 @@ class Fetcher:
                 stored.truncate_fully(0)
                 node.repaired.clear(action.partition_id)
             match action:
-                case Append(_, batches, high_watermark, leader_start):
-                    if batches:
-                        self._append(replica, batches)
+                case Append(_, batches, high_watermark, leader_start, marks):
+                    if batches or marks:
+                        self._append(replica, batches, marks)
                     if log.advance_high_watermark(min(high_watermark, log.next_offset)):
                         wake_fetches(node, log)
                     self._advance_log_start(replica, leader_start)
@@ -282,11 +285,16 @@ class Fetcher:
             self._update_position(replica)
             self.session.back_off(action.partition_id, node.loop.time())
 
-    def _append(self, replica: Replica, batches: bytes) -> None:
+    def _append(
+        self, replica: Replica, batches: bytes, marks: tuple[ReplicaCompaction, ...]
+    ) -> None:
         self.fetched_bytes += len(batches)
         try:
-            self._node.disk.admit(replica.topic, len(batches), is_copy=True)
-            replica.stored.append_as_follower(batches)
+            if batches:
+                self._node.disk.admit(replica.topic, len(batches), is_copy=True)
+                replica.stored.append_as_follower(batches)
+            if marks:  # before the sync is requested, so that it covers them
+                store_marks(replica.stored, marks)
         finally:
             self._update_position(replica)
 
@@ -354,7 +362,9 @@ class Fetcher:
             return  # the repaired log could not be emptied, so keep reporting it as empty
         stored = replica.stored
         end = stored.log.next_offset
-        self.session.update_position(replica.partition_id, end, stored.epochs.epoch_before(end))
+        self.session.update_position(
+            replica.partition_id, end, stored.epochs.epoch_before(end), stored.log.compaction.extent
+        )
         self._signal_change()
         if stored.durable < end:
             self._sync(replica)

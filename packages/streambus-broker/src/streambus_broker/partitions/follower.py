@@ -22,11 +22,12 @@ import math
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from streambus_broker.log.compaction import NO_EXTENT, CompactionExtent
 from streambus_broker.partitions.epochs import EpochEnd
 from streambus_protocol import ErrorCode, NamedTuple, ReplicaPosition
 
 if TYPE_CHECKING:
-    from streambus_protocol import ReplicaData
+    from streambus_protocol import ReplicaCompaction, ReplicaData
 
 
 @dataclass(slots=True)
@@ -38,6 +39,7 @@ class FollowedPartition:
         log_end: The end of the local log.
         last_epoch: The epoch of its last record, -1 for none.
         durable: The offset up to which it is synced; truncation lowers it.
+        compacted: The extent of its newest compaction mark.
         retry_s: When to retry the partition after an error; 0 for no error.
         named_in: The number of the last fetch request that included this partition.
         in_step: Whether the leader has accepted its position and sent the high watermark in this
@@ -49,6 +51,7 @@ class FollowedPartition:
     log_end: int
     last_epoch: int
     durable: int
+    compacted: CompactionExtent = NO_EXTENT
     retry_s: float = 0.0
     named_in: int = 0
     in_step: bool = False
@@ -56,12 +59,13 @@ class FollowedPartition:
 
 
 class Append(NamedTuple):
-    """Append these batches, which begin at the log's end; then adopt the leader's watermarks."""
+    """Append batches at the log's end; then adopt the leader's compaction marks and watermarks."""
 
     partition_id: int
     batches: bytes
     high_watermark: int
     log_start_offset: int
+    compactions: tuple[ReplicaCompaction, ...] = ()
 
 
 class Truncate(NamedTuple):
@@ -95,11 +99,17 @@ class FollowerFetchSession:
         self._responses = 0
 
     def follow(
-        self, partition_id: int, leader_epoch: int, log_end: int, last_epoch: int, durable: int
+        self,
+        partition_id: int,
+        leader_epoch: int,
+        log_end: int,
+        last_epoch: int,
+        durable: int,
+        compacted: CompactionExtent = NO_EXTENT,
     ) -> None:
         """Follow a partition, or follow it in another leader epoch."""
         self.partitions[partition_id] = FollowedPartition(
-            leader_epoch, log_end, last_epoch, durable
+            leader_epoch, log_end, last_epoch, durable, compacted
         )
         self._changed[partition_id] = None
         self._forgotten.pop(partition_id, None)
@@ -134,12 +144,19 @@ class FollowerFetchSession:
             and now_s - self._last_contact_s <= silence_s_max
         )
 
-    def update_position(self, partition_id: int, log_end: int, last_epoch: int) -> None:
+    def update_position(
+        self,
+        partition_id: int,
+        log_end: int,
+        last_epoch: int,
+        compacted: CompactionExtent = NO_EXTENT,
+    ) -> None:
         """Set the end of the local log; the durable offset is capped to it."""
         partition = self.partitions.get(partition_id)
         if partition is None:
             return
         partition.log_end, partition.last_epoch = log_end, last_epoch
+        partition.compacted = compacted
         partition.durable = min(partition.durable, log_end)
         partition.retry_s = 0.0
         self._changed[partition_id] = None
@@ -181,7 +198,7 @@ class FollowerFetchSession:
             positions.append(
                 ReplicaPosition(
                     partition_id, partition.leader_epoch, partition.log_end, partition.last_epoch,
-                    partition.durable,
+                    partition.durable, *partition.compacted,
                 )
             )  # fmt: skip
         forgotten = tuple(self._forgotten)
@@ -242,5 +259,9 @@ class FollowerFetchSession:
             )
         partition.in_step = True
         return Append(
-            partition_id, response.batches, response.high_watermark, response.log_start_offset
+            partition_id,
+            response.batches,
+            response.high_watermark,
+            response.log_start_offset,
+            response.compactions,
         )

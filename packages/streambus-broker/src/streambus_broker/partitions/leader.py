@@ -21,7 +21,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from streambus_broker.log.compaction import TombstoneGuard
+from streambus_broker.log.compaction import NO_EXTENT, TombstoneGuard
 from streambus_broker.partitions.announced import AddedTransactions
 
 if TYPE_CHECKING:
@@ -96,6 +96,7 @@ class LeaderReplication:
         "copies",
         "durable",
         "epoch_start",
+        "follower_compaction",
         "followers",
         "high_watermark",
         "in_sync",
@@ -129,6 +130,7 @@ class LeaderReplication:
         self.lag_s_max = lag_s_max
         self.followers: dict[int, FollowerProgress] = {}
         self.copies = TombstoneGuard()
+        self.follower_compaction = NO_EXTENT  # covers the marks that followers have reported
         self.added_transactions = AddedTransactions()
         self._pending_isr: frozenset[int] | None = None
         self.update_replicas(replicas, now_s)
@@ -217,6 +219,10 @@ class LeaderReplication:
         if self.high_watermark > self.epoch_start:
             return True
         return all(each is not None and each.fetch_offset != UNKNOWN for each in self._electable())
+
+    def all_have_fetched(self) -> bool:
+        """Whether every follower, in sync or not, has reported its position."""
+        return all(each.fetch_offset != UNKNOWN for each in self.followers.values())
 
     def _electable(self) -> list[FollowerProgress | None]:
         members = self.in_sync | (self._pending_isr or frozenset())

@@ -41,6 +41,7 @@ from streambus_storage import StorageError, WriteBatch
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
+    from streambus_broker.log.compaction import CompactionMark
     from streambus_broker.log.partition import PartitionLog
     from streambus_broker.log.store import LogStore
     from streambus_protocol import BatchHeader
@@ -218,6 +219,26 @@ class ReplicaLog:
         if self._unsaved >= CHECKPOINT_BATCHES:
             with contextlib.suppress(StorageError):  # the batch is written; tried again later
                 self.checkpoint()
+
+    def add_compaction_mark(self, mark: CompactionMark) -> None:
+        """Store a compaction mark beside the log, which must contain the mark's offset.
+
+        Raises:
+            ValueError: The mark is invalid, and was not added.
+            StorageError: The mark was not added.
+        """
+        log = self.log
+        if not 0 <= mark.forget_to <= mark.clean_to <= mark.offset + 1 <= log.next_offset:
+            raise ValueError(f"its offsets do not fit a log that ends at {log.next_offset}")
+        self.rebuild_producer_state()
+        before = log.compaction
+        self.producers.load_before(mark.producers)
+        log.compaction = before.with_mark(mark, log.high_watermark)
+        try:
+            self.checkpoint()
+        except StorageError:
+            log.compaction = before  # no batch may be removed before the mark is written
+            raise
 
     def write_position(self) -> WritePosition:
         """The current write position; pass it to `mark_durable` once the tree has synced it."""

@@ -30,7 +30,7 @@ from streambus_broker.log.keys import (
 )
 from streambus_broker.log.partition import NO_TIMESTAMP
 from streambus_broker.network.peers import PeerError
-from streambus_broker.partitions.digest import comparable_from
+from streambus_broker.partitions.digest import comparable_from, has_committed_mark
 from streambus_broker.quorum.identity import storage_id_entry
 from streambus_protocol import (
     FetchPartition,
@@ -317,13 +317,8 @@ class Repairer:
         (found,) = (await link.request(request, FetchResponse, _RESPONSE_TIMEOUT_S)).partitions
         if found.error or not found.batches:  # an empty response must not erase records
             raise NotRepairedError(found.detail or "has no records at that offset yet")
-        log = replica.stored.log
-        lacks_compaction_marker = (
-            peer_log.high_watermark <= log.compaction.committed_mark(log.high_watermark).offset
-        )
-        if lacks_compaction_marker or peer_log.log_start_offset > max(
-            found.log_start_offset, offset
-        ):
+        is_compacting = peer_log.log_start_offset > max(found.log_start_offset, offset)
+        if is_compacting or not has_committed_mark(replica.stored.log, peer_log):
             raise NotRepairedError("has not finished compacting that part of its log")
         batches = []
         for header, view in iterate_batches(found.batches):

@@ -88,6 +88,9 @@ def compare_replicas(
         return 0, tuple(found)
     first, *others = ends
     start = max(each.log_start_offset for each in ends.values())
+    marks = {(each.clean_to, each.forget_to) for each in ends.values() if each.clean_to >= 0}
+    if len(marks) > 1:  # the newest compaction has not reached every replica yet
+        start = max(start, *(clean_to for clean_to, _ in marks))
     stop = min(each.high_watermark for each in ends.values())
     found += _epoch_differences(partition, ends, start, stop)
     compared_bytes, step = 0, RANGE_BYTES

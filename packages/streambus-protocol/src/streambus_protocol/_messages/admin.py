@@ -85,7 +85,8 @@ class ReplicaDigestResponse(NamedTuple):
     """A replica's offset range and leader epochs, and a digest of its batches up to an offset.
 
     ``digest``: XXH3-64 over the stored batches before ``next_offset``, as 8 bytes, most significant
-    first.
+    first. ``clean_to`` and ``forget_to``: the offsets of the replica's committed compaction mark; 0
+    for none, -1 if not reported.
     """
 
     error: UInt16
@@ -98,6 +99,8 @@ class ReplicaDigestResponse(NamedTuple):
     batches: Int64
     size_bytes: Int64
     digest: bytes
+    clean_to: Annotated[Int64, Since(1)] = -1
+    forget_to: Annotated[Int64, Since(1)] = -1
 
 
 # --- Plans ---------------------------------------------------------------------------------------

@@ -151,7 +151,7 @@ APIS: dict[int, Api] = {
         Api(
             ApiKey.DESCRIBE_REPLICAS, 0, 0, om.DescribeReplicasRequest, om.DescribeReplicasResponse
         ),
-        Api(ApiKey.REPLICA_DIGEST, 0, 0, om.ReplicaDigestRequest, om.ReplicaDigestResponse),
+        Api(ApiKey.REPLICA_DIGEST, 0, 1, om.ReplicaDigestRequest, om.ReplicaDigestResponse),
         Api(ApiKey.REBALANCE, 0, 0, om.RebalanceRequest, om.RebalanceResponse),
         Api(ApiKey.REPLACE_BROKER, 0, 0, om.ReplaceBrokerRequest, om.ReplaceBrokerResponse),
         Api(ApiKey.ALTER_CLUSTER, 0, 0, om.AlterClusterRequest, om.AlterClusterResponse),
@@ -211,7 +211,7 @@ APIS: dict[int, Api] = {
         Api(ApiKey.LINK_FETCH, 0, 1, km.LinkFetchRequest, km.LinkFetchResponse),
         Api(ApiKey.LINK_GROUPS, 0, 1, km.LinkGroupsRequest, km.LinkGroupsResponse),
         Api(ApiKey.LINK_CHECKPOINT, 0, 0, km.LinkCheckpointRequest, km.LinkCheckpointResponse),
-        Api(ApiKey.REPLICA_FETCH, 0, 1, cm.ReplicaFetchRequest, cm.ReplicaFetchResponse),
+        Api(ApiKey.REPLICA_FETCH, 0, 2, cm.ReplicaFetchRequest, cm.ReplicaFetchResponse),
         Api(ApiKey.REPLICA_PROGRESS, 0, 1, cm.ReplicaProgressRequest, cm.NoResponse),
         Api(ApiKey.KEEPALIVE, 0, 2, cm.KeepaliveRequest, cm.KeepaliveResponse),
         Api(ApiKey.RAFT_MESSAGES, 0, 0, cm.RaftMessagesRequest, cm.NoResponse),
@@ -225,7 +225,7 @@ APIS: dict[int, Api] = {
             tm.CheckTransactionsRequest,
             tm.CheckTransactionsResponse,
         ),
-        Api(ApiKey.BACKUP_ENDS, 0, 0, bm.BackupEndsRequest, bm.BackupEndsResponse),
+        Api(ApiKey.BACKUP_ENDS, 0, 1, bm.BackupEndsRequest, bm.BackupEndsResponse),
         Api(ApiKey.BACKUP_SAVE, 0, 0, bm.BackupSaveRequest, bm.BackupSaveResponse),
         Api(ApiKey.BACKUP_CHECK, 0, 0, bm.BackupCheckRequest, bm.BackupCheckResponse),
         Api(ApiKey.BACKUP_PAUSE, 0, 0, bm.BackupPauseRequest, bm.BackupPauseResponse),

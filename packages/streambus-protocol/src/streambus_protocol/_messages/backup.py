@@ -16,7 +16,8 @@ class PartitionEnds(NamedTuple):
 
     ``next_offset``: the end of the log, committed or not. ``epochs``: the log's leader epochs,
     ascending; None if unchanged since the response with the request's token. ``forgetting_to``:
-    below this offset compaction may have removed tombstones and markers.
+    below this offset compaction may have removed tombstones and markers. ``clean_to`` and
+    ``forget_to``: the offsets of the committed compaction mark; 0 if it is a batch in the log.
     """
 
     partition_id: Int64
@@ -26,6 +27,8 @@ class PartitionEnds(NamedTuple):
     next_offset: Int64
     epochs: tuple[EpochStart, ...] | None
     forgetting_to: Int64 = 0
+    clean_to: Annotated[Int64, Since(1)] = 0
+    forget_to: Annotated[Int64, Since(1)] = 0
 
 
 class BackupEndsRequest(NamedTuple):

@@ -230,7 +230,8 @@ class ReplicaPosition(NamedTuple):
     """A follower's position in one partition.
 
     ``offset``: the log end offset. ``last_epoch``: the leader epoch of the last record; -1 for
-    none. ``durable``: the offset up to which the log is synced.
+    none. ``durable``: the offset up to which the log is synced. ``clean_to`` and ``forget_to``:
+    the offsets of its newest compaction mark; 0 for none, -1 if not reported.
     """
 
     partition_id: Int64
@@ -238,6 +239,8 @@ class ReplicaPosition(NamedTuple):
     offset: Int64
     last_epoch: Int32
     durable: Int64
+    clean_to: Annotated[Int64, Since(2)] = -1
+    forget_to: Annotated[Int64, Since(2)] = -1
 
 
 class ReplicaFetchRequest(NamedTuple):
@@ -258,11 +261,28 @@ class ReplicaFetchRequest(NamedTuple):
     metadata_index: Annotated[Int64, Since(1)] = -1
 
 
+class ReplicaCompaction(NamedTuple):
+    """A compaction mark, which a replica applies once the record at ``offset`` is committed.
+
+    Below ``clean_to`` only the last record of each key stays. Below ``forget_to`` tombstones are
+    removed too. ``history_ms`` and ``history_offsets``: the time and ``clean_to`` of earlier marks.
+    ``producers``: the producer state of the batches below ``clean_to``.
+    """
+
+    offset: Int64
+    clean_to: Int64
+    forget_to: Int64
+    history_ms: tuple[Int64, ...]
+    history_offsets: tuple[Int64, ...]
+    producers: bytes
+
+
 class ReplicaData(NamedTuple):
     """The new records and the watermarks of one partition.
 
     A ``diverging_end`` of 0 or more means that the logs differ. The value is then the leader's end
     offset for ``diverging_epoch``, and the response carries no other data for the partition.
+    ``compactions``: the marks that the follower lacks, to be stored after ``batches``.
     """
 
     partition_id: Int64
@@ -273,6 +293,7 @@ class ReplicaData(NamedTuple):
     diverging_epoch: Int32
     diverging_end: Int64
     batches: bytes
+    compactions: Annotated[tuple[ReplicaCompaction, ...], Since(2)] = ()
 
 
 class ReplicaFetchResponse(NamedTuple):
