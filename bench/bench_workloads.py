@@ -32,6 +32,7 @@ if TYPE_CHECKING:
 _SEARCHED = ["service", "keyed"]
 _SEARCHED_SYSTEMS = ["kafka", "listener", "native"]
 _DRAIN_S = 4
+_STEAL_CORES_MAX, _ATTEMPTS_MAX = 0.06, 3
 _WARM_UP = Shape(1, 12, 4, 2, 4_000, 500)
 """Many small requests, so that the JVM compiles Kafka's request path early."""
 
@@ -48,7 +49,7 @@ class Runner:
     def fixed_rate(self, name: str, system: str) -> dict[str, float]:
         """Measure a shape at its own rate."""
         timing = Timing(self._options.lead_in, self._options.seconds, _DRAIN_S)
-        return self._turn(name, system, parse_shape(name), timing)
+        return self._quiet_turn(name, system, parse_shape(name), timing)
 
     def search(self, name: str, system: str) -> dict[str, float]:
         """Find a shape's sustainable rate, with turns of half the length."""
@@ -56,9 +57,19 @@ class Runner:
         timing = Timing(options.lead_in / 2, options.seconds / 2, 2 * results.P99_MS_MAX / 1e3)
 
         def p99_ms_at(rate: int) -> float:
-            return self._turn(f"{name} at {rate}", system, shape._replace(rate=rate), timing)["p99"]
+            load = shape._replace(rate=rate)
+            return self._quiet_turn(f"{name} at {rate}", system, load, timing)["p99"]
 
         return {results.SUSTAINABLE: results.sustainable_rate(p99_ms_at, options.search_steps)}
+
+    def _quiet_turn(
+        self, label: str, system: str, shape: Shape, timing: Timing
+    ) -> dict[str, float]:
+        """Repeat a turn that lost CPU time to the hypervisor; keep the one that lost least."""
+        attempts = [self._turn(label, system, shape, timing)]
+        while attempts[-1]["steal"] > _STEAL_CORES_MAX and len(attempts) < _ATTEMPTS_MAX:
+            attempts.append(self._turn(label, system, shape, timing))
+        return min(attempts, key=lambda figures: figures["steal"])
 
     def _turn(self, label: str, system: str, shape: Shape, timing: Timing) -> dict[str, float]:
         if shape.feature == "java":  # the client's JVM is cold

@@ -34,6 +34,7 @@ UNITS = {
     "overdue": "records",
     "broker CPU": "cores",
     "client CPU": "cores",
+    "steal": "cores",
     "memory": "MB",
     "backlog read": "MB/s",
     SUSTAINABLE: "records/s",

@@ -93,7 +93,7 @@ def _total(processes: list[psutil.Process], read: Callable[[Any], float]) -> flo
 
 def _usage(brokers: list[int], clients: list[int], schedule: Schedule) -> dict[str, float]:
     """Watch the processes until the window ends."""
-    peak, readings = 0.0, []
+    peak, readings, stolen_s = 0.0, [], psutil.cpu_times().steal
     client_processes = [psutil.Process(pid) for pid in clients]
     for until in (schedule.begin, schedule.end):
         while (left_s := until - time.monotonic()) > 0:
@@ -104,7 +104,12 @@ def _usage(brokers: list[int], clients: list[int], schedule: Schedule) -> dict[s
         cpu_s = [_total(side, lambda each: sum(each.cpu_times()[:4])) for side in sides]
         readings.append((time.monotonic(), *cpu_s))
     took_s, broker_s, client_s = (after - before for before, after in zip(*readings, strict=True))
-    return {"broker CPU": broker_s / took_s, "client CPU": client_s / took_s, "memory": peak / 1e6}
+    return {
+        "broker CPU": broker_s / took_s,
+        "client CPU": client_s / took_s,
+        "memory": peak / 1e6,
+        "steal": (psutil.cpu_times().steal - stolen_s) / (schedule.end - schedule.start),
+    }
 
 
 def _schedule(rate: int, timing: Timing) -> Schedule:
