@@ -35,7 +35,6 @@ from streambus_broker.http.history import History
 from streambus_broker.jobs import Jobs
 from streambus_broker.liveness.control import ControllerService
 from streambus_broker.liveness.defaults_reporter import REPORT_S, DefaultsReporter
-from streambus_broker.liveness.level_2 import stamp_periodically
 from streambus_broker.liveness.log_comparison import CHECK_INTERVAL_S as COMPARE_S
 from streambus_broker.liveness.log_comparison import LogComparison
 from streambus_broker.liveness.losses import write_clean_shutdown
@@ -406,7 +405,6 @@ class Broker(BrokerAliases):
         jobs.every(STALLS_S, "watch_stalls", self.status.stalls.check)
         jobs.every(STAMP_S, "stamp_directory", node.stamps.check)
         jobs.every(COMPARE_S, "compare_logs", LogComparison(node, quorum).check)
-        jobs.spawn(stamp_periodically(node, quorum))
         jobs.every(REPORT_S, "topic_defaults", DefaultsReporter(node, quorum).check)
         outage = OutageLogger(self._cluster_problem, node.cluster_logger, node.steady_s)
         jobs.every(OUTAGE_CHECK_S, "watch_outage", outage.check)

@@ -126,6 +126,21 @@ def most_up_to_date(logs: Collection[LogEnd]) -> list[int]:
     return [broker_id for broker_id, rank in ranks.items() if rank == best]
 
 
+def is_complete(own: LogEnd, others: Collection[LogEnd], needed: int) -> bool | None:
+    """Whether an ISR member's log would win a comparison of ``needed`` members' logs.
+
+    Returns:
+        True if it would. Otherwise False if another log is more up to date, and None if only more
+        logs can decide.
+    """
+    matched = sum(own.broker_id in most_up_to_date((own, each)) for each in others)
+    if others and not matched:
+        return False
+    if 1 + matched >= needed:
+        return True
+    return False if matched < len(others) else None
+
+
 def with_leader(record: PartitionRecord, leader: int) -> PartitionRecord:
     """Set the partition's leader in a new epoch, and mark it as having all committed records."""
     return mark_proven(record, (leader,))._replace(

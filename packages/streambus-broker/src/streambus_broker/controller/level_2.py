@@ -2,7 +2,8 @@
 
 Old metadata logs are still replayed, and during a rolling upgrade old and new brokers apply the
 same commands. This module must therefore produce exactly the results of the older releases. It
-trusts a returning broker unless the broker reports a loss; `election` has the current rule.
+trusts a returning broker unless the broker reports a loss, so the broker applies the rule of
+`election` to itself before it registers (`liveness.losses`).
 """
 
 from __future__ import annotations
@@ -14,6 +15,8 @@ from streambus_broker.controller import election
 if TYPE_CHECKING:
     from streambus_broker.controller.election import Electable
     from streambus_broker.controller.records import PartitionRecord
+
+LEVEL = 2
 
 
 def apply_registration(

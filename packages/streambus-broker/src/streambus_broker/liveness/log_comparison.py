@@ -21,8 +21,9 @@ from streambus_broker.partitions.epochs import NO_EPOCH
 from streambus_protocol import ErrorCode, ReplicaEndsRequest, ReplicaEndsResponse
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterable, Sequence
 
+    from streambus_broker.controller.records import PartitionRecord
     from streambus_broker.partitions.node import Node
     from streambus_broker.partitions.replica import Replica
     from streambus_broker.quorum.metadata import MetadataQuorum
@@ -57,7 +58,8 @@ class LogComparison:
             self._index, self._waiting = state.index, self._find_waiting()
         if not self._waiting:
             return _IDLE_INTERVAL_S
-        logs = await self._collect(self._waiting)
+        records = [each.record for each in self._waiting]
+        logs = await collect_logs(node, self._quorum, records, state.live_brokers)
         electable, compared = state.electable(), []
         for topic, number, record in self._waiting:
             ends = tuple(logs.get(record.partition_id, ()))
@@ -99,26 +101,23 @@ class LogComparison:
             )  # fmt: skip
         return waiting
 
-    async def _collect(self, waiting: Sequence[PartitionRef]) -> dict[int, list[LogEnd]]:
-        """Query the log ends of all live ISR members in parallel; return them by partition id."""
-        requested: dict[int, list[int]] = {
-            each: [] for each in sorted(self._node.state.live_brokers)
-        }
-        for _, _, record in waiting:
-            for member in requested.keys() & record.in_sync:
-                requested[member].append(record.partition_id)
-        responses = await asyncio.gather(
-            *(
-                query_log_ends(self._node, self._quorum, *each)
-                for each in requested.items()
-                if each[1]
-            )
-        )
-        logs: dict[int, list[LogEnd]] = {}
-        for response in responses:
-            for partition_id, end in response.items():
-                logs.setdefault(partition_id, []).append(end)
-        return logs
+
+async def collect_logs(
+    node: Node, quorum: MetadataQuorum, records: Iterable[PartitionRecord], brokers: Iterable[int]
+) -> dict[int, list[LogEnd]]:
+    """Query the log ends of the ISR members among ``brokers``; return them by partition id."""
+    requested: dict[int, list[int]] = {each: [] for each in sorted(brokers)}
+    for record in records:
+        for member in requested.keys() & record.in_sync:
+            requested[member].append(record.partition_id)
+    responses = await asyncio.gather(
+        *(query_log_ends(node, quorum, *each) for each in requested.items() if each[1])
+    )
+    logs: dict[int, list[LogEnd]] = {}
+    for response in responses:
+        for partition_id, end in response.items():
+            logs.setdefault(partition_id, []).append(end)
+    return logs
 
 
 async def query_log_ends(
@@ -151,8 +150,11 @@ async def report_log_ends(
         return ReplicaEndsResponse(ErrorCode.NO_QUORUM, quorum.no_quorum_reason(), (), ())
     if node.storage.is_final:
         return ReplicaEndsResponse(ErrorCode.STORAGE_FAILED, str(node.storage.error), (), ())
-    if node.registration is None and node.state.cluster.level >= PROOF_LEVEL:
-        # This broker may still report lost records when it registers.
+    if node.registration is None and (
+        node.state.cluster.level >= PROOF_LEVEL or node.stamps.is_older_copy
+    ):
+        # This broker may still report lost records when it registers. At level 2, others need
+        # its response before they can register.
         return ReplicaEndsResponse(ErrorCode.STALE_BROKER_EPOCH, "not registered yet", (), ())
     ends = [replica_log_end(node.replicas.get(each)) for each in request.partition_ids]
     offsets, epochs = tuple(end for end, _ in ends), tuple(epoch for _, epoch in ends)

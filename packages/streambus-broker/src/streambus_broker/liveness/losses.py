@@ -8,14 +8,16 @@ everything that the broker acknowledged. Any other directory may have lost recor
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from streambus_broker.controller.election import PROOF_LEVEL
+from streambus_broker.controller import level_2
+from streambus_broker.controller.election import PROOF_LEVEL, LogEnd, is_complete
 from streambus_broker.errors import RefusedError
-from streambus_broker.liveness import level_2
 from streambus_broker.liveness.control import REQUEST_TIMEOUT_S
+from streambus_broker.liveness.log_comparison import collect_logs, replica_log_end
 from streambus_broker.log.keys import CLEAN_SHUTDOWN_KEY, partition_of
 from streambus_protocol import ErrorCode
 from streambus_storage import StorageError
@@ -44,14 +46,13 @@ async def add_recovery_info(
     """Add the proof of a clean stop, and any known data loss, to a registration.
 
     Raises:
-        RefusedError: The current metadata cannot be fetched now; a retry may succeed.
+        RefusedError: The current metadata or other replicas are unavailable; a retry may succeed.
     """
     is_only_member = quorum.is_sole_voter and not quorum.membership.learners
     is_intact = not (node.repaired.ids or quorum.vote_floor.has_lost_entries)
     if is_intact and (is_only_member or not quorum.machine.replay_end_index):
         return command  # no other replica exists; or the directory is new
-    if not await quorum.catch_up(REQUEST_TIMEOUT_S):
-        raise RefusedError(ErrorCode.NO_QUORUM, quorum.no_quorum_reason())
+    await _catch_up(quorum)
     level = node.state.cluster.level
     if node.is_caught_up:
         return command  # the same process registers again
@@ -59,7 +60,7 @@ async def add_recovery_info(
     if not is_only_member and level >= level_2.LEVEL and _has_lost_records(node):
         command = replace(command, is_older_copy=True)
     elif level == level_2.LEVEL:
-        command = replace(command, short_logs=await level_2.find_short_logs(node, quorum))
+        command = replace(command, short_logs=await _compare_own_logs(node, quorum))
     if level < PROOF_LEVEL:
         return command
     if is_only_member:
@@ -76,6 +77,65 @@ async def add_recovery_info(
         if not command.is_older_copy:  # a new generation number would hide the loss at restart
             command = replace(command, stamp=await node.stamps.write())
     return command
+
+
+async def _catch_up(quorum: MetadataQuorum) -> None:
+    if not await quorum.catch_up(REQUEST_TIMEOUT_S):
+        raise RefusedError(ErrorCode.NO_QUORUM, quorum.no_quorum_reason())
+
+
+async def _compare_own_logs(node: Node, quorum: MetadataQuorum) -> tuple[int, ...]:
+    """Run the election's log comparison before registering, which a level 2 controller cannot.
+
+    Returns:
+        The ids of the partitions whose ISR this broker must leave.
+
+    Raises:
+        RefusedError: After an unclean shutdown, too few ISR members have responded.
+    """
+    state, local_id = node.state, node.config.node_id
+    peers = sorted(state.brokers.keys() - {local_id})
+    quorum.update_peer_addresses()
+    live = [each for each in peers if each in state.live_brokers]
+    await asyncio.gather(
+        *(quorum.transport.wait_for_connection(each, REQUEST_TIMEOUT_S) for each in live)
+    )
+    logs = await collect_logs(node, quorum, (each.record for each in node.replicas.values()), peers)
+    await _catch_up(quorum)  # a member may have reported a loss before it responded
+    behind, absent = [], set[int]()
+    for replica in node.replicas.values():
+        record = replica.record
+        if local_id not in record.in_sync:
+            continue
+        end, epoch = replica_log_end(replica)
+        reported = logs.get(record.partition_id, ())
+        others = [each for each in reported if each.broker_id in record.in_sync]
+        minimum = state.min_in_sync(state.topics[replica.topic], replica.partition)
+        needed = min(minimum, len(record.in_sync))
+        verdict = is_complete(LogEnd(local_id, epoch, end), others, needed)
+        if verdict is None:
+            absent |= set(record.in_sync) - {local_id, *(each.broker_id for each in others)}
+        elif not verdict:
+            behind.append(record.partition_id)
+    if absent and _has_crashed(node):
+        detail = (
+            "this broker did not stop cleanly, and must compare its logs with those of broker"
+            f" {', '.join(map(str, sorted(absent)))}; start it, with an empty data directory if"
+            " its disk is lost"
+        )
+        node.cluster_logger.warning("register", f"cannot register yet: {detail}", sparse=True)
+        raise RefusedError(ErrorCode.NOT_ENOUGH_REPLICAS, detail)
+    return tuple(sorted(behind))
+
+
+def _has_crashed(node: Node) -> bool:
+    """Whether the previous process should have left a clean-shutdown marker, and did not."""
+    previous = node.state.brokers[node.config.node_id]
+    if previous.level_max < PROOF_LEVEL:
+        return False  # that release writes no marker, but stamps its directory every ten seconds
+    with contextlib.suppress(StorageError):
+        return node.store.tree.get(CLEAN_SHUTDOWN_KEY) != previous.incarnation
+    return True
 
 
 def _has_lost_records(node: Node) -> bool:

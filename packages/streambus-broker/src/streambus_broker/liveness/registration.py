@@ -12,6 +12,7 @@ import math
 from typing import TYPE_CHECKING
 
 from streambus_broker.controller import commands as c
+from streambus_broker.controller import level_2
 from streambus_broker.controller.describe import ACTIVE_STATES
 from streambus_broker.controller.lease import CONTROLLER_LEASE_FRACTION, Lease
 from streambus_broker.errors import BrokerError, RefusedError, UncertainError
@@ -282,7 +283,8 @@ class Registration:
         quorum.store_cluster_id()
         quorum.update_peer_addresses()
         node.cluster_logger.info("register", "broker registered", epoch=epoch)
-        if command.is_older_copy:
+        # At level 2, a registration cannot include the directory's new stamp.
+        if command.is_older_copy or node.state.cluster.level == level_2.LEVEL:
             node.stamps.pause_fetching(*node.replicas)
 
     async def _keepalive(self) -> None:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING
 
-from streambus_broker.controller.election import PROOF_LEVEL
+from streambus_broker.controller import level_2
 from streambus_broker.network.peers import PeerConnection, PeerError, connect
 from streambus_broker.partitions.compaction_marks import store_marks
 from streambus_broker.partitions.delete_records import shorten
@@ -263,7 +263,7 @@ class Fetcher:
                     end = stored.epochs.truncation_offset(leader_end, log.next_offset)
                     drops_epoch = leader_end.epoch < stored.epochs.latest
                     self._truncate(replica, end)
-                    if drops_epoch and node.state.cluster.level >= PROOF_LEVEL:
+                    if drops_epoch and node.state.cluster.level >= level_2.LEVEL:
                         self.remove_partition(action.partition_id)
                         node.stamps.pause_fetching(action.partition_id)
                 case TruncateFully(_, offset):
