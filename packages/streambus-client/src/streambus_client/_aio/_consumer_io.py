@@ -244,7 +244,7 @@ class AsyncFetchingClient(AsyncClient):
         if not self._core.needs_update(now):
             return
         bounded = min(max(deadline, now + 0.2), now + self._session.options.request_timeout_s)
-        await self._run_shared("what is read", partial(self._update_positions_until, bounded))
+        await self._run_shared("positions", partial(self._update_positions_until, bounded))
 
     async def _update_positions_until(self, deadline: float) -> None:
         try:
@@ -330,7 +330,7 @@ class AsyncFetchingClient(AsyncClient):
             if not each.reply.done and each.leader_checks.at <= now
         ]  # fmt: skip
         if overdue:
-            await self._run_shared("who leads", partial(self._refresh_leaders, overdue))
+            await self._run_shared("leaders", partial(self._refresh_leaders, overdue))
 
     async def _refresh_leaders(self, overdue: list[InFlightFetch]) -> None:
         await self._run(self._core.refresh_leaders([fetch.call for fetch in overdue]))

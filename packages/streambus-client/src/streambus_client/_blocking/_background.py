@@ -180,7 +180,7 @@ class BackgroundSender:
                 return  # another thread replaced this thread after an interrupted start
             self._wakeups.attach(loop, notify)
         try:
-            if loop is not None:
+            if loop is not MAINTENANCE:
                 task = Task()
                 step = partial(self._send_step, loop, task)
             self._run_loop(step, waiter)

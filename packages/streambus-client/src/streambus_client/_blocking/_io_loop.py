@@ -234,8 +234,7 @@ def has_many_senders() -> bool:
 
 def in_io_loop() -> bool:
     """Whether the caller runs in the loop's thread, as a finalizer may."""
-    loop = _shared.loop
-    return loop is not None and loop.thread is threading.current_thread()
+    return isinstance(threading.current_thread(), SharedThread)
 
 
 _shared = _SharedLoop()
