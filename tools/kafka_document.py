@@ -144,7 +144,7 @@ later parts fail too, because they use settings of brokers or groups.
   by time. Kafka's retention uses the time of the segment's file, and its searches skip them.
 - The broker leaves aborted records out for `read_committed`. Clients see markers as control
   records of an unknown type.
-- Below cluster level 5, compaction appends such control records, too. ListOffsets excludes them from
+- Below cluster level 5, compaction appends such control records, too. ListOffsets omits them from
   the end offset, so a consumer's position may be beyond that offset until the next write.
 - The `Reader` of segmentio's kafka-go 0.4 skips no control record, from Kafka either. It delivers
   ours as tombstones with the key `00 00 ff ff`: ignore them.
