@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from streambus_broker.kafka.sasl import SASL_HANDSHAKE
-from streambus_broker.kafka.settings import FIXED, IGNORED, SHARED
 from streambus_broker.kafka.table import API_VERSIONS, SUPPORTED_APIS, api_versions_response
 from streambus_protocol import kafka
 from tools import ROOT
@@ -32,7 +31,7 @@ _NOTES = {
     "CreateAcls": "[Stored as written](../operations/security.md#kafka-acls). Requests are atomic.",
     "AlterPartitionReassignments": "Requests are atomic.",
     "DescribeLogDirs": "One directory for each broker.",
-    "ListConfigResources": "Topics and brokers.",
+    "ListConfigResources": "Topics, brokers, and groups that have settings.",
     "Fetch": "A fetch session (KIP-227) belongs to its connection. Consumers"
     " read from a replica in their rack (KIP-392).",
     "Metadata": "By name or by id. Each broker names itself as the controller: it accepts"
@@ -42,7 +41,6 @@ _NOTES = {
     "FindCoordinator": "For groups and transactions.",
     "JoinGroup": "Any protocol type, with static membership (KIP-345). Membership survives a"
     " coordinator failover.",
-    "CreateTopics": "The cluster places the replicas: assignments are refused.",
     "InitProducerId": "Each start of a transactional producer raises its epoch, which fences its"
     " predecessor.",
     "AddPartitionsToTxn": "A late batch for a partition that was not added again is refused.",
@@ -53,37 +51,18 @@ _NOTES = {
     "DescribeProducers": "The coordinator epoch is always -1.",
     "DescribeQuorum": "Without times, directory ids and listeners.",
     "AlterReplicaLogDirs": "Accepts only the broker's one directory.",
-    "DescribeConfigs": "Topics and brokers.",
-    "IncrementalAlterConfigs": "Topics.",
-    "AlterConfigs": "Topics.",
+    "DescribeConfigs": "Topics, brokers and groups.",
+    "IncrementalAlterConfigs": "Topics, brokers and groups.",
+    "AlterConfigs": "Topics, brokers and groups.",
     "DeleteRecords": "To the exact offset. A batch that holds the offset stays whole on disk and"
     " in backups.",
 }
 
 _SETTINGS = """
-## Topic settings
+## Settings
 
-These have their Kafka names and values: {settings}.
-`max.message.bytes` can be at most 15 MiB.
-
-These tune Kafka's files or its tiered storage. They are accepted, have no effect, and are not
-stored: {without_effect}.
-
-These control features that StreamBus lacks. Only the value that turns the feature off is accepted,
-and it is not stored:
-
-| Setting | Accepted value | Reason |
-|---|---|---|
-{fixed}
-
-Kafka 4's default for `message.timestamp.after.max.ms`, one hour, is a limit too, and is refused.
-
-Any other setting or value is refused with `INVALID_CONFIG`, and the topic is not created or
-changed. Deleting a setting that is not set succeeds.
-
-MirrorMaker 2 cannot create or update the copy of a topic that has a refused value. Add the setting
-to its `config.properties.exclude`, and leave `auto_create_topics` off: otherwise the copy is
-created with the default retention and cleanup policy.
+Settings of topics, brokers and groups have
+[Kafka's names and values](../reference/settings.md#kafkas-names).
 
 ## Tested clients
 
@@ -127,7 +106,8 @@ later parts fail too, because they use settings of brokers or groups.
 - `acks=all` waits for the in-sync replicas' disks; Kafka waits only for their memory.
 - Topics are created on first use only if `auto_create_topics` is set.
 - `min.insync.replicas` is a majority unless it is set.
-- The records of a batch may take four times `max.message.bytes` when they are decompressed.
+- A batch has at most 99 MiB. It may decompress to 64 MiB, or to 100 MiB if `max.message.bytes`
+  is above 15 MiB.
 - A request may name 100,000 topics, partitions, replicas and groups together, or five times
   `partitions_max` if that is more. Produce, Fetch, Metadata, the requests about offsets and a few
   others may name half as many. The broker closes the connection of a larger request.
@@ -149,7 +129,7 @@ later parts fail too, because they use settings of brokers or groups.
 - The `Reader` of segmentio's kafka-go 0.4 skips no control record, from Kafka either. It delivers
   ours as tombstones with the key `00 00 ff ff`: ignore them.
   Empty batches in their place would make kafka-go repeat records, and KafkaJS spin.
-- Settings of brokers and groups cannot be changed through Kafka's APIs. Quotas apply to Kafka's
+- Log levels, listeners and connection limits cannot be changed at run time. Quotas apply to Kafka's
   clients, but only `streambus quota` shows and changes them.
 - Share groups (KIP-932), streams groups (KIP-1071), two-phase commit (KIP-939), client telemetry
   (KIP-714), delegation tokens and Kerberos are not supported.
@@ -170,15 +150,7 @@ def render() -> str:
         f" {_NOTES.get(kafka.APIS[key].name, '')} |"
         for key, versions in sorted(rows)
     ]
-    settings = _SETTINGS.format(
-        settings=", ".join(f"`{name}`" for name in SHARED),
-        without_effect=", ".join(f"`{name}`" for name in sorted(IGNORED)),
-        fixed="\n".join(
-            f"| `{name}` | {f'`{value}`' if value else 'empty'} | {reason} |"
-            for name, (value, reason) in FIXED.items()
-        ),
-    )
-    return _INTRODUCTION + "\n".join(lines) + "\n" + settings
+    return _INTRODUCTION + "\n".join(lines) + "\n" + _SETTINGS
 
 
 if __name__ == "__main__":

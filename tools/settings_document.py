@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from streambus_broker import BrokerConfig, TopicSettings
+from streambus_broker.config.kafka_definitions import DEFINITIONS
+from streambus_broker.config.scoped import BrokerSettings, GroupSettings
 from streambus_broker.config.table import SettingSpec, settings_of
 from tools import ROOT
 
@@ -28,6 +30,49 @@ TOPIC = """
 Unset values come from `default_<setting>`.
 """
 
+GROUP = """
+## Groups
+
+`streambus group settings GROUP -c NAME=VALUE` and `Admin.alter_group_settings` change these. They
+remain when the group is deleted. Members of Kafka's classic protocol bring their own timeouts.
+"""
+
+RUN_TIME = """
+## Brokers at run time
+
+`streambus cluster settings --node NODE|all -c NAME=VALUE` and `Admin.alter_broker_settings` change
+these, and any `default_<setting>` except `default_min_insync_replicas`. A broker's own value
+overrides the value for all brokers. Set topic defaults for all: each leader applies its own.
+"""
+
+KAFKA = """
+## Kafka's names
+
+Kafka clients use Kafka's names and ranges, and read every value back as they set it. A change with
+an unknown name or an invalid value is refused whole. Deleting an unset setting succeeds.
+
+- *Stored only* marks the tuning of Kafka's files and threads. Native clients see such a value as
+  `kafka.NAME`.
+- The broker settings that hold topic defaults, such as `log.retention.ms`, can be changed too,
+  except `min.insync.replicas`. Other broker settings are read-only.
+- While `max.message.bytes` is unset, Kafka producers have Kafka's limit of 1,048,588 bytes.
+- MirrorMaker 2 cannot copy a topic that has a refused value. Add the setting to its
+  `config.properties.exclude`.
+
+| resource | Kafka's name | in StreamBus |
+|---|---|---|"""
+
+
+def _kafka_rows() -> list[str]:
+    rows = []
+    for scope, table in DEFINITIONS.items():
+        for each in table.values():
+            meaning = f"`{each.native}`" if each.native else "stored only"
+            if each.missing:
+                meaning = f"only `{each.default}`: StreamBus has no {each.missing}"
+            rows.append(f"| {scope} | `{each.name}` | {meaning} |")
+    return rows
+
 
 def _range(facts: SettingSpec) -> str:
     if facts.choices:
@@ -35,7 +80,8 @@ def _range(facts: SettingSpec) -> str:
     if facts.minimum is None:
         return ""
     high = "" if facts.maximum == 2**63 - 1 else f" to {facts.maximum:,}"
-    return f"{facts.minimum:,}{high or ' or more'}" + ("; -1: no limit" if facts.unlimited else "")
+    special = "; or -1" if "-1 means" in facts.help else "; -1: no limit"
+    return f"{facts.minimum:,}{high or ' or more'}" + (special if facts.unlimited else "")
 
 
 def _default(value: object) -> str:
@@ -57,6 +103,8 @@ def _table(model: type) -> list[str]:
 def render() -> str:
     """The whole document."""
     parts = [INTRODUCTION, *_table(BrokerConfig), TOPIC, *_table(TopicSettings)]
+    parts += [GROUP, *_table(GroupSettings), RUN_TIME, *_table(BrokerSettings)]
+    parts += [KAFKA, *_kafka_rows()]
     return "\n".join(parts) + "\n"
 
 

@@ -180,7 +180,7 @@ def test_topic_settings_parse_and_override() -> None:
     [
         ("retention_ms", "-2"),
         ("retention_bytes", -2),
-        ("max_message_bytes", 16 * 1024 * 1024),
+        ("max_message_bytes", 2**31),
         ("compression", "brotli"),
         ("cleanup_policy", "shrink"),
         ("retention.ms", "1"),

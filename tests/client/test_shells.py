@@ -371,13 +371,13 @@ def test_invalid_requests_are_reported(name: str, address: str, new_topic: NewTo
                 await maybe_await(producer.submit_many(topic, [b"", b""], [b""]))
             for keys in (None, [b"k", b"k"]):
                 with pytest.raises(RecordTooLargeError, match="split it"):
-                    await maybe_await(producer.submit_many(topic, [b"", b"x" * (17 << 20)], keys))
+                    await maybe_await(producer.submit_many(topic, [b"", bytes(101 << 20)], keys))
             with pytest.raises(InvalidArgumentError, match="headers"):
                 await maybe_await(producer.send(topic, b"", headers=[("h", 1)]))
             with pytest.raises(RecordTooLargeError):
                 await maybe_await(producer.send(topic, b"x" * 3000))
             with pytest.raises(RecordTooLargeError, match="split it"):
-                await maybe_await(producer.send(topic, b"x" * (17 << 20)))
+                await maybe_await(producer.send(topic, bytes(101 << 20)))
             future = await maybe_await(producer.submit(topic, b"x" * 3000))
             with pytest.raises(RecordTooLargeError):
                 await maybe_await(future.result())

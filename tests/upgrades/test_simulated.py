@@ -13,7 +13,7 @@ SEEDS_MAX = 10
 MUTANTS = [
     Mutant(
         "new-command-before-its-level", "quorum.metadata", "MetadataQuorum._check_level",
-        "needed > present", "False", "cannot read",
+        "check_level(self.state, command)", "pass", "cannot read",
     ),
     Mutant(
         "refused-rise-enters-the-log", "quorum.metadata", "MetadataQuorum._check_level",

@@ -1,24 +1,37 @@
-"""Topic settings through Kafka's APIs: a change is applied as in Kafka, or refused whole."""
+"""Settings through Kafka's APIs: a change is applied as in Kafka, or refused whole."""
 
+import time
 from uuid import uuid4
 
 import pytest
 
 from streambus_broker.embedded import EmbeddedBroker
+from streambus_client import Admin
+from streambus_protocol import Codec
 from streambus_protocol.kafka import KafkaErrorCode as Code
+from streambus_protocol.kafka import encode_record_batch
 from streambus_protocol.kafka.messages import alter_configs, create_topics, describe_configs
 from streambus_protocol.kafka.messages import incremental_alter_configs as incremental
+from streambus_protocol.kafka.messages.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest
+from streambus_protocol.kafka.messages.find_coordinator import FindCoordinatorRequest
 from tests.repository.conftest import ROOT
 from tests.support.kafka_client import KafkaClient
+from tests.support.waiting import wait_until
 
-TOPIC = 2
+TOPIC, BROKER, GROUP = 2, 4, 32
 SET, DELETE, APPEND = range(3)
 NO_LIMIT = str(2**63 - 1)
 
 
 @pytest.fixture(scope="module")
-def client():
-    with EmbeddedBroker(kafka=True) as broker, KafkaClient(broker.kafka_address) as connected:
+def broker():
+    with EmbeddedBroker(kafka=True) as started:
+        yield started
+
+
+@pytest.fixture(scope="module")
+def client(broker):
+    with KafkaClient(broker.kafka_address) as connected:
         yield connected
 
 
@@ -41,9 +54,9 @@ def replace(client, topic, settings):
     return client.ask(alter_configs.AlterConfigsRequest((resource,)), 2).responses[0]
 
 
-def change(client, topic, *changes):
+def change(client, topic, *changes, kind=TOPIC):
     configs = tuple(incremental.AlterableConfig(*one) for one in changes)
-    resource = incremental.AlterConfigsResource(TOPIC, topic, configs)
+    resource = incremental.AlterConfigsResource(kind, topic, configs)
     return client.ask(incremental.IncrementalAlterConfigsRequest((resource,)), 1).responses[0]
 
 
@@ -51,8 +64,8 @@ def update(client, topic, settings):
     return change(client, topic, *((name, SET, value) for name, value in settings.items()))
 
 
-def described(client, topic):
-    resource = describe_configs.DescribeConfigsResource(TOPIC, topic, None)
+def described(client, topic, kind=TOPIC):
+    resource = describe_configs.DescribeConfigsResource(kind, topic, None)
     (found,) = client.ask(describe_configs.DescribeConfigsRequest((resource,)), 4).results
     return {one.name: one.value for one in found.configs}
 
@@ -66,6 +79,94 @@ def test_one_setting_is_set_and_all_others_are_deleted(client, topic):
     assert update(client, topic, {"retention.bytes": "5000"}).error_code == 0
     assert change(client, topic, ("retention.ms", SET, "-1"), *deletions).error_code == 0
     assert described(client, topic) == before | {"retention.ms": "-1"}
+
+
+def produce(client, topic, value=b"v", ahead_ms=(0,), codec=Codec.NONE):
+    batch = encode_record_batch(
+        [value] * len(ahead_ms), base_timestamp_ms=int(time.time() * 1000),
+        timestamp_deltas=list(ahead_ms), codec=codec,
+    )  # fmt: skip
+    return client.produce(topic, batch)
+
+
+def test_described_settings_create_an_equal_topic(client, topic):
+    settings, copy = described(client, topic), uuid4().hex
+    assert len(settings) == 37
+    created = create(client, copy, settings)
+    assert {each.name: each.value for each in created.configs} == settings
+    assert described(client, copy) == settings
+
+
+def test_native_change_replaces_kafkas_spelling(broker, client, topic):
+    assert update(client, topic, {"cleanup.policy": "delete,compact"}).error_code == 0
+    with Admin(broker.address) as admin:
+        admin.alter_topic(topic, config={"cleanup_policy": "compact"})
+    assert described(client, topic)["cleanup.policy"] == "compact"
+
+
+@pytest.mark.parametrize(
+    ("settings", "refused"),
+    [
+        ({}, [2]),
+        ({"message.timestamp.before.max.ms": "600000"}, [1, 2]),
+        ({"message.timestamp.after.max.ms": NO_LIMIT}, []),
+        ({"message.timestamp.type": "LogAppendTime"}, []),
+    ],
+)
+def test_timestamp_limits_name_the_records(client, topic, settings, refused):
+    assert update(client, topic, settings).error_code == 0
+    result = produce(client, topic, ahead_ms=(0, -7_200_000, 7_200_000))
+    assert result.error_code == (Code.INVALID_TIMESTAMP if refused else 0)
+    assert [each.batch_index for each in result.record_errors] == refused
+
+
+@pytest.mark.parametrize(
+    ("settings", "size", "codec", "code"),
+    [
+        ({}, 1_048_516, Codec.NONE, 0),  # a batch of 1,048,588 bytes
+        ({}, 1_048_517, Codec.NONE, Code.MESSAGE_TOO_LARGE),
+        ({"max.message.bytes": "1048576"}, 1_048_516, Codec.NONE, Code.MESSAGE_TOO_LARGE),
+        ({}, 17_000_000, Codec.NONE, Code.MESSAGE_TOO_LARGE),
+        ({"max.message.bytes": "20971520"}, 17_000_000, Codec.NONE, 0),
+        ({}, 5_000_000, Codec.GZIP, 0),
+        ({"compression.type": "uncompressed"}, 5_000_000, Codec.GZIP, Code.MESSAGE_TOO_LARGE),
+        ({"max.decompressed.message.bytes": "1000"}, 2_000, Codec.GZIP, Code.INVALID_RECORD),
+    ],
+)
+def test_size_limits(client, topic, settings, size, codec, code):
+    assert replace(client, topic, settings).error_code == 0
+    assert produce(client, topic, bytes(size), codec=codec).error_code == code
+    assert [len(each.values[0]) for each in client.read(topic)] == ([] if code else [size])
+
+
+@pytest.mark.parametrize("name", ["", "1"])
+def test_broker_setting_is_the_default_of_topics(client, topic, name):
+    key = "message.max.bytes"
+    refusal = change(client, name, (key, SET, "500"), ("node.id", SET, "2"), kind=BROKER)
+    assert refusal.error_code == Code.INVALID_REQUEST
+    assert described(client, "1", BROKER)[key] == "1048588"
+    assert change(client, name, (key, SET, "500"), kind=BROKER).error_code == 0
+    assert described(client, name, BROKER)[key] == "500"
+    assert described(client, topic)["max.message.bytes"] == "500"
+    assert produce(client, topic, bytes(600)).error_code == Code.MESSAGE_TOO_LARGE
+    assert change(client, name, (key, DELETE, None), kind=BROKER).error_code == 0
+    assert produce(client, topic, bytes(600)).error_code == 0
+
+
+def test_group_setting_reaches_members_and_the_native_admin(broker, client, topic):
+    key = "consumer.heartbeat.interval.ms"
+    for refused in ((key, SET, "10"), ("share.isolation.level", SET, "read_committed")):
+        assert change(client, "g", refused, kind=GROUP).error_code == Code.INVALID_CONFIG
+    assert change(client, "g", (key, SET, "7000"), kind=GROUP).error_code == 0
+    assert described(client, "g", GROUP)[key] == "7000"
+    with Admin(broker.address) as admin:
+        found = admin.alter_group_settings("g")
+    assert [each.value for each in found if each.source == "group"] == ["7000"]
+    join = ConsumerGroupHeartbeatRequest(
+        "g", "m", 0, rebalance_timeout_ms=1000, subscribed_topic_names=(topic,), topic_partitions=()
+    )
+    client.ask(FindCoordinatorRequest("g"), 3)
+    wait_until(lambda: client.ask(join, 1).heartbeat_interval_ms == 7000, "the member has joined")
 
 
 def test_deleting_an_unset_setting_needs_the_topic(client, topic):
@@ -102,13 +203,13 @@ def test_no_op_values_are_accepted(client, topic, call):
 @pytest.mark.parametrize(
     ("name", "value"),
     [
-        ("message.timestamp.before.max.ms", "3600000"),
-        ("message.timestamp.after.max.ms", "3600000"),
+        ("message.timestamp.before.max.ms", "-1"),
+        ("segment.ms", "soon"),
         ("message.timestamp.difference.max.ms", "0"),
         ("remote.storage.enable", "true"),
-        ("unclean.leader.election.enable", "true"),
-        ("leader.replication.throttled.replicas", "*"),
-        ("max.decompressed.message.bytes", "1000"),
+        ("unclean.leader.election.enable", "yes"),
+        ("retention.bytes", "1GiB"),
+        ("max.decompressed.message.bytes", "0"),
         ("retention.msec", "1"),
     ],
 )
@@ -125,7 +226,13 @@ def test_unsupported_value_refuses_the_whole_change(client, topic, name, value):
 @pytest.mark.parametrize(
     ("name", "value", "expected"),
     [
-        ("cleanup.policy", "compact, delete", "delete,compact"),
+        ("cleanup.policy", "compact, delete", "compact,delete"),
+        ("cleanup.policy", "", ""),
+        ("retention.bytes", "-7", "-7"),
+        ("segment.bytes", "+52428800", "52428800"),
+        ("min.cleanable.dirty.ratio", ".0001", "1.0E-4"),
+        ("max.message.bytes", "2147483647", "2147483647"),
+        ("leader.replication.throttled.replicas", "0:1, 1:1", "0:1,1:1"),
         ("cleanup.policy", " delete , compact", "delete,compact"),
         ("cleanup.policy", "compact,compact", "compact"),
         ("message.timestamp.type", "LogAppendTime ", "LogAppendTime"),

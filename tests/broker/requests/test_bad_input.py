@@ -159,7 +159,7 @@ def test_a_large_frame_is_fine_after_the_handshake_and_too_large_is_not(
     client.create_topic("t", 1, max_message_bytes="15MiB")
     assert client.produce("t", b"x" * (14 << 20)).error == 0
     assert len(client.fetch("t", 0, size=1).batches) > 14 << 20
-    client.socket.sendall(struct.pack(">IHBBI", (16 << 20) + 1, 2, 0, 0, 1))
+    client.socket.sendall(struct.pack(">IHBBI", (100 << 20) + 1, 2, 0, 0, 1))
     assert client.is_closed()
     assert counters(broker) == {"garbage": 1}
 

@@ -24,6 +24,7 @@ from streambus_protocol import (
     AlterLinkRequest,
     AlterMemberRequest,
     AlterQuotaRequest,
+    AlterSettingsRequest,
     AlterTopicsRequest,
     AlterUserRequest,
     ApiKey,
@@ -159,6 +160,10 @@ TABLE: dict[ApiKey, tuple[Any, tuple[str, ...]]] = {
     ApiKey.ALTER_GRANTS: (AlterGrantsRequest("", (), ()), ("admin",)),
     ApiKey.ALTER_ACLS: (AlterAclsRequest((), ()), ("admin",)),
     ApiKey.ALTER_CLIENT_QUOTAS: (AlterClientQuotasRequest(()), ("operate",)),
+    ApiKey.ALTER_SETTINGS: (
+        AlterSettingsRequest("broker", "", {"default_flush_ms": None}, True),
+        ("operate",),
+    ),
     ApiKey.ALTER_QUOTA: (AlterQuotaRequest("", {}), ("operate",)),
     ApiKey.REVOKE_CERTIFICATES: (RevokeCertificatesRequest("user", "b b"), ("admin",)),
     ApiKey.READ_AUDIT: (ReadAuditRequest(1, 1), ("audit",)),

@@ -10,7 +10,7 @@ from streambus_client import Admin, AsyncProducer, Consumer, Producer
 from streambus_client.errors import RecordTooLargeError
 
 MIB = 1024 * 1024
-HUGE = random.Random(1).randbytes(16 * MIB)
+HUGE = random.Random(1).randbytes(MIB) * 100
 
 
 @pytest.fixture(scope="module")

@@ -42,6 +42,7 @@ from streambus_broker.liveness.outage import CHECK_INTERVAL_S as OUTAGE_CHECK_S
 from streambus_broker.liveness.outage import OutageLogger, outage_reason
 from streambus_broker.liveness.registration import IncompatibleReleaseError, Registration
 from streambus_broker.liveness.storage_watch import CHECK_INTERVAL_S, StorageWatch
+from streambus_broker.liveness.unclean_elections import UNCLEAN_CHECK_S, UncleanElections
 from streambus_broker.log.store import LogStore
 from streambus_broker.network.listener import bind
 from streambus_broker.network.server import DataServer
@@ -394,6 +395,7 @@ class Broker(BrokerAliases):
             "watch_loop", lambda: self.lag.watch(lambda: node.server.bytes_in, self._sink.tick)
         )
         jobs.supervise("control", control.run)
+        jobs.every(UNCLEAN_CHECK_S, "unclean_elections", UncleanElections(node, self.quorum).check)
         jobs.supervise("watch_office", self.registration.watch_leadership)
         jobs.every(CHECK_S, "in_sync_sets", in_sync.check)
         jobs.every(COORDINATE_S, "coordinate", self.coordinators.check)

@@ -29,6 +29,8 @@ from streambus_protocol._messages.admin import (
     AlterGrantsResponse,
     AlterQuotaRequest,
     AlterQuotaResponse,
+    AlterSettingsRequest,
+    AlterSettingsResponse,
     AuditHead,
     ClientQuota,
     ClusterSetting,
@@ -287,6 +289,7 @@ from streambus_protocol._records.columns import (
 )
 from streambus_protocol._records.compression import DECOMPRESSED_BYTES_MAX, Codec
 from streambus_protocol._records.header import (
+    BATCH_BYTES_MAX,
     BATCH_HEADER_BYTES,
     KAFKA_MAGIC,
     NO_PRODUCER_ID,
@@ -325,6 +328,7 @@ __all__ = [
     "ACKS_NONE",
     "APIS",
     "AUDIT_START",
+    "BATCH_BYTES_MAX",
     "BATCH_HEADER_BYTES",
     "COORDINATION_PARTITIONS",
     "COORDINATION_TOPIC",
@@ -364,6 +368,8 @@ __all__ = [
     "AlterMemberResponse",
     "AlterQuotaRequest",
     "AlterQuotaResponse",
+    "AlterSettingsRequest",
+    "AlterSettingsResponse",
     "AlterTopicsRequest",
     "AlterTopicsResponse",
     "AlterUserRequest",

@@ -58,6 +58,8 @@ class ErrorCode(IntEnum):
     DUPLICATE_SEQUENCE = 42
     MISSING_KEY = 43
     UNKNOWN_SCHEMA = 44
+    INVALID_TIMESTAMP = 45
+    INVALID_ASSIGNMENT = 46
     NOT_AUTHENTICATED = 50
     NOT_ALLOWED = 51
     UNKNOWN_GROUP = 60
@@ -158,6 +160,8 @@ _ADVICE: dict[ErrorCode, str] = {
     ErrorCode.UNKNOWN_SCHEMA: (
         "The topic only accepts records that carry the id of one of its schemas."
     ),
+    ErrorCode.INVALID_TIMESTAMP: "A record's timestamp is outside the range that the topic allows.",
+    ErrorCode.INVALID_ASSIGNMENT: "Assign the same number of distinct brokers to each partition.",
     ErrorCode.NOT_AUTHENTICATED: "The client is not authenticated; log in.",
     ErrorCode.NOT_ALLOWED: "Permission denied; ask an administrator.",
     ErrorCode.NO_QUORUM: "No majority of the voters can be reached; try again.",

@@ -29,6 +29,7 @@ from streambus_broker.config.table import (
 )
 from streambus_broker.config.topics import (
     CLEANUP_POLICIES,
+    EXTENDED_SETTINGS,
     MAX_MESSAGE_BYTES_MAX,
     MIN_INSYNC_REPLICAS_MAX,
     SINGLE_TOPIC_SETTINGS,
@@ -44,7 +45,7 @@ _PATHS = ("data_dir", "security", "oauth_keys", "token", "backup_key", "link_pro
 _TOPIC_DEFAULTS = {
     key: default
     for key, (_, default, _) in settings_of(TopicSettings).items()
-    if key not in SINGLE_TOPIC_SETTINGS
+    if key not in SINGLE_TOPIC_SETTINGS | EXTENDED_SETTINGS
 }
 
 
@@ -283,7 +284,7 @@ class BrokerConfig(ConfigAliases):
     )
 
     request_bytes_max: int = setting(
-        16 * MIB, "largest request in bytes", minimum=64 * KIB, maximum=GIB
+        100 * MIB, "largest request in bytes", minimum=64 * KIB, maximum=GIB
     )
     handshake_request_bytes_max: int = setting(
         64 * KIB, "largest request in bytes before the handshake", minimum=KIB, maximum=MIB
@@ -386,7 +387,7 @@ class BrokerConfig(ConfigAliases):
     )  # fmt: skip
     default_max_message_bytes: int = setting(
         _TOPIC_DEFAULTS["max_message_bytes"], "max_message_bytes of topics that do not set it",
-        minimum=KIB, maximum=MAX_MESSAGE_BYTES_MAX,
+        minimum=0, maximum=MAX_MESSAGE_BYTES_MAX,
     )  # fmt: skip
     default_compression: str = setting(
         _TOPIC_DEFAULTS["compression"], "compression of topics that do not set it",

@@ -12,6 +12,7 @@ Rules:
 from __future__ import annotations
 
 import dataclasses
+from functools import cache
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from streambus_broker.errors import ConfigError, SettingError
@@ -28,7 +29,10 @@ SECOND_MS = 1000
 MINUTE_MS = 60 * SECOND_MS
 HOUR_MS = 60 * MINUTE_MS
 DAY_MS = 24 * HOUR_MS
+INT32_MAX = 2**31 - 1
 INT64_MAX = 2**63 - 1
+KAFKA_PREFIX = "kafka."
+"""The prefix of values that are stored only for Kafka clients to read back."""
 
 _TRUE = frozenset({"true", "yes", "on", "1"})
 _FALSE = frozenset({"false", "no", "off", "0"})
@@ -70,6 +74,7 @@ def setting(
     return dataclasses.field(default=default, metadata={"facts": spec})
 
 
+@cache
 def settings_of(table: type) -> dict[str, tuple[type, Any, SettingSpec]]:
     """Map a dataclass's settings to their type, default and `SettingSpec`, in declaration order."""
     kinds = {"int": int, "bool": bool, "str": str}

@@ -7,34 +7,71 @@ A topic stores only the settings that differ from the cluster's defaults
 from __future__ import annotations
 
 import dataclasses
+import re
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import TYPE_CHECKING, Self
 
 from streambus_broker.config.table import (
     DAY_MS,
+    INT32_MAX,
     INT64_MAX,
+    KAFKA_PREFIX,
     KIB,
     MIB,
     check_settings,
-    parse_settings,
+    parse_setting,
     setting,
 )
+from streambus_broker.errors import SettingError
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from streambus_broker.errors import SettingError
-
 MIN_INSYNC_REPLICAS_MAX = 32_767
-CLEANUP_POLICIES = ("delete", "compact", "compact,delete")
-SINGLE_TOPIC_SETTINGS = frozenset({"importing", "imported_from", "schema_validation"})
+CLEANUP_POLICIES = ("delete", "compact", "compact,delete", "none")
+THROTTLE_SETTINGS = frozenset({"leader_throttled_replicas", "follower_throttled_replicas"})
+SINGLE_TOPIC_SETTINGS = THROTTLE_SETTINGS | {"importing", "imported_from", "schema_validation"}
 """These settings describe a single topic, so brokers have no default for them."""
 MOVED_TO = "moved to "
 """The prefix of ``imported_from`` on a topic that has moved to another cluster.
 
 Promoting a cluster link closes the source topic, and writes this prefix and the new address.
 """
-MAX_MESSAGE_BYTES_MAX = 15 * MIB  # leaves room for the rest of a 16 MiB request
+MAX_MESSAGE_BYTES_MAX = INT32_MAX
+EXTENDED_LEVEL = 5
+EXTENDED_SETTINGS = THROTTLE_SETTINGS | {
+    "decompressed_bytes_max", "flush_messages", "flush_ms", "min_cleanable_dirty_ratio",
+    "segment_ms", "timestamp_after_ms_max", "timestamp_before_ms_max", "unclean_leader_election",
+}  # fmt: skip
+"""These settings need cluster level `EXTENDED_LEVEL`, and have no ``default_*`` flag."""
+_EARLIER_MESSAGE_BYTES_MAX = 15 * MIB
+_REPLICAS_CHARACTERS_MAX = 1_000_000
+
+
+def _check_ratio(text: str) -> str:
+    try:
+        return "" if 0 <= float(text or 0) <= 1 and len(text) < 40 else "is not between 0 and 1"
+    except ValueError:
+        return "is not a number"
+
+
+def _check_replicas(text: str) -> str:
+    if text in ("", "*"):
+        return ""
+    pair = "(?:[0-9]{1,10}:[0-9]{1,10})?"
+    is_valid = len(text) <= _REPLICAS_CHARACTERS_MAX and re.fullmatch(f"{pair}(?:,{pair})*+", text)
+    return "" if is_valid else "is not a list of replicas"
+
+
+@lru_cache(maxsize=1024)
+def _parse_replicas(text: str) -> frozenset[tuple[int, ...]]:
+    return frozenset(tuple(map(int, pair.split(":"))) for pair in text.split(",") if pair)
+
+
+def lists_replica(text: str, partition: int, broker_id: int) -> bool:
+    """Whether the value of one of `THROTTLE_SETTINGS` includes a replica."""
+    return text == "*" or (partition, broker_id) in _parse_replicas(text)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -62,8 +99,9 @@ class TopicSettings:
     )
     max_message_bytes: int = setting(
         MIB,
-        "largest record batch in bytes, on the wire (compressed, header included)",
-        minimum=KIB,
+        "largest record batch in bytes, on the wire (compressed, header included); "
+        "no batch may exceed 99 MiB",
+        minimum=0,
         maximum=MAX_MESSAGE_BYTES_MAX,
     )
     compression: str = setting(
@@ -88,7 +126,8 @@ class TopicSettings:
     cleanup_policy: str = setting(
         "delete",
         "what happens to old records: 'delete' removes them by retention_ms and retention_bytes,"
-        " 'compact' keeps the last record of each key, 'compact,delete' does both",
+        " 'compact' keeps the last record of each key, 'compact,delete' does both,"
+        " 'none' keeps everything",
         choices=CLEANUP_POLICIES,
     )
     delete_retention_ms: int = setting(
@@ -117,6 +156,53 @@ class TopicSettings:
         "TOPIC-value, and each key's schema to TOPIC-key if that subject has schemas",
         choices=("off", "known", "subject"),
     )
+    min_cleanable_dirty_ratio: str = setting(
+        "",
+        "share of a log, from 0 to 1, that must be uncompacted before it is compacted; empty "
+        "means 0.13",
+        check=_check_ratio,
+    )
+    segment_ms: int = setting(
+        -1, "time in ms after which compaction no longer waits for 16 KiB of new records",
+        minimum=1, maximum=INT64_MAX, unlimited=True,
+    )  # fmt: skip
+    timestamp_before_ms_max: int = setting(
+        -1, "time in ms by which a producer's timestamp may lie in the past",
+        minimum=0, maximum=INT64_MAX, unlimited=True,
+    )  # fmt: skip
+    timestamp_after_ms_max: int = setting(
+        -1,
+        "time in ms by which a producer's timestamp may lie in the future; while it is unset, "
+        "Kafka producers are limited to one hour",
+        minimum=0, maximum=INT64_MAX, unlimited=True,
+    )  # fmt: skip
+    decompressed_bytes_max: int = setting(
+        -1, "bytes of key, value and headers that one record of a compressed batch may have",
+        minimum=1, maximum=INT32_MAX, unlimited=True,
+    )  # fmt: skip
+    flush_messages: int = setting(
+        -1, "number of records after which acks=1 also waits for the leader's disk",
+        minimum=1, maximum=INT64_MAX, unlimited=True,
+    )  # fmt: skip
+    flush_ms: int = setting(
+        -1, "longest time in ms before a record is synced; with any limit, the sync begins at once",
+        minimum=0, maximum=INT64_MAX, unlimited=True,
+    )  # fmt: skip
+    unclean_leader_election: bool = setting(
+        default=False,
+        help="whether a partition without a leader elects its most complete live replica, even "
+        "if that loses acknowledged records",
+    )
+    leader_throttled_replicas: str = setting(
+        "",
+        "replicas that leader_throttle_bytes_per_s applies to: PARTITION:BROKER,... or *",
+        check=_check_replicas,
+    )
+    follower_throttled_replicas: str = setting(
+        "",
+        "replicas that follower_throttle_bytes_per_s applies to: PARTITION:BROKER,... or *",
+        check=_check_replicas,
+    )
 
     importing: bool = setting(
         default=False,
@@ -135,7 +221,18 @@ class TopicSettings:
     @property
     def compacts(self) -> bool:
         """Whether only the last record of each key is kept."""
-        return self.cleanup_policy != "delete"
+        return "compact" in self.cleanup_policy
+
+    @property
+    def flushes(self) -> bool:
+        """Whether records are synced even if no producer asks for it."""
+        return self.flush_messages != -1 or self.flush_ms != -1
+
+    @property
+    def limits_records(self) -> bool:
+        """Whether the timestamps or sizes of single records are limited."""
+        before_ms, after_ms = self.timestamp_before_ms_max, self.timestamp_after_ms_max
+        return max(before_ms, after_ms, self.decompressed_bytes_max) != -1
 
     @property
     def moved_to(self) -> str:
@@ -148,11 +245,58 @@ class TopicSettings:
         Raises:
             ConfigError: A value is out of its range.
         """
-        return dataclasses.replace(self, **overrides)  # type: ignore[arg-type]  # parsed by key
+        native = {key: each for key, each in overrides.items() if not key.startswith(KAFKA_PREFIX)}
+        if all(getattr(self, key, self) is each for key, each in native.items()):
+            return self
+        return dataclasses.replace(self, **native)  # type: ignore[arg-type]  # parsed by key
+
+
+def is_extended(key: str) -> bool:
+    """Whether releases below `EXTENDED_LEVEL` do not know a topic setting."""
+    return key in EXTENDED_SETTINGS or key.startswith(KAFKA_PREFIX)
+
+
+def level_of_value(key: str, value: int | bool | str) -> int:
+    """The lowest cluster level at which every broker accepts a topic setting."""
+    return 1 if restrict_to_level({key: value}, 1) == {key: value} else EXTENDED_LEVEL
+
+
+def restrict_to_level(
+    values: Mapping[str, int | bool | str], level: int
+) -> dict[str, int | bool | str]:
+    """The closest topic settings that a cluster of this level supports."""
+    if level >= EXTENDED_LEVEL:
+        return dict(values)
+    known = {key: value for key, value in values.items() if not is_extended(key)}
+    if isinstance(size_bytes := known.get("max_message_bytes"), int):
+        known["max_message_bytes"] = min(max(size_bytes, KIB), _EARLIER_MESSAGE_BYTES_MAX)
+    if known.get("cleanup_policy") == "none":
+        known |= {"cleanup_policy": "delete", "retention_ms": -1, "retention_bytes": -1}
+    return known
+
+
+def parse_topic_setting(key: str, value: object) -> int | bool | str:
+    """Parse one setting of a topic.
+
+    Raises:
+        SettingError: The key is unknown, or the value is invalid.
+    """
+    if not key.startswith(KAFKA_PREFIX):
+        is_ratio = key == "min_cleanable_dirty_ratio"  # a number in YAML and TOML
+        return parse_setting(TopicSettings, key, str(value) if is_ratio else value)
+    from streambus_broker.config.kafka_definitions import parse_kafka_text
+
+    return parse_kafka_text("topic", key, value)
 
 
 def parse_topic_settings(
     values: Mapping[str, object],
 ) -> tuple[dict[str, int | bool | str], list[SettingError]]:
     """Parse a topic's settings; return the valid values, and an error for each invalid one."""
-    return parse_settings(TopicSettings, values)
+    good, problems = {}, []
+    for key, value in values.items():
+        try:
+            good[key] = parse_topic_setting(key, value)
+        except SettingError as problem:
+            problems.append(problem)
+    return good, problems

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING
 from streambus_broker.controller import placement
 from streambus_broker.controller.acls import Acls
 from streambus_broker.controller.records import BackupRecord, PartitionRecord, TopicRecord
+from streambus_broker.controller.scoped_settings import ScopedSettings
 from streambus_broker.controller.state import MetadataDelta
 from streambus_broker.controller.users import Users
 from streambus_broker.errors import RefusedError
@@ -217,6 +218,12 @@ def restore(state: ClusterState, command: c.Restore) -> MetadataDelta:
     )
     saved.schemas.next_id += SCHEMA_ID_MARGIN
     saved.settings = {**saved.settings, **state.settings}
+    scoped = saved.scoped_settings
+    merged = [
+        (scope, name, {**scoped.get(scope, name), **values})
+        for scope, name, values in state.scoped_settings.rows()
+    ]
+    saved.scoped_settings = ScopedSettings(scoped.rows() + merged)
     saved.topic_defaults = state.topic_defaults.after_restore(saved.topic_defaults)
     saved.grants = {**saved.grants, **state.grants}
     saved.acls = Acls((*saved.acls, *state.acls))

@@ -308,6 +308,21 @@ class SetClusterSettings:
     settings: tuple[tuple[str, int | str | None], ...]
 
 
+@_command(62, level=5)
+class AlterSettings:
+    """Change the settings of a broker or a group (`controller.setting_changes`).
+
+    Attributes:
+        scope: ``broker`` or ``group``.
+        name: The group's name or the broker's id; empty for all brokers.
+        changes: Already parsed values; None resets a setting.
+    """
+
+    scope: str
+    name: str
+    changes: Mapping[str, int | bool | str | None]
+
+
 @_command(61, level=3)
 class ReportTopicDefaults:
     """A broker reports its ``default_*`` flags (`controller.topic_defaults`).
@@ -537,6 +552,7 @@ class CreateTopic:
             the next free id.
         grows: Whether the topic gets more replicas when the cluster has grown
             (`replication_growth`).
+        assignments: The replicas of each partition; empty to place them by rack and load.
     """
 
     name: str
@@ -547,6 +563,7 @@ class CreateTopic:
     partitions_max: int
     first_partition_id: int = field(default=0, metadata={"level": 3})
     grows: bool = field(default=False, metadata={"level": 3})
+    assignments: tuple[tuple[int, ...], ...] = field(default=(), metadata={"level": 5})
 
 
 @_command(21)
@@ -559,6 +576,7 @@ class AlterTopic:
         overrides: Settings to set, parsed into typed values.
         reset: Settings to reset to their defaults.
         partitions_max: How many partitions all topics together may have.
+        assignments: The replicas of each new partition; empty to place them by rack and load.
     """
 
     name: str
@@ -566,6 +584,7 @@ class AlterTopic:
     overrides: Mapping[str, int | bool | str]
     reset: tuple[str, ...]
     partitions_max: int
+    assignments: tuple[tuple[int, ...], ...] = field(default=(), metadata={"level": 5})
 
 
 @_command(22)
@@ -788,6 +807,7 @@ Command = (
     | ReplaceBroker
     | CancelReplace
     | SetClusterSettings
+    | AlterSettings
     | ReportTopicDefaults
     | SetLevel
     | AlterGrants

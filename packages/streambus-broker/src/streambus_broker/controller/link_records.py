@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from streambus_broker.config.topics import THROTTLE_SETTINGS
 from streambus_protocol import LinkOffset, LogEnd, NamedTuple, OffsetRange
 
 if TYPE_CHECKING:
@@ -31,7 +32,11 @@ STOPPED = "stopped"
 ATOMIC_LEVEL = 4
 """The minimum cluster version at both ends of an atomic link, which never splits a transaction."""
 
-LOCAL_SETTINGS = frozenset({"min_insync_replicas", "schema_validation"})
+LOCAL_SETTINGS = THROTTLE_SETTINGS | {
+    "min_insync_replicas",
+    "schema_validation",
+    "unclean_leader_election",
+}
 """Topic settings that a link does not copy, because they depend on the destination cluster."""
 
 

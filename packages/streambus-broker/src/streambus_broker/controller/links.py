@@ -5,7 +5,8 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from streambus_broker.config.topics import MOVED_TO
+from streambus_broker.config.table import KAFKA_PREFIX
+from streambus_broker.config.topics import MOVED_TO, is_extended
 from streambus_broker.controller import election, topics
 from streambus_broker.controller.commands import AlterTopic, CreateTopic
 from streambus_broker.controller.link_records import (
@@ -26,6 +27,8 @@ from streambus_broker.errors import RefusedError
 from streambus_protocol import ErrorCode, LogEnd
 
 if TYPE_CHECKING:
+    from collections.abc import Collection
+
     from streambus_broker.controller import commands as c
     from streambus_broker.controller.records import TopicRecord
     from streambus_broker.controller.state import ClusterState
@@ -100,8 +103,15 @@ def copy_topic(state: ClusterState, command: c.CopyTopic) -> MetadataDelta:
             copy = copy._replace(state=REWINDING, forks=forks, former_drops=former)
         else:
             raise _stale_command_error(command)
-        changes = topics.alter(state, AlterTopic(name, count, settings, ("imported_from",), limit))
+        reset = ("imported_from", *stale_settings(known, settings))
+        changes = topics.alter(state, AlterTopic(name, count, settings, reset, limit))
     return changes._replace(topics=(replace(changes.topics[0], copy=copy),))
+
+
+def stale_settings(copy: TopicRecord, inherited: Collection[str]) -> list[str]:
+    """The settings of a copy that its source has reset; it lists extended ones only while set."""
+    extended = (key for key in copy.overrides if is_extended(key))
+    return [key for key in extended if key not in inherited and key not in LOCAL_SETTINGS]
 
 
 def change_copy(state: ClusterState, command: c.ChangeCopy) -> MetadataDelta:
@@ -184,7 +194,9 @@ def alter_topic(state: ClusterState, command: AlterTopic) -> MetadataDelta:
         opened = not after.overrides.get("importing")
         return changes._replace(topics=(_promote(after, copy, ()),)) if opened else changes
     grows = len(after.partitions) != len(before.partitions)
-    if grows or not LOCAL_SETTINGS.issuperset((*command.overrides, *command.reset)):
+    # A Kafka client's change of any setting also resets the text that may be stored for it.
+    reset = (k for k in command.reset if k in before.overrides or not k.startswith(KAFKA_PREFIX))
+    if grows or not LOCAL_SETTINGS.issuperset((*command.overrides, *reset)):
         check_not_mirror(state, command.name)
     return changes
 

@@ -20,6 +20,7 @@ from streambus_broker.controller.records import (
     TopicRecord,
 )
 from streambus_broker.controller.schemas import Schemas
+from streambus_broker.controller.scoped_settings import ScopedSettings
 from streambus_broker.controller.topic_defaults import NO_DEFAULTS, TopicDefaults
 from streambus_broker.controller.truncations import Truncation
 from streambus_broker.controller.users import Users
@@ -55,6 +56,8 @@ class MetadataDelta(NamedTuple):
         removed: Ids of removed brokers.
         next_producer_id: The first id not yet handed out; None if unchanged.
         settings: The settings of the cluster; None if unchanged.
+        scoped_settings: The settings of brokers and groups; None if unchanged. A change of broker
+            settings also sets ``settings``.
         topic_defaults: The defaults of topic settings; None if unchanged.
         grants: The grants of all users and roles; None if unchanged.
         acls: All ACLs; None if unchanged. An ACL change also sets ``grants`` to a new object,
@@ -86,6 +89,7 @@ class MetadataDelta(NamedTuple):
     removed: tuple[int, ...] = ()
     next_producer_id: int | None = None
     settings: dict[str, int | str] | None = None
+    scoped_settings: ScopedSettings | None = None
     topic_defaults: TopicDefaults | None = None
     grants: dict[str, tuple[Grant, ...]] | None = None
     acls: Acls | None = None
@@ -125,6 +129,7 @@ class ClusterState:
         brokers: Every broker that ever registered and was not removed.
         next_producer_id: The first producer id not yet handed out.
         settings: Settings of the whole cluster that differ from the brokers' own.
+        scoped_settings: The settings of single brokers and groups.
         topic_defaults: The defaults of topic settings, and the flags that they come from.
         grants: The grants of each user and role.
         acls: The ACLs that Kafka clients have created.
@@ -156,6 +161,7 @@ class ClusterState:
     brokers: dict[int, BrokerRecord] = field(default_factory=dict)
     next_producer_id: int = 1
     settings: dict[str, int | str] = field(default_factory=dict)
+    scoped_settings: ScopedSettings = field(default_factory=ScopedSettings)
     topic_defaults: TopicDefaults = NO_DEFAULTS
     removed: dict[int, bytes] = field(default_factory=dict)
     grants: dict[str, tuple[Grant, ...]] = field(default_factory=dict)
@@ -201,6 +207,7 @@ class ClusterState:
             self.grants,
             self.quotas,
             self.client_quotas,
+            self.scoped_settings,
             self.users.passwords,
             self.links,
         )
@@ -327,6 +334,8 @@ class ClusterState:
             self.removed[broker_id] = self.brokers.pop(broker_id).storage_id
         if changes.settings is not None:
             self.settings = changes.settings
+        if changes.scoped_settings is not None:
+            self.scoped_settings = changes.scoped_settings
         if changes.topic_defaults is not None:
             self.topic_defaults = changes.topic_defaults
         if changes.grants is not None:
@@ -396,7 +405,11 @@ class ClusterState:
     def encode(self) -> bytes:
         """The whole state as bytes."""
         cluster = self.cluster
-        optional: list[Any] = [self.checkpoints, client_quotas.to_rows(self.client_quotas)]
+        optional: list[Any] = [
+            self.checkpoints,
+            client_quotas.to_rows(self.client_quotas),
+            self.scoped_settings.rows(),
+        ]
         while optional and not optional[-1]:  # keep the bytes that earlier releases write
             optional.pop()
         packed: bytes = msgpack.packb(
@@ -481,6 +494,7 @@ class ClusterState:
             atomic = row[22] if len(row) > 22 else {}
             self.checkpoints = {name: Checkpoint.from_row(atomic[name]) for name in atomic}
             self.client_quotas = client_quotas.from_rows(row[23] if len(row) > 23 else ())
+            self.scoped_settings = ScopedSettings(row[24] if len(row) > 24 else ())
         except (TypeError, ValueError, IndexError, msgpack.UnpackException) as exc:
             raise ValueError(f"not a snapshot of the metadata: {exc}") from exc
         self.index, self.changed_index, self.next_producer_id = index, index, next_producer_id

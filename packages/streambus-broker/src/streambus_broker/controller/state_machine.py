@@ -21,6 +21,7 @@ from streambus_broker.controller import (
     reassignment,
     registration,
     security,
+    setting_changes,
     topics,
 )
 from streambus_broker.controller import commands as c
@@ -216,6 +217,7 @@ _HANDLERS: dict[type, Callable[..., MetadataDelta]] = {
     c.SetVote: _set_vote,
     c.SetClusterSettings: _set_settings,
     c.ReportTopicDefaults: _report_topic_defaults,
+    c.AlterSettings: setting_changes.alter,
     c.SetLevel: cluster_version.set_level,
     c.AlterGrants: security.alter_grants,
     c.AlterAcls: security.alter_acls,

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any, Self
 
 from streambus_broker.config.broker import BrokerConfig
 from streambus_broker.config.table import settings_of
-from streambus_broker.config.topics import SINGLE_TOPIC_SETTINGS, TopicSettings
+from streambus_broker.config.topics import EXTENDED_SETTINGS, SINGLE_TOPIC_SETTINGS, TopicSettings
 from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
@@ -32,7 +32,7 @@ PREFIX = "default_"
 BUILT_IN: dict[str, Value] = {
     key: default
     for key, (_, default, _) in settings_of(TopicSettings).items()
-    if key not in SINGLE_TOPIC_SETTINGS
+    if key not in SINGLE_TOPIC_SETTINGS | EXTENDED_SETTINGS
 }
 """The topic settings that have a default, with the values used if no flag is set."""
 BROKER_SETTINGS: dict[str, Value] = {

@@ -20,6 +20,8 @@ if TYPE_CHECKING:
     from streambus_broker.controller import commands as c
     from streambus_broker.controller.state import ClusterState
 
+    Assignments = tuple[tuple[int, ...], ...]
+
 TOPIC_NAME_CHARACTERS_MAX = 249  # as in Kafka, so that migrated topics keep their names
 PARTITIONS_PER_TOPIC_MAX = 10_000
 _FIRST_EPOCH_MAX = 1 << 30  # half of the range of an epoch
@@ -48,7 +50,7 @@ def create(state: ClusterState, command: c.CreateTopic) -> MetadataDelta:
         )
     _check_count(state, command.partitions, command.partitions, command.partitions_max)
     partitions = _new_partitions(
-        state, command.name, command.partitions, command.replication_factor
+        state, command.name, command.partitions, command.replication_factor, command.assignments
     )
     topic = TopicRecord(
         command.name, command.topic_id, partitions, dict(command.overrides), grows=command.grows
@@ -75,10 +77,14 @@ def alter(state: ClusterState, command: c.AlterTopic) -> MetadataDelta:
             " partitions can only be added",
         )
     added: tuple[PartitionRecord, ...] = ()
-    if wanted > count:
+    if wanted > count or command.assignments:
         _check_count(state, wanted, wanted - count, command.partitions_max)
-        added = _new_partitions(state, topic.name, wanted - count, topic.replication_factor)
+        added = _new_partitions(
+            state, topic.name, wanted - count, topic.replication_factor, command.assignments
+        )
     altered = replace(topic, partitions=topic.partitions + added, overrides=overrides)
+    if command.assignments:
+        altered = replace(altered, grows=False)
     return MetadataDelta(
         (altered,), cluster=_allocate_partition_ids(state, len(added)) if added else None
     )
@@ -152,9 +158,9 @@ def _check_count(state: ClusterState, wanted: int, added: int, partitions_max: i
 
 
 def _new_partitions(
-    state: ClusterState, name: str, count: int, factor: int
+    state: ClusterState, name: str, count: int, factor: int, assignments: Assignments
 ) -> tuple[PartitionRecord, ...]:
-    """Place new partitions by rack and load, on live brokers if there are enough.
+    """Place new partitions as assigned, or by rack and load, on live brokers if there are enough.
 
     A broker that is temporarily down may get a replica too. It copies the records when it returns.
 
@@ -170,16 +176,40 @@ def _new_partitions(
             replace(each, able=each.able or state.brokers[each.broker_id].is_fallback_leader)
             for each in loads
         ]
-    _check_factor(state, factor, loads)
+    if assignments:
+        _check_assignments(assignments, count, factor, loads)
+    else:
+        _check_factor(state, factor, loads)
     able = {load.broker_id for load in loads if load.able}
     first_id = state.cluster.next_partition_id
     epoch = min(state.cluster.epochs_from + state.index, _FIRST_EPOCH_MAX)
-    placed = placement.place_partitions(count, factor, loads, first_id)
+    placed = assignments or placement.place_partitions(count, factor, loads, first_id)
     in_sync = {replicas: tuple(e for e in replicas if e in able) for replicas in set(placed)}
+    leaders = {each: (live if assignments else each)[0] for each, live in in_sync.items()}
     return tuple(
-        PartitionRecord(partition_id, replicas, replicas[0], epoch, in_sync[replicas])
+        PartitionRecord(partition_id, replicas, leaders[replicas], epoch, in_sync[replicas])
         for partition_id, replicas in enumerate(placed, first_id)
     )
+
+
+def _check_assignments(
+    assignments: Assignments, count: int, factor: int, loads: list[placement.Load]
+) -> None:
+    code, is_able = ErrorCode.INVALID_ASSIGNMENT, {each.broker_id: each.able for each in loads}
+    if len(assignments) != count:
+        raise RefusedError(code, f"{count} new partitions, but {len(assignments)} assignments")
+    for replicas in dict.fromkeys(assignments):
+        if not replicas or len(set(replicas)) != len(replicas):
+            problem = "name at least one broker, and none twice"
+        elif not is_able.keys() >= set(replicas):
+            problem = f"only brokers {sorted(is_able)} may take replicas"
+        elif len(replicas) != factor:
+            problem = f"the topic's other partitions have {factor} replicas"
+        elif not any(is_able[each] for each in replicas):
+            problem = "none of these brokers is available"
+        else:
+            continue
+        raise RefusedError(code, f"invalid replicas {list(replicas[:20])}: {problem}")
 
 
 def _allocate_partition_ids(state: ClusterState, added: int) -> ClusterRecord:

@@ -16,6 +16,7 @@ from streambus_broker.config.topics import TopicSettings
 from streambus_broker.controller import commands as c
 from streambus_broker.controller.commands import CopyTopic
 from streambus_broker.controller.schemas import schema_from_row, subject_from_row
+from streambus_broker.controller.scoped_settings import check_values
 from streambus_broker.controller.settings import ClusterSettings, check_defaults
 from streambus_broker.controller.topic_defaults import filter_topic_settings
 
@@ -69,6 +70,8 @@ def check_changes(changes: MetadataDelta) -> None:
         type(restored)().load(restored.encode())
         settings: dict[str, Any] = restored.settings
         ClusterSettings(**settings)
+        for scope, _, values in restored.scoped_settings.rows():
+            check_values(scope, values)
         check_defaults(restored.topic_defaults.decided)
         defaults = TopicSettings().overridden(
             filter_topic_settings(restored.topic_defaults.decided)

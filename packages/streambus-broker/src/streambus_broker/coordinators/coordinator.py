@@ -20,6 +20,7 @@ import math
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from streambus_broker.config.scoped import DEFAULT_GROUP_SETTINGS
 from streambus_broker.coordinators import recovery
 from streambus_broker.coordinators.deferred_responses import DeferredResponses
 from streambus_broker.coordinators.entries import EncodedEntries, Kind, prepare_entries
@@ -195,7 +196,7 @@ class Coordinator:
         call.body = b""  # the call is kept for seconds
         if sessions.is_stale(request):
             self._respond(
-                DeferredResponse(call), self._build_response(request.topics, NO_UPDATES)
+                DeferredResponse(call), self._build_response(name, request.topics, NO_UPDATES)
             )  # a stale heartbeat
             return
         entries = membership.heartbeat(group, sessions, request, call.connection.address)
@@ -213,10 +214,12 @@ class Coordinator:
             pending.topics = self._group(name).members[request.member_id].topics  # share the tuple
         if not sessions.is_stable:
             self._rebalance_soon(name, now_s)
-        wait_s = min(request.wait_max_ms / 1000, INTERVAL_S)
+        wait_s = min(request.wait_max_ms, self._idle_response(name).interval_ms) / 1000
         updates = NO_UPDATES if request.leaving else self._updates(pending)
         if request.leaving or any(updates) or wait_s <= 0:
-            self._respond(DeferredResponse(call), self._build_response(request.topics, updates))
+            self._respond(
+                DeferredResponse(call), self._build_response(name, request.topics, updates)
+            )
         else:
             self._heartbeats.park(pending, DeferredResponse(call), now_s, wait_s)
             if not (entries or request.returning or names.is_long(name)):
@@ -256,7 +259,8 @@ class Coordinator:
             return False
         if sessions.revocation_deadlines or not sessions.is_stable or name in self.foreign:
             return False
-        if not self.is_leader:
+        settings = self._node.state.scoped_settings.of_group(name)
+        if not self.is_leader or not settings is sessions.settings is DEFAULT_GROUP_SETTINGS:
             return False
         now_s = self._node.loop.time()
         session.record_heartbeat(sequence, fields[14], (), now_s)
@@ -570,6 +574,7 @@ class Coordinator:
         sessions = self._sessions.get(name)
         if sessions is None:
             sessions = self._sessions[name] = GroupSessions()
+        sessions.configure(self._node.state.scoped_settings.of_group(name))
         return sessions
 
     def _store_group_change(self, name: str, entries: Sequence[Entry]) -> None:
@@ -619,7 +624,9 @@ class Coordinator:
             ):
                 deferred = self._heartbeats.take(pending)
                 assert deferred is not None
-                self._respond(deferred, self._build_response(pending.topics, updates))
+                self._respond(
+                    deferred, self._build_response(pending.group, pending.topics, updates)
+                )
 
     def _updates(self, pending: PendingHeartbeat) -> membership.Updates:
         name = pending.group
@@ -631,25 +638,36 @@ class Coordinator:
             pending.returning,
         )
 
+    def _idle_response(self, name: str) -> GroupHeartbeatResponse:
+        """The response to a heartbeat without news, with the group's interval and timeout."""
+        sessions, idle = self._sessions.get(name), self._empty_response
+        if sessions is None or (settings := sessions.settings) is DEFAULT_GROUP_SETTINGS:
+            return idle
+        session_ms = max(0, settings.session_timeout_ms) or idle.session_ms
+        wanted_ms = max(0, settings.heartbeat_interval_ms) or idle.interval_ms
+        interval_ms = min(wanted_ms, idle.interval_ms, session_ms // 3)
+        return idle._replace(interval_ms=interval_ms, session_ms=session_ms)
+
     def _build_response(
-        self, topics: Iterable[str], updates: membership.Updates
+        self, name: str, topics: Iterable[str], updates: membership.Updates
     ) -> GroupHeartbeatResponse:
         unmatched = membership.unmatched_subscriptions(self._catalogue(), topics)
         if updates is NO_UPDATES and not unmatched:
-            return self._empty_response
-        return GroupHeartbeatResponse(*self._empty_response[:4], *updates, unmatched)
+            return self._idle_response(name)
+        return GroupHeartbeatResponse(*self._idle_response(name)[:4], *updates, unmatched)
 
     def _on_heartbeat_timeout(self, pending: PendingHeartbeat, deferred: DeferredResponse) -> None:
         """Respond to a held heartbeat that timed out without an assignment change."""
-        self._respond(deferred, self._build_response(pending.topics, NO_UPDATES))
+        self._respond(deferred, self._build_response(pending.group, pending.topics, NO_UPDATES))
 
     def _ready_response(self, topics: tuple[str, ...]) -> GroupHeartbeatResponse | None:
         """Build the response for a heartbeat whose long poll ends with no assignment change.
 
-        Returns None while the coordinator's state is uncommitted.
+        Only the fast path uses it, which groups with settings of their own do not take. Returns
+        None while the coordinator's state is uncommitted.
         """
         is_ready = self._responses.is_committed(self.shard.next_offset)
-        return self._build_response(topics, NO_UPDATES) if is_ready else None
+        return self._build_response("", topics, NO_UPDATES) if is_ready else None
 
     # --- the log -------------------------------------------------------------------------------
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from streambus_broker.kafka.admin.configs import TOPIC
+from streambus_broker.kafka.settings import SCOPES
 from streambus_broker.kafka.topic_ids import UNKNOWN, names_by_id
 from streambus_broker.network.duplicate_entries import check_duplicates
 from streambus_broker.requests.authorizer import CLUSTER, Resource
@@ -125,8 +125,9 @@ def _topic_by_name_or_id(item: Any, node: Node) -> Resource:
 
 
 def _config_resource(item: Any, _: Node) -> Resource:
-    """Return the resource to authorize: the topic for topic configs, otherwise the cluster."""
-    return Resource("topic", item.resource_name) if item.resource_type == TOPIC else CLUSTER
+    """Return the resource to authorize: the topic or the group, otherwise the cluster."""
+    scope = SCOPES.get(item.resource_type, "")
+    return Resource(scope, item.resource_name) if scope in ("topic", "group") else CLUSTER
 
 
 def _topic_by_name(item: str, _: Node) -> Resource:

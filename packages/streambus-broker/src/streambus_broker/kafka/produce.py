@@ -7,6 +7,8 @@ from operator import itemgetter
 from typing import TYPE_CHECKING, Any
 from weakref import WeakKeyDictionary
 
+from streambus_broker.config.table import HOUR_MS, MIB
+from streambus_broker.config.topics import EXTENDED_LEVEL
 from streambus_broker.errors import RefusedError
 from streambus_broker.kafka.first_batches import PendingFirstBatches, ProducerPartition
 from streambus_broker.kafka.leader_hints import LeaderHints
@@ -14,18 +16,21 @@ from streambus_broker.kafka.offsets_topic import map_topic_name
 from streambus_broker.kafka.ordered_call import OrderedCall
 from streambus_broker.kafka.topic_ids import UNKNOWN, names_by_id
 from streambus_broker.kafka.translation import kafka_code
+from streambus_broker.log.record_limits import RecordSizeError, TimestampError, check_limits
 from streambus_broker.network.calls import TIME_SLICE_S, Call
 from streambus_broker.requests.authorizer import Resource
 from streambus_protocol import (
     ACKS_LEADER,
     ACKS_NONE,
+    DECOMPRESSED_BYTES_MAX,
     ApiKey,
     ErrorCode,
     ProducePartition,
     ProduceRequest,
     ProtocolError,
+    read_batch_header,
 )
-from streambus_protocol.errors import BatchError, UnsupportedBatchError
+from streambus_protocol.errors import BatchError, BatchTooLargeError, UnsupportedBatchError
 from streambus_protocol.kafka import (
     KafkaErrorCode,
     decode_record_batch,
@@ -63,7 +68,11 @@ _new_tuple = tuple.__new__  # bypasses the NamedTuple constructor's extra call
 _LEADER_HINT_VERSION = 10
 _TRANSACTIONS_V2_VERSION = 12
 _FIRST_BATCHES: WeakKeyDictionary[Node, PendingFirstBatches] = WeakKeyDictionary()
-_EXPANSION_MAX = 4  # as for native batches: consumers allocate the decompressed size
+_EXPANDED_BYTES_MAX, _LARGE_BYTES = 64 * MIB, 15 * MIB
+"""Earlier releases decompress at most 64 MiB. Only a topic for large batches may exceed that."""
+_AHEAD_KEY = "timestamp_after_ms_max"
+_AHEAD_MS_MAX = HOUR_MS  # Kafka's default for it
+_OVERSIZE_BYTES = 12  # a batch that is further over its limit is refused before it is unpacked
 _RECORD_ERRORS_MAX = 10_000  # the records of a full batch of librdkafka
 
 
@@ -88,6 +97,7 @@ class ProduceCall(OrderedCall):
         "_first_batches",
         "_keyed",
         "_logs",
+        "_mistimed",
         "_next",
         "_node",
         "_outlines",
@@ -111,6 +121,7 @@ class ProduceCall(OrderedCall):
         self._refused: dict[int, tuple[KafkaErrorCode, str]] = {}
         self._first_batches: dict[int, ProducerPartition] = {}
         self._keyed: dict[int, memoryview] = {}  # batches whose topics require keys
+        self._mistimed: dict[int, list[int]] = {}  # the records with invalid timestamps
 
     # --- the request ---------------------------------------------------------------------------
 
@@ -173,6 +184,11 @@ class ProduceCall(OrderedCall):
             topic = self._name_of(named)
             try:
                 batch = self._validate_and_wrap(index, topic, partition, records)
+            except TimestampError as error:
+                self._refused[index] = (KafkaErrorCode.INVALID_TIMESTAMP, str(error))
+                self._mistimed[index] = error.indexes[:_RECORD_ERRORS_MAX]
+            except RecordSizeError as error:
+                self._refused[index] = (KafkaErrorCode.INVALID_RECORD, str(error))
             except BatchError as error:
                 unknown = isinstance(error, UnsupportedBatchError)
                 code = KafkaErrorCode.INVALID_RECORD if unknown else kafka_code_of(error.code)
@@ -212,12 +228,18 @@ class ProduceCall(OrderedCall):
         log = node.logs.get((topic, partition))
         if log is None:  # the partition is not here, and nothing limits the decompression
             header, stored = read_record_batch_header(records), wrap_record_batch(records)
+        elif len(records) > (limit := log.settings.max_message_bytes) + _OVERSIZE_BYTES:
+            raise BatchTooLargeError("a batch", len(records), limit)
         else:
             header, stored = wrap_produced_batch(
                 records,
                 check_inside=node.config.kafka_check_records,
-                decompressed_bytes_max=_EXPANSION_MAX * log.settings.max_message_bytes,
+                decompressed_bytes_max=_EXPANDED_BYTES_MAX
+                if limit <= _LARGE_BYTES
+                else DECOMPRESSED_BYTES_MAX,
             )
+            if log.rewrite is not None or header.max_timestamp_ms > node.clock_ms() + _AHEAD_MS_MAX:
+                self._check_limits(log, stored)
             if log.rewrite is not None and log.settings.compacts:
                 self._keyed[index] = records
         producer_id = header.producer_id
@@ -226,6 +248,18 @@ class ProduceCall(OrderedCall):
             leads = log is not None and log.leads
             self._check_unknown_producer(index, stream, header.base_sequence, leads=leads)
         return stored
+
+    def _check_limits(self, log: PartitionLog, stored: bytes) -> None:
+        """Apply `check_limits` with Kafka's defaults. Unlike the append, this names the records."""
+        node, settings, header = self._node, log.settings, read_batch_header(stored)
+        now_ms = node.arrival_ms()
+        if (
+            header.max_timestamp_ms > now_ms + _AHEAD_MS_MAX
+            and node.state.cluster.level >= EXTENDED_LEVEL  # below, the limit could not be lifted
+            and node.is_unset(log.topic, _AHEAD_KEY)
+        ):
+            settings = settings.overridden({_AHEAD_KEY: _AHEAD_MS_MAX})
+        check_limits(settings, stored, header, now_ms)
 
     def _check_unknown_producer(
         self, index: int, stream: ProducerPartition, sequence: int, *, leads: bool
@@ -290,6 +324,10 @@ class ProduceCall(OrderedCall):
                 return one
             code, detail = self._refused.get(index) or (self._code_of(topic, error), detail)
             failed = PartitionProduceResponse(one.partition_index, code, -1, error_message=detail)
+            if code == KafkaErrorCode.INVALID_TIMESTAMP and index in self._mistimed:
+                text = "the timestamp is out of range"
+                errors = tuple(BatchIndexAndErrorMessage(at, text) for at in self._mistimed[index])
+                failed = failed._replace(record_errors=errors)
             if error == ErrorCode.MISSING_KEY and index in self._keyed:
                 failed = failed._replace(record_errors=_missing_key_errors(self._keyed[index]))
             if self.version >= _LEADER_HINT_VERSION and (

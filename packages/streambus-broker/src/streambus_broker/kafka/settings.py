@@ -1,161 +1,176 @@
-"""Topic settings under Kafka's names. Pure.
+"""Translates between Kafka's settings and the values in the metadata. Pure.
 
-Kafka's settings fall into three groups. `SHARED` ones are translated. `FIXED` ones control a
-feature that StreamBus lacks, so only the value that turns the feature off is accepted. Those
-`IGNORED` change nothing that producers or consumers see, so any value is accepted. Only
-shared settings are stored; deleting any other one therefore succeeds and changes nothing.
+Every value reads back as it was set. If the native setting loses Kafka's spelling, such as the
+order in ``delete,compact``, that text is stored too. It is used for as long as it means the same as
+the native value.
 """
 
 from __future__ import annotations
 
+from enum import IntEnum
 from typing import TYPE_CHECKING
 
-from streambus_broker.config.table import INT64_MAX, settings_of
-from streambus_broker.config.topics import TopicSettings
-from streambus_broker.errors import RefusedError
+from streambus_broker.config.kafka_definitions import (
+    DEFINITIONS,
+    TOPIC_DEFINITIONS,
+    ConfigType,
+    Definition,
+    split_list,
+)
+from streambus_broker.config.scoped import BROKER, DEFAULT_PREFIX, GROUP
+from streambus_broker.config.table import KAFKA_PREFIX, format_setting, settings_of
+from streambus_broker.config.topics import EXTENDED_LEVEL, TopicSettings, is_extended
+from streambus_broker.errors import RefusedError, SettingError
 from streambus_protocol import ErrorCode, NamedTuple
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Mapping
+
+    from streambus_broker.controller.scoped_settings import Values
+
+TOPIC = "topic"
+SCOPES = {2: TOPIC, 4: BROKER, 32: GROUP}
+"""Kafka's resource types that have settings here."""
+MIN_IN_SYNC = "min.insync.replicas"
+_FORMERLY_IGNORED = ("flush_messages", "flush_ms", "min_cleanable_dirty_ratio", "segment_ms")
 
 
-class ConfigType:
-    """The data type of a setting, as reported to Kafka clients (KIP-569)."""
+class AlterOperation(IntEnum):
+    """An operation of IncrementalAlterConfigs."""
 
-    INT, STRING, LONG, LIST = 3, 2, 5, 7
-
-
-class _Setting(NamedTuple):
-    """A setting that both systems support: its StreamBus name, Kafka type and value mapping."""
-
-    name: str
-    type: int
-    values: dict[str, str]
+    SET = 0
+    DELETE = 1
+    APPEND = 2
+    SUBTRACT = 3
 
 
-SHARED = {
-    "cleanup.policy": _Setting(
-        "cleanup_policy", ConfigType.LIST, {"delete,compact": "compact,delete"}
-    ),
-    "compression.type": _Setting("compression", ConfigType.STRING, {"uncompressed": "none"}),
-    "delete.retention.ms": _Setting("delete_retention_ms", ConfigType.LONG, {}),
-    "max.compaction.lag.ms": _Setting(
-        "max_compaction_lag_ms", ConfigType.LONG, {str(INT64_MAX): "-1"}
-    ),
-    "max.message.bytes": _Setting("max_message_bytes", ConfigType.INT, {}),
-    "message.timestamp.type": _Setting(
-        "message_timestamp_type",
-        ConfigType.STRING,
-        {"CreateTime": "create_time", "LogAppendTime": "append_time"},
-    ),
-    "min.compaction.lag.ms": _Setting("min_compaction_lag_ms", ConfigType.LONG, {}),
-    "min.insync.replicas": _Setting("min_insync_replicas", ConfigType.INT, {}),
-    "retention.bytes": _Setting("retention_bytes", ConfigType.LONG, {}),
-    "retention.ms": _Setting("retention_ms", ConfigType.LONG, {}),
+class StoredSetting(NamedTuple):
+    """A setting, and the prefix of the keys that it is stored under."""
+
+    definition: Definition
+    prefix: str = ""
+
+    def read(self, values: Values) -> str | None:
+        """Kafka's text of the stored value; None if it is unset."""
+        definition = self.definition
+        text = values.get(self.prefix + definition.text_key)
+        if not definition.native:
+            return None if text is None else str(text)
+        if (value := values.get(self.prefix + definition.native, None)) is None:
+            return None
+        if text is not None and definition.to_native(str(text)) == format_setting(value):
+            return str(text)
+        return definition.to_kafka(format_setting(value))
+
+    def write(self, text: str | None) -> dict[str, str | None]:
+        """The native changes that store a value; None resets the setting.
+
+        Raises:
+            SettingError: The value is invalid.
+        """
+        definition = self.definition
+        text = None if text is None else definition.parse(text)
+        changes = {definition.text_key: text}
+        if definition.native:
+            changes[definition.native] = None if text is None else definition.to_native(text)
+            if text is not None and definition.to_kafka(definition.to_native(text)) == text:
+                changes[definition.text_key] = None
+        return {self.prefix + key: value for key, value in changes.items()}
+
+
+CHANGEABLE = {
+    scope: {name: StoredSetting(each) for name, each in table.items()}
+    for scope, table in DEFINITIONS.items()
 }
-_KAFKA_NAMES = {setting.name: name for name, setting in SHARED.items()}
-
-
-class _Fixed(NamedTuple):
-    """A setting with one supported value, and the reason why others are refused."""
-
-    value: str
-    reason: str
-
-
-_NO_TIMESTAMP_LIMIT = _Fixed(
-    str(INT64_MAX),
-    "StreamBus does not reject records by their timestamps (with"
-    " message.timestamp.type=LogAppendTime, retention does not depend on the producer's clock)",
-)
-_NO_THROTTLED_REPLICAS = _Fixed(
-    "", "replication_throttle_bytes_per_s applies to all replicas that are out of sync"
-)
-FIXED = {
-    "errors.deadletterqueue.group.enable": _Fixed("false", "StreamBus has no share groups"),
-    "follower.replication.throttled.replicas": _NO_THROTTLED_REPLICAS,
-    "leader.replication.throttled.replicas": _NO_THROTTLED_REPLICAS,
-    "message.timestamp.after.max.ms": _NO_TIMESTAMP_LIMIT,
-    "message.timestamp.before.max.ms": _NO_TIMESTAMP_LIMIT,
-    "message.timestamp.difference.max.ms": _NO_TIMESTAMP_LIMIT,
-    "remote.storage.enable": _Fixed("false", "StreamBus has no tiered storage"),
-    "unclean.leader.election.enable": _Fixed(
-        "false", "an unclean leader election happens only when an operator requests it"
-    ),
+"""The settings that clients can change, by scope and Kafka's name."""
+CHANGEABLE[BROKER] |= {
+    each.synonym: StoredSetting(each, DEFAULT_PREFIX)
+    for each in TOPIC_DEFINITIONS.values()
+    if each.synonym not in ("", MIN_IN_SYNC)
 }
-IGNORED = frozenset(
-    {
-        # These tune how Kafka writes and cleans its files.
-        *("compression.gzip.level", "compression.lz4.level", "compression.zstd.level"),
-        *("file.delete.delay.ms", "flush.messages", "flush.ms"),
-        *("index.interval.bytes", "message.downconversion.enable", "message.format.version"),
-        *("min.cleanable.dirty.ratio", "preallocate", "segment.bytes"),
-        *("segment.index.bytes", "segment.jitter.ms", "segment.ms"),
-        # Kafka ignores these too while remote.storage.enable is false.
-        *("local.retention.bytes", "local.retention.ms"),
-        *("remote.copy.lag.bytes", "remote.copy.lag.ms"),
-        *("remote.log.copy.disable", "remote.log.delete.on.disable"),
-    }
-)
 
 
-class KafkaSetting(NamedTuple):
-    """A setting as Kafka clients see it."""
-
-    name: str
-    value: str
-    type: int
-
-
-def to_native(configs: Iterable[tuple[str, str | None]]) -> dict[str, str | None]:
-    """Translate a Kafka client's settings; None resets a setting.
+def apply_operation(
+    scope: str, stored: Values, name: str, operation: int, text: str | None
+) -> str | None:
+    """A setting's value after an operation; None if it is reset.
 
     Raises:
-        RefusedError: A setting or its value is not supported.
+        RefusedError: The value is missing, or the operation does not apply to the setting.
     """
-    found: dict[str, str | None] = {}
-    for name, value in configs:
-        setting = SHARED.get(name)
-        if setting is not None:
-            found[setting.name] = None if value is None else _native_value(setting, value)
-        elif problem := _problem(name, value):
-            raise RefusedError(ErrorCode.INVALID_CONFIG, problem)
-    return found
+    if operation == AlterOperation.DELETE:
+        return None
+    if text is None:
+        detail = f"{name!r:.100} needs a value; delete the setting to restore its default"
+        raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
+    if operation == AlterOperation.SET:
+        return text
+    if operation not in (AlterOperation.APPEND, AlterOperation.SUBTRACT):
+        raise RefusedError(ErrorCode.INVALID_REQUEST, f"operation {operation} is unknown")
+    setting = CHANGEABLE[scope].get(name)
+    if setting is None or setting.definition.type is not ConfigType.LIST:
+        detail = f"{name!r:.100} can only be set or deleted as a whole"
+        raise RefusedError(ErrorCode.INVALID_CONFIG, detail)
+    present, named = setting.read(stored), dict.fromkeys(split_list(text))
+    items = split_list(setting.definition.default if present is None else present)
+    if operation == AlterOperation.APPEND:
+        return ",".join([*items, *named])
+    return ",".join(item for item in items if item not in named)
 
 
-def _native_value(setting: _Setting, value: str) -> str:
-    """Translate a value. As in Kafka, spaces around it and around a list's items are ignored."""
-    if setting.type == ConfigType.LIST:
-        return ",".join(sorted({item.strip() for item in value.split(",")}))
-    return setting.values.get(value.strip(), value.strip())
+def to_native(
+    scope: str, stored: Values, configs: Mapping[str, str | None], level: int
+) -> dict[str, str | None]:
+    """Translate the changes of a Kafka client.
 
+    Args:
+        scope: The kind of resource.
+        stored: The resource's present values.
+        configs: New values by Kafka's names; None resets a setting.
+        level: The cluster's level.
 
-def _problem(name: str, value: str | None) -> str | None:
-    """Explain why a Kafka setting without a StreamBus equivalent cannot be set or deleted.
-
-    Returns None if the change is accepted.
+    Raises:
+        RefusedError: A setting or its value is invalid or unsupported.
     """
-    # Accept the deletion of any name: MirrorMaker deletes every setting that is unset in its
-    # source. Native StreamBus names are the exception, because such a setting would silently stay
-    # in effect.
-    if name in IGNORED or (value is None and name not in settings_of(TopicSettings)):
-        return None
-    fixed = FIXED.get(name)
-    if fixed is None or value is None:
-        return f"setting {name!r} is not supported; supported settings: {', '.join(SHARED)}"
-    if value.strip().lower() == fixed.value:
-        return None
-    return (
-        f"{name}={value!r:.40} is not supported: {fixed.reason};"
-        f" leave it unset or set it to {fixed.value!r}"
-    )
+    changes: dict[str, str | None] = {}
+    for name, text in configs.items():
+        if setting := CHANGEABLE[scope].get(name):
+            try:
+                changes |= setting.write(text)
+            except SettingError as error:
+                raise RefusedError(ErrorCode.INVALID_CONFIG, str(error)) from error
+        # MirrorMaker deletes every setting that is unset in its source, which may be a later Kafka.
+        # A setting that is deleted by its native name, however, would silently stay in effect.
+        elif text is not None or name in settings_of(TopicSettings):
+            raise RefusedError(ErrorCode.INVALID_CONFIG, _unknown(scope, name[:100]))
+    if scope != TOPIC:
+        return changes
+    _check_compaction_lags(stored, changes)
+    if level < EXTENDED_LEVEL:
+        return {key: text for key, text in changes.items() if not _was_ignored(key, text)}
+    return changes
 
 
-def to_kafka(name: str, value: str) -> KafkaSetting | None:
-    """Translate an effective setting; None if Kafka has no equivalent."""
-    kafka_name = _KAFKA_NAMES.get(name)
-    if kafka_name is None:
-        return None
-    setting = SHARED[kafka_name]
-    back = {native: kafka for kafka, native in setting.values.items()}
-    return KafkaSetting(kafka_name, back.get(value, value), setting.type)
+def _unknown(scope: str, name: str) -> str:
+    if scope == BROKER and name == MIN_IN_SYNC:
+        return f"set {name} on each topic: default_min_insync_replicas applies only to new topics"
+    if scope == BROKER:
+        return f"Cannot update these configs dynamically: [{name}]"
+    is_missing = scope == GROUP and name.startswith(("share.", "streams.", "errors."))
+    reason = "; StreamBus has no share groups or streams groups" if is_missing else ""
+    return f"Unknown {scope} config name: {name}{reason}"  # programs match Kafka's wording
+
+
+def _check_compaction_lags(stored: Values, changes: Mapping[str, str | None]) -> None:
+    keys = ("min_compaction_lag_ms", "max_compaction_lag_ms")
+    low, high = (int(changes.get(key, stored.get(key)) or 0) for key in keys)
+    if 0 < high < low and changes.keys() & keys:
+        detail = f"min.compaction.lag.ms ({low}) exceeds max.compaction.lag.ms ({high})"
+        raise RefusedError(ErrorCode.INVALID_CONFIG, detail)
+
+
+def _was_ignored(key: str, text: str | None) -> bool:
+    """Whether earlier releases accept a value without storing it, as an upgrading cluster must."""
+    if key.startswith(KAFKA_PREFIX) or key in _FORMERLY_IGNORED:
+        return True
+    return is_extended(key) and text == format_setting(settings_of(TopicSettings)[key][1])

@@ -14,13 +14,13 @@ from streambus_broker.kafka.admin.configs import (
     AlterConfigsTranslation,
     DescribeConfigsTranslation,
     IncrementalAlterConfigsTranslation,
+    ListConfigResources,
 )
 from streambus_broker.kafka.admin.delete_records import DeleteRecords
 from streambus_broker.kafka.admin.inspection import (
     AlterReplicaLogDirs,
     DescribeLogDirs,
     DescribeTopicPartitions,
-    ListConfigResources,
 )
 from streambus_broker.kafka.admin.quorum import DescribeQuorum
 from streambus_broker.kafka.admin.replicas import (

@@ -6,9 +6,14 @@ from typing import TYPE_CHECKING
 
 from xxhash import xxh3_128_digest
 
-from streambus_broker.config.topics import SINGLE_TOPIC_SETTINGS, parse_topic_settings
+from streambus_broker.config.topics import (
+    SINGLE_TOPIC_SETTINGS,
+    parse_topic_settings,
+    restrict_to_level,
+)
 from streambus_broker.controller.commands import ChangeCopy, CopyTopic
 from streambus_broker.controller.link_records import LOCAL_SETTINGS, STOPPED
+from streambus_broker.controller.links import stale_settings
 from streambus_broker.errors import RefusedError
 from streambus_protocol import ErrorCode, NamedTuple
 
@@ -146,7 +151,8 @@ def plan(
             copy is None
             or copy.link != link.name
             or len(source.leaders) > len(local_topic.partitions)
-            or not _settings(source).items() <= local_topic.overrides.items()
+            or not (inherited := _settings(state, source)).items() <= local_topic.overrides.items()
+            or stale_settings(local_topic, inherited)
         ):
             planned.commands.append(_copy_command(state, link, source, 0, partitions_max))
     return planned
@@ -199,13 +205,14 @@ def _copy_command(
         source.generation + 1,
         len(source.leaders),
         factor,
-        _settings(source),
+        _settings(state, source),
         partitions_max,
         source.forks if local_topic is not None and local_topic.read_only_copy is None else (),
     )
 
 
-def _settings(source: SourceTopic) -> dict[str, int | bool | str]:
+def _settings(state: ClusterState, source: SourceTopic) -> dict[str, int | bool | str]:
     """The settings that a copy inherits; unknown settings of later releases are omitted."""
     known, _ = parse_topic_settings(source.settings)
+    known = restrict_to_level(known, state.cluster.level)
     return {key: value for key, value in known.items() if key not in _NOT_COPIED}

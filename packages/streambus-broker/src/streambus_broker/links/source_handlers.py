@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from streambus_broker.config.table import MIB, format_setting, settings_of
-from streambus_broker.config.topics import TopicSettings
+from streambus_broker.config.topics import TopicSettings, is_extended
 from streambus_broker.controller.acl_checks import is_allowed
 from streambus_broker.controller.link_records import PROMOTED
 from streambus_broker.errors import RefusedError
@@ -115,7 +115,10 @@ class SourceHandlers:
 
     def _describe_topic(self, topic: TopicRecord) -> SourceTopic:
         settings = self._node.topic_settings(topic)
-        texts = {key: format_setting(getattr(settings, key)) for key in settings_of(TopicSettings)}
+        chosen = {**self._node.scoped_defaults, **topic.overrides}
+        texts = {key: format_setting(each) for key, each in chosen.items() if is_extended(key)}
+        basic = (key for key in settings_of(TopicSettings) if not is_extended(key))
+        texts |= {key: format_setting(getattr(settings, key)) for key in basic}
         leaders = tuple(each.leader for each in topic.partitions)
         listed, copy = SourceTopic(topic.name, topic.topic_id, leaders, texts), topic.copy
         if copy is None:

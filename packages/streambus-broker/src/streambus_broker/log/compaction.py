@@ -382,9 +382,7 @@ def next_mark(
     if tombstones_from is not None:
         forget_to = max(last.forget_to, min(forget_to, tombstones_from))
     is_dirty = dirty_range.stop > last.clean_to
-    enough = dirty_range.new_bytes >= max(
-        DIRTY_BYTES_MIN, DIRTY_RATIO_MIN * dirty_range.clean_bytes
-    )
+    enough = _is_dirty_enough(dirty_range, settings, now_ms)
     lag_ms = settings.max_compaction_lag_ms
     is_overdue = 0 <= lag_ms < now_ms - dirty_range.since_ms
     drops_tombstones = forget_to > last.forget_to and state.deletions > 0
@@ -392,6 +390,15 @@ def next_mark(
         history = extend_history(last.history, now_ms, dirty_range.stop, settings)
         return CompactionMark(-1, dirty_range.stop, forget_to, history)
     return CompactionMark(-1, last.clean_to, forget_to, last.history) if drops_tombstones else None
+
+
+def _is_dirty_enough(dirty_range: DirtyRange, settings: TopicSettings, now_ms: int) -> bool:
+    new_bytes, clean_bytes = dirty_range.new_bytes, dirty_range.clean_bytes
+    if new_bytes < DIRTY_BYTES_MIN and not 0 <= settings.segment_ms < now_ms - dirty_range.since_ms:
+        return False
+    if ratio := settings.min_cleanable_dirty_ratio:
+        return new_bytes > float(ratio) * (new_bytes + clean_bytes)
+    return new_bytes >= DIRTY_RATIO_MIN * clean_bytes
 
 
 def extend_history(

@@ -3,14 +3,17 @@
 Usually a batch is stored as it was sent. ``message_timestamp_type = append_time`` writes the
 broker's clock into the header; ``compression`` other than ``producer`` decodes a batch that came
 with another codec, and recompresses it. A compacted topic accepts only records with a key, so its
-batches are decoded too. Other batches are never decoded.
+batches are decoded too, as may be those of a topic with `record_limits`. Others are never decoded.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from streambus_broker.log.record_limits import check_limits
 from streambus_protocol import (
+    BATCH_BYTES_MAX,
+    KAFKA_MAGIC,
     BatchFlags,
     Codec,
     ErrorCode,
@@ -20,6 +23,7 @@ from streambus_protocol import (
     encode_batch,
     set_append_time,
 )
+from streambus_protocol.errors import BatchTooLargeError
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -44,20 +48,28 @@ def rewrite_for(settings: TopicSettings) -> Callable[[bytes, BatchHeader, int], 
     """Choose the rewriting that a topic needs: ``rewrite(batch, header, now_ms)``, or None.
 
     The returned function raises `MissingKeyError` if a compacted topic would get a record without a
-    key. A topic that validates schemas also gets a function, which changes nothing but keeps its
-    batches off the fast paths.
+    key, and the errors of `check_limits`. A topic that validates schemas or flushes also gets a
+    function, which changes nothing but keeps its batches off the fast paths.
     """
     append_time = settings.message_timestamp_type == "append_time"
     codec = None if settings.compression == "producer" else Codec.parse(settings.compression)
-    compacts = settings.compacts
-    if codec is None and not append_time and not compacts and settings.schema_validation == "off":
+    compacts, has_limits = settings.compacts, settings.limits_records
+    is_plain = codec is None and settings.schema_validation == "off"
+    if is_plain and not (append_time or compacts or has_limits or settings.flushes):
         return None
 
     def rewrite(batch: bytes, header: BatchHeader, now_ms: int) -> bytes:
+        if has_limits:
+            check_limits(settings, batch, header, now_ms)
         if compacts:
             check_keys(batch)
         if codec is not None and header.codec != codec:
             batch = recompress(batch, codec)
+            limit = BATCH_BYTES_MAX  # the topic already limits how far a native batch expands
+            if header.magic == KAFKA_MAGIC:
+                limit = min(limit, settings.max_message_bytes)
+            if len(batch) > max(limit, header.length):
+                raise BatchTooLargeError("a recompressed batch", len(batch), limit)
         return set_append_time(batch, now_ms) if append_time else batch
 
     return rewrite

@@ -18,6 +18,7 @@ from streambus_broker.errors import BrokerError
 from streambus_broker.network.lineage import is_successor
 from streambus_broker.security.principal import BROKER, principal_of
 from streambus_protocol import (
+    FRAME_BYTES_MAX,
     ApiKey,
     ErrorCode,
     ErrorResponse,
@@ -45,6 +46,7 @@ BROKER_NAME = "streambus-broker"
 _ERROR = int(FrameFlags.ERROR)
 _ResponseT = TypeVar("_ResponseT", bound=tuple[Any, ...])
 _QUEUED_BYTES_MAX = 64 * 1024 * 1024
+_RESPONSE_BYTES_MAX = 2 * FRAME_BYTES_MAX  # a fetch may exceed its limit by one batch
 _RESOLVE_TIMEOUT_S = 15.0
 """The DNS timeout: a resolver waits 5 s for each of up to three unreachable name servers."""
 _INTER_BROKER_APIS = (
@@ -279,7 +281,7 @@ class PeerConnection(asyncio.Protocol):
         self.broker_id = response.broker_id
         self._versions = negotiate(response.apis)
         _check_versions(response, self._versions)
-        self._decoder.frame_bytes_max = max(response.frame_bytes_max, self._decoder.frame_bytes_max)
+        self._decoder.frame_bytes_max = max(response.frame_bytes_max, _RESPONSE_BYTES_MAX)
 
 
 def _handshake_request(cluster_id: str | None) -> HandshakeRequest:

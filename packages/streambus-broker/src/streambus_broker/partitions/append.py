@@ -13,7 +13,7 @@ from streambus_broker.controller.links import check_not_mirror
 from streambus_broker.errors import RefusedError
 from streambus_broker.log.rewrite import check_keys
 from streambus_broker.log.transactions import TRANSACTIONAL
-from streambus_broker.partitions.node import after_append
+from streambus_broker.partitions.node import after_append, schedule_sync
 from streambus_protocol import (
     ACKS_ALL,
     KAFKA_MAGIC,
@@ -23,6 +23,7 @@ from streambus_protocol import (
     check_produced_batch,
     read_batch_header,
 )
+from streambus_protocol.errors import BatchTooLargeError
 
 if TYPE_CHECKING:
     from streambus_broker.config.topics import TopicSettings
@@ -35,6 +36,9 @@ if TYPE_CHECKING:
     from streambus_protocol import BatchHeader
 
 
+_MAGIC_AT, _KAFKA = 24, bytes([KAFKA_MAGIC])
+_KAFKA_DEFAULT_BYTES = 1_048_588
+"""Kafka's default ``max.message.bytes``, which is 12 bytes above the native default."""
 _new_tuple = tuple.__new__  # bypasses the NamedTuple constructor's extra call
 
 
@@ -77,7 +81,14 @@ def append(node: Node, replica: Replica, batch: bytes | memoryview, acks: int) -
     log = stored.log
     if log.settings.importing:
         _refuse_importing(node, log.topic, log.settings)
-    header = check_produced_batch(batch, log.settings.max_message_bytes)
+    try:
+        header = check_produced_batch(batch, log.settings.max_message_bytes)
+    except BatchTooLargeError:
+        if batch[_MAGIC_AT : _MAGIC_AT + 1] != _KAFKA or not node.is_unset(
+            log.topic, "max_message_bytes"
+        ):
+            raise
+        header = check_produced_batch(batch, _KAFKA_DEFAULT_BYTES)
     if header.flags & TRANSACTIONAL:
         _check_transaction(leader_state, log, header, acks)
     elif header.producer_id in log.transactions.open:
@@ -99,11 +110,18 @@ def append(node: Node, replica: Replica, batch: bytes | memoryview, acks: int) -
         header = read_batch_header(batch)
         if log.settings.message_timestamp_type == "append_time":
             append_time_ms = now_ms
+        if log.settings.flushes and not leader_state.followers:  # replicated logs always sync
+            node.loop.call_soon(_flush, node, replica)
     base_offset, sequence = stored.append(header, batch)
     after_append(node, replica, sequence, header.length)
     done = base_offset, log.next_offset, append_time_ms, header.record_count, header.length
     result: AppendResult = _new_tuple(AppendResult, done)
     return result
+
+
+def _flush(node: Node, replica: Replica) -> None:
+    if replica.leading is not None and not node.closing:
+        schedule_sync(node, replica, node.store.tree.last_sequence)
 
 
 def check_settings(node: Node, topic: TopicRecord, batch: bytes) -> None:

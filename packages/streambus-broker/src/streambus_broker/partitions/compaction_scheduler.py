@@ -96,7 +96,8 @@ class Compactor:
         if last.offset >= log.high_watermark or compaction.is_due(log.high_watermark):
             return
         new_bytes = log.end_position - max(log.start_position, compaction.clean_position)
-        has_deadline = compaction.deletions or log.settings.max_compaction_lag_ms >= 0
+        wait_ms = max(log.settings.max_compaction_lag_ms, log.settings.segment_ms)
+        has_deadline = compaction.deletions or wait_ms >= 0
         if new_bytes < DIRTY_BYTES_MIN and not has_deadline:
             return
         lagging_offsets = [

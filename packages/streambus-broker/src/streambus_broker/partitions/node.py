@@ -25,6 +25,7 @@ from functools import partial
 from itertools import groupby
 from typing import TYPE_CHECKING, Any
 
+from streambus_broker.config.topics import restrict_to_level
 from streambus_broker.controller import topic_defaults
 from streambus_broker.controller.common_time import ClusterClock
 from streambus_broker.controller.election import PROOF_LEVEL, min_in_sync_of
@@ -57,7 +58,7 @@ from streambus_protocol import COORDINATION_TOPIC, ErrorCode
 from streambus_storage import RealFileSystem, StorageError, WriteBatch
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterable, Sequence
+    from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 
     from streambus_broker.config.broker import BrokerConfig
     from streambus_broker.config.topics import TopicSettings
@@ -109,6 +110,7 @@ class Node:
         local_defaults: This broker's own defaults for topic settings.
         defaults: The cluster-wide values in effect for the settings in ``local_defaults``.
         topic_defaults: The topic settings among ``defaults``.
+        scoped_defaults: The topic defaults among this broker's run-time settings.
         conflicting_defaults: The ``defaults`` on which the brokers have never agreed.
         incarnation: Random bytes that identify this process.
         replicas: This broker's replicas, by partition id.
@@ -219,6 +221,7 @@ class Node:
         self.local_defaults |= {key: getattr(config, key) for key in topic_defaults.BROKER_SETTINGS}
         self.defaults: dict[str, topic_defaults.Value] = self.local_defaults
         self.conflicting_defaults: dict[str, topic_defaults.Value] = {}
+        self.scoped_defaults: Mapping[str, int | bool | str] = {}
         self.backlog = Backlog()
         self._applied_topics: dict[str, TopicRecord] = {}
         self._ids_on_disk: set[int] | None = None  # partitions that may have data on disk
@@ -308,8 +311,19 @@ class Node:
 
     def topic_settings(self, topic: TopicRecord) -> TopicSettings:
         """The settings in effect for a topic."""
+        scoped = {} if topic.name == COORDINATION_TOPIC else self.scoped_defaults
         return topic_defaults.effective_settings(
-            self.topic_defaults, self.conflicting_defaults, topic.overrides
+            self.topic_defaults, self.conflicting_defaults, {**scoped, **topic.overrides}
+        )
+
+    def is_unset(self, topic: str, key: str) -> bool:
+        """Whether a topic's setting has its built-in value because nobody has chosen one."""
+        record = self.state.topics.get(topic)
+        return not (
+            (record is not None and key in record.overrides)
+            or key in self.scoped_defaults
+            or topic_defaults.PREFIX + key in self.state.settings
+            or self.defaults.get(key) != topic_defaults.BUILT_IN.get(key)
         )
 
     def creation_settings(self) -> dict[str, int | bool | str]:
@@ -366,13 +380,20 @@ class Node:
             defaults = defaults.with_report(node_id, report, state.brokers)
         before, conflicts_before = self.topic_defaults, self.conflicting_defaults
         self.conflicting_defaults = conflicts = topic_defaults.conflicts(state.settings, defaults)
-        self.defaults = (
+        scoped_before = self.scoped_defaults
+        self.scoped_defaults = state.scoped_settings.topic_defaults(node_id)
+        self.defaults = restrict_to_level(
             self.local_defaults
             | conflicts
-            | topic_defaults.effective_defaults(state.settings, defaults)
+            | topic_defaults.effective_defaults(state.settings, defaults),
+            state.cluster.level,
         )
         self.topic_defaults = before.overridden(topic_defaults.filter_topic_settings(self.defaults))
-        return self.topic_defaults != before or conflicts != conflicts_before
+        return (
+            self.topic_defaults != before
+            or conflicts != conflicts_before
+            or self.scoped_defaults != scoped_before
+        )
 
     def _apply_settings(self) -> None:
         """Apply the cluster-wide settings."""

@@ -15,21 +15,18 @@ from streambus_broker.controller import format_1, state_machine, votes
 from streambus_broker.controller.cluster_version import check_upgrade
 from streambus_broker.controller.commands import (
     LEVEL_MAX,
-    LEVEL_MIN,
     FormCluster,
     NoteStamp,
     RegisterBroker,
     RemoveBroker,
     RevokeCertificates,
     SetCheckpoint,
-    SetClusterSettings,
     SetLevel,
     SetVote,
     decode_command,
     encode_command,
-    required_level,
 )
-from streambus_broker.controller.settings import level_of_setting
+from streambus_broker.controller.setting_changes import check_level
 from streambus_broker.controller.state import ClusterState
 from streambus_broker.controller.validation import check_changes, check_command
 from streambus_broker.errors import RefusedError, UncertainError
@@ -589,19 +586,10 @@ class MetadataQuorum:
         Raises:
             RefusedError: The cluster is at a lower level.
         """
-        present, needed = max(self.state.cluster.level, LEVEL_MIN), required_level(command)
-        if isinstance(command, SetClusterSettings):
-            chosen = (key for key, value in command.settings if value is not None)
-            needed = max(map(level_of_setting, chosen), default=needed)
         if isinstance(command, SetLevel):
             check_upgrade(self.state, command.level)
-        elif needed > present and not isinstance(command, FormCluster):
-            raise RefusedError(
-                ErrorCode.UNSUPPORTED_VERSION,
-                f"this operation requires cluster level {needed}, but the cluster is at level"
-                f" {present}: run `streambus cluster upgrade --finalize` when every broker has the"
-                " new release",
-            )
+        elif not isinstance(command, FormCluster):
+            check_level(self.state, command)
 
     def update_peer_addresses(self) -> None:
         """Connect to every broker at its registered address, and drop removed brokers.

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from streambus_broker.controller.setting_changes import stored_values
 from streambus_broker.controller.settings import LEVEL
 from streambus_protocol import ApiKey
 
@@ -72,6 +73,14 @@ def _settings_changed(request: Any, state: ClusterState) -> dict[str, Any] | Non
     """The settings of the cluster that a request sets; None means the broker default."""
     known: dict[str, Any] = {**state.settings, LEVEL: state.cluster.level}
     return {key: known.get(key) for key in request.settings} or None
+
+
+def _scoped_settings_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
+    """The values that are set for a broker or a group."""
+    if request.validate_only or not request.changes:
+        return None
+    values = stored_values(state, request.scope, request.name)
+    return {f"{request.scope:.40} {request.name or '*':.300}": values}
 
 
 def _grants_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
@@ -209,6 +218,7 @@ _DESCRIBERS: dict[ApiKey, DescribeChanges] = {
     ApiKey.ELECT_LEADERS: _leaders_changed,
     ApiKey.REBALANCE: _balance_changed,
     ApiKey.ALTER_CLUSTER: _settings_changed,
+    ApiKey.ALTER_SETTINGS: _scoped_settings_changed,
     ApiKey.ALTER_GRANTS: _grants_changed,
     ApiKey.ALTER_ACLS: _acls_changed,
     ApiKey.ALTER_CLIENT_QUOTAS: _client_quotas_changed,

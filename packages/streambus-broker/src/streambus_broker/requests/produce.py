@@ -109,13 +109,24 @@ class _DelayedProduce:
         self._deadlines = deadlines
         self._deferred = deferred
         self._results = results
-        self._waiters: dict[int, tuple[Replica, CommitWaiter]] = {}
+        self._waiters: dict[int, tuple[Replica, CommitWaiter] | None] = {}
         deadlines.add(self, timeout_ms / 1000)
 
     def wait_for(self, node: Node, index: int, replica: Replica, end: int) -> None:
         """Delay the response until a replica has committed the offsets before ``end``."""
         waiting = call_when_committed(node, replica, end, partial(self._complete_partition, index))
         self._waiters[index] = replica, waiting
+
+    def wait_for_sync(self, node: Node, index: int) -> None:
+        """Delay the response until this broker's writes so far are on its disk."""
+
+        def synced(error: Exception | None) -> None:
+            if index in self._waiters:  # else the request has timed out
+                self._complete_partition(index, None if error is None else "the sync failed")
+
+        self._waiters[index] = None
+        # Not at once: the callback must not run before the other partitions are registered.
+        node.loop.call_soon(node.durability.when_durable, node.store.tree.last_sequence, synced)
 
     def _complete_partition(self, index: int, problem: str | None) -> None:
         """Record one partition's result: committed, or an unknown outcome."""
@@ -130,8 +141,9 @@ class _DelayedProduce:
         """Time out the request; its written batches may still be committed."""
         code = ErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND
         detail = "the batch was written, but timed out before reaching enough replicas"
-        for index, (replica, waiting) in self._waiters.items():
-            replica.remove_waiter(waiting)
+        for index, waiter in self._waiters.items():
+            if waiter is not None:
+                waiter[0].remove_waiter(waiter[1])
             self._results[index] = (code, detail, -1, -1, -1)
         self._waiters.clear()
         self._deferred.respond(self._results)
@@ -388,14 +400,22 @@ class ProduceApi:
                     "the leader changed after the append; the batch may or may not be committed"
                 )
                 results[index] = (ErrorCode.NOT_LEADER, detail, -1, -1, -1)
-            elif acks == ACKS_ALL and not _is_committed(replica, end):
+            elif (
+                not _is_committed(replica, end)
+                if acks == ACKS_ALL
+                else (count := replica.stored.log.settings.flush_messages) > 0
+                and results[index][2] // count < end // count
+            ):
                 if commit is None:
                     pending.call.body = b""
                     deferred = pending.deferred or DeferredResponse(pending.call)
                     commit = _DelayedProduce(
                         self._deadlines, deferred, pending.request.timeout_ms, results
                     )
-                commit.wait_for(self._node, index, replica, end)
+                if acks == ACKS_ALL:
+                    commit.wait_for(self._node, index, replica, end)
+                else:
+                    commit.wait_for_sync(self._node, index)
         return results if commit is None else None
 
 

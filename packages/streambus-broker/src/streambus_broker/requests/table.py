@@ -37,6 +37,7 @@ from streambus_broker.requests.produce import ProduceApi, encode_produced
 from streambus_broker.requests.producer_ids import ProducersApi
 from streambus_broker.requests.quotas import QuotasApi
 from streambus_broker.requests.schemas import SchemasApi
+from streambus_broker.requests.settings import alter_settings
 from streambus_broker.requests.topics import TopicsApi
 from streambus_broker.requests.transactions import TransactionsApi
 from streambus_broker.requests.users import UsersApi
@@ -180,6 +181,7 @@ def build_api_table(
         ),
         ApiHandler(key.ELECT_LEADERS, operations.elect, client, operate, _cluster),
         ApiHandler(key.REBALANCE, operations.rebalance, client, operate, _cluster),
+        ApiHandler(key.ALTER_SETTINGS, partial(alter_settings, node), client, manage, _scope),
         ApiHandler(key.ALTER_CLUSTER, operations.settings, client, operate, _cluster),
         ApiHandler(key.ALTER_GRANTS, grants.alter, client, manage, _access),
         ApiHandler(key.ALTER_QUOTA, quotas.alter, client, operate, _cluster),
@@ -273,6 +275,9 @@ _ACL_OPERATIONS: dict[ApiKey, Callable[[Any], Operation]] = {
     ApiKey.ALTER_GROUP: lambda request: Operation.DELETE if request.delete else Operation.MANAGE,
     ApiKey.ALTER_CLIENT_QUOTAS: lambda _: Operation.ALTER_CONFIGS,
     ApiKey.ALTER_QUOTA: lambda _: Operation.ALTER_CONFIGS,
+    ApiKey.ALTER_SETTINGS: lambda request: (
+        Operation.ALTER_CONFIGS if request.changes else Operation.DESCRIBE_CONFIGS
+    ),
     ApiKey.ALTER_CLUSTER: lambda request: (
         Operation.ALTER if LEVEL in request.settings else Operation.ALTER_CONFIGS
     ),
@@ -363,6 +368,11 @@ def _filter_status(response: Any, is_visible: Callable[[Resource], bool]) -> Any
 
 def _cluster(_: Any) -> Iterable[Resource]:
     return (CLUSTER,)
+
+
+def _scope(request: Any) -> Iterable[Resource]:
+    """The group whose settings a request names; the cluster for the settings of brokers."""
+    return (Resource("group", request.name) if request.scope == "group" else CLUSTER,)
 
 
 def _broker(request: Any) -> Iterable[Resource]:

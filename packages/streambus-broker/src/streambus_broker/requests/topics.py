@@ -8,14 +8,16 @@ from __future__ import annotations
 import math
 from collections.abc import Coroutine
 from contextlib import closing
-from typing import TYPE_CHECKING, Any
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any, TypeVar
 
-from streambus_broker.config.table import format_setting, settings_of
+from streambus_broker.config.table import KAFKA_PREFIX, format_setting, settings_of
+from streambus_broker.config.topics import EXTENDED_LEVEL, is_extended, parse_topic_settings
 from streambus_broker.config.topics import TopicSettings as EffectiveSettings
-from streambus_broker.config.topics import parse_topic_settings
 from streambus_broker.controller import state_machine
 from streambus_broker.controller.commands import AlterTopic, CreateTopic, DeleteTopic
 from streambus_broker.controller.replication_growth import will_grow
+from streambus_broker.controller.setting_changes import check_level
 from streambus_broker.coordinators.topic import check_not_internal, create_topic_command
 from streambus_broker.errors import RefusedError, UncertainError
 from streambus_broker.network.calls import TimeSlice
@@ -45,6 +47,8 @@ if TYPE_CHECKING:
     from streambus_protocol import NewTopic, TopicAlteration
 
 _SETTINGS_MAX = 100
+_BUILT_IN = EffectiveSettings()
+_CommandT = TypeVar("_CommandT", CreateTopic, AlterTopic)
 
 
 class TopicsApi:
@@ -139,10 +143,13 @@ class TopicsApi:
             else topic.replication_factor,
             node.creation_settings() | overrides,
             node.config.partitions_max,
-            grows=topic.replication_factor == -1 and will_grow(node.state),
+            grows=topic.replication_factor == -1
+            and not topic.assignments
+            and will_grow(node.state),
+            assignments=topic.assignments,
         )
         time_slice = TimeSlice(node.server, node.steady_s)
-        state_machine.plan(node.state, command)
+        command = self._validated(command)
         if not validate_only:
             await time_slice.yield_if_expired()
             await self._quorum.propose(command)
@@ -150,6 +157,19 @@ class TopicsApi:
             node.topics_logger.info(
                 "create_topic", "topic created", topic=topic.name, partitions=command.partitions
             )
+
+    def _validated(self, command: _CommandT) -> _CommandT:
+        """Check a command against the local metadata, and return the form to propose.
+
+        Raises:
+            RefusedError: The command would be refused.
+        """
+        state = self._node.state
+        state_machine.plan(state, command)
+        if state.cluster.level < EXTENDED_LEVEL and len(state.brokers) == 1:
+            command = replace(command, assignments=())  # there is only one valid assignment
+        check_level(state, command)
+        return command
 
     def _new_topic_id(self, topic: NewTopic) -> bytes:
         """The id for a new topic.
@@ -184,14 +204,17 @@ class TopicsApi:
         reset = tuple(key for key, value in alteration.config.items() if value is None)
         overrides = _parse_config(changed)
         _check_config_keys(reset)
+        if node.state.cluster.level < EXTENDED_LEVEL:  # they cannot be set yet
+            reset = tuple(key for key in reset if not is_extended(key))
         command = AlterTopic(
             alteration.name,
             alteration.partitions,
             overrides,
             reset,
             node.config.partitions_max,
+            alteration.assignments,
         )
-        state_machine.plan(node.state, command)
+        command = self._validated(command)
         if not validate_only:
             await self._quorum.propose(command)
             node.topics_logger.info("alter_topic", "topic altered", topic=alteration.name)
@@ -211,14 +234,18 @@ class TopicsApi:
         if topic is None:
             detail = f"topic {name[:300]!r} does not exist"
             return TopicSettings(ErrorCode.UNKNOWN_TOPIC, detail, ())
-        builtin = EffectiveSettings()
         effective = node.topic_settings(topic)
         settings = []
         for key in settings_of(EffectiveSettings):
             source = "topic" if key in topic.overrides else "broker"
-            if source == "broker" and getattr(effective, key) == getattr(builtin, key):
+            if source == "broker" and getattr(effective, key) == getattr(_BUILT_IN, key):
                 source = "default"
             settings.append(TopicSetting(key, format_setting(getattr(effective, key)), source))
+        settings += (
+            TopicSetting(key, str(value), "topic")
+            for key, value in topic.overrides.items()
+            if key.startswith(KAFKA_PREFIX)
+        )
         return TopicSettings(0, None, tuple(settings), topic.topic_id)
 
     # --- results -------------------------------------------------------------------------------
@@ -265,13 +292,18 @@ def _parse_config(config: Mapping[str, str]) -> dict[str, int | bool | str]:
         raise RefusedError(ErrorCode.INVALID_CONFIG, detail)
     good, bad = parse_topic_settings(config)
     if bad:
-        detail = "; ".join(str(problem) for problem in bad)
+        detail = "; ".join(f"{problem!s:.1000}" for problem in bad)
         raise RefusedError(ErrorCode.INVALID_CONFIG, detail)
     return good
 
 
 def _check_config_keys(keys: tuple[str, ...]) -> None:
     unknown = [key for key in keys if key not in settings_of(EffectiveSettings)]
+    if any(key.startswith(KAFKA_PREFIX) for key in unknown):
+        from streambus_broker.config.kafka_definitions import DEFINITIONS
+
+        stored = {each.text_key for each in DEFINITIONS["topic"].values()}
+        unknown = [key for key in unknown if key not in stored]
     if unknown:
         known = ", ".join(settings_of(EffectiveSettings))
         detail = f"unknown settings {', '.join(map(repr, unknown))}; known settings: {known}"

@@ -7,12 +7,19 @@ from typing import TYPE_CHECKING, Any
 
 from streambus_client._admin.settings import format_config_changes
 from streambus_client._admin.topics import cluster_info, request_controller
-from streambus_client._arguments import validate_bool, validate_node_id, validate_partitions
+from streambus_client._arguments import (
+    validate_bool,
+    validate_int,
+    validate_node_id,
+    validate_partitions,
+    validate_str,
+)
 from streambus_client._network.operations import request_one
 from streambus_client._types import TopicPartition
 from streambus_client.errors import BrokerUnreachableError, ConnectionLostError, error_for
 from streambus_protocol import (
     AlterClusterRequest,
+    AlterSettingsRequest,
     DescribeReplicasRequest,
     RebalanceRequest,
     ReplaceBrokerRequest,
@@ -187,6 +194,38 @@ def alter_cluster(
     """Change cluster settings, and return all settings."""
     request = AlterClusterRequest(format_config_changes(settings, "settings"))
     response = yield from request_controller(session, request, "the cluster", _error_of, deadline)
+    return tuple(ClusterSetting(*each) for each in response.settings)
+
+
+def alter_group_settings(
+    session: Session, name: str, settings: Mapping[str, object | None] | None, deadline: float
+) -> Operation[tuple[ClusterSetting, ...]]:
+    """Change a group's settings, and return all of them."""
+    name = validate_str("name", name)
+    return (yield from _alter_settings(session, "group", name, settings, deadline))
+
+
+def alter_broker_settings(
+    session: Session,
+    node_id: int | None,
+    settings: Mapping[str, object | None] | None,
+    deadline: float,
+) -> Operation[tuple[ClusterSetting, ...]]:
+    """Change the run-time settings of one broker or of all, and return them."""
+    name = "" if node_id is None else str(validate_int("node_id", node_id, 1, 2**31 - 1))
+    return (yield from _alter_settings(session, "broker", name, settings, deadline))
+
+
+def _alter_settings(
+    session: Session,
+    scope: str,
+    name: str,
+    settings: Mapping[str, object | None] | None,
+    deadline: float,
+) -> Operation[tuple[ClusterSetting, ...]]:
+    changes, subject = format_config_changes(settings, "settings"), f"{scope} {name}".rstrip()
+    request = AlterSettingsRequest(scope, name, changes, validate_only=False)
+    response = yield from request_controller(session, request, subject, _error_of, deadline)
     return tuple(ClusterSetting(*each) for each in response.settings)
 
 

@@ -34,7 +34,9 @@ from streambus_client._admin.links import (
     wait_for_link,
 )
 from streambus_client._admin.reassignments import (
+    alter_broker_settings,
     alter_cluster,
+    alter_group_settings,
     copy_progress,
     rebalance,
     replace_broker,
@@ -433,6 +435,23 @@ class AsyncAdmin(AsyncClient):
         """
         return await self._run(alter_cluster(self._session, settings, self._deadline()))
 
+    async def alter_broker_settings(
+        self, node_id: int | None = None, settings: Mapping[str, object | None] | None = None
+    ) -> tuple[ClusterSetting, ...]:
+        """Change a broker's run-time settings; return all of them.
+
+        Args:
+            node_id: the broker; None for the values that apply to all brokers.
+            settings: ``leader_throttle_bytes_per_s``, ``follower_throttle_bytes_per_s``, or a topic
+                default such as ``default_timestamp_after_ms_max``; None resets a setting.
+
+        Raises:
+            InvalidSettingError: a setting is unknown or out of range.
+            BrokerError: the broker is unknown, or the cluster is below level 5.
+        """
+        deadline = self._deadline()
+        return await self._run(alter_broker_settings(self._session, node_id, settings, deadline))
+
     async def compare_replicas(
         self, partition: TopicPartition, replicas: Sequence[int]
     ) -> tuple[int, tuple[ReplicaDifference, ...]]:
@@ -495,6 +514,23 @@ class AsyncAdmin(AsyncClient):
         await self._run(
             reset_offsets(self._session, name, offsets, self._deadline(), dry_run=validate_only)
         )
+
+    async def alter_group_settings(
+        self, name: str, settings: Mapping[str, object | None] | None = None
+    ) -> tuple[ClusterSetting, ...]:
+        """Change a group's settings; return all of them, with the source ``group`` or ``default``.
+
+        Args:
+            name: the group, which need not exist. Its settings remain when it is deleted.
+            settings: ``session_timeout_ms``, ``heartbeat_interval_ms`` or
+                ``assignment_interval_ms``; None resets a setting.
+
+        Raises:
+            InvalidSettingError: a setting is unknown or out of range.
+            BrokerError: the cluster is below level 5.
+        """
+        deadline = self._deadline()
+        return await self._run(alter_group_settings(self._session, name, settings, deadline))
 
     async def delete_group(self, name: str, *, validate_only: bool = False) -> None:
         """Delete an empty group and its offsets.

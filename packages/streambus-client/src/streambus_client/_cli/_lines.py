@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 NO_NEWLINE = "streambus-no-newline"
 LINE_BYTES_MAX = 16 * 1024 * 1024
-"""The maximum size of a produce request, and therefore of a line."""
+"""The maximum size of a line."""
 
 
 class Lines(NamedTuple):

@@ -37,6 +37,14 @@ def write_rows(rows: Sequence[Mapping[str, Any]], output: Output) -> None:
         _table(rows)
 
 
+def write_settings(rows: list[dict[str, Any]], output: Output) -> None:
+    """Write rows that have a ``key`` and a ``value``; a table shows the values with their units."""
+    for row in rows:
+        shown = format_setting(row["key"], row["value"])
+        row["value"] = shown if output is Output.table else to_json_value(row["value"])
+    write_rows(rows, output)
+
+
 def write_object(fields: Mapping[str, Any], output: Output) -> None:
     """Write the fields of a single object."""
     if output is Output.json:

@@ -43,7 +43,7 @@ from streambus_protocol import (
 from streambus_protocol.errors import UnsupportedVersionError
 
 CLIENT_NAME = "streambus-client-python"
-RESPONSE_BYTES_MAX = 4 * FRAME_BYTES_MAX
+RESPONSE_BYTES_MAX = 2 * FRAME_BYTES_MAX
 """The largest accepted response. One batch always fits, regardless of fetch limits."""
 
 CLOSED_IN_HANDSHAKE = (

@@ -181,6 +181,27 @@ class AlterClusterResponse(NamedTuple):
     settings: tuple[ClusterSetting, ...]
 
 
+class AlterSettingsRequest(NamedTuple):
+    """Change the settings of a group or a broker; None resets one. No changes only read them.
+
+    ``scope``: ``group`` or ``broker``. ``name``: the group's name or the broker's id; empty for all
+    brokers.
+    """
+
+    scope: str
+    name: str
+    changes: dict[str, str | None]
+    validate_only: bool
+
+
+class AlterSettingsResponse(NamedTuple):
+    """The settings in effect. Their source is the scope, ``cluster`` or ``default``."""
+
+    error: UInt16
+    detail: str | None
+    settings: tuple[ClusterSetting, ...]
+
+
 # --- Grants --------------------------------------------------------------------------------------
 
 

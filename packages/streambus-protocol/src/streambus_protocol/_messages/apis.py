@@ -56,6 +56,7 @@ class ApiKey(IntEnum):
     RENEW_CERTIFICATE = 25
     REVOKE_CERTIFICATES = 26
     BROKER_STATUS = 27
+    ALTER_SETTINGS = 28
     GROUP_HEARTBEAT = 30
     COMMIT_OFFSETS = 31
     DESCRIBE_GROUPS = 32
@@ -124,9 +125,9 @@ APIS: dict[int, Api] = {
         Api(ApiKey.PRODUCE, 0, 0, m.ProduceRequest, m.ProduceResponse),
         Api(ApiKey.FETCH, 0, 3, m.FetchRequest, m.FetchResponse),
         Api(ApiKey.LIST_OFFSETS, 0, 1, m.ListOffsetsRequest, m.ListOffsetsResponse),
-        Api(ApiKey.CREATE_TOPICS, 0, 1, m.CreateTopicsRequest, m.CreateTopicsResponse),
+        Api(ApiKey.CREATE_TOPICS, 0, 2, m.CreateTopicsRequest, m.CreateTopicsResponse),
         Api(ApiKey.DELETE_TOPICS, 0, 1, m.DeleteTopicsRequest, m.DeleteTopicsResponse),
-        Api(ApiKey.ALTER_TOPICS, 0, 0, m.AlterTopicsRequest, m.AlterTopicsResponse),
+        Api(ApiKey.ALTER_TOPICS, 0, 1, m.AlterTopicsRequest, m.AlterTopicsResponse),
         Api(ApiKey.DESCRIBE_TOPICS, 0, 1, m.DescribeTopicsRequest, m.DescribeTopicsResponse),
         Api(ApiKey.HEALTH, 0, 1, m.HealthRequest, m.HealthResponse),
         Api(ApiKey.INIT_PRODUCER_ID, 0, 0, cm.InitProducerIdRequest, cm.InitProducerIdResponse),
@@ -181,6 +182,7 @@ APIS: dict[int, Api] = {
         ),
         Api(ApiKey.READ_AUDIT, 0, 0, om.ReadAuditRequest, om.ReadAuditResponse),
         Api(ApiKey.BROKER_STATUS, 0, 0, sm.BrokerStatusRequest, sm.BrokerStatusResponse),
+        Api(ApiKey.ALTER_SETTINGS, 0, 0, om.AlterSettingsRequest, om.AlterSettingsResponse),
         Api(ApiKey.GROUP_HEARTBEAT, 0, 1, gm.GroupHeartbeatRequest, gm.GroupHeartbeatResponse),
         Api(ApiKey.COMMIT_OFFSETS, 0, 0, gm.CommitOffsetsRequest, gm.CommitOffsetsResponse),
         Api(ApiKey.DESCRIBE_GROUPS, 0, 2, gm.DescribeGroupsRequest, gm.DescribeGroupsResponse),

@@ -274,6 +274,7 @@ class NewTopic(NamedTuple):
 
     ``topic_id``: a unique 16-byte id; if absent, the broker generates one. A client that
     retries sends the same id, so the retry succeeds if the first attempt created the topic.
+    ``assignments``: the replicas of each partition; empty to let the cluster place them.
     """
 
     name: str
@@ -281,6 +282,7 @@ class NewTopic(NamedTuple):
     replication_factor: Int16
     config: dict[str, str]
     topic_id: Annotated[bytes, Since(1)] = b""
+    assignments: Annotated[tuple[tuple[Int32, ...], ...], Since(2)] = ()
 
 
 class CreateTopicsRequest(NamedTuple):
@@ -327,12 +329,13 @@ class TopicAlteration(NamedTuple):
     """The changes to one topic's partition count and settings.
 
     A partition count of -1 leaves the count unchanged. A value of None resets a setting to its
-    default.
+    default. ``assignments``: the replicas of each new partition, as in ``NewTopic``.
     """
 
     name: str
     partitions: Int32
     config: dict[str, str | None]
+    assignments: Annotated[tuple[tuple[Int32, ...], ...], Since(1)] = ()
 
 
 class AlterTopicsRequest(NamedTuple):

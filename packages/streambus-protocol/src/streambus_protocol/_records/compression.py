@@ -17,8 +17,8 @@ from streambus_protocol.errors import BatchTooLargeError, CorruptBatchError, Uns
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-DECOMPRESSED_BYTES_MAX = 64 * 1024 * 1024
-"""The default limit on the decompressed size: 4 times the largest frame."""
+DECOMPRESSED_BYTES_MAX = 100 * 1024 * 1024
+"""The default limit on the decompressed size: that of the largest frame."""
 
 
 class Codec(IntEnum):

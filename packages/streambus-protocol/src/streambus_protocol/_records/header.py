@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING
 
 from xxhash import xxh3_64_intdigest
 
-from streambus_protocol._records.compression import Codec
+from streambus_protocol._records.compression import DECOMPRESSED_BYTES_MAX, Codec
 from streambus_protocol._tuples import NamedTuple
 from streambus_protocol.errors import (
     BatchTooLargeError,
@@ -54,6 +54,8 @@ _KAFKA_ADDED_BYTES = KAFKA_BATCH_BYTES_MIN - 61  # stored header size minus Kafk
 _MAGIC_AT = CHECKSUMMED_FROM + 4
 _COPY_BYTES_MAX = 4096
 _EXPANSION_MAX = 4  # rejects decompression bombs: consumers allocate the declared size
+BATCH_BYTES_MAX = 99 * 1024 * 1024
+"""The largest batch of any topic: it has to fit into a frame to be replicated and restored."""
 RECORDS_MAX = 1_000_000
 """The maximum number of records in a batch."""
 NO_PRODUCER_ID = -1
@@ -229,7 +231,7 @@ def check_produced_batch(data: bytes | memoryview, batch_bytes_max: int) -> Batc
             and not reserved
             and 0 < count <= RECORDS_MAX
             and last_delta == count - 1
-            and columns_length <= _EXPANSION_MAX * batch_bytes_max
+            and columns_length <= _EXPANSION_MAX * batch_bytes_max <= BATCH_BYTES_MAX
             and xxh3_64_intdigest(covered) == checksum
         ):
             valid: BatchHeader = _new_tuple(BatchHeader, header)
@@ -238,15 +240,15 @@ def check_produced_batch(data: bytes | memoryview, batch_bytes_max: int) -> Batc
 
 
 def _diagnose_produced_batch(data: bytes | memoryview, batch_bytes_max: int) -> BatchHeader:
-    """Find the exact fault of an invalid batch."""
-    size = len(data)
+    """Find the exact fault of an invalid batch, and apply the limits that hold for any topic."""
+    size, batch_bytes_max = len(data), min(batch_bytes_max, BATCH_BYTES_MAX)
     if size > KAFKA_BATCH_BYTES_MIN and data[_MAGIC_AT] == KAFKA_MAGIC:
         size -= _KAFKA_ADDED_BYTES
     if size > batch_bytes_max:
         raise BatchTooLargeError("a batch", size, batch_bytes_max)
     header = check_batch(data)
-    if header.columns_length > _EXPANSION_MAX * batch_bytes_max:
-        limit = _EXPANSION_MAX * batch_bytes_max
+    limit = min(_EXPANSION_MAX * batch_bytes_max, DECOMPRESSED_BYTES_MAX)
+    if header.columns_length > limit:
         raise BatchTooLargeError("decompressed columns", header.columns_length, limit)
     if header.length != len(data):
         raise CorruptBatchError(f"{len(data) - header.length} unexpected bytes follow the batch")

@@ -25,7 +25,7 @@ HEADER_BYTES = HEADER.size
 _LENGTH_FIELD_BYTES = 4
 _LENGTH_MIN = HEADER_BYTES - _LENGTH_FIELD_BYTES
 
-FRAME_BYTES_MAX = 16 * 1024 * 1024
+FRAME_BYTES_MAX = 100 * 1024 * 1024
 """A receiver's default limit: length field, header and body together stay below this."""
 
 HANDSHAKE_FRAME_BYTES_MAX = 64 * 1024

@@ -8,6 +8,7 @@ from __future__ import annotations
 import math
 from typing import TYPE_CHECKING
 
+from streambus_broker.config.scoped import DEFAULT_GROUP_SETTINGS, GroupSettings
 from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
@@ -38,11 +39,13 @@ class MemberTimeouts(NamedTuple):
         session_s: The time without a heartbeat after which the session expires.
         broken_s: The time without a connection after which the session expires.
         return_s: Time to return a revoked partition before the coordinator takes it away.
+        is_own: Whether the member chose them, so that the group's settings do not apply.
     """
 
     session_s: float = SESSION_TIMEOUT_S
     broken_s: float = DISCONNECT_TIMEOUT_S
     return_s: float = REVOCATION_TIMEOUT_S
+    is_own: bool = False
 
 
 DEFAULT_TIMEOUTS = MemberTimeouts()
@@ -62,6 +65,8 @@ class MemberSession:
         busy_ms: How long the application has been processing one record.
         busy_at: The records that the application is processing.
         timeouts: Its timeouts.
+        settings: The settings of its group.
+        promised_s: The expiry under earlier settings, which the member may still rely on.
     """
 
     __slots__ = (
@@ -70,12 +75,16 @@ class MemberSession:
         "disconnected_s",
         "has_sent_heartbeat",
         "last_heartbeat_s",
+        "promised_s",
         "sequence",
+        "settings",
         "takes_more",
         "timeouts",
     )
 
-    def __init__(self, now_s: float) -> None:
+    def __init__(self, now_s: float, settings: GroupSettings = DEFAULT_GROUP_SETTINGS) -> None:
+        self.settings = settings
+        self.promised_s = -math.inf
         self.last_heartbeat_s = now_s
         self.has_sent_heartbeat = False
         self.sequence = -1
@@ -97,7 +106,13 @@ class MemberSession:
 
         A static member (``named``) gets the full session timeout even after a disconnect.
         """
-        expires_s = self.last_heartbeat_s + self.timeouts.session_s
+        session_s, settings = self.timeouts.session_s, self.settings
+        if settings is not DEFAULT_GROUP_SETTINGS and not self.timeouts.is_own:
+            if settings.session_timeout_ms != -1:
+                session_s = settings.session_timeout_ms / 1000
+            elif not self.has_sent_heartbeat:  # it may be a Kafka client with a long interval
+                session_s += max(0, settings.heartbeat_interval_ms) / 1000
+        expires_s = max(self.promised_s, self.last_heartbeat_s + session_s)
         if self.disconnected_s is None or named:
             return expires_s
         return min(expires_s, self.disconnected_s + self.timeouts.broken_s)
@@ -112,6 +127,7 @@ class GroupSessions:
         is_stable: Whether the assignment is up to date, so that no rebalance is needed.
         paused_until_s: The earliest time of the next rebalance; larger groups wait longer.
         uses_range_assignor: Whether the group uses the range assignor.
+        settings: The group's settings.
     """
 
     __slots__ = (
@@ -119,6 +135,7 @@ class GroupSessions:
         "is_stable",
         "paused_until_s",
         "revocation_deadlines",
+        "settings",
         "uses_range_assignor",
     )
 
@@ -128,15 +145,25 @@ class GroupSessions:
         self.is_stable = False
         self.paused_until_s = -math.inf
         self.uses_range_assignor = False
+        self.settings = DEFAULT_GROUP_SETTINGS
+
+    def configure(self, settings: GroupSettings) -> None:
+        """Apply the group's settings; a shorter timeout ends no running session early."""
+        if settings is not self.settings:
+            self.settings = settings
+            for session in self.by_member.values():
+                session.promised_s, session.settings = session.expires_at(named=True), settings
 
     def sync_members(self, group: Group, now_s: float) -> None:
         """Start a session for each stored member that lacks one; drop those of former members."""
         for member_id, member in group.members.items():
             if member_id not in self.by_member:
-                self.by_member[member_id] = MemberSession(now_s)
+                self.by_member[member_id] = MemberSession(now_s, self.settings)
             if (classic := member.classic) is not None:
                 session_s, return_s = classic.session_ms / 1000, classic.rebalance_ms / 1000
-                self.by_member[member_id].timeouts = MemberTimeouts(session_s, session_s, return_s)
+                self.by_member[member_id].timeouts = MemberTimeouts(
+                    session_s, session_s, return_s, is_own=True
+                )
         for member_id in [each for each in self.by_member if each not in group.members]:
             del self.by_member[member_id]
 
@@ -149,7 +176,7 @@ class GroupSessions:
         """Record an accepted heartbeat."""
         session = self.by_member.get(heartbeat.member_id)
         if session is None:
-            session = self.by_member[heartbeat.member_id] = MemberSession(now_s)
+            session = self.by_member[heartbeat.member_id] = MemberSession(now_s, self.settings)
         session.record_heartbeat(
             heartbeat.sequence, heartbeat.busy_ms, heartbeat.busy_at[:_BUSY_RANGES_MAX], now_s
         )
@@ -170,7 +197,8 @@ class GroupSessions:
         """Record a stored rebalance's revocation deadlines, and delay the next rebalance."""
         self.revocation_deadlines = revocation_deadlines
         self.is_stable = True
-        self.paused_until_s = now_s + REBALANCE_DELAY_S * (len(group.members) + len(group.claims))
+        pause_s = REBALANCE_DELAY_S * (len(group.members) + len(group.claims))
+        self.paused_until_s = now_s + max(pause_s, self.settings.assignment_interval_ms / 1000)
 
     def next_deadline(self, group: Group) -> float:
         """Return the time of the next session expiry, revocation timeout or rebalance."""

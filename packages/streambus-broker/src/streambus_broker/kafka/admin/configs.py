@@ -1,228 +1,291 @@
-"""DescribeConfigs and IncrementalAlterConfigs: settings of topics, and those of this broker."""
+"""DescribeConfigs, AlterConfigs, IncrementalAlterConfigs and ListConfigResources."""
 
 from __future__ import annotations
 
+from collections import Counter
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from streambus_broker.controller.election import min_in_sync_of
-from streambus_broker.errors import RefusedError
+from streambus_broker.config.scoped import ALL_BROKERS, BROKER, GROUP
+from streambus_broker.controller.acl_checks import is_allowed
+from streambus_broker.controller.setting_changes import check_name, stored_values
+from streambus_broker.controller.topics import check_topic_name
+from streambus_broker.errors import RefusedError, UncertainError
+from streambus_broker.kafka.admin.config_entries import ConfigEntries, Entry
+from streambus_broker.kafka.group.classic_requests import DirectHandler
 from streambus_broker.kafka.large_responses import SlicedTranslation
-from streambus_broker.kafka.settings import SHARED, ConfigType, KafkaSetting, to_kafka, to_native
+from streambus_broker.kafka.settings import (
+    CHANGEABLE,
+    SCOPES,
+    TOPIC,
+    AlterOperation,
+    apply_operation,
+    to_native,
+)
 from streambus_broker.kafka.translation import Translation, kafka_code
-from streambus_broker.network.steps import Steps, collect_in_steps
+from streambus_broker.network.calls import TimeSlice
 from streambus_broker.requests.authorizer import Operation
 from streambus_protocol import (
+    COORDINATION_TOPIC,
+    AlterSettingsRequest,
     AlterTopicsRequest,
-    AlterTopicsResponse,
     ApiKey,
     DescribeTopicsRequest,
-    DescribeTopicsResponse,
     ErrorCode,
+    MetadataRequest,
     TopicAlteration,
-    TopicSettings,
 )
 from streambus_protocol.kafka import KafkaErrorCode
 from streambus_protocol.kafka.messages import (
     alter_configs,
     describe_configs,
     incremental_alter_configs,
+    list_config_resources,
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Iterable
 
+    from streambus_broker.controller.scoped_settings import Values
+    from streambus_broker.network.steps import Steps
     from streambus_broker.partitions.node import Node
 
-TOPIC, BROKER = 2, 4
-_SOURCES = {"topic": 1, "broker": 4, "default": 5}
-_SET, _DELETE, _APPEND, _SUBTRACT = range(4)
-_LIST_SETTING = "cleanup.policy"
-"""The only stored setting that is a list."""
-_UNSPECIFIED = -1
-_UNSUPPORTED = "unsupported resource type: only topics and brokers have settings"
+_BROKER_LOGGER, _CLIENT_METRICS = 8, 16
+_TIMEOUT_MS = 30_000  # the requests have none
+_DENIALS = {
+    TOPIC: KafkaErrorCode.TOPIC_AUTHORIZATION_FAILED,
+    GROUP: KafkaErrorCode.GROUP_AUTHORIZATION_FAILED,
+}
+
+
+def _scope_of(resource: Any) -> str:
+    """The kind of a requested resource.
+
+    Raises:
+        RefusedError: Resources of this type have no settings.
+    """
+    if resource.resource_type not in SCOPES:
+        detail = "unsupported resource type: only topics, brokers and groups have settings"
+        raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
+    return SCOPES[resource.resource_type]
+
+
+def _code_for(resource: Any, code: int) -> KafkaErrorCode:
+    scope = SCOPES.get(resource.resource_type, "")
+    if code == ErrorCode.NOT_ALLOWED:
+        return _DENIALS.get(scope, KafkaErrorCode.CLUSTER_AUTHORIZATION_FAILED)
+    if code == ErrorCode.INVALID_CONFIG and scope == BROKER:
+        return KafkaErrorCode.INVALID_REQUEST
+    return kafka_code(code)
+
+
+def _topic_names(request: Any) -> tuple[str, ...]:
+    return tuple(e.resource_name for e in request.resources if SCOPES.get(e.resource_type) == TOPIC)
 
 
 class DescribeConfigsTranslation(SlicedTranslation):
-    """Describes the effective settings of topics and brokers."""
+    """Describes the effective settings of topics, groups and this broker."""
 
     api = ApiKey.DESCRIBE_TOPICS
     operation = Operation.DESCRIBE_CONFIGS
 
     def __init__(self, request: Any, version: int, node: Node) -> None:
         super().__init__(request, version, node)
-        topics = (one.resource_name for one in request.resources if one.resource_type == TOPIC)
-        self.native = DescribeTopicsRequest(tuple(topics))
-        self._refusal: tuple[ErrorCode, str] | None = None
+        self.native = DescribeTopicsRequest(_topic_names(request))
 
     def response_steps(
         self, found: Any, throttle_ms: int
     ) -> Steps[describe_configs.DescribeConfigsResponse]:
         """List the settings of each resource, under Kafka's names."""
-        topics = iter(found.topics)
-        results = yield from collect_in_steps(
-            self._resource(one, next(topics) if one.resource_type == TOPIC else None)
-            for one in self.request.resources
-        )
+        entries, results = ConfigEntries(self.node), []
+        for one in self.request.resources:
+            yield
+            error = found if isinstance(found, RefusedError) else None
+            try:
+                configs = () if error else self._rows(one, self._entries(one, entries))
+            except RefusedError as refusal:
+                error, configs = refusal, ()
+            code, detail = (_code_for(one, error.code), error.detail) if error else (0, None)
+            results.append(
+                describe_configs.DescribeConfigsResult(
+                    code, detail, one.resource_type, one.resource_name, configs
+                )
+            )
         return describe_configs.DescribeConfigsResponse(throttle_ms, tuple(results))
 
-    def _resource(
-        self, requested: Any, topic: TopicSettings | None
-    ) -> describe_configs.DescribeConfigsResult:
-        code, detail = KafkaErrorCode.NONE, None
-        settings: Iterable[tuple[KafkaSetting, int]] = ()
-        if topic is not None:
-            code, detail = kafka_code(topic.error), topic.detail
-            settings = self._topic_configs(requested.resource_name, topic)
-        elif self._refusal is not None:
-            code, detail = kafka_code(self._refusal[0]), self._refusal[1]
-        elif requested.resource_type == BROKER:
-            settings = ((one, _SOURCES["broker"]) for one in self._broker_configs())
-        else:
-            code, detail = KafkaErrorCode.INVALID_REQUEST, _UNSUPPORTED
-        wanted = requested.configuration_keys
-        configs = tuple(
+    def _entries(self, resource: Any, entries: ConfigEntries) -> Iterable[Entry]:
+        """All settings of a resource.
+
+        Raises:
+            RefusedError: The resource does not exist, or is another broker.
+        """
+        scope, name, node = _scope_of(resource), resource.resource_name, self.node
+        if scope == TOPIC:
+            check_topic_name(name)
+            topic = node.state.topic(name)
+            # Coordinators compact their log themselves, whatever its cleanup policy.
+            shown = {"cleanup_policy": "compact"} if name == COORDINATION_TOPIC else {}
+            return entries.of_topic({**topic.overrides, **shown}, topic.replication_factor)
+        if scope == GROUP:
+            check_name(node.state, scope, name)
+            return entries.of_group(name)
+        if name not in (ALL_BROKERS, str(node.config.node_id)):
+            detail = f"this is broker {node.config.node_id}; ask broker {name!r:.40} itself"
+            raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
+        return entries.of_broker() if name else entries.of_all_brokers()
+
+    def _rows(self, resource: Any, entries: Iterable[Entry]) -> tuple[Any, ...]:
+        request, wanted = self.request, set(resource.configuration_keys or ())
+        return tuple(
             describe_configs.DescribeConfigsResourceResult(
-                setting.name,
-                setting.value,
-                read_only=requested.resource_type == BROKER,
-                config_source=source,
-                config_type=setting.type,
-                documentation=None,
+                each.name, each.value, each.read_only, each.source, False,
+                each.synonyms if request.include_synonyms else (), each.type,
+                each.documentation if request.include_documentation else None,
             )
-            for setting, source in settings
-            if not wanted or setting.name in wanted
-        )
-        return describe_configs.DescribeConfigsResult(
-            code, detail, requested.resource_type, requested.resource_name, configs
-        )
-
-    def _topic_configs(self, name: str, topic: TopicSettings) -> Iterator[tuple[KafkaSetting, int]]:
-        record = self.node.state.topics.get(name)
-        for one in topic.settings:
-            setting = to_kafka(one.name, one.value)
-            if setting is None:
-                continue
-            if setting.value == str(_UNSPECIFIED) and one.name == "min_insync_replicas" and record:
-                # Kafka has no value for "a majority": give the actual number.
-                minimum = min_in_sync_of(record.partitions[0], record.overrides)
-                setting = setting._replace(value=str(minimum))
-            yield setting, _SOURCES[one.source]
-
-    def _broker_configs(self) -> Iterator[KafkaSetting]:
-        config, node = self.node.config, self.node
-        yield KafkaSetting("node.id", str(config.node_id), ConfigType.INT)
-        scheme = "PLAINTEXT" if node.server.credentials is None else "SASL_SSL"
-        host, port = node.kafka_advertised
-        yield KafkaSetting("advertised.listeners", f"{scheme}://{host}:{port}", ConfigType.LIST)
-        yield KafkaSetting("num.partitions", str(node.default_partitions()), ConfigType.INT)
-        factor = node.default_replication_factor()
-        yield KafkaSetting("default.replication.factor", str(factor), ConfigType.INT)
-        creates = str(config.auto_create_topics).lower()
-        yield KafkaSetting("auto.create.topics.enable", creates, ConfigType.STRING)
-        largest = str(node.topic_defaults.max_message_bytes)
-        yield KafkaSetting("message.max.bytes", largest, ConfigType.INT)
+            for each in entries
+            if not wanted or each.name in wanted
+        )  # fmt: skip
 
     def rejection_response(self, code: ErrorCode, detail: str) -> Any:
-        """Build a response with the same error for every requested topic and broker."""
-        self._refusal = code, detail
-        return DescribeTopicsResponse((TopicSettings(code, detail, ()),) * len(self.native.topics))
+        """Return the error that every resource gets."""
+        return RefusedError(code, detail)
 
 
-class IncrementalAlterConfigsTranslation(Translation):
-    """Changes single settings of topics (KIP-339)."""
+class IncrementalAlterConfigsTranslation(DirectHandler):
+    """Changes single settings (KIP-339); the changes of one resource are atomic."""
 
     api = ApiKey.ALTER_TOPICS
     operation = Operation.ALTER_CONFIGS
-    _messages: Any = incremental_alter_configs
+    _row: Any = incremental_alter_configs.AlterConfigsResourceResponse
     _response: Any = incremental_alter_configs.IncrementalAlterConfigsResponse
 
     def __init__(self, request: Any, version: int, node: Node) -> None:
         super().__init__(request, version, node)
-        self._refused: dict[int, tuple[KafkaErrorCode, str]] = {}
-        changes = []
-        for index, one in enumerate(request.resources):
-            if one.resource_type != TOPIC:
-                detail = "this API can only change topic settings"
-                self._refused[index] = (KafkaErrorCode.INVALID_REQUEST, detail)
-                continue
-            try:
-                config = self._config_changes(one)
-            except RefusedError as error:
-                self._refused[index] = (kafka_code(error.code), error.detail)
-            else:
-                changes.append(TopicAlteration(one.resource_name, _UNSPECIFIED, config))
-        timeout_ms = 30_000  # the request has none
-        self.native = AlterTopicsRequest(tuple(changes), timeout_ms, request.validate_only)
+        topics = tuple(TopicAlteration(name, -1, {}) for name in _topic_names(request))
+        self.native = AlterTopicsRequest(topics, _TIMEOUT_MS, request.validate_only)
 
-    def _config_changes(self, one: Any) -> dict[str, str | None]:
-        """The settings to change; a value of None resets a setting.
+    async def serve(self, call: Any) -> Any:
+        """Change each resource in turn."""
+        node, results = self.node, []
+        counts = Counter(one[:2] for one in self.request.resources)
+        turn = TimeSlice(node.server, node.steady_s)
+        deadline_s = node.loop.time() + _TIMEOUT_MS / 1000
+        for one in self.request.resources:
+            await turn.yield_if_expired()  # a refused change would never yield otherwise
+            outcome: tuple[int, str | None]
+            if counts[one[:2]] > 1 or len({each.name for each in one.configs}) < len(one.configs):
+                outcome = ErrorCode.INVALID_REQUEST, "duplicate resource or setting"
+            elif node.loop.time() > deadline_s:
+                outcome = ErrorCode.REQUEST_TIMED_OUT, "the request timed out; nothing was changed"
+            else:
+                outcome = await self._alter(call, one)
+            results.append(self._result(one, *outcome))
+        return self._response(0, tuple(results))
+
+    async def _alter(self, call: Any, resource: Any) -> tuple[int, str | None]:
+        try:
+            call.api, native = self._translate(resource)  # the API to authorize and to audit
+            handle = next(row.handle for row in self.pipeline.rows if row.api is call.api)
+            found = await self.pipeline.execute_change(call, native, partial(handle, call, native))
+        except RefusedError as error:
+            return error.code, error.detail
+        except UncertainError as error:
+            return ErrorCode.REQUEST_TIMED_OUT, str(error)
+        result = found.topics[0] if call.api is ApiKey.ALTER_TOPICS else found
+        return result.error, result.detail
+
+    def _translate(self, resource: Any) -> tuple[ApiKey, Any]:
+        """The native request for the changes of a resource.
 
         Raises:
-            RefusedError: The requested change is not possible.
+            RefusedError: The resource's name or a change is invalid.
         """
-        return to_native((each.name, self._value(one.resource_name, each)) for each in one.configs)
+        scope, name, state = _scope_of(resource), resource.resource_name, self.node.state
+        stored = stored_values(state, scope, name)
+        if scope == TOPIC:
+            if not name:
+                raise RefusedError(ErrorCode.INVALID_REQUEST, "the topic's name is missing")
+            check_topic_name(name)
+            stored = self._topic_values(name)
+        configs = self._new_values(scope, stored, resource.configs)
+        changes = to_native(scope, stored, configs, state.cluster.level)
+        if scope == TOPIC:
+            topics = (TopicAlteration(name, -1, changes),)
+            return ApiKey.ALTER_TOPICS, self.native._replace(topics=topics)
+        is_dry_run = self.request.validate_only
+        return ApiKey.ALTER_SETTINGS, AlterSettingsRequest(scope, name, changes, is_dry_run)
 
-    def _value(self, topic: str, change: Any) -> str | None:
-        """A setting's new value; None resets it.
+    def _topic_values(self, name: str) -> Values:
+        """A topic's own values, and its effective cleanup policy for APPEND and SUBTRACT."""
+        topic = self.node.state.topics.get(name)
+        if topic is None:
+            return {}
+        return {"cleanup_policy": self.node.topic_settings(topic).cleanup_policy, **topic.overrides}
 
-        Raises:
-            RefusedError: The value is missing, or the operation does not apply to the setting.
-        """
-        if change.config_operation == _DELETE:
-            return None
-        if change.value is None:
-            detail = f"{change.name!r} needs a value; delete the setting to restore its default"
-            raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
-        if change.config_operation == _SET:
-            return str(change.value)
-        if change.name != _LIST_SETTING or change.config_operation not in (_APPEND, _SUBTRACT):
-            detail = f"{change.name!r} can only be set or deleted as a whole"
-            raise RefusedError(ErrorCode.INVALID_CONFIG, detail)
-        record = self.node.state.topics.get(topic)
-        now = "delete" if record is None else self.node.topic_settings(record).cleanup_policy
-        named = [item.strip() for item in change.value.split(",")]
-        items = [item for item in now.split(",") if item not in named]
-        return ",".join(sorted(items + (named if change.config_operation == _APPEND else [])))
+    def _new_values(self, scope: str, stored: Values, configs: Any) -> dict[str, str | None]:
+        return {each.name: apply_operation(scope, stored, *each) for each in configs}
 
-    def to_response(self, found: Any, throttle_ms: int) -> Any:
-        """Report the outcome for each resource."""
-        outcomes = iter(found.topics)
-        responses = []
-        for index, one in enumerate(self.request.resources):
-            if index in self._refused:
-                code, detail = self._refused[index]
-            else:
-                error, detail = next(outcomes)
-                code = kafka_code(error)
-            responses.append(
-                self._messages.AlterConfigsResourceResponse(
-                    code, detail, one.resource_type, one.resource_name
-                )
-            )
-        return self._response(throttle_ms, tuple(responses))
+    def _result(self, resource: Any, code: int, detail: str | None) -> Any:
+        return self._row(_code_for(resource, code), detail, *resource[:2])
 
     def rejection_response(self, code: ErrorCode, detail: str) -> Any:
-        """Return the same error for every topic.
-
-        Other problems with the request are not revealed to an unauthorised caller.
-        """
-        indexes = range(len(self.request.resources))
-        self._refused = dict.fromkeys(indexes, (kafka_code(code), detail))
-        return AlterTopicsResponse(())
+        """Return the same error for every resource."""
+        results = tuple(self._result(one, code, detail) for one in self.request.resources)
+        return self._response(0, results)
 
 
 class AlterConfigsTranslation(IncrementalAlterConfigsTranslation):
-    """AlterConfigs: replaces a topic's settings, resetting those that the request omits.
+    """AlterConfigs: replaces a resource's settings, resetting those that the request omits.
 
     Settings that Kafka lacks, such as ``importing``, are kept: Kafka clients cannot specify them.
     """
 
-    _messages = alter_configs
+    _row = alter_configs.AlterConfigsResourceResponse
     _response = alter_configs.AlterConfigsResponse
 
-    def _config_changes(self, one: Any) -> dict[str, str | None]:
-        topic = self.node.state.topics.get(one.resource_name)
-        shared = {each.name for each in SHARED.values()}
-        known = topic.overrides if topic else ()
-        reset: dict[str, str | None] = {name: None for name in known if name in shared}
-        return reset | to_native((each.name, each.value) for each in one.configs)
+    def _new_values(self, scope: str, stored: Values, configs: Any) -> dict[str, str | None]:
+        return dict.fromkeys(CHANGEABLE[scope]) | {
+            name: apply_operation(scope, stored, name, AlterOperation.SET, text)
+            for name, text in configs
+        }
+
+
+class ListConfigResources(Translation):
+    """Lists the topics, the brokers, and the groups that have settings (KIP-1142)."""
+
+    api = ApiKey.METADATA
+
+    def __init__(self, request: Any, version: int, node: Node) -> None:
+        super().__init__(request, version, node)
+        self._types = set(request.resource_types or (SCOPES if version else ()))
+        self.native = MetadataRequest(None if TOPIC in map(SCOPES.get, self._types) else ())
+
+    def to_response(self, found: Any, throttle_ms: int) -> Any:
+        """List the resources that the caller may see."""
+        response = partial(list_config_resources.ListConfigResourcesResponse, throttle_ms)
+        may = partial(is_allowed, self.node.state, self.caller)
+        if found is ErrorCode.NOT_ALLOWED:
+            return response(KafkaErrorCode.CLUSTER_AUTHORIZATION_FAILED)
+        if isinstance(found, ErrorCode):
+            return response(kafka_code(found))
+        if not self._types <= {*SCOPES, _BROKER_LOGGER, _CLIENT_METRICS}:
+            return response(KafkaErrorCode.UNSUPPORTED_VERSION)
+        rows = self.node.state.scoped_settings.rows()
+        groups = (name for scope, name, _ in rows if scope == GROUP)
+        names = {
+            TOPIC: (topic.name for topic in found.topics),
+            BROKER: (str(one.broker_id) for one in found.brokers),
+            GROUP: (name for name in groups if may("describe_configs", GROUP, name)),
+        }
+        resources = tuple(
+            list_config_resources.ConfigResource(name, kind)
+            for kind, scope in SCOPES.items()
+            if kind in self._types
+            for name in names[scope]
+        )
+        return response(0, resources)
+
+    def rejection_response(self, code: ErrorCode, detail: str) -> ErrorCode:
+        """Return the error code unchanged."""
+        del detail
+        return code

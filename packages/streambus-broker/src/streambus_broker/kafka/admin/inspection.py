@@ -11,21 +11,18 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.errors import RefusedError
-from streambus_broker.kafka.admin.configs import BROKER, TOPIC
 from streambus_broker.kafka.group.classic_requests import ClusterHandler
 from streambus_broker.kafka.large_responses import SlicedTranslation
 from streambus_broker.kafka.metadata import MetadataTranslation
-from streambus_broker.kafka.translation import Translation, kafka_code
 from streambus_broker.network.calls import TimeSlice
 from streambus_broker.network.steps import Steps, collect_in_steps
 from streambus_broker.requests.authorizer import Operation
-from streambus_protocol import ApiKey, ErrorCode, MetadataRequest
+from streambus_protocol import ApiKey, ErrorCode
 from streambus_protocol.kafka import KafkaErrorCode
 from streambus_protocol.kafka.messages import (
     alter_replica_log_dirs,
     describe_log_dirs,
     describe_topic_partitions,
-    list_config_resources,
     metadata,
 )
 
@@ -187,32 +184,3 @@ class AlterReplicaLogDirs(ClusterHandler):
             for name, numbers in topics
         )
         return alter_replica_log_dirs.AlterReplicaLogDirsResponse(0, results)
-
-
-class ListConfigResources(Translation):
-    """Lists the topics and brokers, which are the only resources with settings."""
-
-    api = ApiKey.METADATA
-
-    def __init__(self, request: Any, version: int, node: Node) -> None:
-        super().__init__(request, version, node)
-        self._types = request.resource_types or ((TOPIC, BROKER) if version else ())
-        self.native = MetadataRequest(None if TOPIC in self._types else ())
-
-    def to_response(self, found: Any, throttle_ms: int) -> Any:
-        """List the topics and brokers."""
-        if isinstance(found, ErrorCode):
-            code = KafkaErrorCode.CLUSTER_AUTHORIZATION_FAILED
-            if found is not ErrorCode.NOT_ALLOWED:
-                code = kafka_code(found)
-            return list_config_resources.ListConfigResourcesResponse(throttle_ms, code)
-        names = [(topic.name, TOPIC) for topic in found.topics]
-        if BROKER in self._types:
-            names += [(str(one.broker_id), BROKER) for one in found.brokers]
-        resources = tuple(list_config_resources.ConfigResource(*one) for one in names)
-        return list_config_resources.ListConfigResourcesResponse(throttle_ms, 0, resources)
-
-    def rejection_response(self, code: ErrorCode, detail: str) -> ErrorCode:
-        """Return the error code unchanged."""
-        del detail
-        return code

@@ -215,9 +215,10 @@ class ConsumerHeartbeat(DirectHandler):
         assignment = self.groups.assignment(group, self._member_id)
         partitions = assignment.apply_response(found, wants_all=send_full)
         assignment.epoch = epoch_of(known)
+        interval_ms = self.node.state.scoped_settings.of_group(group.name).heartbeat_interval_ms
         return response._replace(
             member_epoch=assignment.epoch,
-            heartbeat_interval_ms=INTERVAL_MS,
+            heartbeat_interval_ms=INTERVAL_MS if interval_ms == -1 else interval_ms,
             assignment=None if partitions is None else self._assignment(partitions),
         )
 

@@ -342,7 +342,10 @@ class KafkaGroups:
         """Apply the timeouts that Kafka applications expect to a member's session."""
         session = group.coordinator.sessions(group.name).by_member.get(member_id)
         if session is not None:
-            session.timeouts = MemberTimeouts(SESSION_TIMEOUT_S, RECONNECT_TIMEOUT_S, rebalance_s)
+            settings = session.settings  # with times of its own, a disconnect shortens nothing
+            has_times = max(settings.session_timeout_ms, settings.heartbeat_interval_ms) != -1
+            broken_s = float("inf") if has_times else RECONNECT_TIMEOUT_S
+            session.timeouts = MemberTimeouts(SESSION_TIMEOUT_S, broken_s, rebalance_s)
 
     def set_assignor(self, group: KafkaGroup, *, by_range: bool) -> None:
         """Set a group's assignor; the most recent request of any member takes effect."""

@@ -24,10 +24,9 @@ from streambus_client._cli._options import (
 )
 from streambus_client._cli._output import (
     drop_empty_columns,
-    format_setting,
-    to_json_value,
     write_object,
     write_rows,
+    write_settings,
 )
 from streambus_client._cli._runner import ExitCode, print_message
 from streambus_client._cli.commands import upgrade as upgrading
@@ -151,6 +150,12 @@ def settings(
             "--unset", metavar="NAME", help="Revert to each broker's own value; repeatable."
         ),
     ] = None,
+    node: Annotated[
+        str | None,
+        typer.Option(
+            metavar="NODE|all", help="Use the run-time settings of one broker, or of all brokers."
+        ),
+    ] = None,
     output: OutputOption = Output.table,
     brokers: Brokers = DEFAULT_BROKERS,
     timeout_s: TimeoutS = 10.0,
@@ -160,13 +165,14 @@ def settings(
     Changes apply to all brokers immediately, without a restart.
     """
     changes: dict[str, object | None] = {**parse_settings(config), **dict.fromkeys(unset or [])}
+    if node is not None and node != "all" and not (node.isdecimal() and len(node) <= 10):
+        raise typer.BadParameter("--node takes a broker's id, or all")
     with open_admin(brokers, timeout_s) as admin:
-        found = admin.alter_cluster(changes)
-    rows = [asdict(each) for each in found]
-    for row in rows:
-        shown = format_setting(row["key"], row["value"])
-        row["value"] = shown if output is Output.table else to_json_value(row["value"])
-    write_rows(rows, output)
+        if node is None:
+            found = admin.alter_cluster(changes)
+        else:
+            found = admin.alter_broker_settings(None if node == "all" else int(node), changes)
+    write_settings([asdict(each) for each in found], output)
 
 
 def promote(

@@ -1,7 +1,8 @@
-"""``streambus group``: list, describe, offsets, reset, delete."""
+"""``streambus group``: list, describe, offsets, reset, settings, delete."""
 
 import datetime as dt
 from collections.abc import Iterable
+from dataclasses import asdict
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -16,12 +17,14 @@ from streambus_client._cli._options import (
     DryRun,
     Output,
     OutputOption,
+    Settings,
     TimeoutS,
     Yes,
     confirm,
     parse_position_option,
+    parse_settings,
 )
-from streambus_client._cli._output import format_duration, write_object, write_rows
+from streambus_client._cli._output import format_duration, write_object, write_rows, write_settings
 from streambus_client._cli._positions import LastRecords
 from streambus_client._cli._runner import print_message
 from streambus_client._types import Timestamp
@@ -307,6 +310,25 @@ def _read(path: Path, topics: list[str] | None) -> dict[TopicPartition, int | No
         for where, offset in found.items()
         if not topics or where.topic in topics or f"{where.topic}:{where.partition}" in topics
     }
+
+
+@app.command()
+def settings(
+    name: Name,
+    config: Settings = None,
+    unset: Annotated[
+        list[str] | None,
+        typer.Option("--unset", metavar="NAME", help="Reset a setting to its default; repeatable."),
+    ] = None,
+    output: OutputOption = Output.table,
+    brokers: Brokers = DEFAULT_BROKERS,
+    timeout_s: TimeoutS = 10.0,
+) -> None:
+    """Show or change a group's settings, such as its session timeout."""
+    changes: dict[str, object | None] = {**parse_settings(config), **dict.fromkeys(unset or [])}
+    with open_admin(brokers, timeout_s) as admin:
+        found = admin.alter_group_settings(name, changes)
+    write_settings([asdict(each) for each in found], output)
 
 
 @app.command()

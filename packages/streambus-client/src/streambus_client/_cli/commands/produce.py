@@ -172,7 +172,7 @@ def produce(
     wanted_acks: Acks = "all" if acks is AcksChoice.all else 1 if acks is AcksChoice.leader else 0
     codec: Compression = compression.value
     limit_bytes = _limit_bytes(brokers, topic, timeout_s)
-    batch_bytes_max = min(_BATCH_BYTES_MAX, limit_bytes - _BATCH_OVERHEAD_BYTES)
+    batch_bytes_max = max(1, min(_BATCH_BYTES_MAX, limit_bytes - _BATCH_OVERHEAD_BYTES))
     tracker = SendTracker(limit_bytes)
     stop: BadLineError | ClientError | None = None
     with Producer(

@@ -1,0 +1,63 @@
+"""ALTER_SETTINGS: reads and changes the run-time settings of a broker or a group."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from streambus_broker.config.scoped import ALL_BROKERS, TABLES, parse_scoped_setting
+from streambus_broker.config.table import format_setting, settings_of
+from streambus_broker.controller import state_machine
+from streambus_broker.controller.commands import LEVEL_OF, AlterSettings
+from streambus_broker.controller.setting_changes import check_level, check_name, stored_values
+from streambus_broker.errors import RefusedError, SettingError
+from streambus_protocol import AlterSettingsResponse, ClusterSetting, ErrorCode
+
+if TYPE_CHECKING:
+    from streambus_broker.network.calls import Call
+    from streambus_broker.partitions.node import Node
+    from streambus_protocol import AlterSettingsRequest
+
+_CHANGES_MAX = 200
+_KEY_CHARACTERS_MAX = 100
+
+
+async def alter_settings(
+    node: Node, call: Call, request: AlterSettingsRequest
+) -> AlterSettingsResponse:
+    """Apply the changes atomically, and list the settings in effect."""
+    del call
+    scope, name = request.scope, request.name
+    try:
+        check_name(node.state, scope, name)
+        await _change(node, request)
+    except SettingError as error:
+        return AlterSettingsResponse(ErrorCode.INVALID_CONFIG, f"{error!s:.1000}", ())
+    except RefusedError as error:
+        return AlterSettingsResponse(error.code, error.detail, ())
+    layers = {
+        "default": {key: each[1] for key, each in settings_of(TABLES[scope]).items()},
+        "cluster": stored_values(node.state, scope, ALL_BROKERS),
+        scope: stored_values(node.state, scope, name) if name else {},
+    }
+    found = {
+        key: ClusterSetting(key, format_setting(value), source)
+        for source, values in layers.items()
+        for key, value in values.items()
+    }
+    return AlterSettingsResponse(0, None, tuple(found.values()))
+
+
+async def _change(node: Node, request: AlterSettingsRequest) -> None:
+    state, scope, texts = node.state, request.scope, request.changes
+    if len(texts) > _CHANGES_MAX or any(len(key) > _KEY_CHARACTERS_MAX for key in texts):
+        raise RefusedError(ErrorCode.INVALID_CONFIG, "too many settings, or too long a name")
+    changes = {key: parse_scoped_setting(scope, key, text) for key, text in texts.items()}
+    if state.cluster.level < LEVEL_OF[AlterSettings]:  # resetting an unset value needs no command
+        stored = stored_values(state, scope, request.name)
+        changes = {key: value for key, value in changes.items() if stored.get(key) != value}
+    if changes:
+        command = AlterSettings(scope, request.name, changes)
+        check_level(state, command)
+        state_machine.plan(state, command)
+        if not request.validate_only:
+            await node.propose(command)
