@@ -307,6 +307,7 @@ class Driver:
             if self.proposals.pending_count:
                 self._signal.set()
             self._request_read_index()
+        self._apply_all()  # the entries that were committed during a restore
         while self._blocked_ready is None and core.has_ready():
             self._handle_ready(core.ready())
             self._apply_all()
