@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Coroutine
 from typing import TYPE_CHECKING, Any
 
@@ -41,6 +42,7 @@ CATCH_UP_TIMEOUT_S = 2.0
 """How long a client that asks for unknown topics waits for metadata that is up to date."""
 LISTING_CATCH_UP_S = 0.5
 """How long a request for a full listing waits for fresh metadata before the local copy is used."""
+_START_POLL_S = 0.005
 
 
 class MetadataApi:
@@ -122,6 +124,29 @@ class MetadataApi:
             RefusedError: This broker has lost its lease, so its metadata may be stale; or the
                 request lists too many duplicate topics.
         """
+        if self._is_starting_alone():
+            return self._respond_after_start(call, request)
+        return self._respond(call, request)
+
+    def _is_starting_alone(self) -> bool:
+        """Whether this broker is about to register, and needs no other broker for that."""
+        node, quorum = self._node, self._quorum
+        if node.is_caught_up or not quorum.is_sole_voter:
+            return False
+        return not (node.closing or node.storage.is_final) and quorum.full is None
+
+    async def _respond_after_start(self, call: Call, request: MetadataRequest) -> MetadataResponse:
+        """Wait for the start: a refused client would back off for longer than the start takes."""
+        loop = self._node.loop
+        deadline_s = loop.time() + CATCH_UP_TIMEOUT_S
+        while self._is_starting_alone() and loop.time() < deadline_s:  # noqa: ASYNC110 - only at start
+            await asyncio.sleep(_START_POLL_S)
+        response = self._respond(call, request)
+        return response if isinstance(response, MetadataResponse) else await response
+
+    def _respond(
+        self, call: Call, request: MetadataRequest
+    ) -> MetadataResponse | Coroutine[Any, Any, MetadataResponse]:
         if request.topics is None:
             known = not self._quorum.has_quorum
         elif self._node.is_lease_expired():
