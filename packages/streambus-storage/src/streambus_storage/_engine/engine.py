@@ -18,12 +18,16 @@ from streambus_storage._engine.write_path import Writer
 from streambus_storage._env import finalizers
 from streambus_storage._env.os_errors import translate
 from streambus_storage._manifest.format import ManifestEdit, Segment
+from streambus_storage._manifest.version import VersionEdit
 from streambus_storage.errors import StorageError
 
 if TYPE_CHECKING:
     from streambus_storage._engine.recovery import OpenedStore
     from streambus_storage._engine.store import Store
     from streambus_storage._env.filesystem import FileLock
+
+SAVED_ORDER_EXTENTS_MIN = 2000
+"""Sorting fewer extents at the next open is about as fast as saving their order."""
 
 
 class Engine:
@@ -100,6 +104,7 @@ class Engine:
                 self.compactor.stop()
                 if not store.commit.closed:  # True: an earlier attempt was interrupted
                     seal_wal(store)
+                    save_extent_order(store)
         finally:
             if owns_close:
                 try:
@@ -155,6 +160,22 @@ def seal_wal(store: Store) -> None:
                 raise
             manifest.append(ManifestEdit(segments=sealed))
         manifest.sync()
+
+
+def save_extent_order(store: Store) -> None:
+    """Append the order of the tables' extents to the manifest, to speed up the next open.
+
+    A failure is harmless: a partial last edit is ignored, and the next open sorts the extents.
+    """
+    if store.failure is not None or store.reserve.is_released:
+        return  # on a full disk, the next open needs the space
+    with store.manifest_lock, contextlib.suppress(OSError):
+        manifest = store.manifest
+        assert manifest is not None
+        sublevels = manifest.state.version.sublevels
+        if sublevels is not None and sublevels.extent_count >= SAVED_ORDER_EXTENTS_MIN:
+            manifest.append(ManifestEdit(VersionEdit(order=sublevels.order())))
+            manifest.sync()
 
 
 def release_files(store: Store, lock: FileLock | None) -> None:

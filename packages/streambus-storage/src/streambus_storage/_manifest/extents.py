@@ -104,7 +104,7 @@ class Extents:
 
     def columns(self) -> list[memoryview]:
         """Return the binary fields that the manifest stores, without copying them."""
-        columns = _little_endian(self.offsets), _little_endian(self.totals)
+        columns = little_endian(self.offsets), little_endian(self.totals)
         return [memoryview(self.keys), *(memoryview(column).cast("B") for column in columns)]
 
     @classmethod
@@ -116,8 +116,8 @@ class Extents:
         """
         if list(map(type, fields)) != [bytes, bytes, bytes, int]:
             raise ValueError("a table's key ranges (extents) have fields of the wrong type")
-        offsets = _little_endian(array("I", fields[1]))
-        totals = _little_endian(array("Q", fields[2]))
+        offsets = little_endian(array("I", fields[1]))
+        totals = little_endian(array("Q", fields[2]))
         if len(totals) < 2 or len(offsets) != 2 * len(totals) - 1 or offsets[-1] != len(fields[0]):
             raise ValueError("a table's key ranges (extents) have columns of different lengths")
         return cls(fields[0], offsets, totals, fields[3])
@@ -130,7 +130,8 @@ def _regular_offsets(lower_bytes: int, row_bytes: int, count: int) -> bytes:
     return array("I", [0, *accumulate(lengths)]).tobytes()
 
 
-def _little_endian(column: array[int]) -> array[int]:
+def little_endian(column: array[int]) -> array[int]:
+    """Convert between the byte order of this machine and that of the manifest."""
     if sys.byteorder == "big":  # pragma: no cover - big-endian machines only
         column = column[:]
         column.byteswap()

@@ -8,13 +8,15 @@ from __future__ import annotations
 
 import re
 import struct
+from array import array
 from dataclasses import dataclass, field, replace
 from typing import Any
 
 import msgpack
 from xxhash import xxh3_64, xxh3_64_intdigest
 
-from streambus_storage._manifest.extents import Extents
+from streambus_storage._manifest.extents import Extents, little_endian
+from streambus_storage._manifest.sublevels import SortedExtents
 from streambus_storage._manifest.version import TableMeta, Version, VersionEdit, VersionError
 from streambus_storage._memtable.range_tombstones import RangeTombstones
 from streambus_storage._options import LEVELS
@@ -31,13 +33,16 @@ A tree without a value log still writes version 1, so that earlier releases can 
 EXTENTS_VERSION = 1
 """The layout of an edit's ``extents``. Other versions are ignored, and the extents are rebuilt."""
 
+ORDER_VERSION = 1
+"""The layout of an edit's ``order``. Other versions are ignored, and the extents are sorted."""
+
 _HEADER = struct.Struct("<8sIIQ")
 _CHECKSUM = struct.Struct("<Q")
 MANIFEST_HEADER_BYTES = _HEADER.size + _CHECKSUM.size
 _RECORD = struct.Struct("<QI")
 _BIN_32 = b"\xc6"  # msgpack: binary data with a big-endian 32-bit length
 _EDIT_START = re.compile(b"[\x88\x89]\xa3add")
-"""Matches the first bytes of a manifest edit's payload, with or without the extents field."""
+"""Matches the first bytes of a manifest edit's payload, with or without an optional field."""
 
 
 @dataclass(slots=True)
@@ -153,7 +158,7 @@ def encode_edit_parts(edit: ManifestEdit, number: int) -> list[bytes | memoryvie
             "next": [edit.next_table, edit.next_segment],
             "holes": [list(row) for row in edit.holes],
         }
-        | ({"extents": []} if extents else {})
+        | ({"extents": []} if extents else _order_field(version.order))
     )
     parts: list[bytes | memoryview] = [payload]
     if extents:  # the extents replace the empty array in the payload's last byte
@@ -168,6 +173,12 @@ def encode_edit_parts(edit: ManifestEdit, number: int) -> list[bytes | memoryvie
     for part in parts:
         checksum.update(part)
     return [_RECORD.pack(checksum.intdigest(), sum(map(len, parts))), *parts]
+
+
+def _order_field(order: SortedExtents | None) -> dict[str, Any]:
+    if order is None:
+        return {}
+    return {"order": [ORDER_VERSION, little_endian(order.lowest).tobytes(), order.upper_tables]}
 
 
 def _table_row(level: int, table: TableMeta) -> list[Any]:
@@ -249,10 +260,12 @@ class _VersionBuilder:
         self._added: dict[int, tuple[int, TableMeta]] = {}
         self._range_tombstones = RangeTombstones(state.version.holes)
         self._sequence = state.version.sequence
+        self._order: SortedExtents | None = None
 
     def add(self, edit: ManifestEdit) -> None:
         """Accumulate the next manifest edit; raises as `ManifestState.apply`."""
         change = edit.version
+        self._order = change.order  # any later edit makes it stale
         for number in set(change.removed):
             if number in self._base_tables:
                 self._base_tables.remove(number)
@@ -275,7 +288,9 @@ class _VersionBuilder:
 
     def finish(self) -> None:
         """Apply the accumulated edits to the state's table set; raises as `Version.apply`."""
-        edit = VersionEdit(list(self._added.values()), self._removed, sequence=self._sequence)
+        edit = VersionEdit(
+            list(self._added.values()), self._removed, sequence=self._sequence, order=self._order
+        )
         self._state.version = replace(self._state.version, holes=self._range_tombstones).apply(edit)
 
 
@@ -322,6 +337,7 @@ def _decode_edit(fields: Any) -> ManifestEdit:
             removed=_integers(fields["remove"]),
             deleted=[(_key(start), _key(stop)) for start, stop in fields["delete"]],
             sequence=None if fields["sequence"] is None else _integers([fields["sequence"]])[0],
+            order=_decode_order(fields.get("order", [])),
         ),
         segments=[
             Segment(_integers([number])[0], None if sealed is None else _integers([sealed])[0])
@@ -342,6 +358,14 @@ def _decode_extents(entry: Any) -> dict[int, Extents]:
     if entry[:1] != [EXTENTS_VERSION]:
         return {}
     return {number: Extents.decode(rest) for number, *rest in entry[1:]}
+
+
+def _decode_order(entry: Any) -> SortedExtents | None:
+    """Decode an edit's sorted extents; an unknown version gives None."""
+    if entry[:1] != [ORDER_VERSION]:
+        return None
+    _, lowest, upper_tables = entry
+    return SortedExtents(little_endian(array("Q", _key(lowest))), _integers(upper_tables))
 
 
 def _integers(values: Any) -> list[int]:

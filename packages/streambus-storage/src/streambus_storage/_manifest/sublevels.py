@@ -1,6 +1,7 @@
 """`Sublevels`: an in-memory index of the key ranges (extents) that tables occupy.
 
-The index is derived from the tables of a version, and is never stored.
+The index is derived from the tables of a version. A clean close saves its order (`SortedExtents`),
+so that the next open need not sort.
 
 Rules:
 
@@ -15,7 +16,7 @@ from __future__ import annotations
 from array import array
 from bisect import bisect_left, bisect_right
 from operator import le
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from streambus_storage._keys import END_OF_KEYS
 
@@ -56,6 +57,18 @@ class _Run(array):  # type: ignore[type-arg]  # not subscriptable in Python 3.11
     seeks = 0
 
 
+class SortedExtents(NamedTuple):
+    """The result of sorting the extents of a set of tables; valid only for that set.
+
+    Attributes:
+        lowest: References to the extents of the lowest sublevel, in key order.
+        upper_tables: The numbers of the tables in the other sublevels.
+    """
+
+    lowest: array[int]
+    upper_tables: list[int]
+
+
 class Sublevels:
     """The extents of a set of tables, in sorted runs. Immutable once built.
 
@@ -74,12 +87,19 @@ class Sublevels:
         self._runs = [_Run("Q")]  # oldest first
 
     @classmethod
-    def of(cls, tables: Iterable[tuple[int, TableMeta]]) -> Sublevels:
-        """Index tables, given with their levels. Cost: one sort of all extents."""
+    def of(
+        cls, tables: Iterable[tuple[int, TableMeta]], order: SortedExtents | None = None
+    ) -> Sublevels:
+        """Index tables, given with their levels. Without ``order``, this sorts all extents."""
         index = cls()
         index._register(tables)
-        index._build()
+        if order is None or not index._restore(order):
+            index._build()
         return index
+
+    def order(self) -> SortedExtents:
+        """Return the order from which `of` restores this index."""
+        return SortedExtents(self._runs[0], sorted(self.heights))
 
     def with_edit(
         self, removed: Collection[int], added: Collection[tuple[int, TableMeta]] = ()
@@ -201,6 +221,15 @@ class Sublevels:
             map(self._insert, sorted(pending, key=self.recency))
         ):
             self._build()
+
+    def _restore(self, order: SortedExtents) -> bool:
+        """Build the index from a saved order; return False if it does not fit the tables."""
+        upper = set(order.upper_tables)
+        count = sum(len(each) for number, each in self._extents.items() if number not in upper)
+        if count != len(order.lowest) or not upper <= self.tables.keys():
+            return False
+        self._runs = [_Run("Q", order.lowest)]
+        return all(map(self._insert, sorted(upper, key=self.recency)))
 
     def _build(self) -> None:
         """Build the index from scratch, placing each table above the older tables it overlaps."""

@@ -19,7 +19,7 @@ from bisect import bisect_left, bisect_right
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING
 
-from streambus_storage._manifest.sublevels import Sublevels
+from streambus_storage._manifest.sublevels import SortedExtents, Sublevels
 from streambus_storage._manifest.table_meta import TableMeta
 from streambus_storage._memtable.range_tombstones import (
     Range,
@@ -44,12 +44,14 @@ class VersionEdit:
         removed: Numbers of tables to remove. A number both removed and added is moved.
         deleted: The key ranges of new range deletes, which get the sequence number `sequence`.
         sequence: The highest sequence number that has been flushed to tables, or None if unchanged.
+        order: The sorted extents of the next version, if they are known.
     """
 
     added: list[tuple[int, TableMeta]] = field(default_factory=list)
     removed: list[int] = field(default_factory=list)
     deleted: list[Range] = field(default_factory=list)
     sequence: int | None = None
+    order: SortedExtents | None = None
 
 
 class VersionError(Exception):
@@ -160,7 +162,7 @@ class Version:
         changed = Version(tuple(levels), tombstones, sequence)
         if self.sublevels is None:
             if any(table.extents for _, table in edit.added):
-                changed = replace(changed, sublevels=changed.extent_index())
+                changed = replace(changed, sublevels=Sublevels.of(changed.tables(), edit.order))
         elif any(table.extents for _, table in changed.tables()):
             changed = replace(changed, sublevels=self.sublevels.with_edit(removed, edit.added))
         if tombstones and (removed or edit.deleted or not any(self.levels)):

@@ -53,6 +53,8 @@ BIN_8_HEADER_BYTES = 2
 
 _BIN_8_HEADERS = [bytes((BIN_8, size)) for size in range(SHORT_BYTES)]
 
+_INVALID_ITEM = "a block holds an item that is neither key nor value"
+
 _LOW_BYTE = 0 if sys.byteorder == "little" else 7
 
 
@@ -248,7 +250,9 @@ class PackedBlock:
             raise CorruptionError(self._path, self._offset, f"entry {row}: {exc}") from exc
         if type(key) is bytes and (type(value) is bytes or value is None):
             return key, value
-        return key, self._validate_values([key], [value])[0]
+        if type(key) is bytes and type(value) is list:
+            return key, self._decode_raw_value(value)
+        raise CorruptionError(self._path, self._offset, _INVALID_ITEM)
 
     def ends_with(self, key: bytes) -> bool:
         """Report whether ``key`` is the block's last key; raises as `entry`."""
@@ -334,8 +338,7 @@ class PackedBlock:
             type(None),
             list,
         }:
-            reason = "a block holds an item that is neither key nor value"
-            raise CorruptionError(self._path, self._offset, reason)
+            raise CorruptionError(self._path, self._offset, _INVALID_ITEM)
         return [self._decode_raw_value(value) if type(value) is list else value for value in values]
 
     def _decode_raw_value(self, row: list[Any]) -> RawValue:

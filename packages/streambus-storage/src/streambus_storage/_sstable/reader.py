@@ -461,8 +461,10 @@ class Table:
         if file is None:
             with self._lock:
                 file = self._open()
-        with translate(file.path, "read"):
+        try:  # as in `_read_bytes`
             data = file.read(raw.offset, raw.length)
+        except OSError as exc:
+            raise to_storage_error(file.path, "read", exc) from exc
         if len(data) != raw.length or xxh3_64_intdigest(data) != raw.checksum:
             raise CorruptionError(file.path, raw.offset, "a raw value is damaged")
         return data
