@@ -28,7 +28,7 @@ def test_an_idle_sole_voter_applies_its_log_after_a_slow_restore():
             last = server.metrics().status.commit
             await cluster.stop(1)
             cluster.make_machine = lambda _: SlowRegister()
-            server = await cluster.start(1, (1,))
+            server = await cluster.start(1, (1,), limits={"tick_seconds": 3600})  # no tick helps
             await wait_until(lambda: server.metrics().status.commit > last)
             may_finish.set()
             await wait_until(lambda: cluster.machines[1].count == 2)
