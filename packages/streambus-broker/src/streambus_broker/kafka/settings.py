@@ -111,7 +111,7 @@ def apply_operation(
     if setting is None or setting.definition.type is not ConfigType.LIST:
         detail = f"{name!r:.100} can only be set or deleted as a whole"
         raise RefusedError(ErrorCode.INVALID_CONFIG, detail)
-    present, named = setting.read(stored), dict.fromkeys(split_list(text))
+    present, named = setting.read(stored), dict.fromkeys(split_list(text) or [""])
     items = split_list(setting.definition.default if present is None else present)
     if operation == AlterOperation.APPEND:
         return ",".join([*items, *named])

@@ -35,6 +35,7 @@ class Translation:
         native: The native request.
         request_to_authorize: The request to authorize, with every resource that the client names;
             None if ``native`` already has them all.
+        has_large_response: Whether Kafka's response is large even if the native one is not.
         caller: The authenticated caller; set before the request is served.
     """
 
@@ -43,6 +44,7 @@ class Translation:
     native: Any
     request_to_authorize: Any = None
     caller: Principal | None = None
+    has_large_response = False
 
     def __init__(self, request: Any, version: int, node: Node) -> None:
         self.request = request

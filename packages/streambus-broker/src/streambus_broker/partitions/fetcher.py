@@ -187,7 +187,9 @@ class Fetcher:
                 in_flight.append((node.loop.time(), response))
             can_pipeline = len(in_flight) < _PIPELINED_MAX
             requested_s, response = in_flight[0]
-            due_s, now_s = max(requested_s, last_response_s) + _RESPONSE_TIMEOUT_S, node.loop.time()
+            heard_s = link.last_contact_s  # a large response may take long: time out on silence
+            due_s = max(requested_s, last_response_s, heard_s) + _RESPONSE_TIMEOUT_S
+            now_s = node.loop.time()
             wakes_s, retry_s = due_s, self.session.retry_at_s
             if retry_s and can_pipeline:  # otherwise retries wait for the next response
                 if retry_s <= now_s:
@@ -198,7 +200,7 @@ class Fetcher:
                 del in_flight[0]
                 last_response_s = node.loop.time()
                 self._handle_response(response.result(), requested_s)
-            elif node.loop.time() >= due_s:
+            elif node.loop.time() >= due_s and link.last_contact_s == heard_s:
                 raise PeerError(f"broker {self.leader} does not respond")
 
     async def _sleep(

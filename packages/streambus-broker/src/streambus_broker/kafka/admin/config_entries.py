@@ -33,6 +33,8 @@ if TYPE_CHECKING:
     from streambus_broker.partitions.node import Node
 
 _BOOLEAN, _STRING, _INT, _SHORT, _LONG, _, _LIST = ConfigType
+RESOURCES_PER_STEP = 25
+"""A response with the settings of more resources is built in time slices."""
 
 
 class Source(IntEnum):

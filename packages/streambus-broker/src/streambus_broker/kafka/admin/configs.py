@@ -11,7 +11,7 @@ from streambus_broker.controller.acl_checks import is_allowed
 from streambus_broker.controller.setting_changes import check_name, stored_values
 from streambus_broker.controller.topics import check_topic_name
 from streambus_broker.errors import RefusedError, UncertainError
-from streambus_broker.kafka.admin.config_entries import ConfigEntries, Entry
+from streambus_broker.kafka.admin.config_entries import RESOURCES_PER_STEP, ConfigEntries, Entry
 from streambus_broker.kafka.group.classic_requests import DirectHandler
 from streambus_broker.kafka.large_responses import SlicedTranslation
 from streambus_broker.kafka.settings import (
@@ -91,6 +91,7 @@ class DescribeConfigsTranslation(SlicedTranslation):
 
     def __init__(self, request: Any, version: int, node: Node) -> None:
         super().__init__(request, version, node)
+        self.has_large_response = len(request.resources) > RESOURCES_PER_STEP
         self.native = DescribeTopicsRequest(_topic_names(request))
 
     def response_steps(

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 from streambus_broker.controller.acl_checks import is_allowed
 from streambus_broker.controller.topics import check_topic_name
 from streambus_broker.errors import RefusedError
-from streambus_broker.kafka.admin.config_entries import ConfigEntries
+from streambus_broker.kafka.admin.config_entries import RESOURCES_PER_STEP, ConfigEntries
 from streambus_broker.kafka.large_responses import SlicedTranslation
 from streambus_broker.kafka.settings import TOPIC, to_native
 from streambus_broker.kafka.topic_ids import NO_ID, names_by_id
@@ -103,6 +103,7 @@ class CreateTopicsTranslation(_TopicChanges):
     def __init__(self, request: Any, version: int, node: Node) -> None:
         super().__init__(request, version, node)
         topics = self._translate_all(request.topics)
+        self.has_large_response = len(topics) > RESOURCES_PER_STEP
         self.native = CreateTopicsRequest(topics, self._timeout_ms, request.validate_only)
 
     @cached_property
