@@ -20,7 +20,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from bench.report import Report, Row, Sample, Target, at_most
+from bench.report import Report, Row, Target, at_most, compare, interleave
 from streambus_client import Admin, Producer
 
 if TYPE_CHECKING:
@@ -52,10 +52,14 @@ class Load:
         return self.rounds * self.partitions * self.batch_bytes
 
     def row(self, what: str, figure: float, unit: str, target: Target | None) -> Row:
-        """Label a figure with this load."""
+        """Make a labelled row."""
+        return self.label(Row(what, figure, unit, target=target))
+
+    def label(self, row: Row) -> Row:
+        """Add a description of this load to a row."""
         part = f"{self.partitions:,} partition{'s' * (self.partitions != 1)}"
         note = f"{self.gigabytes:g} GB in batches of {self.batch_bytes:,} bytes"
-        return Row(f"{what}, {part}", figure, unit, target=target, note=note, part=part)
+        return replace(row, what=f"{row.what}, {part}", note=note, part=part)
 
 
 def _wait(condition: Callable[[], bool], interval_s: float) -> None:
@@ -146,17 +150,26 @@ def measure_writes(folder: Path, load: Load) -> list[Row]:
         ]
 
 
+def _time_start(folder: Path, end_offset: int) -> float:
+    began = time.monotonic()
+    with _running_broker(folder) as (address, _), Admin(address) as admin:
+        ends = {each.latest for each in admin.describe_topic("large").partitions}
+        assert ends == {end_offset}, ends
+        return time.monotonic() - began
+
+
 def measure_start(folder: Path, load: Load) -> list[Row]:
     """Time restarts, from the new process until a client has every partition's end offset."""
-    times = []
-    for _ in range(STARTS):
-        began = time.monotonic()
-        with _running_broker(folder) as (address, _), Admin(address) as admin:
-            ends = {each.latest for each in admin.describe_topic("large").partitions}
-            times.append(time.monotonic() - began)
-        assert ends == {load.rounds}, ends
-    sample = Sample(tuple(times))
-    return [replace(load.row("start", sample.median, "s", at_most(1)), sample=sample)]
+    with tempfile.TemporaryDirectory(prefix="streambus-bench-") as empty:
+        with _running_broker(Path(empty)) as (address, _), Admin(address) as admin:
+            admin.create_topic("large")
+        starts = {
+            "full": lambda: _time_start(folder, load.rounds),
+            "empty broker": lambda: _time_start(Path(empty), 0),
+        }
+        times = interleave(starts, repeats=STARTS)
+    row = compare("start", times, "s", ours="full", baseline="empty broker", target=at_most(1))
+    return [load.label(row)]
 
 
 def measure_deletion(folder: Path, load: Load) -> list[Row]:
