@@ -20,6 +20,7 @@ from streambus_client._cli._registry import (
     BUILT_IN,
     PLAIN,
     PLUGIN_HELP,
+    find_plugin_command,
     find_plugin_commands,
 )
 
@@ -131,7 +132,7 @@ def _run(arguments: list[str]) -> int:
 
 
 def _run_command(name: str, arguments: list[str]) -> int:
-    target = BUILT_IN[name][0] if name in BUILT_IN else find_plugin_commands().get(name)
+    target = BUILT_IN[name][0] if name in BUILT_IN else find_plugin_command(name)
     if target is None:
         if name in PLUGIN_HELP:
             package = PLUGIN_HELP[name].rpartition("(")[2].rstrip(")")

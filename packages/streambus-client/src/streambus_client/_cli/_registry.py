@@ -1,5 +1,9 @@
 """The table of subcommands: those built in, and those that other distributions register."""
 
+import contextlib
+import os
+import sys
+
 GROUP = "streambus.commands"
 BROKERS_VARIABLE = "STREAMBUS_BROKERS"
 PLAIN = "run_arguments"
@@ -77,3 +81,32 @@ def find_plugin_commands() -> dict[str, str]:
     from importlib.metadata import entry_points
 
     return {entry.name: entry.value for entry in entry_points(group=GROUP)}
+
+
+def find_plugin_command(name: str) -> str | None:
+    """The ``module:object`` of another distribution's subcommand; None if it is not installed."""
+    return _read_streambus_commands().get(name) or find_plugin_commands().get(name)
+
+
+def _read_streambus_commands() -> dict[str, str]:
+    """Read the entry points of StreamBus's own distributions, if they were installed from wheels.
+
+    `importlib.metadata` covers every other case, but takes a tenth of a broker's start.
+    """
+    found: dict[str, str] = {}
+    for folder in sys.path:
+        with contextlib.suppress(OSError):
+            for name in os.listdir(folder or "."):
+                if name.startswith("streambus_") and name.endswith(".dist-info"):
+                    found = _read_commands(os.path.join(folder, name, "entry_points.txt")) | found
+    return found
+
+
+def _read_commands(path: str) -> dict[str, str]:
+    try:
+        with open(path, encoding="utf-8") as file:
+            section = file.read().partition(f"[{GROUP}]\n")[2].partition("\n[")[0]
+    except (OSError, UnicodeError):
+        return {}
+    entries = (line.partition("=") for line in section.splitlines())
+    return {name.strip(): target.strip() for name, _, target in entries if target}
