@@ -7,8 +7,9 @@ from unittest.mock import AsyncMock, Mock, patch
 
 import pytest
 
+from streambus_broker.security.authority import Authority
 from streambus_migrate.errors import AccessError, SourceLoginError
-from streambus_migrate.source.access import access_of
+from streambus_migrate.source.access import access_of, read_security_config
 from streambus_migrate.source.committed import filter_committed
 from streambus_migrate.source.connection import KafkaConnection
 from streambus_protocol import BatchFlags, ProducerStamp, kafka
@@ -115,3 +116,47 @@ def test_connection_properties_are_parsed_like_kafka_tools() -> None:
         access_of(given | {"ssl.truststore.type": "JKS"})
     with pytest.raises(AccessError, match="GSSAPI is not supported"):
         access_of({"security.protocol": "SASL_SSL"})
+
+
+@pytest.mark.parametrize(
+    ("login", "password"),
+    [
+        ("sasl.mechanism=PLAIN\nsasl.jaas.config=M required username=me password=tea;", "tea"),
+        (
+            "sasl.mechanism: PLAIN\r\nsasl.jaas.config=M required \\\r\n username='me'"
+            ' password = "username=x //;" /* password="old" */;',
+            "username=x //;",
+        ),
+        ("sasl.mechanisms=PLAIN\nsasl.username=me\nsasl.password=ü\\u=#\\\n", "ü\\u=#\\"),
+    ],
+)
+def test_login_files_of_java_and_librdkafka_are_read(tmp_path, login, password):
+    path = tmp_path / "client.properties"
+    path.write_bytes(f"security.protocol=sasl_ssl\n{login}".encode())
+    access = read_security_config(str(path))
+    assert (access.mechanism, access.user, access.password) == ("PLAIN", "me", password)
+
+
+def test_a_malformed_login_is_refused_without_showing_it():
+    given = {"security.protocol": "SASL_SSL", "sasl.mechanism": "PLAIN"}
+    with pytest.raises(AccessError, match="malformed") as raised:
+        access_of(given | {"sasl.jaas.config": 'M required username=me password="tea;'})
+    assert "tea" not in str(raised.value)
+
+
+def test_certificates_are_read_inline_and_from_separate_files(tmp_path):
+    authority = Authority.create()
+    pair = authority.issue("user", "me")
+    inline, files = {"security.protocol": "SSL"}, {"security.protocol": "SSL"}
+    for java, librdkafka, pem in (
+        ("ssl.truststore.certificates", "ssl.ca.location", authority.trusted),
+        ("ssl.keystore.certificate.chain", "ssl.certificate.location", pair.certificate),
+        ("ssl.keystore.key", "ssl.key.location", pair.key),
+    ):
+        inline[java], files[librdkafka] = pem.decode().replace("\n", " "), f"{tmp_path}/{java}"
+        (tmp_path / java).write_bytes(pem)
+    for given in (inline, files):
+        assert len(access_of(given).ssl_context().get_ca_certs()) == 1
+        given.popitem()
+        with pytest.raises(AccessError, match="cannot be used"):
+            access_of(given).ssl_context()

@@ -9,12 +9,6 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from streambus_protocol.kafka.messages.alter_client_quotas import (
-    AlterClientQuotasRequest,
-    EntityData,
-    OpData,
-    RequestEntryData,
-)
 from tests.migrate.cluster import MigrationRunner
 from tests.migrate.real.programs import (
     WAIT_S_MAX,
@@ -27,7 +21,6 @@ from tests.migrate.real.programs import (
 from tests.migrate.real.rehearsal import rehearse
 from tests.migrate.real.slow_link import delaying_proxy
 from tests.support.kafka import KafkaBroker
-from tests.support.kafka_client import KafkaClient
 from tests.support.ports import free_ports
 from tests.support.waiting import wait_until
 
@@ -104,7 +97,7 @@ def test_remote_tls_sasl_source_migrates_until_password_expires(
             produce(kafka.address, "t", [os.urandom(1000)] * 1000)
             move.move()
         assert move.verify()["records"] == 2000
-        granted = move.run("acls", "--dry-run", code=7)
+        granted = move.run("acls", "--dry-run", "--as-grants", code=7)
         assert "shop" in granted
         assert "review manually" in granted
         assert "SCRAM-SHA-512" in move.run("users", code=7)
@@ -126,17 +119,3 @@ def test_thousand_topics_migrate(version: str, target: EmbeddedBroker, tmp_path:
         move = MigrationRunner(tmp_path, kafka.address, target.address)
         move.move()
         assert move.run("cutover", "--quiet", "1").count(": 1 records are the same") == 1000
-
-
-def test_plan_lists_quotas_with_equivalents(move: MigrationRunner) -> None:
-    limited = RequestEntryData(
-        (EntityData("user", "shop"),),
-        (OpData("producer_byte_rate", 1e6), OpData("request_percentage", 20)),
-    )
-    by_client = RequestEntryData(
-        (EntityData("client-id", "app"),), (OpData("consumer_byte_rate", 9),)
-    )
-    with KafkaClient(move.source) as client:
-        client.ask(AlterClientQuotasRequest((limited, by_client)), 1)
-    wait_until(lambda: "quota of client-id app: review manually" in move.make_plan())
-    assert "streambus quota shop bytes_in_per_s=1000000 handler_percent=20" in move.make_plan()

@@ -1,6 +1,7 @@
 """Convert Kafka ACLs to StreamBus grants, without I/O. No user gains a permission.
 
-StreamBus has only grants, so some rules have no counterpart:
+This is the alternative to copying ACLs as written (`permissions`). Some rules have no counterpart
+among grants:
 
 - Rules that deny. Permissions that overlap them are not granted either.
 - Rules for one host, or for everybody.

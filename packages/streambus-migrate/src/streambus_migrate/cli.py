@@ -30,6 +30,7 @@ for command in (
     cutover.rollback,
     schemas.schemas,
     acls.acls,
+    acls.quotas,
     acls.users,
 ):
     app.command()(command)

@@ -97,6 +97,10 @@ class SourceLostError(SourceError):
     exit_code = 3
 
 
+class SourceThrottledError(SourceLostError):
+    """A broker has throttled every fetch for minutes. Raise the migration's quota in Kafka."""
+
+
 class SourceLoginError(SourceError):
     """Authentication failed: a broker rejected the credentials, or they have expired."""
 
@@ -113,19 +117,30 @@ class SourceTooOldError(SourceError):
 class SourceRefusalError(SourceError):
     """A broker responded with an error code.
 
+    Args:
+        address: The broker.
+        what: The subject of the request.
+        code: The Kafka error code.
+        message: The broker's own explanation, if it gave one.
+        needs: The ACL that the request needs; shown if it was not authorized.
+
     Attributes:
         code: The Kafka error code.
     """
 
-    def __init__(self, address: str, what: str, code: int) -> None:
+    def __init__(
+        self, address: str, what: str, code: int, message: str | None = None, *, needs: str = ""
+    ) -> None:
         from streambus_protocol.kafka import KafkaErrorCode
 
         self.code = code
         known = code in set(KafkaErrorCode)
         name = KafkaErrorCode(code).name if known else f"error {code}"
+        problem = f"{what}: {name}" + (f" ({message:.500})" if message else "")
         if name.endswith("AUTHORIZATION_FAILED"):
             self.exit_code = 4
-        super().__init__(address, f"{what}: {name}")
+            problem += f"; the Kafka user needs {needs}" if needs else ""
+        super().__init__(address, problem)
 
 
 class PlanError(MigrateError):

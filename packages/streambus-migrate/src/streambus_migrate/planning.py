@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 from streambus_migrate.config.conversion import convert
 from streambus_migrate.config.properties import Entry, Section
 from streambus_migrate.config.topic_keys import MESSAGE_BYTES_MAX, TOPIC
-from streambus_migrate.errors import SourceRefusalError, SourceTooOldError
+from streambus_migrate.errors import SourceError
 from streambus_migrate.plan import Plan, PlannedTopic
 from streambus_migrate.source.groups import list_groups
 from streambus_migrate.source.inventory import (
@@ -22,7 +22,7 @@ from streambus_migrate.source.inventory import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Callable, Mapping, Sequence
 
     from streambus_migrate.config.values import Value
     from streambus_migrate.source.cluster import KafkaCluster
@@ -39,6 +39,7 @@ async def make_plan(
     target: str,
     patterns: Sequence[str],
     sample_s: float,
+    warn: Callable[[str], None] = lambda _: None,
 ) -> Plan:
     """Plan a migration.
 
@@ -49,25 +50,34 @@ async def make_plan(
         target: Addresses of StreamBus.
         patterns: Topics to migrate, with the wildcards ``*`` and ``?``; empty for all topics.
         sample_s: How long to measure the topics' write rates; 0 skips the measurement.
+        warn: Called with each fact that could not be read, and that the plan can do without.
 
     Raises:
         SourceError: The cluster does not respond, or rejects a request.
     """
     known = await source.topics()
-    settings = await fetch_topic_configs(source, known)
-    try:
-        sizes = await fetch_partition_sizes(source)
-    except (SourceRefusalError, SourceTooOldError):
-        sizes = {}  # sizes are needed only for estimates
-    rates = await _measure_rates(source, known, sample_s)
+    internal = {name for name, each in known.items() if each.is_internal or name.startswith("__")}
+    chosen: dict[str, MetadataResponseTopic] = {}
+    for pattern in patterns or ("*",):
+        matching = [name for name in known.keys() - internal if fnmatch.fnmatchcase(name, pattern)]
+        if not matching:
+            warn(f"no topic matches {pattern!r}; Kafka hides topics without the right Describe")
+        chosen |= {name: known[name] for name in matching}
+    settings = await fetch_topic_configs(source, known, chosen)
+    # Without its settings, a topic that the operator includes later would lose its retention.
+    if hidden := known.keys() - settings.keys():
+        warn(f"{len(hidden)} other topics are not listed, because their settings cannot be read")
+    sizes = await _read_sizes(source, warn)
+    rates = await _measure_rates(source, chosen, sample_s)
     topics = []
-    for name, found in sorted(known.items()):
+    for name in sorted(settings):
+        found = known[name]
         count = len(found.partitions)
         converted, unsupported = convert_topic_settings(name, settings[name])
         moves, reason = True, "; ".join(unsupported)
-        if found.is_internal or name.startswith("__"):
+        if name in internal:
             moves, reason = False, _REASON_INTERNAL
-        elif patterns and not any(fnmatch.fnmatchcase(name, each) for each in patterns):
+        elif name not in chosen:
             moves, reason = False, _REASON_NOT_SELECTED
         size_bytes = sum(sizes.get((name, number), 0) for number in range(count))
         topics.append(
@@ -84,6 +94,25 @@ async def make_plan(
         )
     groups = tuple(sorted(await list_groups(source)))
     return Plan(brokers, config, source.cluster_id, target, tuple(topics), groups)
+
+
+async def _read_sizes(
+    source: KafkaCluster, warn: Callable[[str], None]
+) -> dict[tuple[str, int], int]:
+    """The partition sizes that the brokers report; only the forecast needs them."""
+    sizes: dict[tuple[str, int], int] = {}
+    errors: list[SourceError] = []
+
+    async def read(node_id: int) -> None:
+        try:
+            sizes.update(await fetch_partition_sizes(source, node_id))
+        except SourceError as error:
+            errors.append(error)
+
+    await asyncio.gather(*map(read, list(source.brokers)))
+    if errors:
+        warn(f"sizes are unknown, so the forecast is too low: {errors[0]}")
+    return sizes
 
 
 async def _measure_rates(

@@ -26,7 +26,7 @@ from streambus_migrate.commands.terminal import (
 from streambus_migrate.errors import MigrateError, SourceLoginError, SourceLostError, StoppedError
 
 if TYPE_CHECKING:
-    from collections.abc import Coroutine, Sequence
+    from collections.abc import Awaitable, Coroutine, Sequence, Sized
 
     from streambus_migrate.source.cluster import KafkaCluster
 
@@ -156,7 +156,9 @@ def plan(
         from streambus_migrate.source.cluster import KafkaCluster
 
         async with KafkaCluster(source, read_security_config(config)) as cluster:
-            migration = await make_plan(cluster, source, config, brokers, topics or [], watch_s)
+            migration = await make_plan(
+                cluster, source, config, brokers, topics or [], watch_s, print_message
+            )
             others = [*await _summarize_security(cluster), _summarize_schemas(registry)]
         write_atomically(output, encode_plan(migration), overwrite=yes)
         rows = [
@@ -184,19 +186,24 @@ def plan(
 
 async def _summarize_security(cluster: KafkaCluster) -> list[str]:
     """Summarize the source's ACLs, users and quotas, with the commands that migrate them."""
-    from streambus_migrate.errors import SourceRefusalError, SourceTooOldError
+    from streambus_migrate.errors import SourceError
     from streambus_migrate.source.acls import read_acls, read_quotas, read_users
 
-    lines = []
-    try:
-        if rules := await read_acls(cluster):
-            lines.append(f"{len(rules)} ACLs: `streambus migrate acls` converts them to grants")
-        if users := await read_users(cluster):
-            lines.append(f"{len(users)} users with passwords: `streambus migrate users` lists them")
-        lines += await read_quotas(cluster)
-    except (SourceRefusalError, SourceTooOldError) as error:
-        lines.append(f"cannot list users, ACLs and quotas: {error}")
-    return lines
+    async def summarize(reading: Awaitable[Sized], what: str, advice: str) -> str:
+        try:
+            count = len(await reading)
+        except SourceError as error:
+            return f"cannot list {what}: {error}"
+        return f"{count} {what}: {advice}" if count else ""
+
+    lines = await asyncio.gather(
+        summarize(read_acls(cluster), "ACLs", "`streambus migrate acls` copies them"),
+        summarize(
+            read_users(cluster), "users with passwords", "`streambus migrate users` lists them"
+        ),
+        summarize(read_quotas(cluster), "quotas", "`streambus migrate quotas` copies them"),
+    )
+    return [line for line in lines if line]
 
 
 def _summarize_schemas(url: str) -> str:
@@ -207,7 +214,10 @@ def _summarize_schemas(url: str) -> str:
     found = "schemas are not counted without --registry"
     if url:
         with closing(Registry(url)) as registry:
-            versions = read_versions(registry)
+            try:
+                versions = read_versions(registry)
+            except MigrateError as error:
+                return f"cannot count schemas: {error}"
         subjects = {version.subject for version in versions}
         found = f"{len(versions)} versions of schemas in {len(subjects)} subjects"
     return f"{found}: `streambus migrate schemas` copies them"

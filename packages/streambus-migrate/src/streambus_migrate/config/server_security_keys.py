@@ -80,7 +80,7 @@ def security_rows() -> Rows:
         harmless=[""],
     )
     yield from not_supported(
-        "the limit is the same for every address: connections_new_per_address_per_s_max",
+        "quotas are set on the running cluster: `streambus migrate quotas` copies them",
         "connection_creation_rate",
     )
     yield from not_needed(

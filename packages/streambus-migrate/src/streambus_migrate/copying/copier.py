@@ -14,8 +14,13 @@ from streambus_client.errors import BrokerError, ClientError, ImportConflictErro
 from streambus_migrate.checking.verifier import verify_tail
 from streambus_migrate.copying.partition import Chunk, PartitionCopy
 from streambus_migrate.copying.throttle import Throttle
-from streambus_migrate.errors import SourceLostError, SourceRefusalError, StoppedError
-from streambus_migrate.source.fetcher import STALE_METADATA_ERRORS
+from streambus_migrate.errors import (
+    SourceLostError,
+    SourceRefusalError,
+    SourceThrottledError,
+    StoppedError,
+)
+from streambus_migrate.source.fetcher import STALE_METADATA_ERRORS, fetch
 from streambus_migrate.source.inventory import EARLIEST, LATEST, list_offsets
 from streambus_migrate.target import MigrationState, fetch_migration_state
 from streambus_protocol import ProtocolError
@@ -90,6 +95,7 @@ class Copier:
         self._warn = warn
         self._failure = ""
         self._progress_s = 0.0
+        self._is_starved = False  # the source's quota lets no batch through
         self._writers: dict[tuple[str, int], asyncio.Task[None]] = {}
         self._checked_s = -_POLL_INTERVAL_S
         self._written = asyncio.Event()
@@ -154,10 +160,12 @@ class Copier:
 
     def _record_progress(self) -> None:
         self._progress_s = asyncio.get_running_loop().time()
-        self._failure = ""
+        self._failure, self._is_starved = "", False
         self._written.set()
 
     def _check_progress(self) -> None:
+        if self._source.is_delayed and not self._is_starved:  # slow, but not stalled
+            self._progress_s = asyncio.get_running_loop().time()
         since_s = max(self._progress_s, self._throttle.free_s)
         if asyncio.get_running_loop().time() - since_s > _STALL_TIMEOUT_S:
             reason = self._failure or "no leader returns records"
@@ -244,6 +252,7 @@ class Copier:
                     await self._wait_idle()
             except SourceLostError as error:
                 self._unreachable_brokers.add(node_id)
+                self._is_starved |= isinstance(error, SourceThrottledError)
                 await self._back_off(error)
                 self._checked_s = -_POLL_INTERVAL_S
 
@@ -311,14 +320,15 @@ class Copier:
         requested = tuple(
             FetchTopic(name, topic_id, tuple(topics[name])) for topic_id, name in ids.items()
         )
-        response = await connection.request(
+        response = await fetch(
+            connection,
             FetchRequest(
                 max_wait_ms=self._wait_ms(),
                 min_bytes=1,
                 max_bytes=self._fetch_bytes,
                 isolation_level=_READ_COMMITTED,
                 topics=requested,
-            )
+            ),
         )
         self._fetch_count += 1
         self._unreachable_brokers.discard(node_id)
@@ -373,7 +383,9 @@ class Copier:
         if data.error_code != KafkaErrorCode.OFFSET_OUT_OF_RANGE:
             known = data.error_code in set(KafkaErrorCode)
             name = KafkaErrorCode(data.error_code).name if known else data.error_code
-            self.stop(topic, f"the source refuses partition {number}: {name}")
+            is_denied = data.error_code == KafkaErrorCode.TOPIC_AUTHORIZATION_FAILED
+            advice = "; the Kafka user needs Read on the topic" if is_denied else ""
+            self.stop(topic, f"the source refuses partition {number}: {name}{advice}")
             return
         first = (await list_offsets(self._source, [where], EARLIEST))[where]
         last = (await list_offsets(self._source, [where], LATEST))[where]

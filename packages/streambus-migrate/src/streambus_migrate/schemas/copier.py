@@ -23,6 +23,7 @@ _KNOWN_FIELDS = frozenset(
 """The JSON fields of a schema version that map to attributes of `SchemaVersion`."""
 _GENERATED_FIELDS = frozenset({"guid", "ts"})
 """Fields that each registry assigns itself: they are neither copied nor compared."""
+_EXIT_NOT_ALLOWED = 4
 
 
 class SchemaVersion(NamedTuple):
@@ -223,21 +224,26 @@ def _copy_configs(source: Registry, target: Registry, subjects: Iterable[str]) -
     """
     problems = []
     for path in (("config",), *(("config", subject) for subject in sorted(subjects))):
-        wanted = source.find(*path)
+        try:
+            wanted = source.find(*path)
+        except RegistryError as error:
+            if error.exit_code != _EXIT_NOT_ALLOWED:
+                raise
+            problems.append(str(error))
+            continue
         missing = _missing_config(wanted, target.find(*path)) if wanted else {}
         if not missing:
             continue
-        # Set the compatibility level in a separate, first request, so that it is copied even if the
-        # target rejects the other fields.
-        others = {key: value for key, value in wanted.items() if key != "compatibilityLevel"}
+        # Add one field per request, so that a refused field does not hold up the others.
         level = wanted.get("compatibilityLevel")
         body = {"compatibility": level} if level else {}
         if "compatibilityLevel" in missing:
             target.modify("PUT", *path, body=body)
         reason = ""
-        if missing.keys() & others.keys():
+        for key in sorted(missing.keys() - {"compatibilityLevel"}):
             try:
-                target.modify("PUT", *path, body=body | others)
+                target.modify("PUT", *path, body=body | {key: wanted[key]})
+                body[key] = wanted[key]
             except RegistryError as error:
                 if error.exit_code != 1:
                     raise

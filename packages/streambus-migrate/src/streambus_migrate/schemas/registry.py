@@ -6,6 +6,7 @@ import base64
 import http.client
 import json
 import time
+from email.utils import parsedate_to_datetime
 from typing import Any
 from urllib.parse import quote, unquote, urlsplit
 
@@ -13,6 +14,12 @@ from streambus_migrate.errors import RegistryError
 
 _ACCEPT = "application/vnd.schemaregistry.v1+json, application/json"
 _RESPONSE_TIMEOUT_S = 30.0
+"""The longest silence of a registry; a slow response may take any time."""
+_UNAVAILABLE = (502, 503, 504)
+_REDIRECTS = (301, 302, 303, 307, 308)
+_BROKEN = (ConnectionResetError, BrokenPipeError, http.client.IncompleteRead)
+_READ_RETRIES = 5
+"""How often a read is repeated after a broken connection or an unavailable server."""
 _RATE_LIMITED_S = 120.0
 """How long one request waits in total for a registry that responds with 429."""
 _BACKOFF_S, _BACKOFF_MAX_S = 0.25, 10.0
@@ -32,14 +39,24 @@ class Registry:
     """
 
     def __init__(self, url: str) -> None:
-        parts = urlsplit(url)
-        if parts.scheme not in {"http", "https"} or not parts.hostname:
-            raise RegistryError(parts.hostname or "", "is not a valid URL: use http://HOST:PORT")
+        try:
+            parts = urlsplit(url.strip())
+            has_stray_part = parts.query or parts.fragment or "@" in parts.path
+            if parts.scheme not in {"http", "https"} or not parts.hostname or has_stray_part:
+                raise ValueError
+            secure = parts.scheme == "https"
+            kind = http.client.HTTPSConnection if secure else http.client.HTTPConnection
+            host, port = parts.hostname.encode("idna").decode(), parts.port or kind.default_port
+            self._connection = kind(host, port, timeout=_RESPONSE_TIMEOUT_S)
+            self._base = quote(parts.path.rstrip("/"), safe="/%:,;=+")
+        except (ValueError, http.client.InvalidURL):
+            problem = (
+                "is not a valid URL: use http://[USER:PASSWORD@]HOST:PORT[/PATH], and write / ? #"
+                " in a password as %2F %3F %23"
+            )
+            # Show no part of the URL: any of them may belong to the password.
+            raise RegistryError("address", problem) from None
         self.name = parts.netloc.rpartition("@")[2]
-        self._base = parts.path.rstrip("/")
-        secure = parts.scheme == "https"
-        kind = http.client.HTTPSConnection if secure else http.client.HTTPConnection
-        self._connection = kind(parts.hostname, parts.port, timeout=_RESPONSE_TIMEOUT_S)
         self._headers = {"Accept": _ACCEPT, "Content-Type": "application/json"}
         if parts.username:
             login = f"{unquote(parts.username)}:{unquote(parts.password or '')}".encode()
@@ -111,7 +128,7 @@ class Registry:
         *,
         tolerated: tuple[int, ...] = (),
     ) -> Any:
-        target = self._base + "".join(f"/{quote(str(part), safe='')}" for part in path)
+        target = self._base + "".join(f"/{_segment(str(part))}" for part in path)
         if query:
             target += "?" + "&".join(f"{key}={value}" for key, value in query.items())
         content = None if body is None else json.dumps(body)
@@ -126,7 +143,8 @@ class Registry:
                 raise RegistryError(self.name, "does not respond as a schema registry") from error
             found = None
         if failed:
-            message = found.get("message", "") if isinstance(found, dict) else ""
+            message = found.get("message") if isinstance(found, dict) else None
+            message = message or " ".join(text[:500].decode(errors="replace").split())
             problem = f"refuses {method} {target}: {status} {message}".rstrip()
             if status == http.client.NOT_FOUND and path == ("subjects",):
                 problem += "; check the path in its URL"
@@ -134,23 +152,50 @@ class Registry:
         return found
 
     def _send(self, method: str, target: str, content: str | None) -> tuple[int, bytes]:
-        """Send a request, and retry it while it is rate limited; return status and body."""
+        """Send a request; return status and body.
+
+        Any request is retried while it is rate limited, and a read also after a transient failure.
+        """
         waited_s, backoff_s = 0.0, _BACKOFF_S
+        retries = _READ_RETRIES if method == "GET" else 0
         while True:
+            wait_s = backoff_s
             try:
                 self._connection.request(method, target, content, self._headers)
                 response = self._connection.getresponse()
-                text = response.read()
+                status, text = response.status, response.read()
             except (OSError, http.client.HTTPException) as error:
                 self._connection.close()
-                raise RegistryError(self.name, f"does not respond: {error}", exit_code=3) from error
-            if response.status != http.client.TOO_MANY_REQUESTS:
-                return response.status, text
-            retry_after = response.getheader("Retry-After", "").strip()
-            wait_s = max(backoff_s, float(retry_after) if retry_after.isdecimal() else 0.0)
-            waited_s += wait_s
-            if waited_s > _RATE_LIMITED_S:
-                return response.status, text
-            self._connection.close()  # the server may close an idle connection
+                if retries <= 0 or not isinstance(error, _BROKEN):
+                    problem = f"does not respond: {error}"
+                    raise RegistryError(self.name, problem, exit_code=3) from error
+                retries -= 1
+            else:
+                if status in _REDIRECTS:
+                    return status, f"redirects to {response.getheader('Location')}".encode()
+                wait_s = max(wait_s, _retry_after_s(response.getheader("Retry-After", "")))
+                if status in _UNAVAILABLE and retries > 0:
+                    retries -= 1
+                elif status != http.client.TOO_MANY_REQUESTS:
+                    return status, text
+                if waited_s + wait_s > _RATE_LIMITED_S:
+                    return status, text
+                self._connection.close()  # the server may close an idle connection
             time.sleep(wait_s)
+            waited_s += wait_s
             backoff_s = min(2 * backoff_s, _BACKOFF_MAX_S)
+
+
+def _segment(name: str) -> str:
+    """Encode a name as one segment of a path, even if it is ``.`` or ``..``."""
+    return "%2E" * len(name) if name in (".", "..") else quote(name, safe="")
+
+
+def _retry_after_s(header: str) -> float:
+    """Read a Retry-After header, which has seconds or a date; 0 if it has neither."""
+    if header.strip().isdecimal():
+        return float(header)
+    try:
+        return parsedate_to_datetime(header).timestamp() - time.time()
+    except (ValueError, OverflowError):
+        return 0.0

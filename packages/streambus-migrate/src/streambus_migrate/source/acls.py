@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from streambus_migrate.acls import Rule
 from streambus_migrate.errors import SourceRefusalError
+from streambus_migrate.permissions import Quota, quotas_of
 from streambus_protocol.kafka import KafkaErrorCode
 from streambus_protocol.kafka.messages.describe_acls import DescribeAclsRequest
 from streambus_protocol.kafka.messages.describe_client_quotas import DescribeClientQuotasRequest
+from streambus_protocol.kafka.messages.describe_configs import (
+    DescribeConfigsRequest,
+    DescribeConfigsResource,
+)
 from streambus_protocol.kafka.messages.describe_user_scram_credentials import (
     DescribeUserScramCredentialsRequest,
 )
@@ -17,13 +22,9 @@ if TYPE_CHECKING:
     from streambus_migrate.source.cluster import KafkaCluster
 
 _ANY = 1
-_QUOTAS = {
-    "producer_byte_rate": ("bytes_in_per_s", 1),
-    "consumer_byte_rate": ("bytes_out_per_s", 1),
-    "request_percentage": ("handler_percent", 1),
-    "controller_mutation_rate": ("changes_per_min", 60),
-}
-"""Maps each Kafka user quota to its StreamBus name and unit conversion factor."""
+_BROKER = 4
+_DESCRIBE, _DESCRIBE_CONFIGS = "Describe on the cluster", "DescribeConfigs on the cluster"
+SUPER_USERS, ALLOW_EVERYONE = "super.users", "allow.everyone.if.no.acl.found"
 _MECHANISMS = {1: "SCRAM-SHA-256", 2: "SCRAM-SHA-512"}
 
 
@@ -33,11 +34,12 @@ async def read_acls(source: KafkaCluster) -> list[Rule]:
     Raises:
         SourceError: The cluster does not respond, or the caller lacks permission.
     """
-    response = await source.request(DescribeAclsRequest(_ANY, None, _ANY, None, None, _ANY, _ANY))
+    response = await source.try_request(
+        DescribeAclsRequest(_ANY, None, _ANY, None, None, _ANY, _ANY)
+    )
     if response.error_code == KafkaErrorCode.SECURITY_DISABLED:
         return []
-    if response.error_code:
-        raise SourceRefusalError("of the source", "ACLs", response.error_code)
+    _check(response, "ACLs", _DESCRIBE)
     return [
         Rule(
             one.principal, one.host, one.operation, one.permission_type,
@@ -54,39 +56,43 @@ async def read_users(source: KafkaCluster) -> dict[str, str]:
     Raises:
         SourceError: The cluster does not respond, or the caller lacks permission.
     """
-    response = await source.request(DescribeUserScramCredentialsRequest(None))
-    if response.error_code:
-        raise SourceRefusalError("of the source", "users", response.error_code)
+    response = await source.try_request(DescribeUserScramCredentialsRequest(None))
+    _check(response, "users", _DESCRIBE)
     return {
         one.user: ", ".join(_MECHANISMS.get(each.mechanism, "?") for each in one.credential_infos)
         for one in response.results
     }
 
 
-async def read_quotas(source: KafkaCluster) -> list[str]:
-    """List the users' quotas, one line each, with the equivalent StreamBus command.
+async def read_quotas(source: KafkaCluster) -> set[Quota]:
+    """Return all client quotas.
 
     Raises:
         SourceError: The cluster does not respond, or the caller lacks permission.
     """
-    response = await source.request(DescribeClientQuotasRequest())
+    response = await source.try_request(DescribeClientQuotasRequest())
+    _check(response, "quotas", _DESCRIBE_CONFIGS)
+    return {each for one in response.entries or () for each in quotas_of(one.entity, one.values)}
+
+
+async def read_authorizer_settings(source: KafkaCluster) -> dict[str, str | None]:
+    """Return the broker settings that give access without an ACL; a hidden value is None.
+
+    Raises:
+        SourceError: The cluster does not respond, or the caller lacks permission.
+    """
+    node_id, keys = min(source.brokers), (SUPER_USERS, ALLOW_EVERYONE)
+    request = DescribeConfigsRequest((DescribeConfigsResource(_BROKER, str(node_id), keys),))
+    found = {}
+    for result in (await source.try_request(request, node_id)).results:
+        _check(result, "broker settings", _DESCRIBE_CONFIGS)
+        for each in result.configs:
+            if each.name in keys:
+                found[each.name] = each.value
+    return found
+
+
+def _check(response: Any, what: str, needs: str) -> None:
     if response.error_code:
-        raise SourceRefusalError("of the source", "quotas", response.error_code)
-    lines = []
-    for entry in response.entries or ():
-        limits = {value.key: value.value for value in entry.values}
-        entity = {each.entity_type: each.entity_name for each in entry.entity}
-        entity_name = " ".join(
-            f"{kind} {name or '(default)'}" for kind, name in sorted(entity.items())
-        )
-        if entity.keys() != {"user"} or limits.keys() - _QUOTAS.keys():
-            lines.append(f"quota of {entity_name}: review manually, only users have quotas here")
-            continue
-        arguments = " ".join(
-            f"{name}={limits[key] * factor:.0f}"
-            for key, (name, factor) in _QUOTAS.items()
-            if key in limits
-        )
-        user = entity["user"] or "'*'"
-        lines.append(f"quota of {entity_name}: streambus quota {user} {arguments}")
-    return lines
+        code, message = response.error_code, response.error_message
+        raise SourceRefusalError("of the source", what, code, message, needs=needs)

@@ -18,6 +18,8 @@ if TYPE_CHECKING:
     from streambus_protocol.kafka.messages.metadata import MetadataResponse, MetadataResponseTopic
 
 _ATTEMPTS, _BACKOFF_S = 8, 0.25
+_OPTIONAL_TIMEOUT_S = 20.0
+_PORT_MAX = 65_535
 _NOT_VISIBLE_ERRORS = {
     KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION,
     KafkaErrorCode.TOPIC_AUTHORIZATION_FAILED,
@@ -69,6 +71,11 @@ class KafkaCluster:
     ) -> None:
         for connection in self._connections.values():
             connection.close()
+
+    @property
+    def is_delayed(self) -> bool:
+        """Whether a broker throttles this client, or is sending a large response."""
+        return any(each.is_delayed for each in self._connections.values())
 
     async def topics(self, names: Iterable[str] | None = None) -> dict[str, MetadataResponseTopic]:
         """Fetch metadata for the given topics, or for all, and cache their leaders.
@@ -122,6 +129,24 @@ class KafkaCluster:
         assert last_error is not None
         raise last_error
 
+    async def try_request(self, request: tuple[Any, ...], node_id: int | None = None) -> Any:
+        """Send a request once, on its own connection, to a given or any reachable broker.
+
+        Managed services leave some administrative requests unanswered, so a retry would only wait.
+
+        Raises:
+            SourceError: The broker does not respond, or does not support the request.
+        """
+        last_error = SourceLostError("of the source", "the cluster lists no brokers")
+        for each in list(self.brokers) if node_id is None else (node_id,):
+            try:
+                connection = await self.connect(each, type(request).__name__)
+            except SourceLostError as error:
+                last_error = error
+            else:
+                return await connection.request(request, _OPTIONAL_TIMEOUT_S)
+        raise last_error
+
     async def connect(self, node_id: int, channel: str) -> KafkaConnection:
         """Return a connection to a broker; each ``channel`` has a separate connection.
 
@@ -146,12 +171,12 @@ class KafkaCluster:
 
 
 def parse_address(text: str) -> tuple[str, int]:
-    """Parse ``HOST:PORT``.
+    """Parse ``HOST:PORT``; as in Kafka's clients, a prefix such as ``SASL_SSL://`` is ignored.
 
     Raises:
         PlanError: The text is not an address.
     """
-    host, _, port = text.strip().rpartition(":")
-    if not host or not port.isdigit():
+    host, _, port = text.strip().rpartition("://")[2].rpartition(":")
+    if not host or not port.isdecimal() or float(port) > _PORT_MAX:
         raise PlanError(f"{text!r} is not a broker address: use HOST:PORT")
     return host.strip("[]"), int(port)

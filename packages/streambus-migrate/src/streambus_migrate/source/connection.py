@@ -2,12 +2,15 @@
 
 A frame is received into its own buffer, without copying, because most frames contain megabytes of
 records.
+
+A request times out on silence: not while bytes flow, nor while the broker throttles this client.
 """
 
 from __future__ import annotations
 
 import asyncio
 import secrets
+import time
 from collections import deque
 from typing import TYPE_CHECKING, Any
 
@@ -26,6 +29,8 @@ FRAME_BYTES_MAX = 1 << 30
 """The maximum response size. A longer frame is taken to mean that the peer is not Kafka."""
 _RESPONSE_TIMEOUT_S = 60.0
 _CONNECT_TIMEOUT_S = 15.0
+_LARGE_FRAME_BYTES = 64 * 1024
+_TLS_ALERT = b"\x15\x03"
 _APIS = {api.request: api for api in kafka.APIS.values()}
 
 
@@ -35,9 +40,15 @@ class _FrameProtocol(asyncio.BufferedProtocol):
     def __init__(self) -> None:
         self.waiting: deque[asyncio.Future[bytearray]] = deque()
         self.lost: str | None = None
+        self.received_s = 0.0  # when the last bytes arrived
         self._buffer = bytearray(4)
         self._filled = 0
         self._is_length = True
+
+    @property
+    def is_within_large_frame(self) -> bool:
+        """Whether a part of a large frame has arrived."""
+        return len(self._buffer) >= _LARGE_FRAME_BYTES
 
     def get_buffer(self, sizehint: int) -> memoryview:
         """Return the buffer for the next bytes."""
@@ -46,11 +57,15 @@ class _FrameProtocol(asyncio.BufferedProtocol):
 
     def buffer_updated(self, nbytes: int) -> None:
         """Process received bytes."""
+        self.received_s = time.monotonic()
         self._filled += nbytes
         if self._filled < len(self._buffer):
             return
         frame, self._filled = self._buffer, 0
         if self._is_length:
+            if frame.startswith(_TLS_ALERT):
+                self._fail_pending("it speaks TLS: set security.protocol in --source-config")
+                return
             length = int.from_bytes(frame, "big")
             if not 4 <= length <= FRAME_BYTES_MAX:
                 self._fail_pending(
@@ -90,6 +105,7 @@ class KafkaConnection:
         self._frames = frames
         self._versions: dict[int, int] = {}
         self._correlation_id = 0
+        self._throttled_until_s = 0.0
 
     @classmethod
     async def connect(cls, host: str, port: int, access: SecurityConfig) -> KafkaConnection:
@@ -106,7 +122,7 @@ class KafkaConnection:
                 transport, frames = await asyncio.get_running_loop().create_connection(
                     _FrameProtocol, host, port, ssl=tls
                 )
-        except (OSError, TimeoutError) as error:
+        except (OSError, UnicodeError) as error:
             raise SourceLostError(address, str(error) or "no response") from error
         connection = cls(address, transport, frames)
         try:
@@ -123,6 +139,16 @@ class KafkaConnection:
         """Whether another request may be sent."""
         return self._frames.lost is None and not self._transport.is_closing()
 
+    @property
+    def throttle_s(self) -> float:
+        """How much longer the broker has asked this client to wait (KIP-219)."""
+        return max(0.0, self._throttled_until_s - time.monotonic())
+
+    @property
+    def is_delayed(self) -> bool:
+        """Whether the broker throttles this connection, or is sending a large response."""
+        return self.is_open and (self.throttle_s > 0 or self._frames.is_within_large_frame)
+
     def close(self) -> None:
         """Close the connection; pending requests fail."""
         self._transport.abort()
@@ -137,7 +163,7 @@ class KafkaConnection:
         """Send a request and return its response.
 
         Raises:
-            SourceLostError: The connection ended, or no response came in time.
+            SourceLostError: The connection ended, or was silent for ``timeout_s``.
             SourceTooOldError: The broker does not support this API.
         """
         api = _APIS[type(request)]
@@ -156,8 +182,7 @@ class KafkaConnection:
             kafka.encode_request(request, version, self._correlation_id, CLIENT_ID)
         )
         try:
-            async with asyncio.timeout(timeout_s):
-                frame = await future
+            frame = await self._receive(future, timeout_s)
         except (ConnectionError, TimeoutError) as error:
             self.close()  # a late response would be matched to the next request
             reason = str(error) or f"no response within {timeout_s:g} s"
@@ -165,9 +190,32 @@ class KafkaConnection:
         except asyncio.CancelledError:
             self.close()
             raise
-        return kafka.decode_response(
+        response = kafka.decode_response(
             _APIS[type(request)].response, memoryview(frame).toreadonly(), version
         ).message
+        if (throttle_ms := getattr(response, "throttle_time_ms", 0)) > 0:
+            self._throttled_until_s = time.monotonic() + throttle_ms / 1000
+        return response
+
+    async def _receive(self, future: asyncio.Future[bytearray], timeout_s: float) -> bytearray:
+        """Wait for a response; raise TimeoutError after ``timeout_s`` of unexplained silence."""
+        sent_s, unsent = time.monotonic(), self._unsent_bytes()
+        try:
+            while not future.done():
+                before, unsent = unsent, self._unsent_bytes()
+                if unsent < before:
+                    sent_s = time.monotonic()
+                active_s = max(sent_s, self._frames.received_s, self._throttled_until_s)
+                left_s = active_s + timeout_s - time.monotonic()
+                if left_s <= 0:
+                    raise TimeoutError
+                await asyncio.wait((future,), timeout=left_s)
+            return future.result()
+        finally:
+            future.cancel()
+
+    def _unsent_bytes(self) -> int:
+        return self._transport.get_write_buffer_size() if self.is_open else 0
 
     async def _negotiate_versions(self) -> None:
         """Find the newest version of each API that both this client and the broker support."""
@@ -189,6 +237,8 @@ class KafkaConnection:
         if response.error_code:
             offered = ", ".join(response.mechanisms)
             problem = f"it offers the SASL mechanisms {offered}, and not {access.mechanism}"
+            if not offered:
+                problem = "this listener does not use SASL: check the port and security.protocol"
             raise SourceLoginError(self.address, problem)
         if access.mechanism == "PLAIN":
             await self._authenticate(f"\0{access.user}\0{access.password}".encode())

@@ -5,18 +5,21 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING
 
-from streambus_migrate.errors import SourceLostError, SourceRefusalError
+from streambus_migrate.errors import SourceLostError, SourceRefusalError, SourceThrottledError
 from streambus_migrate.source.committed import CommittedBatches, filter_committed
 from streambus_protocol.kafka import KafkaErrorCode
 from streambus_protocol.kafka.messages.fetch import FetchPartition, FetchRequest, FetchTopic
 
 if TYPE_CHECKING:
     from streambus_migrate.source.cluster import KafkaCluster
+    from streambus_migrate.source.connection import KafkaConnection
+    from streambus_protocol.kafka.messages.fetch import FetchResponse
 
 _FETCH_BYTES_MAX, _BYTES_PER_OFFSET = 8 * 1024 * 1024, 64 * 1024
 """Fetch size limits: in total, and per requested offset."""
 _READ_COMMITTED, _WAIT_MS = 1, 500
 _ATTEMPTS, _BACKOFF_S = 10, 0.3
+_THROTTLED_S_MAX = 600.0
 STALE_METADATA_ERRORS = {
     KafkaErrorCode.NOT_LEADER_OR_FOLLOWER,
     KafkaErrorCode.LEADER_NOT_AVAILABLE,
@@ -26,6 +29,29 @@ STALE_METADATA_ERRORS = {
     KafkaErrorCode.KAFKA_STORAGE_ERROR,
 }
 """Errors that are retriable after a metadata refresh."""
+
+
+async def fetch(connection: KafkaConnection, request: FetchRequest) -> FetchResponse:
+    """Send a fetch, and repeat it while Kafka responds only with a throttle time (KIP-219).
+
+    Kafka drops a response that does not fit into the rest of the quota, so each repetition asks for
+    half as much.
+
+    Raises:
+        SourceThrottledError: Not even one batch has fitted for ten minutes.
+        SourceLostError: The broker does not respond.
+    """
+    waited_s = 0.0
+    while waited_s <= _THROTTLED_S_MAX:
+        if wait_s := connection.throttle_s:
+            await asyncio.sleep(wait_s)
+            waited_s += wait_s
+        response: FetchResponse = await connection.request(request)
+        if response.responses or response.error_code or response.throttle_time_ms <= 0:
+            return response
+        request = request._replace(max_bytes=max(1, request.max_bytes // 2))
+    problem = f"has throttled every fetch for {waited_s:.0f} s: raise the quota consumer_byte_rate"
+    raise SourceThrottledError(connection.address, problem)
 
 
 async def fetch_committed(
@@ -53,17 +79,24 @@ async def fetch_committed(
     for _ in range(_ATTEMPTS):
         try:
             connection = await source.connect(source.leaders[tp][0], channel)
-            response = await connection.request(request)
+            response = await fetch(connection, request)
+        except SourceThrottledError:
+            raise
         except SourceLostError as error:
             last_error = error
         else:
-            code = response.error_code or response.responses[0].partitions[0].error_code
+            results = [each for one in response.responses for each in one.partitions]
+            code = response.error_code or (results[0].error_code if results else 0)
+            problem = f"returned no records for {topic}[{partition}] at offset {offset}"
+            last_error = SourceLostError(connection.address, problem)
             if code:
-                last_error = SourceRefusalError(connection.address, f"{topic}[{partition}]", code)
+                last_error = SourceRefusalError(
+                    connection.address, f"{topic}[{partition}]", code, needs="Read on the topic"
+                )
                 if code not in STALE_METADATA_ERRORS:
                     break
-            else:
-                data = response.responses[0].partitions[0]
+            elif results:
+                data = results[0]
                 aborted = [
                     (each.producer_id, each.first_offset)
                     for each in data.aborted_transactions or ()
@@ -72,8 +105,6 @@ async def fetch_committed(
                 found = filter_committed(data.records or b"", aborted, offset, end)
                 if found.next_offset > offset:
                     return found
-                problem = f"returned no records for {topic}[{partition}] at offset {offset}"
-                last_error = SourceLostError(connection.address, problem)
         await asyncio.sleep(_BACKOFF_S)
         await source.topics([topic])
     assert last_error is not None

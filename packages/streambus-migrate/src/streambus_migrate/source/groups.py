@@ -120,7 +120,12 @@ async def committed_offsets(source: KafkaCluster, group: str) -> dict[tuple[str,
         if code not in _RETRIABLE_ERRORS:
             break
         await asyncio.sleep(_BACKOFF_S)
-    raise SourceRefusalError("of the source", f"offsets of group {group}", code)
+    raise SourceRefusalError(
+        "of the source",
+        f"offsets of group {group}",
+        code,
+        needs="Describe on the group, unless it is in groups_staying",
+    )
 
 
 def _topic_name(topic: Any, names: Mapping[bytes, str]) -> str:
@@ -159,7 +164,9 @@ async def commit_offsets(
         if code not in _RETRIABLE_ERRORS:
             break
         await asyncio.sleep(_BACKOFF_S)
-    raise SourceRefusalError("of the source", f"offsets of group {group}", code)
+    raise SourceRefusalError(
+        "of the source", f"offsets of group {group}", code, needs="Read on the group and its topics"
+    )
 
 
 async def _find_coordinator(source: KafkaCluster, group: str) -> tuple[int, int]:

@@ -11,7 +11,9 @@ from streambus_protocol.kafka.messages.describe_configs import (
     DescribeConfigsRequest,
     DescribeConfigsResource,
 )
-from streambus_protocol.kafka.messages.describe_log_dirs import DescribeLogDirsRequest
+from streambus_protocol.kafka.messages.describe_log_dirs import (
+    DescribeLogDirsRequest,
+)
 from streambus_protocol.kafka.messages.list_offsets import (
     ListOffsetsPartition,
     ListOffsetsRequest,
@@ -19,7 +21,7 @@ from streambus_protocol.kafka.messages.list_offsets import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Collection, Iterable
 
     from streambus_migrate.source.cluster import KafkaCluster
 
@@ -107,16 +109,16 @@ async def _query_leader(
 
 
 async def fetch_topic_configs(
-    source: KafkaCluster, topics: Iterable[str]
+    source: KafkaCluster, topics: Iterable[str], required: Collection[str]
 ) -> dict[str, dict[str, str]]:
     """Return each topic's explicitly set settings, under Kafka's names.
 
     A value that a topic inherits from its brokers is included if it affects which records are
     accepted or retained. Otherwise the target's defaults would apply after the cutover, and might
-    delete records.
+    delete records. A topic that is not ``required`` is omitted if its settings are refused.
 
     Raises:
-        SourceError: No broker responds, or the caller may not see the settings.
+        SourceError: No broker responds, or the caller may not see the required settings.
     """
     resources = tuple(DescribeConfigsResource(_TOPIC, name, None) for name in topics)
     if not resources:
@@ -125,8 +127,16 @@ async def fetch_topic_configs(
     found = {}
     for result in response.results:
         if result.error_code:
+            if result.resource_name not in required:
+                continue
             what = f"settings of topic {result.resource_name}"
-            raise SourceRefusalError("of the source", what, result.error_code)
+            raise SourceRefusalError(
+                "of the source",
+                what,
+                result.error_code,
+                result.error_message,
+                needs="DescribeConfigs on the topic",
+            )
         found[result.resource_name] = {
             each.name: each.value or ""
             for each in result.configs
@@ -135,17 +145,20 @@ async def fetch_topic_configs(
     return found
 
 
-async def fetch_partition_sizes(source: KafkaCluster) -> dict[tuple[str, int], int]:
-    """Return each partition's size on its leader; empty if the caller lacks permission."""
-    found = {}
-    for node_id in source.brokers:
-        response = await (await source.connect(node_id, "ask")).request(
-            DescribeLogDirsRequest(None)
-        )
-        for log_dir in response.results:
-            for topic in log_dir.topics:
-                for result in topic.partitions:
-                    tp = (topic.name, result.partition_index)
-                    if source.leaders.get(tp, (-1, -1))[0] == node_id:
-                        found[tp] = result.partition_size
-    return found
+async def fetch_partition_sizes(source: KafkaCluster, node_id: int) -> dict[tuple[str, int], int]:
+    """Return the size of each partition that a broker leads.
+
+    Raises:
+        SourceError: The broker does not respond, or the caller lacks permission.
+    """
+    response = await source.try_request(DescribeLogDirsRequest(None), node_id)
+    if response.error_code:
+        needs = "Describe on the cluster"
+        raise SourceRefusalError(str(node_id), "log directories", response.error_code, needs=needs)
+    return {
+        (topic.name, result.partition_index): result.partition_size
+        for log_dir in response.results
+        for topic in log_dir.topics
+        for result in topic.partitions
+        if source.leaders.get((topic.name, result.partition_index), (-1, -1))[0] == node_id
+    }

@@ -43,7 +43,9 @@ async def new_producer_id(source: KafkaCluster) -> int:
         if response.error_code not in _RETRIABLE_ERRORS:
             break
         await asyncio.sleep(_BACKOFF_S)
-    raise SourceRefusalError("of the source", "producer id", response.error_code)
+    raise SourceRefusalError(
+        "of the source", "producer id", response.error_code, needs="Write on the topics"
+    )
 
 
 async def produce(source: KafkaCluster, tp: tuple[str, int], batch: bytes) -> int:
@@ -70,7 +72,11 @@ async def produce(source: KafkaCluster, tp: tuple[str, int], batch: bytes) -> in
             if not result.error_code:
                 return int(result.base_offset)
             last_error = SourceRefusalError(
-                connection.address, f"{topic}[{partition}]", result.error_code
+                connection.address,
+                f"{topic}[{partition}]",
+                result.error_code,
+                result.error_message,
+                needs="Write on the topic",
             )
             if result.error_code not in _RETRIABLE_ERRORS:
                 break

@@ -1,0 +1,67 @@
+"""ACLs and quotas are copied as written, from a source that is partly forbidden."""
+
+from __future__ import annotations
+
+import pytest
+
+from streambus_broker.controller import acls as a
+from streambus_broker.embedded import EmbeddedBroker
+from streambus_client import Admin
+from streambus_protocol import AclBinding, ClientQuota
+from tests.broker.conftest import config_for
+from tests.broker.secured import Certificates
+from tests.migrate.cluster import MigrationRunner
+
+
+def acl(operation, name="t", kind=a.TOPIC, user="mover", permission=a.ALLOW):
+    return AclBinding(kind, name, a.LITERAL, f"User:{user}", "*", operation, permission)
+
+
+@pytest.fixture
+def site(tmp_path, target):
+    certificates, login = Certificates(tmp_path), tmp_path / "client.properties"
+    config = config_for(
+        tmp_path / "source", security=certificates.broker(1), kafka_listen="127.0.0.1:0"
+    )
+    certificates.user("mover")
+    files = {"ca": "ca.crt", "certificate": "client.crt", "key": "client.key"}
+    lines = (f"ssl.{key}.location={tmp_path}/user-mover/{name}\n" for key, name in files.items())
+    login.write_text("security.protocol=ssl\n" + "".join(lines))
+    with (
+        EmbeddedBroker(config) as source,
+        Admin(source.address, security=certificates.user("admin")) as old,
+        Admin(target.address) as new,
+    ):
+        options = ("--source-config", str(login), "-t", "t")
+        yield MigrationRunner(tmp_path, source.kafka_address, target.address, *options), old, new
+
+
+def test_a_plan_needs_rights_only_on_the_chosen_topics(site):
+    move, old, _ = site
+    old.create_topic("t")
+    old.create_topic("other")
+    old.alter_acls(add=[acl(a.DESCRIBE, "*"), acl(a.DESCRIBE_CONFIGS)])
+    said = move.make_plan()
+    for fact in ("1 topics with", "1 other topics", "sizes are unknown", "cannot list quotas"):
+        assert fact in said
+    assert "needs Describe on the cluster" in move.run("acls", code=4)
+
+
+def test_acls_and_quotas_are_copied_compared_and_pruned(site):
+    move, old, new = site
+    denied = acl(a.ALL, user="CN=app,O=x", permission=a.DENY)
+    acls = old.alter_acls(add=[acl(a.ALL, a.CLUSTER_NAME, a.CLUSTER), denied])
+    entity = {"user": None, "client-id": "c"}
+    quotas = old.alter_client_quotas([ClientQuota(entity, {"request_percentage": "250.5"})])
+    stale = ClientQuota(entity, {"request_percentage": "9", "producer_byte_rate": "1"})
+    before = new.alter_acls(add=[acl(a.READ)]), new.alter_client_quotas([stale])
+    move.make_plan()
+    for command in ("acls", "quotas"):
+        assert "would be copied" in move.run(command, "--dry-run", "--prune")
+    assert (new.alter_acls(), new.alter_client_quotas()) == before
+    for command in ("acls", "quotas"):
+        assert "only on the target" in move.run(command, code=7)
+        assert "copied" not in move.run(command, "--prune")
+    assert (new.alter_acls(), new.alter_client_quotas()) == (acls, quotas)
+    old.alter_acls(add=[acl(a.READ, user="admin")])
+    assert "review manually: User:admin" in move.run("acls", code=7)
