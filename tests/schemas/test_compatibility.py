@@ -339,7 +339,7 @@ PROTOBUF = {
     "another package": (proto(""), proto("", package="package p;"), NEITHER),
     "a field joins a oneof": (
         proto("oneof o { int32 a = 1; } int32 b = 2;"),
-        proto("oneof o { int32 a = 1; int32 b = 2; }"), NEITHER,
+        proto("oneof o { int32 a = 1; int32 b = 2; }"), FORWARD,
     ),
     "a new field in a oneof": (
         proto("oneof o { int32 a = 1; }"), proto("oneof o { int32 a = 1; int32 b = 2; }"), BACKWARD,
@@ -356,6 +356,8 @@ PROTOBUF = {
         proto("required int32 a = 1;", syntax="proto2"),
         proto("optional int32 a = 1;", syntax="proto2"), NEITHER,
     ),
+    "a map is renamed": (proto("map<bool, bool> a = 1;"), proto("map<bool, bool> b = 1;"), BOTH),
+    "a map is removed": (proto("map<bool, bool> a = 1;"), proto(""), BOTH),
     "a map changes": (
         proto("map<string, int32> a = 1;"), proto("map<string, string> a = 1;"), NEITHER,
     ),

@@ -82,7 +82,10 @@ def test_rules_and_metadata_are_copied_and_lost_configuration_is_reported(tmp_pa
         assert list(rest.get("/schemas/ids/11")) == ["schema"], "an import inherits nothing"
         assert rest.call("GET", "/mode/cards").code == 40409
         source.rules["cards"] = "FULL"
-        source.configs["cards"] = {"overrideRuleSet": contract["ruleSet"]}
+        source.configs["cards"] = {"alias": "other"}
         said = run("schemas", "--from", address, "--to", rest.url, code=1)
-        assert "/config/cards lacks overrideRuleSet" in said
+        assert "/config/cards lacks alias" in said
         assert rest.get("/config/cards") == {"compatibilityLevel": "FULL"}
+        source.configs["cards"] = {"overrideRuleSet": contract["ruleSet"]}
+        run("schemas", "--from", address, "--to", rest.url)
+        assert rest.get("/config/cards")["overrideRuleSet"] == contract["ruleSet"]

@@ -520,6 +520,7 @@ class ChangeSchemas:
         next_id: The id of the next new schema; 0 for no change.
         compatibility: The default compatibility rule; empty for no change.
         mode: The default mode; empty for no change.
+        configs: New entries of `schemas.Schemas.configs`; an empty value removes an entry.
     """
 
     revision: int
@@ -528,6 +529,7 @@ class ChangeSchemas:
     next_id: int = 0
     compatibility: str = ""
     mode: str = ""
+    configs: tuple[tuple[str, str], ...] = field(default=(), metadata={"level": 5})
 
 
 @_command(11)

@@ -22,6 +22,8 @@ if TYPE_CHECKING:
 
 BACKWARD = "BACKWARD"
 READWRITE = "READWRITE"
+CONFIGS_LEVEL = 5
+"""The cluster level from which `Schemas.configs` can be set."""
 ID_MAX = 2**31 - 1
 """The highest schema id: records store the id as a signed 32-bit integer."""
 _REFERENCE_BYTES = 100
@@ -117,6 +119,8 @@ class Schemas:
         next_id: The id of the next new schema.
         compatibility: The compatibility rule of subjects that have none of their own.
         mode: The mode of subjects that have none of their own.
+        configs: The other configuration fields as JSON objects, by subject. The empty name holds
+            the registry's.
         subjects: Every subject, by name.
         records: Every schema, by id.
         ids: Maps each schema digest to the first id registered for it. Equal schemas can have
@@ -124,7 +128,7 @@ class Schemas:
         subjects_by_id: For each schema id, the subjects that have the schema as a version,
             including soft-deleted versions.
         size_bytes: The total size of all schemas, with their references and client metadata
-            (`SchemaRecord.more`).
+            (`SchemaRecord.more`), and of `configs`.
     """
 
     def __init__(self) -> None:
@@ -132,6 +136,7 @@ class Schemas:
         self.next_id = 1
         self.compatibility = BACKWARD
         self.mode = READWRITE
+        self.configs: dict[str, str] = {}
         self.subjects: dict[str, SubjectRecord] = {}
         self.records: dict[int, SchemaRecord] = {}
         self.ids: dict[bytes, int] = {}
@@ -157,12 +162,20 @@ class Schemas:
             for each in subject.versions:
                 self.subjects_by_id.setdefault(each.schema_id, set()).add(name)
 
+    def put_config(self, name: str, config: str) -> None:
+        """Replace an entry of `configs`; an empty string removes it."""
+        self.size_bytes += len(config) - len(self.configs.pop(name, ""))
+        if config:
+            self.configs[name] = config
+
     def adopt(self, change: ChangeSchemas) -> None:
         """Apply a validated change."""
         self.revision += 1
         self.next_id = max(self.next_id, change.next_id)
         self.compatibility = change.compatibility or self.compatibility
         self.mode = change.mode or self.mode
+        for name, config in change.configs:
+            self.put_config(name, config)
         for row in change.records:
             self.put(schema_from_row(row))
         for name, subject in change.subjects.items():
@@ -171,7 +184,8 @@ class Schemas:
     def row(self) -> list[object]:
         """The stored form, as a list for msgpack."""
         rules = [self.revision, self.next_id, self.compatibility, self.mode]
-        return [*rules, list(self.records.values()), self.subjects]
+        later = [self.configs] if self.configs else []  # since cluster level 5
+        return [*rules, list(self.records.values()), self.subjects, *later]
 
     @classmethod
     def from_row(cls, row: Sequence[Any]) -> Schemas:
@@ -189,6 +203,8 @@ class Schemas:
             schemas.put(schema_from_row(each))
         for name, subject in subjects.items():
             schemas.put_subject(name, subject_from_row(subject))
+        for name, config in dict(*row[6:7]).items():
+            schemas.put_config(name, config)
         return schemas
 
 

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 from urllib.parse import quote
 
 from streambus_broker.controller.commands import ChangeSchemas
+from streambus_broker.controller.schemas import CONFIGS_LEVEL
 from streambus_broker.errors import RefusedError, SchemaError
 from streambus_broker.links.schema_plan import (
     find_local_version,
@@ -21,7 +22,7 @@ from streambus_broker.links.schema_plan import (
     to_local_schema,
 )
 from streambus_broker.links.source import TIMEOUT_S
-from streambus_broker.schemas import changes
+from streambus_broker.schemas import changes, config
 from streambus_broker.schemas.contents import parse_schema_request
 from streambus_protocol import ErrorCode, SchemasRequest, SchemasResponse
 
@@ -133,6 +134,9 @@ class SchemaCopier:
             rule = after.compatibility or rules.get("compatibilityLevel", "")
             subjects = {subject: after._replace(compatibility=rule)}
             change = replace(change, revision=revision, subjects=subjects, next_id=0)
+            if self._node.state.cluster.level >= CONFIGS_LEVEL and subject not in schemas.configs:
+                fields = config.parse_update({key: rules.get(key) for key in config.FIELDS})
+                change = changes.update_config(schemas, change, subject, fields)
             if await self._node.propose(change):
                 return
 

@@ -7,7 +7,9 @@ that id, which makes old records readable again.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+import json
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any
 
 from streambus_broker.controller.commands import ChangeSchemas
 from streambus_broker.controller.schemas import (
@@ -19,15 +21,17 @@ from streambus_broker.controller.schemas import (
     VersionRecord,
 )
 from streambus_broker.errors import SchemaError
+from streambus_broker.schemas.config import effective_config, encode_updated
 from streambus_broker.schemas.contents import (
     SubmittedSchema,
     find_subject,
     find_version,
     referenced_by,
 )
+from streambus_broker.schemas.contracts import properties_of
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Mapping
 
     from streambus_broker.controller.schemas import Schemas
 
@@ -59,12 +63,31 @@ def mode_of(schemas: Schemas, subject: str) -> str:
     return (record.mode if record else "") or schemas.mode
 
 
-def versions_to_check(schemas: Schemas, subject: str) -> tuple[VersionRecord, ...]:
+def in_compatibility_group(
+    schemas: Schemas, subject: str, sent: SubmittedSchema, versions: Iterable[VersionRecord]
+) -> tuple[VersionRecord, ...]:
+    """Select the versions that share a schema's value of the ``compatibilityGroup`` property."""
+    name = effective_config(schemas, subject).get("compatibilityGroup")
+    if name is None:
+        return tuple(versions)
+
+    def group_of(more: str) -> str:
+        return str(properties_of(json.loads(more or "{}")).get(name))
+
+    group = group_of(sent.more)
+    return tuple(
+        each for each in versions if group_of(schemas.records[each.schema_id].more) == group
+    )
+
+
+def versions_to_check(
+    schemas: Schemas, subject: str, sent: SubmittedSchema
+) -> tuple[VersionRecord, ...]:
     """The versions that a new version must be compatible with, newest first."""
     record, rule = schemas.subjects.get(subject), compatibility_of(schemas, subject)
     if record is None or rule == "NONE":
         return ()
-    newest = record.live_versions[::-1]
+    newest = in_compatibility_group(schemas, subject, sent, record.live_versions[::-1])
     return newest if rule.endswith("_TRANSITIVE") else newest[:1]
 
 
@@ -133,11 +156,7 @@ def register(
         raise SchemaError(NOT_PERMITTED, detail)
     if record is None or not record.text:
         record = SchemaRecord(schema_id, sent.kind, digest, text, sent.references, sent.more)
-    if schemas.size_bytes + record.size_bytes > SIZE_BYTES_MAX:
-        detail = (
-            f"the registry is limited to {SIZE_BYTES_MAX:,} bytes: permanently delete some schemas"
-        )
-        raise SchemaError(42209, detail)
+    _check_space(schemas, record.size_bytes)
     before = schemas.subjects.get(subject) or SubjectRecord()
     number = sent.version or before.next_version
     if sent.version and any(each.number == number for each in before.versions):
@@ -150,6 +169,14 @@ def register(
     next_id = max(schemas.next_id, schema_id + 1)
     change = ChangeSchemas(schemas.revision, (record,), {subject: after}, next_id)
     return change, schema_id
+
+
+def _check_space(schemas: Schemas, added_bytes: int) -> None:
+    if added_bytes > 0 and schemas.size_bytes + added_bytes > SIZE_BYTES_MAX:
+        detail = (
+            f"the registry is limited to {SIZE_BYTES_MAX:,} bytes: permanently delete some schemas"
+        )
+        raise SchemaError(42209, detail)
 
 
 def _find_existing_id(schemas: Schemas, sent: SubmittedSchema, digest: bytes) -> int | None:
@@ -201,7 +228,8 @@ def delete_subject(
     after = SubjectRecord(
         soft_deleted, subject.next_version
     )  # resets the compatibility level and mode
-    return ChangeSchemas(schemas.revision, (), {name: after}), numbers
+    change = ChangeSchemas(schemas.revision, (), {name: after})
+    return _with_config(schemas, change, name, ""), numbers
 
 
 def delete_version(
@@ -262,7 +290,29 @@ def _hard_delete(
         for schema_id in sorted({each.schema_id for each in gone} - left)
         if schemas.subjects_by_id[schema_id] == {name}
     ]
-    return ChangeSchemas(schemas.revision, tuple(tombstones), {name: after})
+    change = ChangeSchemas(schemas.revision, tuple(tombstones), {name: after})
+    return _with_config(schemas, change, name, "") if after is None else change
+
+
+def update_config(
+    schemas: Schemas, change: ChangeSchemas, subject: str | None, update: Mapping[str, Any]
+) -> ChangeSchemas:
+    """Extend a change with an update of configuration fields (`config.parse_update`).
+
+    Raises:
+        SchemaError: The subject's name is invalid, or a size limit is exceeded.
+    """
+    if subject is not None:
+        _check_name(subject)
+    config = encode_updated(schemas, subject, update)
+    _check_space(schemas, len(config) - len(schemas.configs.get(subject or "", "")))
+    return _with_config(schemas, change, subject or "", config)
+
+
+def _with_config(schemas: Schemas, change: ChangeSchemas, name: str, config: str) -> ChangeSchemas:
+    """Set the field only if it changes something, because it needs a later cluster level."""
+    is_same = schemas.configs.get(name, "") == config
+    return change if is_same else replace(change, configs=((name, config),))
 
 
 def set_compatibility(schemas: Schemas, subject: str | None, rule: str) -> ChangeSchemas:

@@ -48,6 +48,7 @@ class SubmittedSchema(NamedTuple):
         version: The version to register; 0 for the next one.
         omitted: Which of ``metadata`` and ``ruleSet`` were absent or null. A new version inherits
             those fields from the latest version.
+        normalize: Whether the request asks to ignore the order of Protobuf fields and imports.
     """
 
     kind: str
@@ -57,6 +58,7 @@ class SubmittedSchema(NamedTuple):
     schema_id: int = 0
     version: int = 0
     omitted: tuple[str, ...] = ()
+    normalize: bool = False
 
 
 def parse_schema_request(body: Mapping[str, Any]) -> SubmittedSchema:

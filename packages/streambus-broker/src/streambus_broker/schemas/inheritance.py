@@ -1,9 +1,8 @@
-"""Inheritance of metadata and rules from a subject's latest version. Pure.
+"""Completes a schema from its subject's latest version and configuration. Pure.
 
 As in Confluent's registry, ``metadata`` and ``ruleSet`` are inherited independently. A field is
-inherited if the request omits it, and removed if the request sets it to an empty object. An import
-inherits nothing. An inherited ``confluent:version`` property is set to the number of the new
-version.
+inherited if the request omits it, and removed if the request sets it to an empty object. The
+configured default is then merged below it, and the override above it. An import inherits nothing.
 """
 
 from __future__ import annotations
@@ -11,63 +10,60 @@ from __future__ import annotations
 import json
 from typing import TYPE_CHECKING, Any
 
+from streambus_broker.schemas.config import CONTRACT_FIELDS, effective_config
 from streambus_broker.schemas.contents import encode_extra_fields
+from streambus_broker.schemas.contracts import VERSION_PROPERTY, merge, properties_of
 
 if TYPE_CHECKING:
-    from streambus_broker.controller.schemas import Schemas
+    from streambus_broker.controller.schemas import SchemaRecord, Schemas
     from streambus_broker.schemas.contents import SubmittedSchema
-
-_VERSION = "confluent:version"
 
 
 def inherit(
-    schemas: Schemas, subject: str, sent: SubmittedSchema, number: int = 0
+    schemas: Schemas, subject: str, sent: SubmittedSchema, *, for_lookup: bool = False
 ) -> SubmittedSchema:
-    """Complete a schema with the fields that it inherits.
+    """Complete a schema with the metadata and rules that it inherits.
 
     Args:
         schemas: All schemas.
         subject: The subject's name.
         sent: The schema in the request.
-        number: The version number that the schema will have; 0 for the subject's next version.
+        for_lookup: Leave out an inherited ``confluent:version``, so that any version can match.
+            Otherwise that property is set to the number of the new version.
 
     Raises:
         SchemaError: The request's fields and the inherited fields together exceed the size limit.
     """
+    latest, config = _latest(schemas, subject), effective_config(schemas, subject)
+    previous = json.loads(latest.more) if latest and latest.more else {}
+    if sent.schema_id or not (previous or config or sent.more):
+        return sent
+    own, fields = json.loads(sent.more or "{}"), {}
+    for key, (default, override) in CONTRACT_FIELDS.items():
+        specific = (previous if key in sent.omitted else own).get(key)
+        fields[key] = merge(merge(config.get(default), specific), config.get(override))
+    if VERSION_PROPERTY in (properties := properties_of(fields)):
+        if not for_lookup:
+            record = schemas.subjects.get(subject)
+            properties[VERSION_PROPERTY] = str(
+                sent.version or (record.next_version if record else 1)
+            )
+        elif VERSION_PROPERTY not in properties_of(own):
+            del properties[VERSION_PROPERTY]
+    return sent._replace(more=encode_extra_fields(fields))
+
+
+def inherit_text(schemas: Schemas, subject: str, body: dict[str, Any]) -> dict[str, Any]:
+    """Add the latest version's schema to a registration that has only metadata or rules."""
+    if body.get("schema") or body.get("id") or CONTRACT_FIELDS.keys().isdisjoint(body):
+        return body
+    if (latest := _latest(schemas, subject)) is None:
+        return body
+    references = [each._asdict() for each in latest.references]
+    return body | {"schema": latest.text, "schemaType": latest.kind, "references": references}
+
+
+def _latest(schemas: Schemas, subject: str) -> SchemaRecord | None:
     record = schemas.subjects.get(subject)
-    live_versions = record.live_versions if record else ()
-    if record is None or not live_versions or sent.schema_id:
-        return sent
-    latest = json.loads(schemas.records[live_versions[-1].schema_id].more or "{}")
-    inherited = {key: latest[key] for key in sent.omitted if key in latest}
-    if not inherited:
-        return sent
-    if _VERSION in (properties := _properties(inherited)):
-        properties[_VERSION] = str(number or sent.version or record.next_version)
-    return sent._replace(more=encode_extra_fields(json.loads(sent.more or "{}") | inherited))
-
-
-def inherited_variants(
-    schemas: Schemas, subject: str, sent: SubmittedSchema
-) -> list[SubmittedSchema]:
-    """List the variants of a schema, with inherited fields, that may already be registered.
-
-    Cost: one encoding for each version, if ``confluent:version`` is inherited.
-
-    Raises:
-        SchemaError: The request's fields and the inherited fields together exceed the size limit.
-    """
-    completed = inherit(schemas, subject, sent)
-    if completed == sent:
-        return []
-    if "metadata" not in sent.omitted or _VERSION not in _properties(json.loads(completed.more)):
-        return [completed]
-    versions = reversed(schemas.subjects[subject].versions)
-    return [inherit(schemas, subject, sent, each.number) for each in versions]
-
-
-def _properties(fields: dict[str, Any]) -> dict[str, Any]:
-    match fields:
-        case {"metadata": {"properties": dict() as properties}}:
-            return properties
-    return {}
+    versions = record.live_versions if record else ()
+    return schemas.records[versions[-1].schema_id] if versions else None

@@ -12,7 +12,8 @@ from typing import TYPE_CHECKING, TypeVar
 
 from streambus_broker.errors import RefusedError, SchemaError, UncertainError
 from streambus_broker.quorum.staleness import check_metadata_current
-from streambus_broker.schemas import changes, contents, inheritance
+from streambus_broker.schemas import changes, contents, contracts, inheritance
+from streambus_broker.schemas.config import effective_config, has_contract_fields
 from streambus_broker.schemas.worker_client import WorkerClient
 from streambus_protocol import ErrorCode, NamedTuple
 
@@ -38,6 +39,7 @@ _RETRY_S = 0.1
 _TRIES_MAX = 20
 _CACHE_ENTRIES_MAX, _CACHE_BYTES_MAX = 10_000, 32 * 1024 * 1024
 """Limits of the digest cache, which avoids parsing the schemas that serializers resend."""
+_LOOKUP_KEYS_MAX = 100_000
 _MAGIC = 0
 _HEADER_BYTES = 5
 _DECODED_BYTES_MAX = 16 * 1024 * 1024
@@ -74,13 +76,13 @@ class ParsedSchema(NamedTuple):
     text: str
     objection: str
 
-    def check_new(self) -> None:
-        """Check that the schema may be added without an import.
+    def check_new(self, config: Mapping[str, object]) -> None:
+        """Check that the schema may be added without an import, under a subject's ``config``.
 
         Raises:
             SchemaError: The schema is invalid, and is accepted only by an import.
         """
-        if self.objection:
+        if self.objection and config.get("validateNewSchemas", True):
             raise SchemaError(42201, f"Invalid schema: {self.objection}")
 
 
@@ -119,6 +121,7 @@ class Registry:
         self._worker_client = WorkerClient()
         self._parse_cache: dict[tuple[object, ...], tuple[bytes, str, str]] = {}
         self._cache_bytes = 0
+        self._lookup_keys: dict[tuple[bytes, bool], bytes] = {}
         self._change_lock = asyncio.Lock()
 
     @property
@@ -174,19 +177,71 @@ class Registry:
         return ParsedSchema(sent, contents.digest_of(schemas, sent, canonical), text, objection)
 
     async def look_up(
-        self, subject: str, sent: SubmittedSchema, *, deleted: bool
+        self, subject: str, sent: SubmittedSchema, *, deleted: bool, as_sent: bool = True
     ) -> VersionRecord | None:
         """Find a schema in a subject: as it was sent, or else with the fields that it inherits.
+
+        Args:
+            subject: The subject's name.
+            sent: The schema in the request.
+            deleted: Whether to include soft-deleted versions.
+            as_sent: False to find it only with the inherited fields.
 
         Raises:
             SchemaError: The schema is invalid.
         """
-        for form in (sent, *inheritance.inherited_variants(self.schemas, subject, sent)):
-            digest = (await self.read(form)).digest
-            found = changes.find_by_digest(self.schemas, subject, digest, deleted=deleted)
+        completed = inheritance.inherit(self.schemas, subject, sent, for_lookup=True)
+        for form in (sent, completed) if as_sent and completed != sent else (completed,):
+            parsed = await self.read(form)
+            found = changes.find_by_digest(self.schemas, subject, parsed.digest, deleted=deleted)
+            found = found or await self._find_equivalent(subject, parsed, deleted=deleted)
             if found is not None:
                 return found
         return None
+
+    async def _find_equivalent(
+        self, subject: str, new: ParsedSchema, *, deleted: bool
+    ) -> VersionRecord | None:
+        """Find the newest version that has another digest, but the same meaning.
+
+        Cost: each version is parsed once in this broker's lifetime.
+        """
+        sent, known = new.sent, self.schemas.subjects.get(subject)
+        if known is None or sent.schema_id:
+            return None
+        config = effective_config(self.schemas, subject)
+        is_avro = sent.kind == "AVRO"
+        normalize = is_avro or sent.normalize or bool(config.get("normalize"))
+        is_written_out = is_avro and not sent.references  # as in a generated class
+        for version in reversed(known.versions if deleted else known.live_versions):
+            record = self.schemas.records[version.schema_id]
+            if (
+                (normalize or sent.more != record.more)
+                and record.kind == sent.kind
+                and (is_written_out or set(sent.references) == set(record.references))
+                and await self._lookup_key(sent, new.digest, normalize=normalize)
+                == await self._lookup_key(record, record.digest, normalize=normalize)
+                and contracts.matches(sent.more, record.more, version.number)
+                and (current := self.schemas.subjects.get(subject)) is not None
+                and version in current.versions  # it was not deleted meanwhile
+            ):
+                return version
+        return None
+
+    async def _lookup_key(
+        self, schema: SubmittedSchema | SchemaRecord, digest: bytes, *, normalize: bool
+    ) -> bytes:
+        """Hash a schema without its metadata and rules; an unparsable one matches only itself."""
+        key = self._lookup_keys.get((digest, normalize))
+        if key is None and schema.text:
+            source = contents.source_of(self.schemas, schema.text, schema.references)
+            key = await self._worker_client.run_task(
+                [schema.kind], "lookup_key", schema.kind, source, normalize
+            )
+            if len(self._lookup_keys) >= _LOOKUP_KEYS_MAX:
+                self._lookup_keys.clear()
+            self._lookup_keys[digest, normalize] = key or digest
+        return key or digest
 
     def source(self, record: SchemaRecord) -> Source:
         """A registered schema with its transitive references."""
@@ -360,6 +415,7 @@ class Registry:
             schemas.revision > change.revision
             and all(schemas.subjects.get(name) == each for name, each in change.subjects.items())
             and all(schemas.records.get(each[0]) == each for each in change.records)
+            and all(schemas.configs.get(name, "") == each for name, each in change.configs)
             and change.compatibility in ("", schemas.compatibility)
             and change.mode in ("", schemas.mode)
         )
@@ -373,14 +429,15 @@ class Registry:
         for _ in range(_TRIES_MAX):
             schemas = self.schemas
             before = schemas.subjects.get(subject)
-            rules = changes.compatibility_of(schemas, subject), changes.mode_of(schemas, subject)
-            found = _matching_schema_id(sent, await self.look_up(subject, sent, deleted=False))
-            if found is not None:
+            rules, config = _settings_of(schemas, subject), effective_config(schemas, subject)
+            as_sent = not has_contract_fields(config)  # else an old version would evade them
+            version = await self.look_up(subject, sent, deleted=False, as_sent=as_sent)
+            if (found := _matching_schema_id(sent, version)) is not None:
                 return found
             new = await self.read(inheritance.inherit(schemas, subject, sent))
             changes.check_writable(schemas, subject, sent)
             if not sent.schema_id:
-                new.check_new()
+                new.check_new(config)
                 if before is not None:
                     await self._check_compatible(subject, new.sent)
 
@@ -393,8 +450,7 @@ class Registry:
                 )
                 if existing_id is not None:
                     return None, existing_id
-                rules = changes.compatibility_of(now, subject), changes.mode_of(now, subject)
-                if (now.subjects.get(subject), *rules) != assessed:
+                if (now.subjects.get(subject), *_settings_of(now, subject)) != assessed:
                     return None, 0  # compatibility must be checked again
                 contents.resolve_references(now, read.references)
                 return changes.register(now, subject, read, digest, text)
@@ -413,7 +469,8 @@ class Registry:
         schemas = self.schemas
         rule = changes.compatibility_of(schemas, subject)
         earlier = [
-            (each.number, each.schema_id) for each in changes.versions_to_check(schemas, subject)
+            (each.number, each.schema_id)
+            for each in changes.versions_to_check(schemas, subject, sent)
         ]
         found = await self.find_incompatibilities(sent, earlier, rule)
         if found:
@@ -422,6 +479,12 @@ class Registry:
                 f' "{subject}": {"; ".join(found[:20])}'
             )
             raise SchemaError(409, detail)
+
+
+def _settings_of(schemas: Schemas, subject: str) -> tuple[object, ...]:
+    """The settings on which the registration of a subject's version depends."""
+    level, mode = changes.compatibility_of(schemas, subject), changes.mode_of(schemas, subject)
+    return level, mode, schemas.configs.get(""), schemas.configs.get(subject)
 
 
 def _cache_per_revision(decide: Decide[_T]) -> Decide[_T]:

@@ -13,8 +13,10 @@ import json
 import math
 from typing import TYPE_CHECKING, Any
 
+from streambus_broker.controller.commands import ChangeSchemas
+from streambus_broker.controller.schemas import CONFIGS_LEVEL
 from streambus_broker.errors import SchemaError
-from streambus_broker.schemas import changes, contents
+from streambus_broker.schemas import changes, config, contents, inheritance
 from streambus_broker.schemas.contents import KINDS, LATEST, parse_schema_request
 from streambus_broker.schemas.permissions import FORBIDDEN, Permissions
 from streambus_broker.schemas.registry import ChangeContext
@@ -23,7 +25,6 @@ from streambus_protocol import NamedTuple
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
 
-    from streambus_broker.controller.commands import ChangeSchemas
     from streambus_broker.controller.schemas import SchemaRecord, Schemas, VersionRecord
     from streambus_broker.schemas.contents import SubmittedSchema
     from streambus_broker.schemas.registry import Registry
@@ -92,6 +93,7 @@ class _RequestHandler:
         self._query = dict(request.query)
         self._permissions = Permissions(registry.node.state, request.caller)
         self._stale_reason = registry.stale_reason()
+        self._is_current = False
 
     async def run(self) -> Any:
         """Serve the request, refreshing stale metadata before returning a not-found error.
@@ -109,11 +111,13 @@ class _RequestHandler:
             "ids",
         )  # ids never change
         lists_subjects = request.path[3:] in (("subjects",), ("versions",))  # but their subjects do
-        is_current = (lists_subjects or not is_by_id) and await registry.refresh()
+        self._is_current = (lists_subjects or not is_by_id) and await registry.refresh()
         try:
             return await self._route()
         except SchemaError as error:
-            if is_current or not (_is_missing(error) or (is_by_id and error.code == FORBIDDEN)):
+            if self._is_current or not (
+                _is_missing(error) or (is_by_id and error.code == FORBIDDEN)
+            ):
                 raise
         if not await registry.refresh(patient=True):
             detail = (
@@ -121,6 +125,7 @@ class _RequestHandler:
                 " or use another broker"
             )
             raise SchemaError(50301, detail)
+        self._is_current = True
         return await self._route()
 
     async def _route(self) -> Any:
@@ -296,13 +301,18 @@ class _RequestHandler:
     async def _test_compatibility(self, subject: str, version: str) -> dict[str, Any]:
         self._permissions.check("describe", subject)
         registry, schemas = self._registry, self._registry.schemas
-        new = await registry.read(self._parse_schema())
-        new.check_new()
-        rule = changes.compatibility_of(schemas, subject)
-        if version:
-            earlier = [contents.find_version(schemas, subject, _version(version))]
+        new = await registry.read(inheritance.inherit(schemas, subject, self._parse_schema()))
+        new.check_new(config.effective_config(schemas, subject))
+        rule, known = changes.compatibility_of(schemas, subject), schemas.subjects.get(subject)
+        if not version:
+            earlier = changes.versions_to_check(schemas, subject, new.sent)
+        elif (
+            _version(version) == LATEST and self._is_current and not (known and known.live_versions)
+        ):
+            earlier = ()  # a pipeline checks before its first registration
         else:
-            earlier = list(changes.versions_to_check(schemas, subject))
+            chosen = contents.find_version(schemas, subject, _version(version))
+            earlier = changes.in_compatibility_group(schemas, subject, new.sent, [chosen])
         pairs = [(each.number, each.schema_id) for each in earlier]
         found = await registry.find_incompatibilities(new.sent, pairs, rule)
         body: dict[str, Any] = {"is_compatible": not found}
@@ -324,13 +334,21 @@ class _RequestHandler:
 
     # --- changing --------------------------------------------------------------------------------
 
-    async def _register(self, subject: str) -> dict[str, int]:
+    async def _register(self, subject: str) -> dict[str, Any]:
         self._permissions.check("write", subject)
-        sent = self._parse_schema()
+        body = inheritance.inherit_text(self._registry.schemas, subject, self._parse_body())
+        sent = self._parse_schema(body)
         if sent.schema_id:  # ids are global: importing the highest would exhaust them
             self._permissions.check_cluster("operate")
         context = self._change_context("register_schema", subject=subject, type=sent.kind)
-        return {"id": await self._registry.register(context, subject, sent)}
+        schema_id = await self._registry.register(context, subject, sent)
+        schemas = self._registry.schemas
+        record, known = schemas.records.get(schema_id), schemas.subjects.get(subject)
+        # Java's serializers take the rules that they run from this response.
+        for version in reversed(known.live_versions) if known and record and record.more else ():
+            if version.schema_id == schema_id and self._permissions.allows("describe", subject):
+                return self._version_json(subject, version)
+        return {"id": schema_id}
 
     async def _delete(self, subject: str, version: int | None) -> Any:
         self._permissions.check("manage", subject)
@@ -346,37 +364,48 @@ class _RequestHandler:
 
         return await self._registry.apply_change(context, decide)
 
-    async def _handle_setting(self, method: str, kind: str, subject: str | None) -> dict[str, str]:
+    async def _handle_setting(self, method: str, kind: str, subject: str | None) -> dict[str, Any]:
         """Handle a ``/config`` or ``/mode`` request, globally or for one subject."""
         if method == "GET":
             if subject is not None:
                 self._permissions.check("describe", subject)
-                if not self._subject_setting(kind, subject) and not self._flag("defaultToGlobal"):
+                if not self._flag("defaultToGlobal"):
+                    if own := self._own_setting(kind, subject):
+                        return own
                     raise _not_configured_error(kind, subject)
             return self._effective_setting(kind, subject)
         if subject is None:
             self._permissions.check_cluster("operate")
         else:
             self._permissions.check("manage", subject)
-        before, wanted, force = self._effective_setting(kind, subject), "", self._flag("force")
+        before, force = self._effective_setting(kind, subject), self._flag("force")
         key = "compatibility" if kind == "config" else "mode"
+        wanted: str | None = ""
+        fields: dict[str, Any] = dict.fromkeys(config.FIELDS)
         if method == "PUT":
-            wanted = self._requested_setting(key)
+            wanted, fields = self._requested_setting(key)
         elif method != "DELETE":
             raise SchemaError(405, f"HTTP 405: {method} /{kind} is not a known endpoint")
-        elif subject is not None and not self._subject_setting(kind, subject):
+        elif subject is not None and not self._own_setting(kind, subject):
             raise _not_configured_error(kind, subject)
 
         def decide(schemas: Schemas) -> tuple[ChangeSchemas, None]:
-            if kind == "config":
-                return changes.set_compatibility(schemas, subject, wanted), None
-            return changes.set_mode(schemas, subject, wanted, force=force), None
+            if kind == "mode":
+                return changes.set_mode(schemas, subject, wanted or "", force=force), None
+            change = ChangeSchemas(schemas.revision)
+            if wanted is not None:
+                change = changes.set_compatibility(schemas, subject, wanted)
+            return changes.update_config(schemas, change, subject, fields), None
 
-        about = {"subject": subject or "*", "before": before, "wanted": wanted}
+        # Rules may hold credentials, so the audit log gets only the names of these fields.
+        level = {name: each for name, each in before.items() if name not in config.FIELDS}
+        about: dict[str, object] = {"subject": subject or "*", "before": level, "wanted": wanted}
+        if method == "PUT" and fields:
+            about["fields"] = sorted(fields)
         await self._registry.apply_change(
             self._change_context(f"set_schema_{key}", **about), decide
         )
-        return before if method == "DELETE" else {key: wanted}
+        return before if method == "DELETE" else ({key: wanted} if wanted else {}) | fields
 
     def _change_context(self, what: str, **about: object) -> ChangeContext:
         return ChangeContext(
@@ -388,36 +417,40 @@ class _RequestHandler:
             self._stale_reason,
         )
 
-    def _requested_setting(self, key: str) -> str:
+    def _requested_setting(self, key: str) -> tuple[str | None, dict[str, Any]]:
+        """Parse the requested level or mode (None for no change), and the other fields."""
         body = self._parse_body()
-        if key == "compatibility":
-            _check_config(body)
+        fields = config.parse_update(body) if key == "compatibility" else {}
         found = body.get(key)
-        if not isinstance(found, str) or not found:
+        if not (isinstance(found, str) and found) and not (found is None and fields):
             code = 42203 if key == "compatibility" else 42204
             raise SchemaError(code, f"{key} is missing: pass it as a string")
-        return found.upper()
+        if self._registry.node.state.cluster.level < CONFIGS_LEVEL:
+            if refused := [name for name, each in fields.items() if each]:
+                detail = f"needs cluster level {CONFIGS_LEVEL}: finish the upgrade first"
+                raise SchemaError(config.INVALID_CONFIG, f"{', '.join(refused)}: {detail}")
+            fields = {}
+        return found.upper() if found else None, fields
 
-    def _subject_setting(self, kind: str, subject: str) -> str:
-        record = self._registry.schemas.subjects.get(subject)
-        if record is None:
-            return ""
-        return record.compatibility if kind == "config" else record.mode
-
-    def _effective_setting(self, kind: str, subject: str | None) -> dict[str, str]:
-        """The effective compatibility level or mode, globally or for one subject."""
+    def _own_setting(self, kind: str, subject: str | None) -> dict[str, Any]:
+        """The configuration or mode that a subject sets itself, or the registry's for None."""
         schemas = self._registry.schemas
-        own = "" if subject is None else self._subject_setting(kind, subject)
-        if kind == "config":
-            return {"compatibilityLevel": own or schemas.compatibility}
-        return {"mode": own or schemas.mode}
+        owner = schemas if subject is None else schemas.subjects.get(subject)
+        if kind == "mode":
+            return {"mode": owner.mode} if owner and owner.mode else {}
+        level = {"compatibilityLevel": owner.compatibility} if owner and owner.compatibility else {}
+        return level | config.own_config(schemas, subject)
+
+    def _effective_setting(self, kind: str, subject: str | None) -> dict[str, Any]:
+        """The effective configuration or mode, globally or for one subject."""
+        return self._own_setting(kind, None) | self._own_setting(kind, subject)
 
     # --- the request -----------------------------------------------------------------------------
 
     def _flag(self, name: str) -> bool:
         return self._query.get(name, "").lower() == "true"
 
-    def _parse_schema(self) -> SubmittedSchema:
+    def _parse_schema(self, body: dict[str, Any] | None = None) -> SubmittedSchema:
         """Parse the request's schema, and check that the caller may read its references.
 
         The check is needed because an error message may quote the referenced schemas.
@@ -425,10 +458,10 @@ class _RequestHandler:
         Raises:
             SchemaError: The schema is invalid, or the caller may not read a referenced subject.
         """
-        sent = parse_schema_request(self._parse_body())
+        sent = parse_schema_request(body or self._parse_body())
         for each in sent.references:
             self._permissions.check("describe", each.subject)
-        return sent
+        return sent._replace(normalize=True) if self._flag("normalize") else sent
 
     def _parse_body(self) -> dict[str, Any]:
         try:
@@ -482,21 +515,6 @@ def _parse_finite_float(text: str) -> float:
 _decode_json = json.JSONDecoder(
     parse_float=_parse_finite_float, parse_constant=_parse_finite_float
 ).decode
-
-
-def _check_config(body: dict[str, Any]) -> None:
-    """Reject a ``/config`` request that sets a field which this registry does not support.
-
-    Fields with false or empty values are ignored. ``compatibilityLevel`` is also allowed, because
-    clients copy it from a response into their next request.
-
-    Raises:
-        SchemaError: The request sets an unsupported field.
-    """
-    known = ("compatibility", "compatibilityLevel")
-    if refused := sorted(key for key, value in body.items() if value and key not in known):
-        detail = f"{', '.join(refused):.300}: not supported; only compatibility can be configured"
-        raise SchemaError(42203, detail)
 
 
 def _not_configured_error(kind: str, subject: str) -> SchemaError:

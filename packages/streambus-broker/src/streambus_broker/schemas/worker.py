@@ -16,6 +16,7 @@ import os
 import signal
 import sys
 from functools import lru_cache
+from hashlib import sha256
 from typing import TYPE_CHECKING, Any, BinaryIO
 
 import msgpack
@@ -133,6 +134,16 @@ def _read(kind: str, source: Any) -> tuple[bytes, str, str]:
     )
 
 
+def _lookup_key(kind: str, source: Any, normalize: bool) -> bytes:
+    """Hash the normalized or the canonical form; empty if a stored schema no longer parses."""
+    schema_format = format_of(kind)
+    form = schema_format.normalized if normalize else schema_format.normal
+    try:
+        return sha256(form(_parse(kind, Source(*source)))).digest()
+    except (InvalidSchemaError, RecursionError):
+        return b""
+
+
 def _compare(kind: str, source: Any, earlier: Any, directions: str) -> list[list[str]]:
     """Compare a schema with earlier ones; return the differences of each.
 
@@ -181,6 +192,7 @@ def _decode(schemas: dict[int, Any], records: Any) -> list[tuple[str, str]]:
 _TASKS: dict[str, Callable[..., Any]] = {
     "load": _load,
     "read": _read,
+    "lookup_key": _lookup_key,
     "compare": _compare,
     "serialize": _serialize,
     "decode": _decode,

@@ -58,6 +58,12 @@ class Format(Protocol):
     def normal(self, parsed: Any) -> bytes:
         """Return the canonical form, which is identical for equal schemas."""
 
+    def normalized(self, parsed: Any) -> bytes:
+        """Return a form for lookups that ignores more differences than `normal`.
+
+        Stored digests depend on `normal`, which therefore cannot change. This form is not stored.
+        """
+
     def shown(self, parsed: Any, text: str) -> str:
         """Return the schema text to store; a Protobuf descriptor is converted to source text."""
 

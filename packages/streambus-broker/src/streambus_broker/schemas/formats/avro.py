@@ -31,6 +31,13 @@ if TYPE_CHECKING:
 PRIMITIVE = frozenset({"null", "boolean", "int", "long", "float", "double", "bytes", "string"})
 _NAMED = frozenset({"record", "error", "enum", "fixed"})
 _NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
+_STRING_OR_COMMENT = re.compile(
+    r"""("(?:\\.|[^"\\])*+"?)|//[^\r\n]*|/\*.*?\*/|(/\*.*)""", re.DOTALL
+)
+"""Captures strings and an unterminated comment, and matches other comments without capturing."""
+_DEFAULT_ATTRIBUTES: dict[str, Any] = {"order": "ascending", "aliases": [], "doc": None}
+_KEPT_DOC = "streambus.doc"
+"""An attribute of parsed types that lets `normalized` see their documentation."""
 _VALUES_MAX = 1_000_000
 """The most values to decode from one record.
 
@@ -72,7 +79,7 @@ def parse(source: Source) -> AvroSchema:
 def _read(text: str, names: _Names) -> AvroSchema:
     known_count = len(names.names)
     try:
-        written = json.loads(text)
+        written = json.loads(_strip_comments(text))
         schema = avro.schema.make_avsc_object(
             _normalized_spelling(written), names, validate_names=False
         )
@@ -88,6 +95,13 @@ def _read(text: str, names: _Names) -> AvroSchema:
     return AvroSchema(schema, written, defined)
 
 
+def _strip_comments(text: str) -> str:
+    """Remove the comments that Java's parser allows."""
+    if "//" not in text and "/*" not in text:
+        return text
+    return _STRING_OR_COMMENT.sub(lambda found: found[1] or found[2] or " ", text)
+
+
 def _normalized_spelling(schema: Any) -> Any:
     """Rewrite two schema forms that Java's Avro library accepts and Python's does not.
 
@@ -97,6 +111,8 @@ def _normalized_spelling(schema: Any) -> Any:
         return [_normalized_spelling(each) for each in schema]
     if not isinstance(schema, dict) or not isinstance(kind := schema.get("type"), str):
         return schema
+    if schema.get("doc") is not None:  # the library drops it from most types
+        schema = schema | {_KEPT_DOC: schema["doc"]}
     if kind in ("record", "error") and isinstance(schema.get("fields"), list):
         fields = [
             each | {"type": _normalized_spelling(each.get("type"))} for each in schema["fields"]
@@ -219,14 +235,50 @@ def _canonicalize(schema: Any, namespace: str) -> Any:
     return result
 
 
+def normalized(parsed: AvroSchema) -> bytes:
+    """Return the schema with its references written out, as in a generated class."""
+    return json.dumps(_expand(parsed.schema, set()), sort_keys=True).encode()
+
+
+def _expand(schema: Any, defined: set[str]) -> Any:
+    """Convert a parsed type to JSON, defining each named type at its first use."""
+    if schema.type == "union":
+        return [_expand(each, defined) for each in schema.schemas]
+    result = _attributes_of(schema)
+    if schema.type in _NAMED:
+        if schema.fullname in defined:
+            return schema.fullname
+        defined.add(schema.fullname)
+        result |= {"name": schema.fullname, "namespace": None}
+    if schema.type == "record":
+        result["fields"] = [
+            _attributes_of(each) | {"type": _expand(each.type, defined)} for each in schema.fields
+        ]
+    elif inner := {"array": "items", "map": "values"}.get(schema.type):
+        result[inner] = _expand(result[inner], defined)
+    return result
+
+
+def _attributes_of(part: Any) -> dict[str, Any]:
+    """The attributes of a type or field, in the form in which Java's library prints them."""
+    result = {
+        key: each for key, each in part.props.items() if _DEFAULT_ATTRIBUTES.get(key, ...) != each
+    }
+    if isinstance(result.get("aliases"), list):
+        result["aliases"] = sorted(result["aliases"], key=str)
+    if isinstance(result.get("default"), float) and result["default"].is_integer():
+        result["default"] = int(result["default"])
+    return result
+
+
 def _full_name(name: str, namespace: str) -> str:
     return name if "." in name or not namespace else f"{namespace}.{name}"
 
 
 def shown(parsed: AvroSchema, text: str) -> str:
-    """Return the schema text to store; see `Format`."""
+    """Return the schema text to store, without comments, which only Java's clients can parse."""
     del parsed
-    return text
+    return _strip_comments(text)
 
 
 def differences(reader: AvroSchema, writer: AvroSchema) -> list[str]:

@@ -165,6 +165,11 @@ def normal(parsed: JsonSchema) -> bytes:
     return json.dumps(plain, sort_keys=True, separators=(",", ":")).encode()
 
 
+def normalized(parsed: JsonSchema) -> bytes:
+    """Return the canonical form, which already ignores order; see `Format`."""
+    return normal(parsed)
+
+
 def _canonicalize(value: Any, *, is_schema: bool) -> Any:
     """Sort unordered lists, without mistaking property names for keywords."""
     if isinstance(value, list):

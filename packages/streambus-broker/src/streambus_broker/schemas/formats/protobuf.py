@@ -9,10 +9,12 @@ from __future__ import annotations
 
 import base64
 import binascii
+import contextlib
 import os
 import re
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import lru_cache
+from operator import attrgetter
 from typing import TYPE_CHECKING
 
 from google.protobuf import json_format, message_factory
@@ -33,7 +35,9 @@ if TYPE_CHECKING:
     from streambus_broker.schemas.formats import Source
 
 _BASE64 = re.compile(r"[A-Za-z0-9+/\s]+={0,2}\s*")
-_NAME = re.compile(r"[A-Za-z0-9_.-]+(?:/[A-Za-z0-9_.-]+)*\.proto")
+_NAME = re.compile(r'[^/:=\\"\x00-\x1f]+(?:/[^/:=\\"\x00-\x1f]+)*')
+"""A relative path without the characters that have a meaning in the compiler's arguments."""
+_META = "confluent/meta.proto"
 _FILE_NAME_FIELD = FileDescriptorProto(name=MAIN).SerializeToString()
 """The serialized file name field with which every compiled descriptor begins."""
 _STRING_OR_COMMENT = r"""("(?:\\.|[^"\\])*+"?|'(?:\\.|[^'\\])*+'?|//[^\n]*|/\*.*?(?:\*/|\Z))"""
@@ -41,6 +45,11 @@ _STRING_OR_COMMENT = r"""("(?:\\.|[^"\\])*+"?|'(?:\\.|[^'\\])*+'?|//[^\n]*|/\*.*
 _ENTRY_OPTION = re.compile(rf"{_STRING_OR_COMMENT}|\boption\s+map_entry\s*=\s*true\s*;", re.DOTALL)
 _CONFLUENT_NAME = re.compile(
     rf"{_STRING_OR_COMMENT}|(?<![\w.])(?=confluent\.(?:\w+_meta|type\.(?:Decimal|Variant))\b)",
+    re.DOTALL,
+)
+_META_USE = re.compile(
+    rf"""(?P<import>\bimport\s*(?:public\s*|weak\s*)?["']{_META})|{_STRING_OR_COMMENT}"""
+    r"|(?P<option>\(\s*\.?confluent\.\w+_meta\b)",
     re.DOTALL,
 )
 _MAP_ENTRY_MARKER = "StreambusMapEntryMark"
@@ -131,12 +140,27 @@ def _decode_custom_options(
 
     Without those definitions, the options are unknown fields that have only a number.
     """
-    known = FileDescriptorProto()
-    known.CopyFrom(sent)
-    known.DiscardUnknownFields()
-    if known.ByteSize() == sent.ByteSize():
+    if not _has_unknown_fields(sent):
         return sent
-    imports = "".join(f'import "{name}";\n' for name in sent.dependency)
+    if _META not in sent.dependency:
+        with contextlib.suppress(InvalidSchemaError):
+            read = _decode_with_imports(sent, [*sent.dependency, _META], references)
+            if not _has_unknown_fields(read):
+                return read
+    return _decode_with_imports(sent, sent.dependency, references)
+
+
+def _has_unknown_fields(file: FileDescriptorProto) -> bool:
+    known = type(file)()
+    known.CopyFrom(file)
+    known.DiscardUnknownFields()
+    return bool(known.ByteSize() != file.ByteSize())
+
+
+def _decode_with_imports(
+    sent: FileDescriptorProto, names: Iterable[str], references: Sequence[tuple[str, str]]
+) -> FileDescriptorProto:
+    imports = "".join(f'import "{name}";\n' for name in names)
     pool = _compile(f'syntax = "proto3";\n{imports}', references).pool()
     sent.name = f"sent-{MAIN}"
     try:
@@ -160,12 +184,29 @@ def _decode_descriptor(text: str) -> FileDescriptorProto | None:
         return None
 
 
-def _compile(text: str, references: Iterable[tuple[str, str]]) -> ProtobufSchema:
+def _compile(text: str, references: Sequence[tuple[str, str]]) -> ProtobufSchema:
+    """Compile a schema, if necessary with the import that Confluent's converters leave out."""
+    try:
+        return _compile_files(text, references)
+    except InvalidSchemaError:  # tried first, because a schema may import its own definitions
+        main, others = _import_meta(text), [(name, _import_meta(each)) for name, each in references]
+        if main == text and others == list(references):
+            raise
+    return replace(_compile_files(main, others), text=text)
+
+
+def _import_meta(text: str) -> str:
+    """Import the definitions of Confluent's options; at the end, to keep the line numbers."""
+    parts = {found.lastgroup for found in _META_USE.finditer(text)}
+    return f'{text}\nimport "{_META}";' if "option" in parts and "import" not in parts else text
+
+
+def _compile_files(text: str, references: Iterable[tuple[str, str]]) -> ProtobufSchema:
     """Compile a schema with the files that it may import."""
     known = _CONFLUENT.items() if "confluent/" in f"{text}{references}" else ()
     imports = {}
     for name, content in (*known, *references):
-        if not _NAME.fullmatch(name) or ".." in name:
+        if not _NAME.fullmatch(name) or ".." in name.split("/") or os.path.normpath(name) == ".":
             raise InvalidSchemaError(f"{name!r:.200} is not a valid import path: use a/b.proto")
         descriptor = _decode_descriptor(content)
         written = _qualify_confluent_names(content) if descriptor is None else to_text(descriptor)
@@ -230,6 +271,40 @@ def normal(parsed: ProtobufSchema) -> bytes:
     """Return the canonical descriptor, which is equal for source text and for generated code."""
     encoded: bytes = parsed.file.SerializeToString(deterministic=True)
     return encoded.removeprefix(_FILE_NAME_FIELD)
+
+
+def normalized(parsed: ProtobufSchema) -> bytes:
+    """Return the descriptor with sorted imports, fields and enum values; see `Format`.
+
+    Messages keep their order, because records identify them by index. The first value of an enum
+    keeps its place, because it is the default.
+    """
+    file = FileDescriptorProto()
+    file.CopyFrom(parsed.file)
+    imports = sorted(file.dependency)
+    for indexes in (file.public_dependency, file.weak_dependency):
+        indexes[:] = sorted(imports.index(file.dependency[each]) for each in indexes)
+    file.dependency[:] = imports
+    pending, enums = list(file.message_type), list(file.enum_type)
+    while pending:
+        message = pending.pop()
+        oneofs = [each.name for each in message.oneof_decl]
+        message.oneof_decl.sort(key=attrgetter("name"))
+        positions = {each.name: index for index, each in enumerate(message.oneof_decl)}
+        for field in message.field:
+            if field.HasField("oneof_index"):
+                field.oneof_index = positions[oneofs[field.oneof_index]]
+        message.field.sort(key=attrgetter("number"))
+        message.reserved_range.sort(key=attrgetter("start"))
+        message.reserved_name.sort()
+        pending += message.nested_type
+        enums += message.enum_type
+    for enum in enums:
+        enum.value.sort(
+            key=lambda each, first=enum.value[0].name: (each.name != first, each.number)
+        )
+    encoded: bytes = file.SerializeToString(deterministic=True)
+    return encoded
 
 
 def shown(parsed: ProtobufSchema, text: str) -> str:

@@ -5,9 +5,10 @@ writer's schema, so messages may be reordered. Types with the same wire encoding
 (protobuf.dev, "Updating A Message Type"). These changes are incompatible:
 
 - a type with another wire encoding, or a number, enum or flag that is repeated in only one schema;
-- a field moved out of a ``oneof``, or several fields moved into the same ``oneof``;
+- a field removed from a ``oneof``, or several fields moved into the same ``oneof``;
 - a required field that was added or removed;
-- a removed message, or a changed package, which renames all messages.
+- a removed message, or a changed package, which renames all messages;
+- a field whose message type has another name; an imported type may change its file or package.
 """
 
 from __future__ import annotations
@@ -16,12 +17,12 @@ from typing import TYPE_CHECKING
 
 from google.protobuf.descriptor_pb2 import FieldDescriptorProto
 
+from streambus_protocol import NamedTuple
+
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
 
     from google.protobuf.descriptor_pb2 import DescriptorProto, FileDescriptorProto
-
-    Messages = dict[str, DescriptorProto]
 
 _F = FieldDescriptorProto
 _WIRE_ENCODINGS = {
@@ -39,6 +40,14 @@ _LAST_VALUE_WINS = frozenset({"text", "message"})
 """Encodings that may switch between repeated and singular; the last value wins."""
 
 
+class _Message(NamedTuple):
+    """A message, its name within its package, and whether it is the entry of a map field."""
+
+    local_name: str
+    descriptor: DescriptorProto
+    is_map: bool
+
+
 def find_incompatibilities(
     reader: Sequence[FileDescriptorProto], writer: Sequence[FileDescriptorProto]
 ) -> list[str]:
@@ -52,7 +61,9 @@ def find_incompatibilities(
         was, now = (each[0].package or "none" for each in (writer, reader))
         return [f"the package changed from {was} to {now}"]
     reader_messages, writer_messages = _index_messages(reader), _index_messages(writer)
-    pending = [(name, name) for name in _index_messages(writer[:1])]
+    pending = [
+        (name, name) for name, each in _index_messages(writer[:1]).items() if not each.is_map
+    ]
     seen, found = set(pending), []
     while pending:
         names = pending.pop(0)
@@ -60,27 +71,36 @@ def find_incompatibilities(
         if now is None or was is None:
             found.append(f"message {names[1]} is gone")
             continue
-        found += _compare_messages(now, was, names[1])
-        numbers = {each.number: each for each in now.field}
-        for field in was.field:
+        found += _compare_messages(now.descriptor, was.descriptor, names[1])
+        numbers = {each.number: each for each in now.descriptor.field}
+        for field in was.descriptor.field:
             reader_field = numbers.get(field.number)
             if reader_field is not None and reader_field.type == field.type == _F.TYPE_MESSAGE:
                 pair = (reader_field.type_name[1:], field.type_name[1:])
+                new_type, old_type = reader_messages[pair[0]], writer_messages[pair[1]]
+                if new_type.local_name != old_type.local_name and not (
+                    new_type.is_map and old_type.is_map
+                ):
+                    found.append(
+                        f"{names[1]}.{field.name} = {field.number}: the message type changed"
+                        f" from {pair[1]} to {pair[0]}"
+                    )
                 if pair not in seen:
                     seen.add(pair)
                     pending.append(pair)
     return found
 
 
-def _index_messages(files: Iterable[FileDescriptorProto]) -> Messages:
+def _index_messages(files: Iterable[FileDescriptorProto]) -> dict[str, _Message]:
     """All messages by their full names."""
-    found: Messages = {}
+    found = {}
     for file in files:
-        pending = [(f"{file.package}." if file.package else "", each) for each in file.message_type]
+        package = f"{file.package}." if file.package else ""
+        pending = [(each.name, each) for each in file.message_type]
         while pending:
-            prefix, message = pending.pop(0)
-            found[f"{prefix}{message.name}"] = message
-            pending += [(f"{prefix}{message.name}.", each) for each in message.nested_type]
+            name, message = pending.pop(0)
+            found[package + name] = _Message(name, message, message.options.map_entry)
+            pending += [(f"{name}.{each.name}", each) for each in message.nested_type]
     return found
 
 
@@ -91,7 +111,7 @@ def _compare_messages(reader: DescriptorProto, writer: DescriptorProto, name: st
     known = {each.number for each in writer.field}
     retained_oneofs = {
         *reader_oneofs.members,
-        *(writer_oneofs.of[each] for each in reader_oneofs.of if each in writer_oneofs.of),
+        *(writer_oneofs.of[each] for each in numbers if each in writer_oneofs.of),
     }
     for field in writer.field:
         reader_field, oneof = numbers.get(field.number), writer_oneofs.of.get(field.number)
@@ -100,8 +120,8 @@ def _compare_messages(reader: DescriptorProto, writer: DescriptorProto, name: st
             yield from _compare_fields(reader_field, field, location)
         elif field.label == _F.LABEL_REQUIRED:
             yield f"{location}: a required field is gone"
-        if oneof in retained_oneofs and field.number not in reader_oneofs.of:
-            yield f"{location}: the field left oneof {oneof}"
+        if oneof in retained_oneofs and reader_field is None:
+            yield f"{location}: the field was removed from oneof {oneof}"
     for field in reader.field:
         if field.label == _F.LABEL_REQUIRED and field.number not in known:
             yield f"{name}.{field.name} = {field.number}: a required field is new"
@@ -137,11 +157,6 @@ def _compare_fields(
     if encoding != _WIRE_ENCODINGS[reader.type]:
         yield f"{location}: the type changed from {_type_name(writer)} to {_type_name(reader)}"
         return
-    if encoding == "message" and _type_name(reader) != _type_name(writer):
-        yield (
-            f"{location}: the message type changed"
-            f" from {_type_name(writer)} to {_type_name(reader)}"
-        )
     was, now = (each.label == _F.LABEL_REPEATED for each in (writer, reader))
     if was != now and encoding not in _LAST_VALUE_WINS:
         yield f"{location}: the field is {'no longer' if was else 'now'} repeated"
