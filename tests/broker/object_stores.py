@@ -88,10 +88,12 @@ class _Relay(BaseHTTPRequestHandler):
 
 
 @contextmanager
-def bucket(scheme: str, folder: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Proxy]:
-    """Start a store with an empty bucket, and put its credentials into the environment."""
+def bucket(
+    scheme: str, folder: Path, monkeypatch: pytest.MonkeyPatch, port: int = 0
+) -> Iterator[Proxy]:
+    """Start a store, unless one runs at ``port``, and put its credentials into the environment."""
     with ExitStack() as stack:
-        port = _azurite(stack, folder) if scheme == "az" else _moto(stack)
+        port = port or (_azurite(stack, folder) if scheme == "az" else _moto(stack))
         proxy = stack.enter_context(Proxy(f"{scheme}://bucket/{folder.name}", port))
         threading.Thread(target=proxy.serve_forever, args=(0.05,), daemon=True).start()
         stack.callback(proxy.shutdown)

@@ -12,9 +12,6 @@ from dataclasses import replace
 from functools import partial
 from random import Random
 
-import pytest
-
-from streambus_broker.backup import coordinator
 from streambus_broker.backup.plan import NEWEST_MS, NoRestorePointError
 from streambus_broker.backup.repository import Repository
 from streambus_broker.backup.topics import restore_cluster
@@ -40,14 +37,12 @@ _SINGLE = replace(
 
 @contextlib.contextmanager
 def _scaled_down():
-    """Fit two constants that are no settings to a run of a few seconds."""
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(coordinator, "SAVE_S", 0.5)
-        _set_coordinator_count(2)
-        try:
-            yield
-        finally:
-            _set_coordinator_count(COORDINATION_PARTITIONS)  # also in modules imported meanwhile
+    """Fit the number of coordinators, which is no setting, to a run of a few seconds."""
+    _set_coordinator_count(2)
+    try:
+        yield
+    finally:
+        _set_coordinator_count(COORDINATION_PARTITIONS)  # also in modules imported meanwhile
 
 
 def _set_coordinator_count(count):
@@ -75,6 +70,7 @@ class CombinedScenario(Scenario):
             host.flags["default_replication_factor"] = self.shape.replication_factor
         for host in (*self.hosts.all, *self.target.all):
             host.flags |= {"retention_check_ms": 500, "backup_compaction_lag_ms": 1000}
+            host.flags["backup_interval_ms"] = 500
 
     def run(self):
         with _scaled_down():

@@ -119,3 +119,48 @@ def test_the_brokers_check_compares_every_byte_with_the_log() -> None:
         assert "differs from" in str((await check(BackupCheckRequest(1, URL, wrong))).detail)
 
     cluster.run(program)
+
+
+def test_the_interval_sets_the_number_of_writes_even_with_a_slow_store():
+    cluster = SimulatedCluster(1, brokers=1, backup_interval_ms=60_000)
+    cluster.bucket.answers_s = 2
+
+    async def program():
+        async with (
+            AsyncAdmin(cluster.address, random=cluster.random) as admin,
+            AsyncProducer(cluster.address, random=cluster.random) as producer,
+        ):
+            await admin.create_topic("t")
+            await admin.start_backup(URL)
+            for _ in range(180):
+                await producer.send("t", b"record")
+                await asyncio.sleep(1)
+            assert (await admin.backup_status()).behind["t"] < 60
+
+    cluster.run(program)
+    assert len(cluster.bucket.objects) == 1 + 3 * 2  # the owner; an object and a manifest per round
+
+
+def test_the_controller_waits_for_a_slow_upload_of_another_broker():
+    cluster = SimulatedCluster(1, brokers=2)
+    create = cluster.bucket.create
+
+    async def create_slowly(name, data):
+        await asyncio.sleep(70 if name.startswith("data/") else 0)
+        await create(name, data)
+
+    async def program():
+        async with (
+            AsyncAdmin(cluster.address, random=cluster.random) as admin,
+            AsyncProducer(cluster.address, random=cluster.random) as producer,
+        ):
+            await admin.create_topic("t", partitions=2, replication_factor=1)
+            for partition in range(2):
+                await producer.send("t", b"record", partition=partition)
+            await admin.start_backup(URL)
+            await asyncio.sleep(85)
+            assert (await admin.backup_status()).behind["t"] == 0
+
+    cluster.bucket.create = create_slowly
+    cluster.run(program)
+    assert sum(name.startswith("data/") for name in cluster.bucket.objects) == 2

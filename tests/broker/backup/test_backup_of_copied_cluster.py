@@ -23,10 +23,13 @@ if TYPE_CHECKING:
 def url(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> str:
     """An empty folder, and brokers that save often."""
     monkeypatch.setattr(coordinator, "NOTE_S", 0.05)
-    monkeypatch.setattr(coordinator, "SAVE_S", 0.1)
     monkeypatch.setattr(ledger, "QUIET_MS", 500)
     (tmp_path / "backup").mkdir()
     return str(tmp_path / "backup")
+
+
+def saving_often(path):
+    return config_for(path, backup_interval_ms=100)
 
 
 def send(broker: EmbeddedBroker, *values: bytes, topic: str = "t") -> None:
@@ -54,13 +57,13 @@ def problem_of(broker: EmbeddedBroker) -> str:
 def test_only_the_first_of_two_copies_continues(
     tmp_path: Path, url: str, first: str, second: str
 ) -> None:
-    with EmbeddedBroker(config_for(tmp_path / "original")) as broker:
+    with EmbeddedBroker(saving_often(tmp_path / "original")) as broker:
         begin(broker, url)
     shutil.copytree(tmp_path / "original", tmp_path / "copy")
-    with EmbeddedBroker(config_for(tmp_path / first)) as broker:
+    with EmbeddedBroker(saving_often(tmp_path / first)) as broker:
         send(broker, b"first 1")
         saved(broker)
-    with EmbeddedBroker(config_for(tmp_path / second)) as broker:
+    with EmbeddedBroker(saving_often(tmp_path / second)) as broker:
         send(broker, b"second 1", b"second 2")
         assert "another copy of this cluster" in problem_of(broker)
         assert streambus("backup", "status", address=broker.address).returncode == 8
@@ -69,11 +72,11 @@ def test_only_the_first_of_two_copies_continues(
         with Admin(broker.address) as admin:
             wait_until(lambda: admin.backup_status().problem is None)
         saved(broker)
-    with EmbeddedBroker(config_for(tmp_path / first)) as broker:
+    with EmbeddedBroker(saving_often(tmp_path / first)) as broker:
         send(broker, b"first 2")
         saved(broker)
         before = batches(broker, "t", 1)
-    with EmbeddedBroker(config_for(tmp_path / "new")) as new:
+    with EmbeddedBroker(saving_often(tmp_path / "new")) as new:
         ran(new, "restore", url, "--yes")
         assert batches(new, "t", 1) == before
 
@@ -82,24 +85,24 @@ def test_an_image_of_a_running_broker_does_not_continue_a_later_topic(
     tmp_path: Path, url: str
 ) -> None:
     """The copy would give the same id and leader epoch to a partition of its own."""
-    with EmbeddedBroker(config_for(tmp_path / "original")) as original:
+    with EmbeddedBroker(saving_often(tmp_path / "original")) as original:
         begin(original, url)
         shutil.copytree(tmp_path / "original", tmp_path / "copy")
         with Admin(original.address) as admin:
             admin.create_topic("later", partitions=1)
         send(original, b"original", topic="later")
         saved(original)
-        with EmbeddedBroker(config_for(tmp_path / "copy")) as copy:
+        with EmbeddedBroker(saving_often(tmp_path / "copy")) as copy:
             assert "another copy of this cluster" in problem_of(copy)
         saved(original)
 
 
 def test_of_two_running_copies_one_is_blocked(tmp_path: Path, url: str) -> None:
-    with EmbeddedBroker(config_for(tmp_path / "original")) as original:
+    with EmbeddedBroker(saving_often(tmp_path / "original")) as original:
         begin(original, url)
         shutil.copytree(tmp_path / "original", tmp_path / "copy")
         with (
-            EmbeddedBroker(config_for(tmp_path / "copy")) as copy,
+            EmbeddedBroker(saving_often(tmp_path / "copy")) as copy,
             Admin(original.address) as one,
             Admin(copy.address) as other,
         ):
@@ -109,14 +112,14 @@ def test_of_two_running_copies_one_is_blocked(tmp_path: Path, url: str) -> None:
             first = copy if one.backup_status().problem else original
             saved(first)
             before = batches(first, "t", 1)
-    with EmbeddedBroker(config_for(tmp_path / "new")) as new:
+    with EmbeddedBroker(saving_often(tmp_path / "new")) as new:
         ran(new, "restore", url, "--yes")
         assert batches(new, "t", 1) == before
 
 
 def test_cluster_returns_to_its_former_repository(tmp_path: Path, url: str) -> None:
     (tmp_path / "other").mkdir()
-    with EmbeddedBroker(config_for(tmp_path / "original")) as broker:
+    with EmbeddedBroker(saving_often(tmp_path / "original")) as broker:
         begin(broker, url)
         for place in (str(tmp_path / "other"), url):
             with Admin(broker.address) as admin:

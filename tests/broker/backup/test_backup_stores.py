@@ -15,9 +15,11 @@ from streambus_broker.backup.repository import Repository
 from streambus_broker.backup.store import TIMEOUT_S, open_store
 from streambus_broker.errors import BackupError
 from streambus_client import Admin, Producer
+from streambus_client.errors import ClientError
 from tests.broker.backup.test_backup import batches, fill, ran
 from tests.broker.conftest import config_for
 from tests.broker.object_stores import FAULTS, Proxy, bucket
+from tests.broker.seaweedfs import seaweedfs
 from tests.client.cli.test_command_line import streambus
 from tests.support.waiting import wait_until
 
@@ -28,17 +30,28 @@ if TYPE_CHECKING:
 ATTEMPTS_MAX = 10
 
 
-@pytest.fixture(params=["s3", "gs", "az"])
+pytestmark = pytest.mark.timeout(600)  # the first test may install SeaweedFS
+
+
+@pytest.fixture(scope="module")
+def seaweedfs_port(tmp_path_factory):
+    with seaweedfs(tmp_path_factory.mktemp("seaweedfs")) as port:
+        yield port
+
+
+@pytest.fixture(params=["s3", "gs", "az", "seaweedfs"])
 def proxy(
     request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> Iterator[Proxy]:
-    with bucket(request.param, tmp_path, monkeypatch) as running:
+    port = request.getfixturevalue("seaweedfs_port") if request.param == "seaweedfs" else 0
+    with bucket("s3" if port else request.param, tmp_path, monkeypatch, port) as running:
         yield running
 
 
-def test_a_store_creates_once_lists_and_deletes(proxy: Proxy) -> None:
+@pytest.mark.parametrize("suffix", ["", "/a b+c&é[1]%23%25"], ids=["plain", "special"])
+def test_a_store_creates_once_lists_and_deletes(proxy: Proxy, suffix: str) -> None:
     async def use() -> None:
-        store = open_store(proxy.url)
+        store = open_store(proxy.url + suffix)
         for name in ("m/1", "m/2", "m/3", "n/1"):
             await store.create(name, name.encode())
         with pytest.raises(FileExistsError):
@@ -49,6 +62,7 @@ def test_a_store_creates_once_lists_and_deletes(proxy: Proxy) -> None:
         await store.delete(["m/2", "m/9"])
         with pytest.raises(FileNotFoundError):
             await store.read("m/2")
+        await store.delete(["m/1", "m/3", "n/1"])
 
     asyncio.run(use())
 
@@ -70,6 +84,22 @@ def test_many_deletions_may_take_longer_than_one_request(proxy: Proxy) -> None:
 
     with asyncio.Runner(loop_factory=Loop) as runner:
         runner.run(open_store(proxy.url).delete([f"m/{each}" for each in range(8)]))
+
+
+@pytest.mark.parametrize("proxy", ["seaweedfs"], indirect=True)
+def test_start_reports_why_a_real_server_refuses(proxy, monkeypatch):
+    with EmbeddedBroker() as broker, Admin(broker.address) as admin:
+        for key, secret, reason in (
+            ("unknown", "x", "InvalidAccessKeyId"),
+            ("x", "wrong", "SignatureDoesNotMatch"),
+            ("reader", "x", "cannot write .* AccessDenied"),
+            ("unlisted", "x", "cannot list .* AccessDenied"),
+        ):
+            monkeypatch.setenv("AWS_ACCESS_KEY_ID", key)
+            monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", secret)
+            with pytest.raises(ClientError, match=reason):
+                admin.start_backup(proxy.url)
+        assert not admin.backup_status().url
 
 
 @pytest.mark.timeout(900)

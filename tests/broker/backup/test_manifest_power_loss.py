@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import os
 from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING
@@ -16,9 +17,15 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 
+def refuse_link(*_):
+    raise OSError(errno.ENOTSUP, "as on an SMB share")
+
+
+@pytest.mark.parametrize("link", [os.link, refuse_link])
 def test_an_object_is_listed_only_after_its_sync(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, link
 ) -> None:
+    monkeypatch.setattr(os, "link", link)
     store, name, fsync = open_store(str(tmp_path)), manifest_name(0), os.fsync
     asyncio.run(store.create(OWNER, b"owner"))
     listed: dict[int, list[str]] = {}  # before the sync of each inode

@@ -7,13 +7,15 @@ import time
 from random import Random
 from typing import TYPE_CHECKING
 
-from streambus_broker.backup.plan import NEWEST_MS
+from streambus_broker.backup.format import PackedObjects, PartitionOffsets
+from streambus_broker.backup.plan import NEWEST_MS, PartitionPlan, RestorePlan
 from streambus_broker.backup.repository import Repository, opener
 from streambus_broker.backup.restore_test import next_test_delay_s
-from streambus_broker.backup.sampling import sample_plan
+from streambus_broker.backup.sampling import OBJECTS_MAX, sample_plan
 from streambus_broker.backup.topics import restore_cluster
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_client import Admin, Consumer, Producer
+from streambus_protocol import SavedObject, SavedPiece
 from tests.broker.backup.test_backup import ran
 from tests.cluster.backup.test_backup import URL, planned
 from tests.links.sites import TOPIC, Site
@@ -97,5 +99,18 @@ def test_sample_restores_a_record_range_within_its_byte_limit() -> None:
     old.bucket.answers_s = 0
     assert restored(1 << 20, 0) == everything
     samples = [restored(3_000, seed) for seed in range(4)]
-    assert all(3 <= len(each) <= 5 and each.items() <= everything.items() for each in samples)
+    assert all(1 <= len(each) <= 2 and each.items() <= everything.items() for each in samples)
     assert len(set(map(min, samples))) > 1
+
+
+def test_sample_bounds_the_bytes_and_number_of_shared_objects():
+    count, objects = 2 * OBJECTS_MAX, PackedObjects()
+    for offset in range(count):
+        pieces = tuple(SavedPiece(key, offset, offset + 1, key * 10, 10, 0) for key in range(10))
+        objects.append(SavedObject(f"data/{offset}", 100, b"", pieces))
+    parts = {key: PartitionPlan("t", key, PartitionOffsets(0, 0, count)) for key in range(10)}
+    plan = RestorePlan(0, b"", (), parts, objects, 100 * count, 0)
+    for bytes_max, wanted in ((1, 1), (1_050, 10), (1 << 30, OBJECTS_MAX)):
+        sample = sample_plan(plan, bytes_max, Random(bytes_max))
+        assert len(sample.objects) == wanted
+        assert [end - start for _, _, (_, start, end) in sample.parts.values()] == [wanted] * 10

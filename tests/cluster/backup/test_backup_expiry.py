@@ -13,9 +13,15 @@ from tests.cluster.backup.test_backup import URL, planned
 
 def test_deleted_and_overwritten_records_leave_shared_objects(monkeypatch):
     monkeypatch.setattr(retention, "GRACE_MS", 0)
-    for name, seconds in (("NOTE_S", 0.4), ("SAVE_S", 0.4), ("RETENTION_INTERVAL_S", 5)):
+    for name, seconds in (("NOTE_S", 0.4), ("RETENTION_INTERVAL_S", 5)):
         monkeypatch.setattr(coordinator, name, seconds)
-    source = SimulatedCluster(1, brokers=1, backup_compaction_lag_ms=5_000, retention_check_ms=1000)
+    source = SimulatedCluster(
+        1,
+        brokers=1,
+        backup_interval_ms=400,
+        backup_compaction_lag_ms=5_000,
+        retention_check_ms=1000,
+    )
 
     def obsolete_count():
         return b"".join(source.bucket.objects.values()).count(b"OBSOLETE")

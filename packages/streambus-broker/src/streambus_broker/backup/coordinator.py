@@ -7,6 +7,7 @@ their state is in the bucket: a new controller reads the last manifests and cont
 from __future__ import annotations
 
 import asyncio
+import math
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.backup.expiry import BackupExpirer
@@ -57,6 +58,7 @@ if TYPE_CHECKING:
 
 NOTE_S = 1.0
 SAVE_S = 3.0
+"""The longest time between two runs of the upload job; a run uploads only if that is due."""
 CHECK_S = 60.0
 RETENTION_INTERVAL_S = 120.0
 OBJECT_BYTES_MAX = 8 * 1024 * 1024
@@ -69,7 +71,9 @@ _INEXACT_GRACE_S = 3.0
 After this time they are recorded anyway, and flagged as inexact.
 """
 _END_OFFSETS_PER_STEP = 200
-_STORE_TIMEOUT_S = 60.0
+_PROBE_S = 30.0
+"""The interval and timeout of the probes of a broker that is uploading or reading back."""
+_TRANSFER_S_MAX = 3600.0
 _FULL_REPORT_TOKEN = 0
 """The token that makes a leader report all end offsets, instead of only the changed ones."""
 _VERIFY_HINT = "`streambus backup verify` lists all damaged objects"
@@ -123,6 +127,11 @@ class BackupCoordinator:
         self._unreadable: str | None = None
         self._is_started = False  # an operator has started the backup since the last round
         self._restore_tests = RestoreTester(node, "")
+        self._interval_s = node.config.backup_interval_ms / 1000
+        self._runs_per_upload = math.ceil(self._interval_s / SAVE_S)
+        self._run_interval_s = self._interval_s / self._runs_per_upload
+        self._runs_to_skip = 0
+        self._expiry_problem: str | None = None
         self._is_real = open_store is None  # no other process can open a simulated store
         self._expiry = BackupExpirer(node, lambda: quorum.is_controller, is_real=self._is_real)
 
@@ -132,7 +141,7 @@ class BackupCoordinator:
         if self._node.state.backup is None or not self._quorum.is_controller:
             return None
         damage = self._unreadable or next(iter(self._failed.values()), None)
-        return self._problem or damage or self._restore_tests.problem
+        return self._problem or damage or self._restore_tests.problem or self._expiry_problem
 
     @property
     def restored_ms(self) -> int:
@@ -161,18 +170,19 @@ class BackupCoordinator:
 
     def mark_started(self) -> None:
         """Record that an operator started the backup, so it may resume after a lost manifest."""
-        self._is_started = True
+        self._is_started, self._runs_to_skip, self._expiry_problem = True, 0, None
 
     def _reset(self) -> None:
         """Drop the backup's state: the next step reloads it from the bucket."""
         self.ledger = self._repository = None
+        self._runs_to_skip = 0
         self._tokens.clear()
         self._index, self._inexact_since_s = -1, None
 
     def schedule_jobs(self, jobs: Jobs) -> None:
         """Schedule the backup jobs."""
         jobs.every(NOTE_S, "backup_moments", self.take_restore_point)
-        jobs.every(SAVE_S, "backup", self.save)
+        jobs.every(self._run_interval_s, "backup", self.save)
         jobs.every(CHECK_S, "backup_check", self.check)
         jobs.every(RETENTION_INTERVAL_S, "backup_tidy", self.merge_manifests)
         jobs.every(RETENTION_INTERVAL_S, "backup_expiry", self.expire)
@@ -321,14 +331,38 @@ class BackupCoordinator:
             raise PeerError(f"broker {broker_id} cannot be reached")
         return await link.request(request, response, timeout_s)
 
+    async def _request_transfer(self, broker_id: int, request: Any, response: type[Any]) -> Any:
+        """Send a request that uses the store, and wait while the broker answers probes.
+
+        The broker itself times out a silent store, and responds with the reason.
+
+        Raises:
+            PeerError: The broker is unreachable or silent.
+        """
+        is_local = broker_id == self._node.config.node_id
+        link = None if is_local else self._quorum.transport.link(broker_id)
+        if link is None:
+            return await self._send_request(broker_id, request, response, _PROBE_S)
+        reply = asyncio.create_task(link.request(request, response, _TRANSFER_S_MAX))
+        try:
+            while not (await asyncio.wait([reply], timeout=_PROBE_S))[0]:
+                await link.probe(_PROBE_S)
+            return reply.result()
+        finally:
+            if not reply.get_loop().is_closed():
+                reply.cancel()
+
     # --- saving --------------------------------------------------------------------------------
 
     async def save(self) -> None:
-        """Make the leaders upload all records not yet backed up; runs every few seconds.
+        """Make the leaders upload all records not yet backed up, once per `backup_interval_ms`.
 
         Raises:
             BackupError: The backup is blocked; the next run retries.
         """
+        if self._is_active() and self._runs_to_skip:
+            self._runs_to_skip -= 1
+            return
         try:
             while self._is_active() and await self._upload_round():
                 pass
@@ -350,7 +384,7 @@ class BackupCoordinator:
             raise
 
     async def _upload_round(self) -> bool:
-        """Upload at most one object per leader; return whether unsaved records remain."""
+        """Upload at most one object per leader; return whether the next round is due at once."""
         backup = self._node.state.backup
         assert backup is not None
         is_started, self._is_started = self._is_started, False
@@ -371,9 +405,10 @@ class BackupCoordinator:
         if not await self._can_continue(repository, ledger, is_started=is_started):
             return False
         if backup.throttle_bytes_per_s >= 0:
-            bytes_max = min(bytes_max, int(backup.throttle_bytes_per_s * SAVE_S))
+            bytes_max = min(bytes_max, int(backup.throttle_bytes_per_s * self._run_interval_s))
         spans: dict[int, list[BackupSpan]] = {}
-        for partition_id, span in ledger.unsaved_ranges().items():
+        wanted = ledger.unsaved_ranges()
+        for partition_id, span in wanted.items():
             leader = self._leaders.get(partition_id)
             if leader is not None and leader.broker_id >= 0:
                 spans.setdefault(leader.broker_id, []).append(BackupSpan(partition_id, *span))
@@ -399,7 +434,14 @@ class BackupCoordinator:
                 self._unchecked = [*self._unchecked, *objects][-_SAMPLE_SIZE:]
         problems = [response.detail for response in responses if response and response.error]
         self._problem = problems[0] if problems else None
-        is_behind = bool(objects) and bool(ledger.unsaved_ranges())
+        if manifest is not None and not problems and self.ledger is ledger:
+            self._runs_to_skip = self._runs_per_upload - 1
+        # Records that arrived during a quick round wait for the next interval.
+        is_slow = loop.time() - began_s > self._interval_s / 3
+        is_behind = bool(objects) and any(
+            is_slow or (key in wanted and start < wanted[key][1])
+            for key, (start, _) in ledger.unsaved_ranges().items()
+        )
         if is_behind and backup.throttle_bytes_per_s > 0:
             due_s = max(each.size_bytes for each in objects) / backup.throttle_bytes_per_s
             await asyncio.sleep(began_s + min(due_s, SAVE_S) - loop.time())
@@ -427,7 +469,8 @@ class BackupCoordinator:
                 self._problem = (
                     f"{repository.url} has lost {name}, so nothing is saved; put it"
                     " back, or continue"
-                    f" from the objects that are left: `streambus backup start {repository.url}`"
+                    " from the objects that are left:"
+                    f" `streambus backup start {repository.quoted_url}`"
                 )
             return False
         return self.ledger is ledger
@@ -442,8 +485,8 @@ class BackupCoordinator:
     ) -> BackupSaveResponse | None:
         request = BackupSaveRequest(self._node.config.node_id, url, tuple(spans), bytes_max)
         try:
-            response: BackupSaveResponse = await self._send_request(
-                broker_id, request, BackupSaveResponse, _STORE_TIMEOUT_S
+            response: BackupSaveResponse = await self._request_transfer(
+                broker_id, request, BackupSaveResponse
             )
         except (PeerError, TimeoutError):
             return None  # no manifest will list an object that the broker has stored
@@ -468,10 +511,17 @@ class BackupCoordinator:
         if not self._is_active() or backup is None or repository is None or ledger is None:
             return
         now_ms = self._node.retention_now_ms()
-        if backup.keep_ms >= 0 and now_ms is not None:
+        if backup.keep_ms < 0 or now_ms is None:
+            self._expiry_problem = None
+            return
+        try:
             first_ms = await self._expiry.delete(repository, now_ms - backup.keep_ms)
             ledger.first_ms = max(ledger.first_ms, first_ms)
             await self._expiry.repack_if_due(repository, now_ms)
+        except PermissionError as error:
+            self._expiry_problem = f"expired records are not deleted: {error}"
+            raise
+        self._expiry_problem = None
 
     # --- testing -------------------------------------------------------------------------------
 
@@ -503,8 +553,8 @@ class BackupCoordinator:
                 assert leader is not None
                 request = BackupCheckRequest(self._node.config.node_id, backup.url, saved)
                 try:
-                    response = await self._send_request(
-                        leader.broker_id, request, BackupCheckResponse, _STORE_TIMEOUT_S
+                    response = await self._request_transfer(
+                        leader.broker_id, request, BackupCheckResponse
                     )
                 except (PeerError, TimeoutError):
                     return  # retry in the next round

@@ -37,8 +37,8 @@ if TYPE_CHECKING:
 _UPLOAD = re.compile(rf"{DATA}/[0-9]{{14}}-[0-9]+-[0-9a-f]{{12}}")
 _PAGE_NAMES = 50_000
 """The most object names in memory. A month's backup has about a million for each broker."""
-_POLL_S, _POLLS_MAX = 3.0, 20
-"""The wait for the next manifest. Even an idle backup writes one every `ledger.QUIET_MS`."""
+_POLL_S, _POLLS_MAX = 3.0, 60
+"""The wait for the next manifest. Even an idle backup writes one about every minute, or sooner."""
 
 
 class _OrphanSearch:

@@ -192,6 +192,9 @@ async def verify(
         fraction: The fraction of objects to read, in (0, 1]. Manifests are always read.
         random: Chooses the sample.
         on_progress: Called with the bytes of each object that was read.
+
+    Raises:
+        TimeoutError: The store is silent, which says nothing about the backup's objects.
     """
     problems: list[str] = []
     sample, old = PackedObjects(), PackedObjects()
@@ -220,6 +223,8 @@ async def verify(
             problems.append(f"{repository.url} has no restore point; see `backup status`")
         elif not problems:
             problems += _find_missing_records(planner)
+    except TimeoutError:
+        raise
     except (DamagedObjectError, OSError) as error:
         problems.append(str(error))
     if left_out is not None:  # a sample of a small backup may be empty, and would find nothing
@@ -231,14 +236,19 @@ async def verify(
         for saved in waiting:
             try:
                 _check_pieces(saved, await repository.read(saved.name, saved.digest))
+            except TimeoutError:
+                raise
             except (DamagedObjectError, OSError) as error:
                 problems.append(str(error))
             size_bytes += saved.size_bytes
             on_progress(saved.size_bytes)
 
-    async with asyncio.TaskGroup() as tasks:
-        for _ in range(_VERIFY_CONCURRENCY):
-            tasks.create_task(check())
+    try:
+        async with asyncio.TaskGroup() as tasks:
+            for _ in range(_VERIFY_CONCURRENCY):
+                tasks.create_task(check())
+    except ExceptionGroup as group:
+        raise group.exceptions[0] from None
     return VerifyResult(len(sample), size_bytes, sorted(problems))
 
 

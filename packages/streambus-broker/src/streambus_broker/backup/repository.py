@@ -9,6 +9,7 @@ import re
 from typing import TYPE_CHECKING
 
 from streambus_broker.backup.format import (
+    DATA,
     KEY_BYTES,
     MANIFESTS,
     OWNER,
@@ -70,6 +71,13 @@ class Repository:
         self.store = store
         self._key = key
 
+    @property
+    def quoted_url(self) -> str:
+        """The URL as an argument of a shell command."""
+        import shlex  # only error messages need it
+
+        return shlex.quote(self.url)
+
     # --- ownership -------------------------------------------------------------------------------
 
     async def owner(self) -> str | None:
@@ -116,6 +124,22 @@ class Repository:
             raise BackupError(self.url, problem, "use a store with conditional writes")
         await self.check_owner(cluster_id)
 
+    async def check_permissions(self, *, deletes: bool) -> None:
+        """Check the permissions that `claim` does not use: to list, and optionally to delete.
+
+        Raises:
+            BackupError: The store denies one. Other failures are left to the backup's retries.
+        """
+        with contextlib.suppress(OSError):
+            try:
+                await self.store.names(MANIFESTS, limit=1)
+                await self.store.delete([f"{DATA}/permission-check"] if deletes else [])
+            except PermissionError as exc:
+                remedy = (
+                    "a backup needs permission to read, write and list, and to delete with --keep"
+                )
+                raise BackupError(self.url, f"cannot be used: {exc}", remedy) from exc
+
     async def check_owner(self, cluster_id: str) -> None:
         """Check that this backup belongs to a cluster.
 
@@ -128,7 +152,7 @@ class Repository:
             remedy = (
                 "mount the folder on every broker, or use a bucket; if the saved"
                 " data is permanently"
-                f" lost, start again: `streambus backup start {self.url}`"
+                f" lost, start again: `streambus backup start {self.quoted_url}`"
             )
             raise BackupError(self.url, problem, remedy)
         if owner != cluster_id:
@@ -204,8 +228,8 @@ class Repository:
             found.setdefault(position.number, []).append(position)
         return found
 
-    async def manifest_numbers(self, first: int) -> list[int]:
-        """List the numbers of individually stored manifests, starting at ``first``.
+    async def manifest_numbers(self, first: int, limit: int | None = None) -> list[int]:
+        """List up to ``limit`` numbers of individually stored manifests, starting at ``first``.
 
         Other names are ignored: file managers and editors leave files in folders.
 
@@ -213,7 +237,7 @@ class Repository:
             OSError: The store fails.
         """
         after = manifest_name(first - 1) if first else ""
-        names = await self.store.names(MANIFESTS, after)
+        names = await self.store.names(MANIFESTS, after, limit)
         return [int(found[1]) for name in names if (found := _MANIFEST.fullmatch(name))]
 
     async def read_volume(self, position: ManifestPosition) -> list[tuple[Manifest, bytes]]:

@@ -2,7 +2,7 @@
 
 Another process does the work (``commands/rehearsal.py``), so the broker's requests do not wait for
 it. That process restores the newest restore point into a temporary broker: all the metadata, and as
-many records as `backup_rehearsal_bytes` allows.
+many objects as `backup_rehearsal_bytes` allows.
 """
 
 from __future__ import annotations

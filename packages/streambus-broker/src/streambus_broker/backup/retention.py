@@ -39,6 +39,8 @@ GRACE_MS = 24 * 60 * 60 * 1000
 """How long a restore that is in progress has to finish before expired data is deleted."""
 _VOLUMES_WITH_MANIFESTS = 4
 """The number of recent volumes whose manifests are also kept as single objects."""
+_DELETIONS_PER_ROUND = 2_000
+"""The most merged manifests that a round lists and deletes."""
 _VOLUMES_PER_ROUND = 50
 """The number of old volumes scanned per round."""
 
@@ -79,8 +81,13 @@ async def merge_into_volumes(repository: Repository) -> None:
         first += STANDING_EVERY
     if len(volumes) > _VOLUMES_WITH_MANIFESTS:
         stop = volumes[-_VOLUMES_WITH_MANIFESTS].number
-        old = [each for each in await repository.manifest_numbers(0) if each < stop]
-        await repository.store.delete([manifest_name(each) for each in old])
+        old = [
+            each
+            for each in await repository.manifest_numbers(0, _DELETIONS_PER_ROUND)
+            if each < stop
+        ]
+        with contextlib.suppress(PermissionError):  # an append-only store keeps these duplicates
+            await repository.store.delete([manifest_name(each) for each in old])
 
 
 class RetentionResult(NamedTuple):

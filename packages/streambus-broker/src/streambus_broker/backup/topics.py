@@ -142,7 +142,8 @@ async def _latest_restore_point(
 ) -> tuple[ClusterState, int]:
     """The metadata and time of the latest readable restore point, possibly the plan's own."""
     encoded, time_ms = b"", plan.time_ms
-    with suppress(DamagedObjectError, OSError):  # later damage must not prevent this restore
+    # Later damage must not prevent this restore. A busy store must, or ids could be reused.
+    with suppress(DamagedObjectError, FileNotFoundError):
         async for manifest, _ in read_manifests(repository, volumes_max=1):
             if manifest.standing is not None:
                 encoded = manifest.standing.state or encoded

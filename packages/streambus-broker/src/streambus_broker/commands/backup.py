@@ -9,12 +9,14 @@ import random
 import time
 from contextlib import contextmanager
 from dataclasses import asdict, dataclass
+from functools import partial
 from typing import TYPE_CHECKING, Annotated, NoReturn
 
 import typer
 
 from streambus_broker.backup.reader import list_restorable_ranges, verify
 from streambus_broker.backup.repository import opener
+from streambus_broker.backup.store import check_unambiguous, open_store
 from streambus_broker.commands.certificates import SERVERS, Brokers, TimeoutS
 from streambus_broker.commands.output import Output, OutputOption, write_json
 from streambus_broker.config.table import INT64_MAX, MIB, MINUTE_MS, parse_setting, setting
@@ -73,8 +75,8 @@ def start(
     """Start saving all committed records continuously.
 
     The brokers upload in the background, with the credentials in their own environment. If the
-    whole cluster is lost, at most the last ten seconds are lost. Run the command again to change
-    the URL or options.
+    whole cluster is lost, at most the last ten seconds are lost by default. Run the command again
+    to change the URL or options.
     """
     with _admin(brokers, timeout_s) as admin:
         status = admin.start_backup(
@@ -224,13 +226,16 @@ def open_backup(url: str, key_file: str, brokers: str, timeout_s: float) -> Repo
     Raises:
         typer.Exit: The backup cannot be opened.
     """
-    if not url:
+    is_given = bool(url)
+    if not is_given:
         with _admin(brokers, timeout_s) as admin:
             url = admin.backup_status().url
         if not url:
             _fail("this cluster has no backup: pass a backup URL")
     try:
-        return opener(key_file, None)(_expand_url(url))
+        if is_given:
+            check_unambiguous(_expand_url(url))
+        return opener(key_file, partial(open_store, timeout_s=timeout_s))(_expand_url(url))
     except BrokerError as error:
         _fail(str(error))
 

@@ -17,6 +17,7 @@ from pathlib import Path
 from random import SystemRandom
 from typing import TYPE_CHECKING
 
+from streambus_broker.backup.format import VOLUMES
 from streambus_broker.backup.plan import NEWEST_MS
 from streambus_broker.backup.reader import read_planner
 from streambus_broker.backup.repository import opener
@@ -60,13 +61,13 @@ def _exit_with_parent(folder: str) -> None:
 def rehearse(repository: Repository, folder: Path, bytes_max: int, volumes_max: int) -> int:
     """Restore the latest restore point into a scratch broker; return the restore point's time.
 
-    The folder is emptied first. At most ``bytes_max`` of the records in the newest ``volumes_max``
+    The folder is emptied first. At most ``bytes_max`` of the objects in the newest ``volumes_max``
     backup volumes are restored.
 
     Raises:
         BrokerError, ClientError, OSError: The restore failed, or disk space is insufficient.
     """
-    whole = asyncio.run(read_planner(repository, NEWEST_MS, volumes_max)).plan(recent=True)
+    whole = asyncio.run(_plan_recent(repository, bytes_max, volumes_max))
     plan = without_retention(sample_plan(whole, bytes_max, SystemRandom()))
     shutil.rmtree(folder, ignore_errors=True)
     folder.mkdir(mode=0o700)
@@ -78,6 +79,14 @@ def rehearse(repository: Repository, folder: Path, bytes_max: int, volumes_max: 
     with EmbeddedBroker(data_dir=str(folder)) as broker:
         asyncio.run(_restore(repository, plan, broker.address, security))
     return plan.time_ms
+
+
+async def _plan_recent(repository: Repository, bytes_max: int, volumes_max: int) -> RestorePlan:
+    """Plan from about ``bytes_max`` of volumes at most: each one has a copy of all metadata."""
+    if volumes := await repository.list_latest(VOLUMES):
+        volume_bytes = len(await repository.read(volumes[-1].name(VOLUMES)))
+        volumes_max = max(1, min(volumes_max or len(volumes), bytes_max // volume_bytes))
+    return (await read_planner(repository, NEWEST_MS, volumes_max)).plan(recent=True)
 
 
 def _create_certificates(folder: Path) -> Security:

@@ -243,6 +243,13 @@ class BrokerConfig(ConfigAliases):
         "each broker; empty disables encryption",
         check=_check_path,
     )
+    backup_interval_ms: int = setting(
+        3_000,
+        "interval in ms between a backup's uploads; a longer one means fewer requests to the"
+        " store, and more records lost in a disaster",
+        minimum=100,
+        maximum=60_000,
+    )
     backup_rehearsal_ms: int = setting(
         HOUR_MS,
         "interval in ms between the controller's restore tests of the backup",
@@ -251,7 +258,7 @@ class BrokerConfig(ConfigAliases):
         unlimited=True,
     )
     backup_rehearsal_bytes: int = setting(
-        128 * MIB, "bytes of records that a restore test reads", minimum=MIB, maximum=INT64_MAX
+        128 * MIB, "bytes of objects that a restore test reads", minimum=MIB, maximum=INT64_MAX
     )
     backup_compaction_lag_ms: int = setting(
         600_000,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from streambus_broker.backup.coordinator import lag_by_topic
-from streambus_broker.backup.store import check_url
+from streambus_broker.backup.store import check_unambiguous, check_url
 from streambus_broker.controller import state_machine
 from streambus_broker.controller.commands import Restore, SetBackup
 from streambus_broker.controller.settings import ClusterSettings, check_defaults
@@ -79,9 +79,11 @@ class BackupApi:
             raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
         try:
             url = check_url(request.url)
-            await self._backup_coordinator.open_repository(url).claim(
-                self._node.state.cluster.cluster_id
-            )
+            if self._node.state.backup is None or self._node.state.backup.url != url:
+                check_unambiguous(url)
+            repository = self._backup_coordinator.open_repository(url)
+            await repository.claim(self._node.state.cluster.cluster_id)
+            await repository.check_permissions(deletes=request.keep_ms >= 0)
         except BackupError as error:
             raise RefusedError(ErrorCode.INVALID_REQUEST, str(error)) from error
         throttle = max(-1, request.throttle_bytes_per_s)

@@ -1,0 +1,190 @@
+"""An `ObjectStore` in a bucket of S3, Google Cloud Storage or Azure, through obstore.
+
+Timeouts and retries are implemented here, because obstore's limit a request's total duration.
+Its coroutines are not used: they complete on obstore's own threads, which abort the process if
+Python is shutting down.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+from functools import partial
+from random import SystemRandom
+from typing import TYPE_CHECKING, Any, TypeVar
+
+import obstore
+from obstore.exceptions import AlreadyExistsError, BaseError, GenericError
+from obstore.store import from_url
+
+from streambus_broker.backup.bucket_credentials import credential_options
+from streambus_broker.backup.bucket_errors import parse_failure
+from streambus_broker.backup.format import OWNER
+from streambus_broker.backup.transfers import Transfer
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from streambus_broker.backup.bucket_errors import Failure
+
+_ResultT = TypeVar("_ResultT")
+
+_ALLOW_HTTP = {"s3": "AWS_ALLOW_HTTP", "gs": "GOOGLE_ALLOW_HTTP", "az": "AZURE_ALLOW_HTTP"}
+_ATTEMPT_DURATION_MAX = "15min"
+"""Ends the threads of abandoned requests. A download that takes longer is resumed."""
+_ATTEMPT_TIMEOUT_SHARE = 2 / 3
+"""A silent connection is replaced after this part of the timeout."""
+_BACKOFF_S_MIN, _BACKOFF_S_MAX = 0.1, 5.0
+_CONNECTION_RETRIES_MAX = 6
+
+
+class BucketStore:
+    """An `ObjectStore` in a bucket.
+
+    Args:
+        url: The URL of the bucket and prefix.
+        timeout_s: How long the store may be silent or busy.
+
+    Raises:
+        BackupError: The credentials cannot be loaded.
+        ValueError: The URL or the environment's configuration is invalid.
+    """
+
+    def __init__(self, url: str, timeout_s: float) -> None:
+        self._url = url
+        self._timeout_s = timeout_s
+        # Buckets with Object Lock require a checksum, and some S3-compatible stores reject it.
+        self._adds_checksum = url.startswith("s3:") and "AWS_CHECKSUM_ALGORITHM" not in os.environ
+        self._client = self._create_client()
+
+    def _create_client(self) -> Any:
+        options = credential_options(self._url)
+        options["retry_config"] = {"max_retries": 0}
+        options["client_options"] = {"timeout": _ATTEMPT_DURATION_MAX, "connect_timeout": "5s"}
+        if os.environ.get(_ALLOW_HTTP[self._url.partition(":")[0]], "").lower() == "true":
+            options["client_options"]["allow_http"] = True
+        if self._adds_checksum:
+            options["checksum_algorithm"] = "sha256"
+        try:
+            return from_url(self._url, **options)
+        except (BaseError, ValueError) as exc:
+            raise ValueError(parse_failure(str(exc)).reason) from None
+
+    async def create(self, name: str, data: bytes | memoryview) -> None:
+        """See `ObjectStore`."""
+
+        def put(transfer: Transfer) -> None:
+            has_checksum = self._adds_checksum
+            try:
+                obstore.put(self._client, name, data, mode="create", use_multipart=False)
+            except BaseError as error:
+                if not (has_checksum and parse_failure(str(error)).rejects_checksums):
+                    raise
+                self._adds_checksum = False
+                self._client = self._create_client()
+                put(transfer)
+
+        await self._request("write", name, put, len(data))
+
+    async def read(self, name: str) -> bytes | memoryview:
+        """See `ObjectStore`. A retry resumes the download, since objects are immutable."""
+        received = bytearray()
+
+        def get(transfer: Transfer) -> memoryview:
+            nonlocal received
+            # Copy, because an abandoned attempt may still append. The last byte is requested
+            # again, so that the range is never empty.
+            received = data = received[:-1]
+            options: Any = {"range": {"offset": len(data)}} if data else None
+            for chunk in obstore.get(self._client, name, options=options).stream(min_chunk_size=1):
+                transfer.report_progress()
+                data.extend(memoryview(chunk))
+            return memoryview(data).toreadonly()
+
+        return await self._request("read", name, get, position=lambda: len(received))
+
+    async def names(self, folder: str, after: str = "", limit: int | None = None) -> list[str]:
+        """See `ObjectStore`. A retry resumes after the last name."""
+        received: list[str] = []
+
+        def gather(transfer: Transfer) -> list[str]:
+            nonlocal received
+            received = found = received.copy()  # an abandoned attempt may still append
+            offset = max(found, default=after) or None
+            # Larger chunks would hide the progress of short pages, and lose it in an error.
+            for chunk in obstore.list(self._client, folder, offset=offset, chunk_size=1):
+                transfer.report_progress()
+                found.extend(each["path"] for each in chunk)
+                if limit is not None and len(found) >= limit:
+                    break
+            return sorted(found)[:limit]
+
+        return await self._request("list", folder, gather, position=lambda: len(received))
+
+    async def delete(self, names: Sequence[str]) -> None:
+        """See `ObjectStore`."""
+
+        def remove(name: str, _: Transfer) -> None:
+            obstore.delete(self._client, name)
+
+        for name in names:
+            with contextlib.suppress(FileNotFoundError):
+                await self._request("delete", name, partial(remove, name))
+
+    def _probe(self) -> None:
+        with contextlib.suppress(FileNotFoundError):
+            obstore.get(self._client, OWNER).bytes()
+
+    async def _request(
+        self,
+        action: str,
+        name: str,
+        request: Callable[[Transfer], _ResultT],
+        upload_bytes: int = 0,
+        position: Callable[[], int] = int,
+    ) -> _ResultT:
+        """Run a request with retries; raise the errors that `ObjectStore` documents.
+
+        Args:
+            action: The verb for error messages.
+            name: The object or folder.
+            request: Makes one attempt.
+            upload_bytes: The bytes that an attempt sends.
+            position: How much of the response has arrived. An advance restarts the timeout.
+        """
+        loop, timeout_s = asyncio.get_running_loop(), self._timeout_s
+        deadline_s, reached, retries = loop.time() + timeout_s, 0, 0
+        silence = f"{self._url} timed out after {timeout_s:g} s of silence on {name}"
+        error: OSError = TimeoutError(silence)
+        while True:
+            transfer = Transfer(timeout_s * _ATTEMPT_TIMEOUT_SHARE, deadline_s)
+            try:
+                return await transfer.run(request, upload_bytes, self._probe)
+            except TimeoutError:
+                is_busy = True  # `error` keeps the reason of an earlier attempt
+            except (BaseError, FileNotFoundError, ValueError) as exc:
+                failure = parse_failure(str(exc))
+                error, is_busy = self._convert_error(action, name, exc, failure), failure.is_busy
+                is_disconnected = isinstance(exc, GenericError) and not (
+                    failure.status or failure.code
+                )
+                if failure.is_forbidden or not (is_busy or is_disconnected):
+                    raise error from None  # obstore's message may contain credentials
+            if position() > reached:
+                deadline_s, reached, retries = transfer.progress_s + timeout_s, position(), 0
+            backoff_s = min(_BACKOFF_S_MAX, timeout_s / 10, _BACKOFF_S_MIN * 2 ** min(retries, 16))
+            retries += 1
+            is_unreachable = not is_busy and retries > _CONNECTION_RETRIES_MAX
+            if is_unreachable or loop.time() + backoff_s >= deadline_s:
+                raise error
+            await asyncio.sleep(SystemRandom().uniform(backoff_s / 2, backoff_s))
+
+    def _convert_error(self, action: str, name: str, error: Exception, failure: Failure) -> OSError:
+        if isinstance(error, AlreadyExistsError) and not failure.is_busy:
+            return FileExistsError(f"{self._url}/{name} exists")
+        is_missing = isinstance(error, FileNotFoundError) and not failure.is_missing_bucket
+        if is_missing and action in ("read", "delete"):
+            return FileNotFoundError(f"{self._url}/{name} is missing")
+        kind = PermissionError if failure.is_forbidden else OSError
+        return kind(f"cannot {action} {self._url}/{name}: {failure.reason}")

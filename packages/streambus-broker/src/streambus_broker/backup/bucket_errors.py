@@ -1,0 +1,71 @@
+"""Extracts the store's status and reason from obstore's error messages. Pure."""
+
+from __future__ import annotations
+
+import html
+import re
+
+from streambus_protocol import NamedTuple
+
+_STATUS = re.compile(r"status code: (\d{3})")
+_XML_FIELD = re.compile(r"<(Code|Message|Details|Region|Endpoint)>([^<]*)<")
+"""The fields of an error that are shown. Others may repeat the request's session token."""
+_CAUSE = re.compile(r'message: "([^"]+)"|(InvalidCertificate\(\s*\w+)|"(dns error)"')
+_QUERY = re.compile(r"(https?://[^\s?]*)\S*(?: in [\d.]+\w?s)?")
+"""A URL with its query, which may hold a token, and a duration, which makes each message unique."""
+_TRANSIENT_STATUSES = frozenset({408, 429, 500, 502, 503, 504})
+_TRANSIENT_CODES = frozenset({"RequestTimeout", "ConditionalRequestConflict", "OperationAborted"})
+_REASON_CHARACTERS_MAX = 800
+
+
+class Failure(NamedTuple):
+    """A failed request.
+
+    Attributes:
+        status: The HTTP status; 0 if there was no error response.
+        code: The store's error code, such as ``ExpiredToken``; empty if it sent none.
+        reason: One line for the operator.
+    """
+
+    status: int
+    code: str
+    reason: str
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether the store asks for a retry."""
+        return self.status in _TRANSIENT_STATUSES or self.code in _TRANSIENT_CODES
+
+    @property
+    def is_forbidden(self) -> bool:
+        """Whether the credentials lack a permission; bulk deletions report that with status 200."""
+        return self.status in (401, 403) or "AccessDenied" in self.reason
+
+    @property
+    def is_missing_bucket(self) -> bool:
+        """Whether a 404 concerns the bucket instead of an object."""
+        return self.code in ("NoSuchBucket", "ContainerNotFound")
+
+    @property
+    def rejects_checksums(self) -> bool:
+        """Whether the store may not implement S3's checksum header."""
+        is_unsupported = re.search(r"(?i)unsupported|not (supported|implemented)", self.reason)
+        return self.status == 501 or (self.status == 400 and is_unsupported is not None)
+
+
+def parse_failure(text: str) -> Failure:
+    """Parse the message of an obstore error, which ends with a debug dump of its causes."""
+    message, _, dump = text.partition("\n\nDebug source:")
+    status = int(found[1]) if (found := _STATUS.search(message)) else 0
+    fields = dict(_XML_FIELD.findall(message))
+    if fields:
+        message = html.unescape(": ".join(filter(None, fields.values())))
+        message += f" (HTTP {status})" if status else ""
+    elif "BadScheme" in dump:
+        fields["Code"] = "BadScheme"
+        message += ": plain HTTP needs AWS_ALLOW_HTTP=true, or its GOOGLE_ or AZURE_ equivalent"
+    elif not status and (cause := _CAUSE.search(dump)):
+        message += ": " + "".join(filter(None, cause.groups())).replace("(", "")
+    printable = "".join(each if each.isprintable() else " " for each in _QUERY.sub(r"\1", message))
+    reason = " ".join(printable.split())[:_REASON_CHARACTERS_MAX]
+    return Failure(status, fields.get("Code", ""), reason)

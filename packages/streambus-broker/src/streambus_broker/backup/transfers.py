@@ -1,0 +1,128 @@
+"""Runs the blocking requests of a store in threads, and times them out on silence.
+
+A download or a listing reports its progress, and may take any time. An upload cannot: neither
+obstore nor fsync reports progress. So an upload counts as progressing while the store answers a
+small probe request, for as long as it would need at `_UPLOAD_BYTES_PER_S_MIN`.
+
+Each request has a daemon thread. Slow requests would otherwise occupy the event loop's executor,
+and a hung one would keep the process from exiting.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import math
+import threading
+from concurrent.futures import Future
+from typing import TYPE_CHECKING, TypeVar
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+_ResultT = TypeVar("_ResultT")
+
+_UPLOAD_BYTES_PER_S_MIN = 16 * 1024
+_CANCEL_WAIT_S = 2.0
+"""How long a cancelled request may take to end, so that a stopped broker writes nothing more."""
+_THREADS_MAX = 256
+_threads = threading.BoundedSemaphore(_THREADS_MAX)
+
+
+class Transfer:
+    """One attempt of a request.
+
+    Args:
+        timeout_s: How long the store may be silent.
+        deadline_s: The event loop's time by which the first progress must arrive.
+
+    Attributes:
+        progress_s: The event loop's time of the last progress, or of the start.
+    """
+
+    def __init__(self, timeout_s: float, deadline_s: float = math.inf) -> None:
+        self._timeout_s = timeout_s
+        self._loop = asyncio.get_running_loop()
+        self._is_abandoned = self._is_reporting = False
+        self.progress_s = self._loop.time()
+        self._deadline_s = min(deadline_s, self.progress_s + timeout_s)
+
+    def report_progress(self) -> None:
+        """Restart the timeout; called in the request's thread.
+
+        Raises:
+            TimeoutError: The caller no longer waits, so the request should end.
+        """
+        if self._is_abandoned:
+            raise TimeoutError
+        if not self._is_reporting:
+            self._is_reporting = True
+            self._loop.call_soon_threadsafe(self._restart_timeout)
+
+    def _restart_timeout(self) -> None:
+        self._is_reporting = False
+        self.progress_s = self._loop.time()
+        self._deadline_s = self.progress_s + self._timeout_s
+
+    async def run(
+        self, request: Callable[[Transfer], _ResultT], upload_bytes: int, probe: Callable[[], None]
+    ) -> _ResultT:
+        """Run a request, and return its result or raise its error.
+
+        Args:
+            request: The blocking request.
+            upload_bytes: The bytes that it sends.
+            probe: A blocking request that raises unless the store answers.
+
+        Raises:
+            TimeoutError: The store is silent.
+        """
+
+        def run_probe() -> None:
+            with contextlib.suppress(Exception):  # a failed probe is no progress
+                probe()
+                self.report_progress()
+
+        probe_until_s = self._loop.time() + upload_bytes / _UPLOAD_BYTES_PER_S_MIN
+        result = _start_thread(lambda: request(self))
+        try:
+            while (left_s := self._deadline_s - self._loop.time()) > 0:
+                await asyncio.wait([result], timeout=min(left_s, self._timeout_s / 4))
+                if result.done():
+                    return result.result()
+                if self._loop.time() < probe_until_s:
+                    _start_thread(run_probe).cancel()
+            raise TimeoutError
+        except asyncio.CancelledError:
+            self._is_abandoned = True
+            await asyncio.wait([result], timeout=_CANCEL_WAIT_S)
+            raise
+        finally:
+            self._is_abandoned = True
+            result.cancel()
+            del result  # its error's traceback would form a cycle that holds the data
+
+
+def _start_thread(work: Callable[[], _ResultT]) -> asyncio.Future[_ResultT]:
+    """Run ``work`` in a daemon thread; cancelling the future only discards the result."""
+    if not _threads.acquire(blocking=False):
+        raise OSError(f"{_THREADS_MAX} earlier requests to the store have not returned")
+    result: Future[_ResultT] = Future()
+    result.set_running_or_notify_cancel()
+
+    def run() -> None:
+        try:
+            result.set_result(work())
+        except Exception as error:  # noqa: BLE001 - the caller gets it
+            result.set_exception(error)
+        except BaseException as panic:  # noqa: BLE001 - as obstore raises for a malformed endpoint
+            result.set_exception(OSError(f"the store's client failed: {panic}"))
+        finally:
+            _threads.release()
+
+    try:
+        threading.Thread(target=run, name="streambus-backup", daemon=True).start()
+    except RuntimeError as exc:
+        _threads.release()
+        raise OSError(str(exc)) from exc
+    return asyncio.wrap_future(result)
