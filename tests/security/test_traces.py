@@ -25,6 +25,7 @@ from streambus_protocol.kafka.messages import (
     delete_acls,
     delete_records,
     offset_delete,
+    write_txn_markers,
 )
 from streambus_protocol.kafka.messages.alter_user_scram_credentials import (
     AlterUserScramCredentialsRequest,
@@ -67,6 +68,10 @@ CHANGES: dict[str, tuple[Any, str | None]] = {
     "kafka_delete_records": (
         delete_records.DeleteRecordsRequest((RECORDS,), 20_000),
         "'first_offset': 1",
+    ),
+    "kafka_write_txn_markers": (
+        write_txn_markers.WriteTxnMarkersRequest((write_txn_markers.WritableTxnMarker(7),)),
+        "'transaction': 7",
     ),
     "kafka_delete_groups": (DeleteGroupsRequest(("g",)), "'delete': True"),
     "kafka_offset_delete": (offset_delete.OffsetDeleteRequest("g"), "'group': 'g'"),

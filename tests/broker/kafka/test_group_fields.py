@@ -23,7 +23,7 @@ from streambus_protocol.kafka.messages.sync_group import SyncGroupRequest
 from tests.broker.kafka.test_kafka_consumer_groups import Member
 from tests.broker.kafka.test_kafka_groups import commit, connect, fetch
 from tests.broker.kafka.test_kafka_offset_ownership import hold
-from tests.broker.kafka.test_mixed_groups import Classic
+from tests.broker.kafka.test_mixed_groups import Classic, balance
 from tests.support.waiting import wait_until
 from tests.transactions.test_kafka_epochs import Writer
 
@@ -103,6 +103,20 @@ def test_member_epochs_are_validated(client):
     for member.epoch in (epoch - 1, epoch + 1):
         assert member.beat() == Code.FENCED_MEMBER_EPOCH
     assert (member.beat(member.first), len(member.owned)) == (0, 4)
+
+
+def test_a_member_commits_a_partition_that_it_has_released(client):
+    """Applications often commit one map of all the offsets that they have ever read."""
+    first = Member(client, "one")
+    before = first.epoch
+    balance(first, Member(client, "two"))
+    assert first.beat() == 0
+    rows = tuple(offset_commit.OffsetCommitRequestPartition(each, 5) for each in range(4))
+    topics = (offset_commit.OffsetCommitRequestTopic("t", partitions=rows),)
+    for epoch, accepted in ((before, first.owned), (first.epoch, {0, 1, 2, 3})):
+        request = offset_commit.OffsetCommitRequest("g", epoch, "one", topics=topics)
+        results = client.ask(request, 9).topics[0].partitions
+        assert {number for number, code in results if not code} == accepted
 
 
 def test_a_description_has_subscriptions_and_targets(client):

@@ -129,7 +129,7 @@ def test_classic_members_join_a_consumer_group(client):
     assert Classic(client, assignor="other").error == Code.INCONSISTENT_GROUP_PROTOCOL
     balance(new, first, second)
     for member in (first, second):
-        assert commit(client, 1, member) == (0 if 1 in member.owned else Code.ILLEGAL_GENERATION)
+        assert commit(client, 1, member) == 0
     leave(new)
     assert first.generation_id != second.generation_id
     assert beat(client, first) == beat(client, second) == Code.REBALANCE_IN_PROGRESS

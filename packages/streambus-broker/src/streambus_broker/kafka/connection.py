@@ -477,6 +477,7 @@ class KafkaConnection(Connection):
             if isinstance(refused, RefusedError):
                 raise refused
             reject_duplicate_items(key, request)
+            translation.validate()
             if refused is not None:
                 call.merge_denied = self._make_denial_merger(spec, refused, version)
             if call.refuse_mutation(key, self._pipeline.meter_of(self, call.api)):

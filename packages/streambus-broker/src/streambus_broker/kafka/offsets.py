@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import math
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.controller.backup import is_restoring
 from streambus_broker.kafka.large_responses import SlicedTranslation
-from streambus_broker.kafka.translation import READ_COMMITTED, kafka_code
+from streambus_broker.kafka.translation import READ_COMMITTED, check_isolation_level, kafka_code
 from streambus_protocol import (
     LATEST,
     ApiKey,
@@ -33,6 +34,20 @@ _LEADER_EPOCH_VERSION = 4
 _EARLIEST, _EARLIEST_LOCAL = -2, -4
 _TIERED_TIMESTAMPS = (-5, -6)
 """Tiered storage queries: the latest remote offset, and the earliest not yet uploaded."""
+_FIRST_VERSIONS = {-1: 1, -2: 1, -3: 7, -4: 8, -5: 9, -6: 11}
+"""The first version of ListOffsets that has each special timestamp."""
+
+
+def _check_leader_epoch(node: Node, topic: str, partition: int, epoch: int) -> int:
+    """Compare a client's leader epoch with the partition's (KIP-320); return an error code, or 0.
+
+    No partition has the epoch 0, which some clients send for an unknown epoch.
+    """
+    log = node.logs.get((topic, partition))
+    if log is None or epoch <= 0 or epoch == log.leader_epoch:
+        return 0
+    is_old = epoch < log.leader_epoch
+    return ErrorCode.FENCED_LEADER_EPOCH if is_old else ErrorCode.UNKNOWN_LEADER_EPOCH
 
 
 class ListOffsetsTranslation(SlicedTranslation):
@@ -58,6 +73,17 @@ class ListOffsetsTranslation(SlicedTranslation):
             committed=request.isolation_level == READ_COMMITTED,
         )
 
+    def validate(self) -> None:
+        """Refuse an unknown isolation level."""
+        check_isolation_level(self.request.isolation_level)
+
+    def _check_query(self, topic: str, wanted: Any) -> int:
+        """Check a partition's timestamp and leader epoch; return an error code, or 0."""
+        if wanted.timestamp < 0 and self.version < _FIRST_VERSIONS.get(wanted.timestamp, math.inf):
+            return ErrorCode.UNSUPPORTED_VERSION
+        number = wanted.partition_index
+        return _check_leader_epoch(self.node, topic, number, wanted.current_leader_epoch)
+
     def response_steps(
         self, found: Any, throttle_ms: int
     ) -> Steps[list_offsets.ListOffsetsResponse]:
@@ -72,6 +98,10 @@ class ListOffsetsTranslation(SlicedTranslation):
                 error, _, offset, timestamp_ms, epoch = next(outcomes)
                 if error == ErrorCode.INVALID_REQUEST and one.timestamp in _TIERED_TIMESTAMPS:
                     error = 0  # there is no remote storage
+                if error != ErrorCode.NOT_ALLOWED and (
+                    problem := self._check_query(topic.name, one)
+                ):
+                    error, offset, timestamp_ms, epoch = problem, -1, -1, -1
                 if one.timestamp == LATEST and not error:
                     offset = self._end_before_marks(topic.name, one.partition_index, offset)
                 responses.append(
@@ -128,6 +158,12 @@ class OffsetForLeaderEpochTranslation(SlicedTranslation):
                 log = self.node.logs.get((topic.topic, one.partition))  # may change during a yield
                 if not error and (log is None or not log.leads or is_restoring(self.node.state)):
                     error, epoch, end_offset = ErrorCode.NOT_LEADER, -1, -1
+                if not error and (
+                    error := _check_leader_epoch(
+                        self.node, topic.topic, one.partition, one.current_leader_epoch
+                    )
+                ):
+                    epoch = end_offset = -1
                 if not error and epoch < 0 <= one.leader_epoch:
                     epoch, end_offset = (
                         one.leader_epoch,

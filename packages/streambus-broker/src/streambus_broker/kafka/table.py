@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from streambus_broker.kafka.admin.abort_transaction import WriteTxnMarkers
 from streambus_broker.kafka.admin.acl_requests import CreateAcls, DeleteAcls, DescribeAcls
 from streambus_broker.kafka.admin.client_quotas import AlterQuotas, DescribeQuotas
 from streambus_broker.kafka.admin.configs import (
@@ -65,7 +66,7 @@ from streambus_broker.kafka.transactions import (
     TxnOffsetCommit,
 )
 from streambus_protocol import NamedTuple
-from streambus_protocol.kafka import KafkaErrorCode
+from streambus_protocol.kafka import APIS, KafkaErrorCode
 from streambus_protocol.kafka.messages.api_versions import (
     ApiVersion,
     ApiVersionsResponse,
@@ -143,6 +144,7 @@ SUPPORTED_APIS: dict[int, ApiSpec] = {
         _row(24, "kafka_add_partitions_to_txn", 0, 3, AddPartitionsToTxn),
         _row(25, "kafka_add_offsets_to_txn", 0, 4, AddOffsetsToTxn),
         _row(26, "kafka_end_txn", 0, 5, EndTxn),
+        _row(27, "kafka_write_txn_markers", 1, 1, WriteTxnMarkers, is_costly=True),
         _row(28, "kafka_txn_offset_commit", 0, 5, TxnOffsetCommit),
         _row(61, "kafka_describe_producers", 0, 0, DescribeProducers, is_costly=True),
         _row(65, "kafka_describe_transactions", 0, 0, DescribeTransactions),
@@ -188,10 +190,11 @@ _ADVERTISED = (
     ApiVersion(API_VERSIONS, 0, _API_VERSIONS_MAX),
     ApiVersion(SASL_HANDSHAKE, 0, 1),
 )
-_FEATURES = {"transaction.version": 2, "group.version": 1}
+_FEATURES = {"transaction.version": 2, "group.version": 1, "metadata.version": 25}
 """The advertised feature levels.
 
 Clients enable transactions v2 based on ``transaction.version``, not on API versions (KIP-890).
+Tools derive the Kafka release from ``metadata.version``; 25 is 4.0, which has the other two levels.
 """
 _VERSIONS = ApiVersionsResponse(
     api_keys=_ADVERTISED,
@@ -210,3 +213,14 @@ def api_versions_response(version: int) -> tuple[ApiVersionsResponse, int]:
         return _VERSIONS, version
     code = KafkaErrorCode.UNSUPPORTED_VERSION
     return ApiVersionsResponse(code, (ApiVersion(API_VERSIONS, 0, _API_VERSIONS_MAX),)), 0
+
+
+def describe_unsupported(key: int, version: int) -> str:
+    """Explain to an operator why a request is not served."""
+    name = APIS[key].name if key in APIS else f"API {key}"
+    spec = SUPPORTED_APIS.get(key)
+    if spec is None:
+        return f"Kafka's {name} is not served"
+    remedy = "; upgrade the client" * (version < spec.version_min)
+    served = f"{spec.version_min} to {spec.version_max}"
+    return f"Kafka's {name} is served in versions {served}, not {version}{remedy}"

@@ -122,12 +122,13 @@ class ConsumerHeartbeat(DirectHandler):
             return KafkaErrorCode.UNKNOWN_MEMBER_ID
         if epoch == _JOIN_EPOCH:
             return 0
+        is_static = self.request.instance_id or (member is not None and member.name)
+        if epoch == STATIC_LEAVE_EPOCH and not is_static:
+            return KafkaErrorCode.INVALID_REQUEST
         if not group.exists:
             return KafkaErrorCode.GROUP_ID_NOT_FOUND
         if problem := mixed.identify(stored, member_id, self.request.instance_id):
             return problem
-        if epoch == STATIC_LEAVE_EPOCH and stored.members[member_id].name is None:
-            return KafkaErrorCode.INVALID_REQUEST
         if epoch > _JOIN_EPOCH and not self.groups.assignment(group, member_id).accepts(epoch):
             return KafkaErrorCode.FENCED_MEMBER_EPOCH
         return 0

@@ -35,7 +35,6 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from streambus_broker.coordinators.coordinator import Coordinator
-    from streambus_broker.coordinators.shard import Group
     from streambus_broker.partitions.node import Node
     from streambus_broker.security.principal import Principal
 
@@ -51,7 +50,7 @@ _TOPIC_ERRORS = frozenset(
         KafkaErrorCode.TOPIC_AUTHORIZATION_FAILED,
     }
 )
-_GROUP_NOT_FOUND_VERSION = 9
+_MEMBER_EPOCH_VERSION = 9
 _OFFSET_MIN = -(2**31)
 """The lowest offset that can be committed; KafkaJS commits -2 to mean "earliest".
 
@@ -110,6 +109,8 @@ class FindCoordinator(SlicedTranslation):
 
 class OffsetCommit(DirectHandler):
     """Commits the offsets of a group member or a standalone consumer."""
+
+    _sent: set[tuple[str, int]] | None = None  # a classic member's assignment, decoded once
 
     def serve(self, call: Any) -> Any:
         """Store the offsets; respond when they are committed."""
@@ -200,7 +201,7 @@ class OffsetCommit(DirectHandler):
                     codes.append(KafkaErrorCode.OFFSET_OUT_OF_RANGE)
                     continue
                 partition_id = topic_partitions[number].partition_id
-                if known.members and (problem := self._ownership_problem(known, partition_id)):
+                if known.members and (problem := self._ownership_problem(group, partition_id)):
                     codes.append(problem)
                     continue
                 codes.append(0)
@@ -212,18 +213,32 @@ class OffsetCommit(DirectHandler):
         group.coordinator.check_room(group.name, updates)
         return codes, updates
 
-    def _ownership_problem(self, group: Group, partition_id: int) -> int:
-        """Refuse a partition that has changed its owner since the sender's epoch (KIP-1251)."""
+    def _ownership_problem(self, group: KafkaGroup, partition_id: int) -> int:
+        """Refuse a partition that has changed its owner since the sender's epoch (KIP-1251).
+
+        As in Kafka, a member that knows of the change may still commit the partition. That never
+        applies if the new owner is a native member.
+        """
         member_id: str = self.request.member_id
         epoch: int = self.request.generation_id_or_member_epoch
-        claim, member = group.claims.get(partition_id), group.members.get(member_id)
+        stored = group.stored
+        claim, member = stored.claims.get(partition_id), stored.members.get(member_id)
         if claim is None or member is None:  # older transactional producers name no member
             return 0
-        is_stale = claim.owner in group.members and claim.owner != member_id
+        other = None if claim.owner == member_id else stored.members.get(claim.owner)
+        is_stale = other is not None and not (
+            other.classic or self.groups.find_assignment(group, claim.owner)
+        )
         if member.classic:
+            if other is not None and not is_stale:
+                if self._sent is None:
+                    self._sent = self.groups.sent_partitions(group, member_id)
+                is_stale = (claim.topic, claim.partition) in self._sent
             return KafkaErrorCode.ILLEGAL_GENERATION if is_stale else 0
-        if claim.topic in member.topics:
-            is_stale = claim.owner != member_id or epoch < min(claim.epoch, EPOCH_MAX)
+        if other is not None or claim.topic in member.topics:
+            # Transactions, and versions without member epochs, commit only owned partitions.
+            is_stale |= claim.owner != member_id and self.version < _MEMBER_EPOCH_VERSION
+            is_stale |= epoch < min(claim.epoch, EPOCH_MAX)
         return KafkaErrorCode.STALE_MEMBER_EPOCH if is_stale else 0
 
     def _problem(self, group: KafkaGroup) -> int:
@@ -233,7 +248,7 @@ class OffsetCommit(DirectHandler):
         if generation < 0 and not (group.classic.members or stored.members):
             return 0
         if not group.exists:
-            is_new = self.version >= _GROUP_NOT_FOUND_VERSION
+            is_new = self.version >= _MEMBER_EPOCH_VERSION
             return (
                 KafkaErrorCode.GROUP_ID_NOT_FOUND if is_new else KafkaErrorCode.ILLEGAL_GENERATION
             )
