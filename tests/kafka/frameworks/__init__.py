@@ -1,0 +1,1 @@
+"""Programs for stream processing frameworks; each takes the bootstrap address."""
