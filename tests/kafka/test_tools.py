@@ -203,9 +203,11 @@ def test_transactions(site: Site, tool, name: str, command: str) -> None:
         ("metadata-quorum describe --replication --human-readable", r"Leader( .* Follower){2}"),
         ("verifiable-producer --topic output --max-messages 10", r'"acked":10'),
         ("verifiable-consumer --topic input --group-id v --max-messages 10", r'"offset":10'),
-        ("producer-perf-test --topic output --num-records 50 --record-size 9 --throughput -1", "50 records sent"),
+        ("producer-perf-test --topic output --num-records 50 --record-size 9 --throughput -1",
+         "50 records sent"),
         ("consumer-perf-test --topic input --num-records 10 --timeout 600000", r", 10, "),
-        ("e2e-latency --topic echo --num-records 10 --producer-acks all --record-size 9", "Avg latency"),
+        ("e2e-latency --topic echo --num-records 10 --producer-acks all --record-size 9",
+         "Avg latency"),
     ],
     ids=lambda value: value.split()[0],
 )  # fmt: skip

@@ -154,11 +154,13 @@ def test_batch_needs_the_grant_for_its_transactional_id(target: Target) -> None:
     )
     with target.kafka() as bob:
         target.grant("write mine", "write transaction:own")
-        for name in (None, "own", "pay"):
+        for name in (None, "own"):
             assert (
                 bob.produce("mine", batch, name=name).error_code
                 == KafkaErrorCode.TOPIC_AUTHORIZATION_FAILED
             )
+        refused = bob.produce("mine", batch, name="pay")
+        assert refused.error_code == KafkaErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
         target.grant("write mine", "write transaction:pay")
         assert bob.produce("mine", batch, name="pay").error_code == 0
 

@@ -327,6 +327,13 @@ def test_a_transaction_adds_only_topics_that_its_user_may_write(secured: Secured
     assert answer == (("t", ((0, Code.TOPIC_AUTHORIZATION_FAILED),)),)
 
 
+def test_produce_needs_permission_on_its_transactional_id(secured: Secured) -> None:  # noqa: F811 - the fixture
+    secured.grant("write t")
+    with KafkaClient(secured.kafka_address, secured.bob.context()) as bob:
+        refused = bob.produce("t", b"", name="foreign")
+    assert refused.error_code == Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
+
+
 def test_broker_without_certificates_has_no_rules() -> None:
     with EmbeddedBroker(kafka=True) as broker, KafkaClient(broker.kafka_address or "") as client:
         answer = client.ask(

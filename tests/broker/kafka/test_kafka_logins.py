@@ -161,10 +161,14 @@ def test_kafka_tools_see_and_change_users(world: World, client: KafkaClient) -> 
         assert native.is_closed()
     assert described("kim") == {"kim": ((1, 4096),)}
     gone = (ScramCredentialDeletion("kim", 1),)
-    assert alter(upsertion("kim", "two", 1), deleted=gone) == [invalid]
+    assert alter(upsertion("kim", "two", 1), deleted=gone) == [KafkaErrorCode.DUPLICATE_RESOURCE]
     assert alter(deleted=gone) == [0]
-    assert alter(deleted=gone) == [invalid]
-    assert alter(ScramCredentialUpsertion("kim", 2, 1, b"s" * 16, b"")) == [invalid]
+    assert alter(deleted=gone) == [KafkaErrorCode.RESOURCE_NOT_FOUND]
+    valid = upsertion("kim", "one")
+    for fault in ({"iterations": 1}, {"iterations": 20_000}, {"name": ""}):
+        assert alter(valid._replace(**fault)) == [KafkaErrorCode.UNACCEPTABLE_CREDENTIAL]
+    assert alter(valid._replace(mechanism=0)) == [KafkaErrorCode.UNSUPPORTED_SASL_MECHANISM]
+    assert described("lee", "lee") == {"lee": KafkaErrorCode.DUPLICATE_RESOURCE}
     assert alter(upsertion("a b", "one")) == [invalid]
     (kim,) = (each for each in world.admin.list_users() if each.name == "kim")
     assert kim == ("kim", False, ("read t",))

@@ -129,6 +129,8 @@ def authorized_operations(
 
     Source: KIP-430.
     """
+    if kind == "cluster" and not is_allowed(state, caller, "describe", kind):
+        return 0
     return sum(
         1 << OPERATIONS[operation]
         for operation in _AUTHORIZED[kind]

@@ -9,6 +9,7 @@ from weakref import WeakKeyDictionary
 
 from streambus_broker.config.table import HOUR_MS, MIB
 from streambus_broker.config.topics import EXTENDED_LEVEL
+from streambus_broker.controller.acl_checks import is_allowed
 from streambus_broker.errors import RefusedError
 from streambus_broker.kafka.first_batches import PendingFirstBatches, ProducerPartition
 from streambus_broker.kafka.leader_hints import LeaderHints
@@ -156,8 +157,12 @@ class ProduceCall(OrderedCall):
         """Refuse the batches for topics that the caller may not write, before any is unpacked.
 
         Raises:
-            RefusedError: Every batch is refused.
+            RefusedError: The transactional id or every batch is refused.
         """
+        if self._codec.is_transactional:
+            resource = Resource("transaction", self._codec.transactional_id)
+            if error := pipeline.authorise_one(self.connection, _PRODUCE, None, resource):
+                raise error
         errors: dict[str | bytes, RefusedError | None] = {}
         for index, (topic, _, _) in enumerate(self._batches):
             if topic not in errors:
@@ -347,6 +352,10 @@ class ProduceCall(OrderedCall):
         return encode_response(response, self.version, correlation_id)
 
     def _code_of(self, topic: str | bytes, error: int) -> KafkaErrorCode:
+        if error == ErrorCode.NOT_ALLOWED and (name := self._codec.transactional_id):
+            caller = self.connection.principal
+            if not is_allowed(self._node.state, caller, "write", "transaction", name):
+                return KafkaErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
         return kafka_code(error) if self._name_of(topic) else KafkaErrorCode.UNKNOWN_TOPIC_ID
 
 

@@ -319,6 +319,7 @@ class TxnOffsetCommit(OffsetCommit):
     def rejection_response(self, code: ErrorCode, detail: str) -> Any:
         """Return the same error code for every partition."""
         del detail
-        if code is ErrorCode.NOT_ALLOWED and not self._is_group_authorized:
+        may_write = self.may("write", "transaction", self.request.transactional_id)
+        if code is ErrorCode.NOT_ALLOWED and may_write and not self._is_group_authorized:
             return self.error_response(KafkaErrorCode.GROUP_AUTHORIZATION_FAILED)
         return self.error_response(_CODES.get(code) or group_code(code))

@@ -55,6 +55,7 @@ class ProduceCodec:
 
     Attributes:
         version: the version of the requests.
+        transactional_id: their transactional id; empty if they have none.
         is_transactional: whether they have a transactional id.
         acks: their acknowledgement level.
         timeout_ms: their timeout.
@@ -75,7 +76,8 @@ class ProduceCodec:
             else:
                 size, at = int.from_bytes(frame[at : at + 2], signed=True), at + 2
             stop = at + max(size, 0)
-            self.is_transactional = bool(frame[at:stop].decode())
+            self.transactional_id = frame[at:stop].decode()
+            self.is_transactional = bool(self.transactional_id)
             settings: tuple[int, int] = _read_settings(frame, stop)
         except _READ_ERRORS:
             decode_request(frame, entries_max=entries_max)  # raises, and names the field

@@ -6,6 +6,7 @@ other mechanism. Deleting a credential does not remove the user's grants.
 
 from __future__ import annotations
 
+from collections import Counter
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -27,7 +28,7 @@ from streambus_protocol.kafka.messages.describe_user_scram_credentials import (
     DescribeUserScramCredentialsResponse,
     DescribeUserScramCredentialsResult,
 )
-from streambus_protocol.sasl import SCRAM_SHA_256, SCRAM_SHA_512, keys_of_salted
+from streambus_protocol.sasl import ITERATIONS_MIN, SCRAM_SHA_256, SCRAM_SHA_512, keys_of_salted
 
 if TYPE_CHECKING:
     from streambus_broker.partitions.node import Node
@@ -35,7 +36,16 @@ if TYPE_CHECKING:
 _MECHANISMS = {1: SCRAM_SHA_256, 2: SCRAM_SHA_512}
 _NUMBERS = {name: number for number, name in _MECHANISMS.items()}
 _SECRET_BYTES = 32
+_ITERATIONS_MAX = 16_384  # Kafka's limit
 _LIST_USERS = AlterUserRequest("list", "", ())
+
+
+class _InvalidChangeError(RefusedError):
+    """A refused change of credentials for which Kafka has a specific error code."""
+
+    def __init__(self, specific_code: KafkaErrorCode, detail: str) -> None:
+        super().__init__(ErrorCode.INVALID_REQUEST, detail)
+        self.specific_code = specific_code
 
 
 class DescribeScramUsers(DirectHandler):
@@ -54,13 +64,16 @@ class DescribeScramUsers(DirectHandler):
         known = self.node.state.users.passwords
         requested = [each.name for each in self.request.users or ()] or sorted(known)
         results = []
-        for name in requested:
+        for name, count in Counter(requested).items():
             found = tuple(
                 CredentialInfo(_NUMBERS[mechanism], keys.iterations)
                 for mechanism, keys in known.get(name, {}).items()
             )
             code, text = KafkaErrorCode.NONE, None
-            if not found:
+            if count > 1:
+                code, text = KafkaErrorCode.DUPLICATE_RESOURCE, f"{name:.300} is named twice"
+                found = ()
+            elif not found:
                 code, text = KafkaErrorCode.RESOURCE_NOT_FOUND, f"{name:.300} has no password"
             results.append(DescribeUserScramCredentialsResult(name, code, text, found))
         return DescribeUserScramCredentialsResponse(0, 0, None, tuple(results))
@@ -84,11 +97,11 @@ class AlterScramUsers(DirectHandler):
         alterations = (*request.deletions, *request.upsertions)
         self._names = tuple(dict.fromkeys(each.name for each in alterations))
         self._upsertions: dict[str, list[Any]] = {name: [] for name in self._names}
-        self._deleted: dict[str, set[int]] = {name: set() for name in self._names}
+        self._deleted: dict[str, list[int]] = {name: [] for name in self._names}
         for upsertion in request.upsertions:
             self._upsertions[upsertion.name].append(upsertion)
         for deletion in request.deletions:
-            self._deleted[deletion.name].add(deletion.mechanism)
+            self._deleted[deletion.name].append(deletion.mechanism)
         self.native = _LIST_USERS
         if len(self._names) == 1:
             self.native = AlterUserRequest("password", self._names[0], ())
@@ -102,12 +115,37 @@ class AlterScramUsers(DirectHandler):
             native = AlterUserRequest("password", name, ())
             try:
                 await self.pipeline.execute_change(call, native, partial(self._change, name))
+            except _InvalidChangeError as error:
+                code, text = error.specific_code, error.detail
             except RefusedError as error:
                 code, text = _code(error.code), error.detail
             except UncertainError as error:
                 code, text = KafkaErrorCode.REQUEST_TIMED_OUT, str(error)
             results.append(AlterUserScramCredentialsResult(name, code, text))
         return AlterUserScramCredentialsResponse(0, tuple(results))
+
+    def _validate(self, name: str) -> None:
+        """Raise `_InvalidChangeError` if the requested change of a user is invalid."""
+        upsertions, deleted = self._upsertions[name], self._deleted[name]
+        mechanisms = [*deleted, *(each.mechanism for each in upsertions)]
+        current = self.node.state.users.passwords.get(name, {})
+        if len(set(mechanisms)) < len(mechanisms):
+            code = KafkaErrorCode.DUPLICATE_RESOURCE
+            detail = f"the request changes a credential of {name:.300} twice"
+        elif not name:
+            code, detail = KafkaErrorCode.UNACCEPTABLE_CREDENTIAL, "the user name is empty"
+        elif not set(mechanisms) <= set(_MECHANISMS):
+            code = KafkaErrorCode.UNSUPPORTED_SASL_MECHANISM
+            detail = "the mechanism must be SCRAM-SHA-256 or SCRAM-SHA-512"
+        elif not all(ITERATIONS_MIN <= each.iterations <= _ITERATIONS_MAX for each in upsertions):
+            code = KafkaErrorCode.UNACCEPTABLE_CREDENTIAL
+            detail = f"the iteration count must be {ITERATIONS_MIN} to {_ITERATIONS_MAX}"
+        elif not upsertions and any(_MECHANISMS[each] not in current for each in deleted):
+            code = KafkaErrorCode.RESOURCE_NOT_FOUND
+            detail = f"{name:.300} has no password for that mechanism"
+        else:
+            return
+        raise _InvalidChangeError(code, detail)
 
     async def _change(self, name: str) -> None:
         """Propose the requested change of a user.
@@ -117,12 +155,7 @@ class AlterScramUsers(DirectHandler):
             UncertainError: The outcome of the change is unknown.
         """
         upsertions, deleted = self._upsertions[name], self._deleted[name]
-        if not {*deleted, *(each.mechanism for each in upsertions)} <= set(_MECHANISMS):
-            detail = "the mechanism must be SCRAM-SHA-256 or SCRAM-SHA-512"
-            raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
-        if deleted.intersection(each.mechanism for each in upsertions):
-            detail = f"{name:.300} cannot have the same credential set and deleted in one request"
-            raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
+        self._validate(name)
         credentials = {
             _MECHANISMS[each.mechanism]: keys_of_salted(
                 _MECHANISMS[each.mechanism], each.salted_password, each.salt, each.iterations
@@ -136,11 +169,9 @@ class AlterScramUsers(DirectHandler):
             self.node.random.randbytes(_SECRET_BYTES),
         )
         state = self.node.state
-        # This also refuses the deletion of a missing credential without a write to the log.
-        merged = as_set_password(state.users, command)
         # Only the state machine merges concurrent changes of a user's two mechanisms correctly.
         is_supported = state.cluster.level >= LEVEL_OF[AlterCredentials]
-        await self.node.propose(command if is_supported else merged)
+        await self.node.propose(command if is_supported else as_set_password(state.users, command))
 
     def error_response(self, code: KafkaErrorCode) -> Any:
         """Give every user the same error."""
