@@ -50,7 +50,7 @@ QUICK_STARTS = (
     QuickStart(
         "Rust",
         "rust",
-        "rdkafka, whose build needs CMake, a C++ compiler and the headers of libcurl",
+        "rdkafka, whose build needs CMake and a C++ compiler",
         ("Cargo.toml", "src/main.rs"),
         "cargo build",
         f"cargo run -q {ADDRESS}",
