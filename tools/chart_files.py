@@ -5,8 +5,16 @@ from __future__ import annotations
 import json
 
 from streambus_broker import __version__
+from streambus_broker._compat import RENAMED_SETTINGS
+from streambus_broker.config.broker import BrokerConfig
+from streambus_broker.config.table import settings_of
 from streambus_broker.kubernetes.documents import documents
-from streambus_broker.kubernetes.values import CHOICES, TOO_FEW_REPLICAS, type_of
+from streambus_broker.kubernetes.values import (
+    CHOICES,
+    SHARED_KAFKA_ADDRESS,
+    TOO_FEW_REPLICAS,
+    type_of,
+)
 from streambus_broker.kubernetes.yaml_writer import write
 from tools import ROOT
 
@@ -21,13 +29,28 @@ appVersion: "{__version__}"
 kubeVersion: ">=1.29.0-0"
 """
 # JSON Schema cannot compare two values. Without `replicas`, Kubernetes starts one pod.
+# Helm cannot parse TOML, so it finds the names in `settings` by line, unless a string spans lines.
 CHECKS = """\
 {{- $replicas := ternary 1 (int .Values.replicas) (kindIs "invalid" .Values.replicas) }}
 {{- $voters := int .Values.voters }}
 {{- if and (gt $replicas 0) (lt $replicas $voters) }}
 {{- fail (printf MESSAGE $replicas $voters) }}
 {{- end }}
-""".replace("MESSAGE", json.dumps(TOO_FEW_REPLICAS))
+{{- $address := .Values.kafkaAdvertise | default "{ordinal}" }}
+{{- if and (gt $replicas 1) (not (contains "{ordinal}" $address)) }}
+{{- fail SHARED }}
+{{- end }}
+{{- $settings := .Values.settings | default "" }}
+{{- if not (regexMatch `"{3}|'{3}` $settings) }}
+{{- range regexFindAll "(?m)^[[:blank:]]*[A-Za-z0-9_.-]+" $settings -1 }}
+{{- if not (has (trim .) (regexFindAll "[a-z0-9_]+" ($.Files.Get "setting-names.txt") -1)) }}
+{{- fail (printf "settings: %s is not a setting of the broker" (trim .)) }}
+{{- end }}
+{{- end }}
+{{- end }}
+""".replace("MESSAGE", json.dumps(TOO_FEW_REPLICAS)).replace(
+    "SHARED", json.dumps(SHARED_KAFKA_ADDRESS)
+)
 
 
 def values() -> str:
@@ -71,6 +94,7 @@ def files() -> dict[str, str]:
         "Chart.yaml": CHART,
         "values.yaml": values(),
         "values.schema.json": schema(),
+        "setting-names.txt": "\n".join([*settings_of(BrokerConfig), *RENAMED_SETTINGS, ""]),
         "templates/cluster.yaml": HEAD + CHECKS + write(documents()),
     }
 

@@ -18,6 +18,12 @@ voters: 3
 # Settings of the brokers, as lines of TOML.
 settings: ""
 
+# Serve Kafka clients on port 9094.
+kafka: true
+
+# HOST:PORT of each pod for Kafka clients; {ordinal} is its number. Default: pod DNS.
+kafkaAdvertise: ""
+
 # Secret with ca.crt and ca.key. Without it there is no encryption and no login.
 securitySecret: ""
 
@@ -29,6 +35,15 @@ filesSecret: ""
 
 # Service account of the pods, for a workload identity.
 serviceAccount: "default"
+
+# Mount the account's token, to read the OAuth keys of Kubernetes' API server.
+serviceAccountToken: false
+
+# User and group ID of the brokers.
+runAsUser: 10001
+
+# Ignore runAsUser, and let the platform assign the IDs, as OpenShift requires.
+assignedUser: false
 
 # Size of each broker's volume.
 storage: "20Gi"
@@ -51,10 +66,10 @@ tolerations: []
 # Annotations of the brokers' pods.
 podAnnotations: {}
 
-# NetworkPolicy peers that may reach the brokers; [] for everybody.
+# NetworkPolicy peers that may reach every port; [] for everybody.
 clients: []
 
-# NetworkPolicy peers that may read metrics; [] for everybody.
+# Further peers that may reach the HTTP port; [] for everybody.
 monitors: []
 
 # Have the Prometheus operator scrape metrics. Needs its CRDs.

@@ -18,8 +18,10 @@ import pytest
 from streambus_broker.kubernetes.command import manifests
 from streambus_broker.security.credentials import Credentials
 from streambus_client import Admin, Security
+from streambus_protocol.kafka.messages.metadata import MetadataRequest
 from tests.repository.conftest import ROOT
 from tests.repository.test_kubernetes import by_name
+from tests.support.kafka_client import KafkaClient
 from tests.support.ports import free_ports
 from tests.support.waiting import wait_until
 
@@ -40,7 +42,7 @@ class Pods:
         (folder / "scripts").mkdir()
         for name, content in files.items():
             (folder / "scripts" / name).write_text(content)
-        self.clients, self._http = free_ports(4), free_ports(4)
+        self.clients, self.kafka, self._http = free_ports(4), free_ports(4), free_ports(4)
         self._certificates = certificates
         self.processes: dict[int, subprocess.Popen[bytes]] = {}
 
@@ -55,6 +57,7 @@ class Pods:
             "SCRATCH": str(scratch), "XDG_CONFIG_HOME": str(scratch / "config"),
             "CERTIFICATES": str(self._certificates or "/nowhere"),
             "CLIENT_PORT": str(self.clients[ordinal]), "HTTP_PORT": str(self._http[ordinal]),
+            "KAFKA_PORT": str(self.kafka[ordinal]), "PYTHONPATH": os.environ.get("PYTHONPATH", ""),
             "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
         }  # fmt: skip
         (self._folder / f"volume-{ordinal}").mkdir(exist_ok=True)
@@ -90,6 +93,11 @@ class Pods:
         except OSError:
             return False
 
+    def kafka_addresses(self, tls: ssl.SSLContext | None = None) -> set[tuple[str, int]]:
+        """The addresses that the first pod gives to Kafka clients."""
+        with KafkaClient(f"127.0.0.1:{self.kafka[0]}", tls) as client:
+            return {(each.host, each.port) for each in client.ask(MetadataRequest(()), 9).brokers}
+
     def wait(self, *ordinals: int) -> None:
         for ordinal, probe in itertools.product(
             ordinals, ("startupProbe", "readinessProbe", "livenessProbe")
@@ -117,6 +125,7 @@ def test_the_containers_commands_form_a_cluster_that_grows(tmp_path: Path) -> No
             pods.start(3)
             pods.wait(3)
             members = admin.describe_cluster().members
+        wait_until(lambda: pods.kafka_addresses() == {("127.0.0.1", port) for port in pods.kafka})
         assert [(each.node_id, each.state, each.rack) for each in members] == [
             (number, "alive", f"zone-{number - 1}") for number in range(1, 5)
         ]
@@ -127,7 +136,8 @@ def test_with_a_secret_of_certificates_everything_is_encrypted(tmp_path: Path) -
     """The secret is made by the commands of the guide."""
     secret = tmp_path / "made" / "security"
     with ExitStack() as stack:
-        pods = Pods(tmp_path, {"securitySecret": "certificates"}, secret)
+        values = {"securitySecret": "certificates", "kafkaAdvertise": "k{ordinal}.example:9094"}
+        pods = Pods(tmp_path, values, secret)
         stack.callback(pods.end)
         guide = (ROOT / "docs/operations/kubernetes.md").read_text(encoding="utf-8")
         (block,) = (each for each in guide.split("```") if "security init" in each)
@@ -144,3 +154,16 @@ def test_with_a_secret_of_certificates_everything_is_encrypted(tmp_path: Path) -
         credentials = Credentials(str(tmp_path / "scratch-2" / "security"), 3, optional=False)
         assert credentials.has_authority, "nobody would renew the certificate"
         assert {"bus", "bus.shop.svc"} <= set(credentials.hosts), "clients begin at the service"
+        assert "k2.example" in credentials.hosts
+        outside = {(f"k{ordinal}.example", 9094) for ordinal in range(3)}
+        wait_until(lambda: pods.kafka_addresses(profile.context()) == outside)
+
+
+def test_settings_override_the_charts_kafka_address(tmp_path):
+    settings = ' "kafka_advertise"="own.example:1" # no final newline'
+    with ExitStack() as stack:
+        pods = Pods(tmp_path, {"replicas": 1, "voters": 1, "settings": settings}, None)
+        stack.callback(pods.end)
+        pods.start(0)
+        pods.wait(0)
+        assert pods.kafka_addresses() == {("own.example", 1)}

@@ -30,6 +30,10 @@ CHOSEN: dict[str, dict[str, Any]] = {
         "nodeSelector": {"disk": "ssd"}, "podAnnotations": {"a": "b"},
         "clients": [{"namespaceSelector": {}}], "image": "registry.example/streambus:1",
     },
+    "native": {"kafka": False, "assignedUser": True, "serviceAccountToken": True},
+    "outside": {"kafkaAdvertise": "k{ordinal}.example:3100{ordinal}", "runAsUser": 1000680000},
+    "missing": {"kafka": None, "kafkaAdvertise": None, "runAsUser": None, "assignedUser": None},
+    "lines": {"settings": '# a comment\nlog_levels = """\nnetwork=debug"""\n'},
     "stopped": {"replicas": 0, "voters": "3", "securitySecret": False, "serviceMonitor": "true"},
 }  # fmt: skip
 REFUSED = [
@@ -42,6 +46,13 @@ REFUSED = [
     ({"securitySecret": {"name": "x"}}, "securitySecret"),
     ({"serviceMonitor": "false"}, "serviceMonitor"),
     ({"settings": {"rack": "a"}}, "settings"),
+    ({"settings": 'rack = "a"\n oauth_isuer = "x"'}, "oauth_isuer"),
+    ({"kafka": "false"}, "kafka"),
+    ({"kafkaAdvertise": "k{pod}:9094"}, "kafkaAdvertise"),
+    ({"kafkaAdvertise": "kafka.example:9094"}, "each broker needs its own address"),
+    ({"runAsUser": 0}, "runAsUser"),
+    ({"storage": "20GB"}, "storage"),
+    ({"imagePullPolicy": "always"}, "imagePullPolicy"),
 ]
 
 
@@ -127,3 +138,29 @@ def test_the_schema_and_the_command_accept_the_same_types():
         for value in samples:
             expected = validator.is_valid(defaults() | {name: value})
             assert type_of(name).accepts(value) == expected, (name, value)
+
+
+@pytest.mark.parametrize("settings", ["rack = a", 'log_level = "loud"'])
+def test_the_command_refuses_settings_with_which_no_broker_starts(settings):
+    with pytest.raises(InvalidValueError, match="settings"):
+        manifests({"settings": settings}, "bus", "shop")
+
+
+@pytest.mark.parametrize(("kafka", "ports"), [(True, {9092, 9094, 9192}), (False, {9092, 9192})])
+def test_clients_reach_every_served_port(kafka, ports):
+    clients = [{"namespaceSelector": {}}]
+    values = {"kafka": kafka, "clients": clients, "monitors": [{"podSelector": {}}]}
+    found = by_name(manifests(values, "bus", "shop"))
+    (rule,) = (e for e in found["NetworkPolicy", "bus"]["spec"]["ingress"] if e["from"] == clients)
+    for part in (rule, found["Service", "bus"]["spec"], found["Service", "bus-brokers"]["spec"]):
+        assert {each["port"] for each in part["ports"]} == ports
+
+
+@pytest.mark.parametrize(
+    ("values", "user"),
+    [({"runAsUser": None}, 10001), ({"runAsUser": 7}, 7), ({"assignedUser": True}, None)],
+)
+def test_the_user_is_chosen_or_left_to_the_platform(values, user):
+    pod = by_name(manifests(values, "bus", "shop"))["StatefulSet", "bus"]["spec"]["template"]
+    context = pod["spec"]["securityContext"]
+    assert {context.get(key) for key in ("runAsUser", "runAsGroup", "fsGroup")} == {user}

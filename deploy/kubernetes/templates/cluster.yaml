@@ -4,6 +4,18 @@
 {{- if and (gt $replicas 0) (lt $replicas $voters) }}
 {{- fail (printf "replicas (%d) must be at least voters (%d), or 0 to stop the cluster; for a new cluster of one broker, set voters=1 too" $replicas $voters) }}
 {{- end }}
+{{- $address := .Values.kafkaAdvertise | default "{ordinal}" }}
+{{- if and (gt $replicas 1) (not (contains "{ordinal}" $address)) }}
+{{- fail "kafkaAdvertise must contain {ordinal}: each broker needs its own address" }}
+{{- end }}
+{{- $settings := .Values.settings | default "" }}
+{{- if not (regexMatch `"{3}|'{3}` $settings) }}
+{{- range regexFindAll "(?m)^[[:blank:]]*[A-Za-z0-9_.-]+" $settings -1 }}
+{{- if not (has (trim .) (regexFindAll "[a-z0-9_]+" ($.Files.Get "setting-names.txt") -1)) }}
+{{- fail (printf "settings: %s is not a setting of the broker" (trim .)) }}
+{{- end }}
+{{- end }}
+{{- end }}
 ---
 apiVersion: "v1"
 kind: "ConfigMap"
@@ -20,10 +32,26 @@ data:
     number=$(( ${POD_NAME##*-} + 1 ))
     data="$DATA_ROOT/data"
     address() { echo "$RELEASE-$(( $1 - 1 )).$DOMAIN:$CLIENT_PORT"; }
-    printf %s "$SETTINGS" > "$SCRATCH/broker.toml"
+    own="$(address "$number")"
+    hosts="${own%:*}"
+    printf '%s\n' "$SETTINGS" > "$SCRATCH/broker.toml"
+    written() { grep -E "^[[:blank:]\"']*$1[[:blank:]\"']*=" "$SCRATCH/broker.toml" || true; }
+    default() { [ -n "$(written "$1")" ] || echo "$1 = '$2'" >> "$SCRATCH/broker.toml"; }
+    if [ -n "${KAFKA_PORT:-}" ]; then
+      kafka="${own%:*}:$KAFKA_PORT"
+      if [ -n "${KAFKA_ADVERTISE:-}" ]; then
+        kafka="$(echo "$KAFKA_ADVERTISE" | sed "s/{ordinal}/${POD_NAME##*-}/g")"
+        hosts="$hosts,${kafka%:*}"
+      fi
+      default kafka_listen "$LISTEN:$KAFKA_PORT"
+      # The pod's address would be wrong for a listener that the user has put on another port.
+      case "${STREAMBUS_KAFKA_LISTEN:-$(written kafka_listen)}" in
+        *":$KAFKA_PORT"*) default kafka_advertise "$kafka" ;;
+      esac
+    fi
     set -- serve --config "$SCRATCH/broker.toml" --node-id "$number" --data-dir "$data" \
-      --listen "$LISTEN:$CLIENT_PORT" --http "$LISTEN:$HTTP_PORT" --advertise "$(address "$number")" \
-      --rack "${ZONE:-}"
+      --listen "$LISTEN:$CLIENT_PORT" --http "$LISTEN:$HTTP_PORT" --advertise "$own"
+    [ -z "${ZONE:-}" ] || set -- "$@" --rack "$ZONE"
     if [ "$number" -le "$VOTERS" ]; then
       voters=""
       each=1
@@ -41,10 +69,9 @@ data:
       security="$SCRATCH/security"
       mkdir -p -m 700 "$security"
       install -m 600 "$CERTIFICATES"/ca* "$security"
-      own="$(address "$number")"
       service="$RELEASE.$NAMESPACE"
       streambus security issue --data-dir "$SCRATCH" --to "$security" \
-        "$number@${own%:*},$RELEASE,$service,$service.svc,$service.svc.cluster.local"
+        "$number@$hosts,$RELEASE,$service,$service.svc,$service.svc.cluster.local"
       # The profile for `kubectl exec POD -- streambus ...`.
       streambus security issue --data-dir "$SCRATCH" --to "$XDG_CONFIG_HOME/streambus/default" admin
       set -- "$@" --security "$security"
@@ -73,6 +100,10 @@ spec:
       port: 9092
     - name: "http"
       port: 9192
+    {{- if .Values.kafka }}
+    - name: "kafka"
+      port: 9094
+    {{- end }}
 ---
 apiVersion: "v1"
 kind: "Service"
@@ -91,6 +122,10 @@ spec:
       port: 9092
     - name: "http"
       port: 9192
+    {{- if .Values.kafka }}
+    - name: "kafka"
+      port: 9094
+    {{- end }}
 ---
 apiVersion: "policy/v1"
 kind: "PodDisruptionBudget"
@@ -133,6 +168,10 @@ spec:
     - from: {{ toJson .Values.clients }}
       ports:
         - port: 9092
+        - port: 9192
+        {{- if .Values.kafka }}
+        - port: 9094
+        {{- end }}
     - from: {{ toJson .Values.monitors }}
       ports:
         - port: 9192
@@ -161,15 +200,21 @@ spec:
       annotations: {{ toJson .Values.podAnnotations }}
     spec:
       serviceAccountName: {{ toJson .Values.serviceAccount }}
-      automountServiceAccountToken: false
+      automountServiceAccountToken: {{ if .Values.serviceAccountToken }}true{{ else }}false{{ end }}
       enableServiceLinks: false
       imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
       terminationGracePeriodSeconds: 60
       securityContext:
         runAsNonRoot: true
-        runAsUser: 10001
-        runAsGroup: 10001
-        fsGroup: 10001
+        {{- if not .Values.assignedUser }}
+        runAsUser: {{ .Values.runAsUser | default 10001 | toJson }}
+        {{- end }}
+        {{- if not .Values.assignedUser }}
+        runAsGroup: {{ .Values.runAsUser | default 10001 | toJson }}
+        {{- end }}
+        {{- if not .Values.assignedUser }}
+        fsGroup: {{ .Values.runAsUser | default 10001 | toJson }}
+        {{- end }}
         fsGroupChangePolicy: "OnRootMismatch"
         seccompProfile:
           type: "RuntimeDefault"
@@ -231,17 +276,29 @@ spec:
                   fieldPath: "metadata.labels['topology.kubernetes.io/zone']"
             - name: "VOTERS"
               value: {{ .Values.voters | toString | toJson }}
+            {{- if .Values.kafka }}
+            - name: "KAFKA_PORT"
+              value: "9094"
+            {{- end }}
+            {{- if .Values.kafkaAdvertise }}
+            - name: "KAFKA_ADVERTISE"
+              value: {{ toJson .Values.kafkaAdvertise }}
+            {{- end }}
           envFrom: {{ toJson .Values.envFrom }}
           ports:
             - name: "clients"
               containerPort: 9092
             - name: "http"
               containerPort: 9192
+            {{- if .Values.kafka }}
+            - name: "kafka"
+              containerPort: 9094
+            {{- end }}
           startupProbe:
             httpGet:
               path: "/health/started"
               port: "http"
-              scheme: {{ if .Values.securitySecret }}HTTPS{{ else }}HTTP{{ end }}
+              scheme: {{ if .Values.securitySecret }}"HTTPS"{{ else }}"HTTP"{{ end }}
             timeoutSeconds: 5
             periodSeconds: 2
             failureThreshold: 450
@@ -249,7 +306,7 @@ spec:
             httpGet:
               path: "/health/ready"
               port: "http"
-              scheme: {{ if .Values.securitySecret }}HTTPS{{ else }}HTTP{{ end }}
+              scheme: {{ if .Values.securitySecret }}"HTTPS"{{ else }}"HTTP"{{ end }}
             timeoutSeconds: 5
             periodSeconds: 5
             failureThreshold: 2
@@ -257,7 +314,7 @@ spec:
             httpGet:
               path: "/health/live"
               port: "http"
-              scheme: {{ if .Values.securitySecret }}HTTPS{{ else }}HTTP{{ end }}
+              scheme: {{ if .Values.securitySecret }}"HTTPS"{{ else }}"HTTP"{{ end }}
             timeoutSeconds: 5
             periodSeconds: 10
             failureThreshold: 6
@@ -334,14 +391,14 @@ spec:
   endpoints:
     - port: "http"
       path: "/metrics"
-      scheme: {{ if .Values.securitySecret }}https{{ else }}http{{ end }}
+      scheme: {{ if .Values.securitySecret }}"https"{{ else }}"http"{{ end }}
       interval: "15s"
       relabelings:
         - targetLabel: "job"
           replacement: "streambus-{{ .Release.Namespace }}-{{ .Release.Name }}"
     - port: "http"
       path: "/metrics/kafka"
-      scheme: {{ if .Values.securitySecret }}https{{ else }}http{{ end }}
+      scheme: {{ if .Values.securitySecret }}"https"{{ else }}"http"{{ end }}
       interval: "15s"
       relabelings:
         - targetLabel: "job"

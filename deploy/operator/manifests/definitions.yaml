@@ -46,6 +46,7 @@ spec:
                 imagePullPolicy:
                   type: "string"
                   description: "When a node pulls the image."
+                  pattern: "^(Always|IfNotPresent|Never)?$"
                 imagePullSecrets:
                   type: "array"
                   items:
@@ -69,6 +70,13 @@ spec:
                 settings:
                   type: "string"
                   description: "Settings of the brokers, as lines of TOML."
+                kafka:
+                  type: "boolean"
+                  description: "Serve Kafka clients on port 9094."
+                kafkaAdvertise:
+                  type: "string"
+                  description: "HOST:PORT of each pod for Kafka clients; {ordinal} is its number. Default: pod DNS."
+                  pattern: "^(([A-Za-z0-9.-]|\\{ordinal\\})+:([0-9]|\\{ordinal\\}){1,5})?$"
                 securitySecret:
                   type: "string"
                   description: "Secret with your own ca.crt and ca.key."
@@ -85,6 +93,16 @@ spec:
                 serviceAccount:
                   type: "string"
                   description: "Service account of the pods, for a workload identity."
+                serviceAccountToken:
+                  type: "boolean"
+                  description: "Mount the account's token, to read the OAuth keys of Kubernetes' API server."
+                runAsUser:
+                  type: "integer"
+                  minimum: 1
+                  description: "User and group ID of the brokers."
+                assignedUser:
+                  type: "boolean"
+                  description: "Ignore runAsUser, and let the platform assign the IDs, as OpenShift requires."
                 storage:
                   type: "string"
                   description: "Size of each broker's volume."
@@ -119,13 +137,13 @@ spec:
                   items:
                     type: "object"
                     x-kubernetes-preserve-unknown-fields: true
-                  description: "NetworkPolicy peers that may reach the brokers; [] for everybody."
+                  description: "NetworkPolicy peers that may reach every port; [] for everybody."
                 monitors:
                   type: "array"
                   items:
                     type: "object"
                     x-kubernetes-preserve-unknown-fields: true
-                  description: "NetworkPolicy peers that may read metrics; [] for everybody."
+                  description: "Further peers that may reach the HTTP port; [] for everybody."
                 serviceMonitor:
                   type: "boolean"
                   description: "Have the Prometheus operator scrape metrics. Needs its CRDs."
@@ -288,7 +306,7 @@ spec:
                 name:
                   type: "string"
                   description: "Name of the user; by default the resource's."
-                  maxLength: 100
+                  minLength: 1
               required:
                 - "cluster"
               x-kubernetes-validations:
@@ -344,7 +362,7 @@ spec:
                 to:
                   type: "string"
                   description: "A user's name, or role:NAME."
-                  pattern: "^(role:)?[A-Za-z0-9._-]{1,100}$"
+                  minLength: 1
                 rights:
                   type: "array"
                   items:

@@ -48,9 +48,7 @@ spec:
     spec:
       serviceAccountName: streambus-operator
       securityContext:
-        runAsNonRoot: true
-        runAsUser: 10001
-        runAsGroup: 10001
+        runAsNonRoot: true  # as the image's user, or as one that the platform assigns
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: operator

@@ -12,6 +12,7 @@ from contextlib import closing
 from pathlib import Path
 from typing import Any
 
+from streambus_broker.kubernetes.values import IMAGE_USER
 from tests.deploy.kubernetes.control_plane import BRIDGE, HOST, PORT, SUBNET
 from tests.repository.conftest import ROOT
 
@@ -102,7 +103,8 @@ class Container:
 
     def execute(self, command: list[str]) -> subprocess.Popen[bytes]:
         """Start a command inside the container."""
-        root, user = self._folder / "root", self._pod["spec"]["securityContext"]["runAsUser"]
+        root = self._folder / "root"
+        user = self._pod["spec"]["securityContext"].get("runAsUser", IMAGE_USER)
         mounts = [
             *(
                 (self._volumes[each["name"]], each["mountPath"], "rw")

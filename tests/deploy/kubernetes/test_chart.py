@@ -7,9 +7,12 @@ from typing import TYPE_CHECKING
 import pytest
 
 from streambus_client import Admin, Security
+from streambus_protocol.kafka.messages.metadata import MetadataRequest
 from tests.cluster.background_load import TOPIC, Loads
 from tests.deploy.kubernetes.control_plane import CORE, ControlPlane, eventually
+from tests.repository.conftest import ROOT
 from tests.support.guides import commands
+from tests.support.kafka_client import KafkaClient
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -28,13 +31,25 @@ def test_the_chart_runs_a_cluster(plane: ControlPlane, nodes: Nodes, tmp_path: P
 
     plane.run(commands("kubernetes", "Certificates")[0], tmp_path)
     install = commands("kubernetes", "Install")[1].strip()
-    plane.run(f"{install} --set securitySecret=streambus-authority; {ROLLED_OUT}")
+    guide = (ROOT / "docs/operations/kubernetes.md").read_text(encoding="utf-8")
+    (login,) = (each for each in guide.split("```") if "oauth_issuer" in each)
+    (tmp_path / "values.yaml").write_text(login.removeprefix("yaml\n"))
+    plane.run(f"{install} -f {tmp_path}/values.yaml; {ROLLED_OUT}")
     (inside,) = commands("kubernetes", "Commands and backups")
     assert nodes.containers["streambus-0"].execute(inside.split(" -- ")[1].split()).wait() == 0
     security = Security.from_profile(f"{plane.folder}/.config/streambus/default")
     with Admin(SERVICE, security=security) as admin:
         admin.create_topic(TOPIC, partitions=3)
         racks = {each.rack for each in admin.describe_cluster().members}
+        admin.alter_grants("system:serviceaccount:default:default", add=[f"read {TOPIC}"])
+    token = plane.run("kubectl create token default --audience streambus").strip()
+    with Admin(SERVICE, security=Security(security.authority, token=token)) as account:
+        eventually(account.list_topics, "the grant reaches the broker")
+    with KafkaClient("streambus:9094", security.context()) as client:
+        brokers = client.ask(MetadataRequest(()), 9).brokers
+    assert {(each.host, each.port) for each in brokers} == {
+        (f"streambus-{ordinal}.streambus-brokers.default.svc", 9094) for ordinal in range(3)
+    }
     with Loads(SERVICE, 3, security, pause_s=0.2) as loads:
         upgrade = "helm upgrade streambus deploy/kubernetes --reuse-values"
         plane.run(f"{upgrade} --set 'settings=default_partitions = 2'; {ROLLED_OUT}")

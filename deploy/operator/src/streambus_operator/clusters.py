@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from lightkube.utils.quantity import parse_quantity
 
 from streambus_broker.kubernetes.command import manifests
-from streambus_broker.kubernetes.values import CHOICES
+from streambus_broker.kubernetes.values import CHOICES, InvalidValueError
 from streambus_operator.access import administer, authority_name, bootstrap_ca
 from streambus_operator.errors import BlockedError
 from streambus_operator.observing import CLAIM, by_broker, observe
@@ -35,7 +35,7 @@ def reconcile(api: Kubernetes, cluster: Document) -> Outcome:
 
     Raises:
         BlockedError: An object or a volume belongs to another cluster, the CA is missing,
-            or the brokers have bootstrapped a new cluster.
+            a value is invalid, or the brokers have bootstrapped a new cluster.
         KubernetesError: The API server refuses a request.
         ClientError: The brokers reject the step, or do not respond.
 
@@ -92,7 +92,11 @@ def _apply_manifests(api: Kubernetes, cluster: Document) -> None:
     values["securitySecret"] = authority_name(cluster)
     if values.get("clients"):
         values["clients"] = [*values["clients"], _OPERATOR]
-    for document in manifests(values, name, api.namespace):
+    try:
+        documents = manifests(values, name, api.namespace)
+    except InvalidValueError as error:
+        raise BlockedError(str(error)) from error
+    for document in documents:
         kind, metadata = document["kind"], document["metadata"]
         present = api.get(kind, metadata["name"])
         if present is not None and not is_owned(present, cluster):

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from streambus_broker.kubernetes.values import CHOICES
+from streambus_broker.kubernetes.values import CHOICES, type_of
 from streambus_broker.kubernetes.yaml_writer import write
 from streambus_operator.resources import (
     CLUSTER,
@@ -54,6 +54,8 @@ def _immutable(*names: str) -> list[Document]:
 
 def _cluster() -> Document:
     fields = {name: _field(type(each.default), each.meaning) for name, each in CHOICES.items()}
+    for key in ("imagePullPolicy", "kafkaAdvertise"):
+        fields[key] |= {"pattern": type_of(key).pattern}
     fields["voters"] |= {"default": 3, "enum": [1, 3, 5]}
     fields["storage"] |= {"pattern": r"^[0-9]+(\.[0-9]+)?[MGTP]i?$"}
     fields |= {
@@ -108,15 +110,13 @@ def _topic() -> Document:
 
 
 def _user() -> Document:
-    name = _field(str, "Name of the user; by default the resource's.", maxLength=100)
+    name = _field(str, "Name of the user; by default the resource's.", minLength=1)
     return _in_cluster(USER, {"name": name}, "name")
 
 
 def _grant() -> Document:
     fields = {
-        "to": _field(
-            str, "A user's name, or role:NAME.", pattern="^(role:)?[A-Za-z0-9._-]{1,100}$"
-        ),
+        "to": _field(str, "A user's name, or role:NAME.", minLength=1),
         "rights": _field(list, "Such as `write orders.*` or `role:billing`.", items=_TYPES[str]),
     }
     return _in_cluster(GRANT, fields, "to", required=("to", "rights"))

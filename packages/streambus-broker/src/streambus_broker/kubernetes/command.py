@@ -8,8 +8,8 @@ import typer
 
 from streambus_broker.errors import BrokerError
 from streambus_broker.kubernetes.documents import documents
-from streambus_broker.kubernetes.values import resolve_values
-from streambus_broker.kubernetes.yaml_writer import IfSet, resolve, write
+from streambus_broker.kubernetes.values import deep_merge, resolve_values
+from streambus_broker.kubernetes.yaml_writer import resolve, write
 from streambus_client.errors import InputError
 from streambus_client.inputs import options
 from streambus_client.inputs.documents import check_depth, parse_json
@@ -35,12 +35,7 @@ def manifests(given: dict[str, Any], name: str, namespace: str) -> list[dict[str
         UnknownValueError: There is no such value.
         InvalidValueError: A value has the wrong type, or contradicts another value.
     """
-    values = resolve_values(given)
-    return [
-        resolve(document, values, name, namespace)
-        for document in documents()
-        if not isinstance(document, IfSet) or values[document.name]
-    ]
+    return list(resolve(documents(), resolve_values(given), name, namespace))
 
 
 @app.command()
@@ -74,7 +69,7 @@ def manifest(
     given: dict[str, Any] = {}
     for path in file or ():
         with options.usage_errors("--values"):
-            given |= _read(path)
+            given = deep_merge(given, _read(path))
     for text in value or ():
         key, equals, content = text.partition("=")
         if not equals:

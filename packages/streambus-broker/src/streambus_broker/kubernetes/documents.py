@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from streambus_broker.kubernetes.values import IMAGE_USER
 from streambus_broker.kubernetes.yaml_writer import (
     NAME,
     NAMESPACE,
@@ -13,7 +14,7 @@ from streambus_broker.kubernetes.yaml_writer import (
     Value,
 )
 
-CLIENTS, HTTP = 9092, 9192
+CLIENTS, KAFKA, HTTP = 9092, 9094, 9192
 DATA = "/var/lib/streambus"
 SCRATCH = "/tmp"  # noqa: S108 - the pod's own
 SCRIPTS = "/etc/streambus/scripts"
@@ -30,10 +31,26 @@ set -eu
 number=$(( ${POD_NAME##*-} + 1 ))
 data="$DATA_ROOT/data"
 address() { echo "$RELEASE-$(( $1 - 1 )).$DOMAIN:$CLIENT_PORT"; }
-printf %s "$SETTINGS" > "$SCRATCH/broker.toml"
+own="$(address "$number")"
+hosts="${own%:*}"
+printf '%s\\n' "$SETTINGS" > "$SCRATCH/broker.toml"
+written() { grep -E "^[[:blank:]\\"']*$1[[:blank:]\\"']*=" "$SCRATCH/broker.toml" || true; }
+default() { [ -n "$(written "$1")" ] || echo "$1 = '$2'" >> "$SCRATCH/broker.toml"; }
+if [ -n "${KAFKA_PORT:-}" ]; then
+  kafka="${own%:*}:$KAFKA_PORT"
+  if [ -n "${KAFKA_ADVERTISE:-}" ]; then
+    kafka="$(echo "$KAFKA_ADVERTISE" | sed "s/{ordinal}/${POD_NAME##*-}/g")"
+    hosts="$hosts,${kafka%:*}"
+  fi
+  default kafka_listen "$LISTEN:$KAFKA_PORT"
+  # The pod's address would be wrong for a listener that the user has put on another port.
+  case "${STREAMBUS_KAFKA_LISTEN:-$(written kafka_listen)}" in
+    *":$KAFKA_PORT"*) default kafka_advertise "$kafka" ;;
+  esac
+fi
 set -- serve --config "$SCRATCH/broker.toml" --node-id "$number" --data-dir "$data" \\
-  --listen "$LISTEN:$CLIENT_PORT" --http "$LISTEN:$HTTP_PORT" --advertise "$(address "$number")" \\
-  --rack "${ZONE:-}"
+  --listen "$LISTEN:$CLIENT_PORT" --http "$LISTEN:$HTTP_PORT" --advertise "$own"
+[ -z "${ZONE:-}" ] || set -- "$@" --rack "$ZONE"
 if [ "$number" -le "$VOTERS" ]; then
   voters=""
   each=1
@@ -51,10 +68,9 @@ if [ -d "$CERTIFICATES" ]; then
   security="$SCRATCH/security"
   mkdir -p -m 700 "$security"
   install -m 600 "$CERTIFICATES"/ca* "$security"
-  own="$(address "$number")"
   service="$RELEASE.$NAMESPACE"
   streambus security issue --data-dir "$SCRATCH" --to "$security" \\
-    "$number@${own%:*},$RELEASE,$service,$service.svc,$service.svc.cluster.local"
+    "$number@$hosts,$RELEASE,$service,$service.svc,$service.svc.cluster.local"
   # The profile for `kubectl exec POD -- streambus ...`.
   streambus security issue --data-dir "$SCRATCH" --to "$XDG_CONFIG_HOME/streambus/default" admin
   set -- "$@" --security "$security"
@@ -89,7 +105,11 @@ def _resource(kind: str, version: str, name: str, spec: Any, key: str = "spec") 
 
 
 def _service(name: str, more: dict[str, Any], labels: dict[str, str]) -> dict[str, Any]:
-    ports = [{"name": "clients", "port": CLIENTS}, {"name": "http", "port": HTTP}]
+    ports = [
+        {"name": "clients", "port": CLIENTS},
+        {"name": "http", "port": HTTP},
+        IfSet("kafka", {"name": "kafka", "port": KAFKA}),
+    ]
     service = _resource("Service", "v1", name, {**more, "selector": LABELS, "ports": ports})
     service["metadata"]["labels"] = LABELS | labels
     return service
@@ -106,12 +126,14 @@ def _disruption_budget() -> dict[str, Any]:
 
 def _network_policy() -> dict[str, Any]:
     brokers = {"podSelector": {"matchLabels": LABELS}}
+    # Clients need the HTTP port for the schema registry.
+    all_ports = [{"port": CLIENTS}, {"port": HTTP}, IfSet("kafka", {"port": KAFKA})]
     spec = {
         "podSelector": {"matchLabels": LABELS},
         "policyTypes": ["Ingress"],
         "ingress": [
             {"from": [brokers], "ports": [{"port": CLIENTS}]},
-            {"from": Value("clients"), "ports": [{"port": CLIENTS}]},
+            {"from": Value("clients"), "ports": all_ports},
             {"from": Value("monitors"), "ports": [{"port": HTTP}]},
         ],
     }
@@ -190,11 +212,14 @@ def _container() -> dict[str, Any]:
                 for name, path in fields.items()
             ),
             {"name": "VOTERS", "value": StringValue("voters")},
+            IfSet("kafka", {"name": "KAFKA_PORT", "value": str(KAFKA)}),
+            IfSet("kafkaAdvertise", {"name": "KAFKA_ADVERTISE", "value": Value("kafkaAdvertise")}),
         ],
         "envFrom": Value("envFrom"),
         "ports": [
             {"name": "clients", "containerPort": CLIENTS},
             {"name": "http", "containerPort": HTTP},
+            IfSet("kafka", {"name": "kafka", "containerPort": KAFKA}),
         ],
         **_probes(),
         # Wait until the service routes no new connections here. On SIGTERM, the broker then
@@ -226,18 +251,20 @@ def _spread(key: str) -> dict[str, Any]:
 
 
 def _stateful_set() -> dict[str, Any]:
+    # The value is missing after `helm upgrade --reuse-values` from a chart without it.
+    user = IfSet("assignedUser", Value("runAsUser", IMAGE_USER), negated=True)
     pod = {
         "serviceAccountName": Value("serviceAccount"),
-        "automountServiceAccountToken": False,
+        "automountServiceAccountToken": IfElse("serviceAccountToken", True, False),
         # A service called "streambus" would set STREAMBUS_PORT, which looks like a setting.
         "enableServiceLinks": False,
         "imagePullSecrets": Value("imagePullSecrets"),
         "terminationGracePeriodSeconds": TERMINATION_GRACE_S,
         "securityContext": {
             "runAsNonRoot": True,
-            "runAsUser": 10001,
-            "runAsGroup": 10001,
-            "fsGroup": 10001,
+            "runAsUser": user,
+            "runAsGroup": user,
+            "fsGroup": user,
             "fsGroupChangePolicy": "OnRootMismatch",
             "seccompProfile": {"type": "RuntimeDefault"},
         },

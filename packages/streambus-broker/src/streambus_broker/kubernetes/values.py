@@ -5,8 +5,13 @@ from __future__ import annotations
 import re
 from typing import Any
 
+from streambus_broker._compat import RENAMED_SETTINGS
 from streambus_broker._version import __version__
+from streambus_broker.config.broker import BrokerConfig
+from streambus_broker.config.table import parse_settings
 from streambus_broker.errors import BrokerError
+from streambus_client.errors import InputError
+from streambus_client.inputs.documents import parse_toml
 from streambus_protocol import NamedTuple
 
 
@@ -61,6 +66,7 @@ class Choice(NamedTuple):
     meaning: str
 
 
+IMAGE_USER = 10001
 CHOICES: dict[str, Choice] = {
     "image": Choice(
         f"streambus:{__version__}", "Built by `podman build -t IMAGE -f deploy/Containerfile .`"
@@ -70,12 +76,23 @@ CHOICES: dict[str, Choice] = {
     "replicas": Choice(3, "Number of brokers, at least `voters`. Remove brokers before lowering."),
     "voters": Choice(3, "Number of initial voters. Never change it after the cluster has formed."),
     "settings": Choice("", "Settings of the brokers, as lines of TOML."),
+    "kafka": Choice(True, "Serve Kafka clients on port 9094."),
+    "kafkaAdvertise": Choice(
+        "", "HOST:PORT of each pod for Kafka clients; {ordinal} is its number. Default: pod DNS."
+    ),
     "securitySecret": Choice(
         "", "Secret with ca.crt and ca.key. Without it there is no encryption and no login."
     ),
     "envFrom": Choice([], "Sources of environment variables, such as credentials for a backup."),
     "filesSecret": Choice("", "Secret that is mounted at /etc/streambus/files, for backup keys."),
     "serviceAccount": Choice("default", "Service account of the pods, for a workload identity."),
+    "serviceAccountToken": Choice(
+        False, "Mount the account's token, to read the OAuth keys of Kubernetes' API server."
+    ),
+    "runAsUser": Choice(IMAGE_USER, "User and group ID of the brokers."),
+    "assignedUser": Choice(
+        False, "Ignore runAsUser, and let the platform assign the IDs, as OpenShift requires."
+    ),
     "storage": Choice("20Gi", "Size of each broker's volume."),
     "storageClass": Choice(None, "Storage class of the volumes; null for the default class."),
     "resources": Choice(
@@ -86,8 +103,8 @@ CHOICES: dict[str, Choice] = {
     "affinity": Choice({}, "Affinity of the pods, for example to forbid two brokers on one node."),
     "tolerations": Choice([], "Taints that the brokers tolerate."),
     "podAnnotations": Choice({}, "Annotations of the brokers' pods."),
-    "clients": Choice([], "NetworkPolicy peers that may reach the brokers; [] for everybody."),
-    "monitors": Choice([], "NetworkPolicy peers that may read metrics; [] for everybody."),
+    "clients": Choice([], "NetworkPolicy peers that may reach every port; [] for everybody."),
+    "monitors": Choice([], "Further peers that may reach the HTTP port; [] for everybody."),
     "serviceMonitor": Choice(
         False, "Have the Prometheus operator scrape metrics. Needs its CRDs."
     ),
@@ -113,7 +130,23 @@ _TYPE_OF_NAME = {
     "voters": ValueType(
         "an integer of at least 1", ("integer", "string"), minimum=1, pattern="^[1-9][0-9]{0,8}$"
     ),
-    "storage": ValueType("a size such as 20Gi", ("string", "integer", "number"), 1, "."),
+    "imagePullPolicy": ValueType(
+        "Always, IfNotPresent or Never",
+        ("string", "null"),
+        pattern="^(Always|IfNotPresent|Never)?$",
+    ),
+    "kafkaAdvertise": ValueType(
+        "HOST:PORT, such as kafka-{ordinal}.example.com:9094",
+        ("string", "null"),
+        pattern=r"^(([A-Za-z0-9.-]|\{ordinal\})+:([0-9]|\{ordinal\}){1,5})?$",
+    ),
+    "runAsUser": ValueType("a user ID of at least 1", ("integer", "null"), minimum=1),
+    "storage": ValueType(
+        "a size such as 20Gi",
+        ("string", "integer", "number"),
+        minimum=1,
+        pattern=r"^\+?[0-9.]+([KMGTPE]i|[mkMGTPE]|[eE]\+?[0-9]+)?$",
+    ),
     "securitySecret": _SECRET,
     "filesSecret": _SECRET,
 }
@@ -122,6 +155,7 @@ TOO_FEW_REPLICAS = (
     " for a new cluster of one broker, set voters=1 too"
 )
 """The error message for ``replicas`` below ``voters``, shared by the command and the chart."""
+SHARED_KAFKA_ADDRESS = "kafkaAdvertise must contain {ordinal}: each broker needs its own address"
 
 
 def type_of(name: str) -> ValueType:
@@ -145,11 +179,11 @@ def defaults() -> dict[str, Any]:
 
 
 def resolve_values(given: dict[str, Any]) -> dict[str, Any]:
-    """Merge the given values over the defaults; maps merge key by key, as in Helm.
+    """Merge the given values over the defaults, and validate them.
 
     Raises:
         UnknownValueError: A value's name is unknown.
-        InvalidValueError: A value has the wrong type, or there are fewer replicas than voters.
+        InvalidValueError: A value has the wrong type, or contradicts another value.
     """
     for name, value in given.items():
         if name not in CHOICES:
@@ -157,18 +191,39 @@ def resolve_values(given: dict[str, Any]) -> dict[str, Any]:
             raise UnknownValueError(f"there is no value {name!r}; known values: {known}")
         if not type_of(name).accepts(value):
             raise InvalidValueError(f"{name} must be {type_of(name).description}: {value!r:.100}")
-    values = _deep_merge(defaults(), given)
+    values = deep_merge(defaults(), given)
     values["voters"] = int(values["voters"])
     replicas = 1 if values["replicas"] is None else values["replicas"]  # Kubernetes' default
     if 0 < replicas < values["voters"]:
         raise InvalidValueError(TOO_FEW_REPLICAS % (replicas, values["voters"]))
+    if replicas > 1 and values["kafkaAdvertise"] and "{ordinal}" not in values["kafkaAdvertise"]:
+        raise InvalidValueError(SHARED_KAFKA_ADDRESS)
+    _check_settings(values["settings"] or "")
     return values
 
 
-def _deep_merge(base: dict[str, Any], overrides: dict[str, Any]) -> dict[str, Any]:
+def _check_settings(text: str) -> None:
+    """Refuse settings with which no broker would start.
+
+    Kubernetes expands ``$(VARIABLE)`` in them, so only the broker can check such a text.
+    """
+    if "$(" in text:
+        return
+    try:
+        written = parse_toml(text, "settings")
+    except InputError as error:
+        raise InvalidValueError(str(error)) from error
+    renamed = {RENAMED_SETTINGS.get(key, key): value for key, value in written.items()}
+    _, problems = parse_settings(BrokerConfig, renamed, "settings")
+    if problems:
+        raise InvalidValueError("; ".join(map(str, problems)))
+
+
+def deep_merge(base: dict[str, Any], overrides: dict[str, Any]) -> dict[str, Any]:
+    """Merge two sets of values; maps merge key by key, as in Helm."""
     merged = dict(base)
     for name, value in overrides.items():
         old = merged.get(name)
         both = isinstance(old, dict) and isinstance(value, dict)
-        merged[name] = _deep_merge(old, value) if both else value  # type: ignore[arg-type]  # both are
+        merged[name] = deep_merge(old, value) if both else value  # type: ignore[arg-type]  # both are
     return merged

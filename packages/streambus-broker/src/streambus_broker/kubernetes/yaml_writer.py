@@ -19,9 +19,10 @@ NAME, NAMESPACE = "$(release)", "$(namespace)"
 
 
 class Value(NamedTuple):
-    """A placeholder for a chart value."""
+    """A placeholder for a chart value; ``fallback``, if given, replaces a missing or empty one."""
 
     name: str
+    fallback: int | None = None
 
 
 class StringValue(NamedTuple):
@@ -34,15 +35,19 @@ class IfElse(NamedTuple):
     """Renders as ``given`` if the chart value ``name`` is set and not empty, else ``missing``."""
 
     name: str
-    given: str
-    missing: str
+    given: str | bool
+    missing: str | bool
 
 
 class IfSet(NamedTuple):
-    """A map entry, list item or document that is present only if a chart value is set."""
+    """A map entry, list item or document that is present only if a chart value is set.
+
+    With ``negated``, it is present only if the value is not set.
+    """
 
     name: str
     content: Any
+    negated: bool = False
 
 
 def resolve(part: Any, values: Mapping[str, Any], name: str, namespace: str) -> Any:
@@ -52,7 +57,7 @@ def resolve(part: Any, values: Mapping[str, Any], name: str, namespace: str) -> 
         return resolve(part, values, name, namespace)
 
     if isinstance(part, Value):
-        return values[part.name]
+        return values[part.name] if part.fallback is None else values[part.name] or part.fallback
     if isinstance(part, StringValue):
         return str(values[part.name])
     if isinstance(part, IfElse):
@@ -69,7 +74,11 @@ def resolve(part: Any, values: Mapping[str, Any], name: str, namespace: str) -> 
 
 
 def _is_included(part: Any, values: Mapping[str, Any]) -> bool:
-    return not isinstance(part, IfSet) or bool(values[part.name])
+    return not isinstance(part, IfSet) or bool(values[part.name]) != part.negated
+
+
+def _condition(part: IfSet) -> str:
+    return f"{{{{- if {'not ' if part.negated else ''}.Values.{part.name} }}}}"
 
 
 def write(documents: list[Any]) -> str:
@@ -80,7 +89,7 @@ def write(documents: list[Any]) -> str:
     lines: list[str] = []
     for document in documents:
         if isinstance(document, IfSet):
-            lines += [f"{{{{- if .Values.{document.name} }}}}", "---"]
+            lines += [_condition(document), "---"]
             lines += [*_lines(document.content, 0), "{{- end }}"]
         else:
             lines += ["---", *_lines(document, 0)]
@@ -96,7 +105,7 @@ def _lines(part: Any, depth: int) -> Iterator[str]:
         head = f"{margin}{key}" + ("" if key == "-" else ":")
         content = each.content if isinstance(each, IfSet) else each
         if isinstance(each, IfSet):
-            yield f"{margin}{{{{- if .Values.{each.name} }}}}"
+            yield margin + _condition(each)
         if isinstance(content, dict | list) and content and key == "-":
             first, *rest = _lines(content, depth + 1)
             yield from (f"{margin}- {first.lstrip()}", *rest)
@@ -113,11 +122,13 @@ def _lines(part: Any, depth: int) -> Iterator[str]:
 
 
 def _scalar(part: Any) -> str:
+    if isinstance(part, Value) and part.fallback is not None:
+        return f"{{{{ .Values.{part.name} | default {part.fallback} | toJson }}}}"
     if isinstance(part, Value):
         return f"{{{{ toJson .Values.{part.name} }}}}"
     if isinstance(part, StringValue):
         return f"{{{{ .Values.{part.name} | toString | toJson }}}}"
     if isinstance(part, IfElse):
         test = f"{{{{ if .Values.{part.name} }}}}"
-        return f"{test}{part.given}{{{{ else }}}}{part.missing}{{{{ end }}}}"
+        return f"{test}{_scalar(part.given)}{{{{ else }}}}{_scalar(part.missing)}{{{{ end }}}}"
     return json.dumps(part)

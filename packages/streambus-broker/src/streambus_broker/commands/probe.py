@@ -1,0 +1,61 @@
+"""The image's health check: ``python -m streambus_broker.commands.probe HOST:PORT``.
+
+It exits with 0 if the local broker is ready, with or without TLS. ``STREAMBUS_HTTP`` overrides the
+address; if that is ``off``, the check only connects to the data port.
+"""
+
+from __future__ import annotations
+
+import os
+import socket
+import ssl
+import sys
+from contextlib import closing
+from http import HTTPStatus
+from http.client import HTTPConnection, HTTPException, HTTPSConnection
+from typing import TYPE_CHECKING
+
+from streambus_broker.config.addresses import OFF, is_wildcard_address, split_address
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+_TIMEOUT_S = 10.0
+
+
+def probe(default_address: str, environment: Mapping[str, str]) -> str | None:
+    """Return why the local broker is not ready; None if it is."""
+    address = environment.get("STREAMBUS_HTTP", default_address)
+    try:
+        if address in ("", OFF):
+            address = environment.get("STREAMBUS_LISTEN", "127.0.0.1:9092")
+            socket.create_connection(_local(address), _TIMEOUT_S).close()
+            return None
+        host, port = _local(address)
+        status, body = _ask(HTTPConnection(host, port, timeout=_TIMEOUT_S))
+        if status == HTTPStatus.BAD_REQUEST:  # a TLS port's response to plaintext
+            # Like the kubelet's probes, this one sends no secret and skips verification.
+            context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+            context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+            status, body = _ask(HTTPSConnection(host, port, timeout=_TIMEOUT_S, context=context))
+    except (OSError, ValueError, HTTPException) as error:
+        return f"{address}: {error}"
+    return None if status == HTTPStatus.OK else f"{address}: status {status}: {body}"
+
+
+def _local(address: str) -> tuple[str, int]:
+    host, port = split_address(address)
+    if is_wildcard_address(host):
+        host = "::1" if ":" in host else "127.0.0.1"
+    return host, port
+
+
+def _ask(connection: HTTPConnection) -> tuple[int, str]:
+    with closing(connection):
+        connection.request("GET", "/health/ready")
+        with connection.getresponse() as response:
+            return response.status, response.read().decode(errors="replace")
+
+
+if __name__ == "__main__":
+    sys.exit(probe(sys.argv[1], os.environ) if len(sys.argv) == 2 else __doc__)
