@@ -23,13 +23,16 @@ from streambus_broker import BrokerConfig
 from streambus_broker.errors import ConfigError
 from streambus_client import Admin, Producer, Security
 from streambus_client.errors import NotAllowedError
+from streambus_protocol import ErrorResponse, MetadataRequest
 from streambus_protocol.sasl import SaslError, read_bearer, write_bearer
 from tests.broker.secured import Certificates
 from tests.broker.security.test_logins import World
+from tests.support.waiting import wait_until
 
 pytest.importorskip("jwt", reason="hatch run test has PyJWT")
 
-from streambus_broker.security.tokens import IssuerKeys, TokensError, TokenVerifier, fetch
+from streambus_broker.security.issuer_keys import IssuerKeys, TokensError, fetch
+from streambus_broker.security.tokens import TokenVerifier
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -135,6 +138,28 @@ def test_token_from_another_library_is_accepted(tokens: TokenVerifier) -> None:
         assert tokens.verify(signed).user == "shop"
 
 
+@pytest.mark.parametrize("algorithm", ["RS256", "RS512", "PS256"])
+def test_an_rsa_key_allows_every_rsa_algorithm_unless_it_names_one(algorithm, tokens, tmp_path):
+    import jwt
+
+    claims = {"iss": ISSUER, "aud": AUDIENCE, "sub": "shop", "exp": int(time.time()) + 600}
+    token = jwt.encode(claims, MODULUS, algorithm, {"kid": "two"})
+    assert tokens.verify(token).user == "shop"
+    path = tmp_path / "keys.json"
+    path.write_text(json.dumps({"keys": [json.loads(jwks())["keys"][1] | {"alg": "RS384"}]}))
+    with pytest.raises(SaslError, match="InvalidAlgorithmError"):
+        TokenVerifier(BrokerConfig(**settings_of(path)), lambda: 0).verify(token)
+
+
+def test_a_scope_can_stand_for_the_audience(keys_file):
+    config = BrokerConfig(**settings_of(keys_file), oauth_audience_claim="scope")
+    tokens = TokenVerifier(config, lambda: 0)
+    assert tokens.verify(token_of(drop="aud", scope=f"other {AUDIENCE}")).user == "shop"
+    for claims in ({}, {"scope": f"{AUDIENCE}2"}, {"scope": {AUDIENCE: 1}}):
+        with pytest.raises(SaslError, match="claim 'scope'"):
+            tokens.verify(token_of(**claims))
+
+
 # --- rejected tokens ---------------------------------------------------------------------------
 
 PUBLIC = KEY.public_key().public_bytes(
@@ -167,6 +192,8 @@ HOSTILE: dict[str, Callable[[], str]] = {
     "a header that must be understood": lambda: token_of(header={"crit": ["new"], "new": 1}),
     "another issuer": lambda: token_of(iss="https://evil.example"),
     "another audience": lambda: token_of(aud="billing"),
+    "an audience with a space": lambda: token_of(aud=f"not {AUDIENCE}"),
+    "a role": lambda: token_of(sub="role:billing"),
     "no issuer": lambda: token_of(drop="iss"),
     "no audience": lambda: token_of(drop="aud"),
     "no user": lambda: token_of(drop="sub"),
@@ -233,6 +260,9 @@ class Issuer(http.server.BaseHTTPRequestHandler):
     """Serves the issuer's keys, or a response chosen by the test."""
 
     def do_GET(self) -> None:
+        if self.path == "/private" and self.headers["Authorization"] != "Bearer current":
+            self.send_error(401)
+            return
         if self.path == "/moved":
             self.send_response(302)
             self.send_header("Location", "/keys")
@@ -280,11 +310,64 @@ def test_cached_keys_are_used_while_the_issuer_is_down(issuer: tuple[str, Any]) 
     assert keys.find("one") is not None
     server.shutdown()
     server.server_close()
+    assert not keys.is_stale()
     keys._tried_s = keys._fetched_s = -1e9  # an hour later
+    assert keys.is_stale()
+    keys.refresh()
     assert keys.find("one") is not None
-    assert keys.find("three") is None
+    with pytest.raises(TokensError, match="refused"):
+        keys.find("three")
     with pytest.raises(TokensError):
         IssuerKeys(f"{address}/keys").find("one")
+
+
+def test_keys_behind_a_private_ca_and_a_rotating_token(issuer, tmp_path, monkeypatch):
+    monkeypatch.delenv("SSL_CERT_FILE")
+    token = tmp_path / "token"
+    token.write_text("expired")
+    keys = IssuerKeys(f"{issuer[0]}/private", f"{tmp_path}/broker-1/ca.crt", str(token))
+    with pytest.raises(TokensError, match="401"):
+        keys.find("one")
+    token.write_text("current\n")
+    keys.refresh()
+    assert keys.problem is None
+    assert keys.find("one") is not None
+    token.write_text("two\nlines")
+    with pytest.raises(TokensError, match="oauth_keys_token"):
+        IssuerKeys(issuer[0], token_file=str(token))
+    with pytest.raises(TokensError, match="oauth_keys_ca"):
+        IssuerKeys(issuer[0], ca_file=str(token))
+
+
+def test_keys_are_fetched_through_the_proxy(monkeypatch):
+    class Proxy(Issuer):
+        def do_CONNECT(self):
+            self.send_response(403, f"no tunnel to {self.path}")
+            self.end_headers()
+
+    with http.server.HTTPServer(("127.0.0.1", 0), Proxy) as proxy:
+        monkeypatch.setenv("https_proxy", f"http://127.0.0.1:{proxy.server_port}")
+        monkeypatch.setenv("no_proxy", "")
+        threading.Thread(target=proxy.handle_request, daemon=True).start()
+        address = f"issuer.localhost:{proxy.server_port}"
+        with pytest.raises(TokensError, match=f"403 no tunnel to {address}"):
+            IssuerKeys(f"https://{address}/keys").find("one")
+
+
+def test_log_health_and_logins_report_unreadable_keys(issuer, tmp_path, monkeypatch):
+    monkeypatch.delenv("SSL_CERT_FILE")
+    with ExitStack() as held:
+        world = World(tmp_path, held, **settings_of(f"{issuer[0]}/keys?key=hidden"))
+        wait_until(lambda: "certificate verify failed" in world.log.getvalue())
+        health = world.running.broker.health()
+        (security,) = (each for each in health.components if each.name == "security")
+        assert security.status == "degraded"
+        assert "certificate verify failed" in security.reason
+        for _ in range(2):
+            with world.raw() as client:
+                refusal = client.log_in(Security(world.authority, token=token_of))
+            assert "keys cannot be read" in refusal.detail
+        assert "hidden" not in security.reason + world.log.getvalue()
 
 
 @pytest.mark.parametrize("missing", ["oauth_issuer", "oauth_audience", "oauth_keys"])
@@ -345,3 +428,41 @@ def test_a_token_file_is_found_after_the_program_has_changed_its_directory(
         monkeypatch.chdir(tmp_path.parent)
         with Admin(world.address, security=security) as admin:
             assert not admin.list_topics()
+
+
+def test_an_expired_token_session_can_be_renewed(keys_file, tmp_path):
+    with ExitStack() as held:
+        limits = {"session_ms_max": 1000, "handshake_timeout_ms": 120_000}
+        world = World(tmp_path, held, **limits, **settings_of(keys_file))
+        security = Security(world.authority, token=token_of)
+        client = held.enter_context(world.raw(security))
+        wait_until(lambda: type(client.call(MetadataRequest(()))) is ErrorResponse)
+        assert client.call(MetadataRequest(())).detail == "the session has expired; log in again"
+        assert client.log_in(security).session_ms == 1000
+        assert "certificate has expired" not in world.log.getvalue()
+
+
+PROVIDERS = {
+    "Keycloak": {"sub": "5f0c8d1e-3b7a-4c52-9e14-7d2a6b8c0f31", "aud": [AUDIENCE, "account"]},
+    "Entra ID": {"sub": "-Ab_3xQ9kLmN0pRsT2uVwXyZ4aBcD6eFgH8iJ1kL5mN", "nbf": 1},
+    "Okta": {"sub": "ann.o'neil+bus@example.com", "scp": ["bus"]},
+    "Auth0 machine": {"sub": "a1B2c3@clients"},
+    "Auth0 user": {"sub": "google-oauth2|1234"},
+    "Kubernetes": {"sub": f"system:serviceaccount:{'n' * 63}:{'a' * 253}", "aud": [AUDIENCE]},
+}
+
+
+def test_users_of_the_providers_log_in_and_get_grants(keys_file, tmp_path):
+    with ExitStack() as held:
+        world = World(tmp_path, held, **settings_of(keys_file))
+        world.admin.create_topic("t")
+        for offset, claims in enumerate(PROVIDERS.values()):
+            world.admin.alter_grants(claims["sub"], add=["write t"])
+            security = Security(world.authority, token=token_of(**claims))
+            with Producer(world.address, security=security) as producer:
+                assert producer.send("t", b"v").offset == offset
+
+
+def test_the_authorization_id_is_unescaped():
+    message = b"n,a=CN=3Dapp=2CO=3D2C,\x01auth=Bearer x\x01\x01"
+    assert read_bearer(message) == ("CN=app,O=2C", "x")

@@ -6,7 +6,8 @@ from typing import TYPE_CHECKING
 
 import anyio
 import pytest
-from opentelemetry import trace
+from opentelemetry import propagate, trace
+from opentelemetry.propagators.composite import CompositePropagator
 from opentelemetry.sdk.trace import TracerProvider
 
 from streambus_broker import EmbeddedBroker
@@ -92,3 +93,27 @@ def test_traced_frames_are_served_by_a_broker_that_does_not_trace(broker: Embedd
     with Producer(broker.address, tracing=True) as producer:
         assert producer.send("traced", b"v").offset == 0
         assert producer.send("traced", b"v", key=b"k").offset == 1
+
+
+def test_the_programs_propagators_write_the_headers(broker):
+    with Admin(broker.address) as admin:
+        admin.create_topic("state")
+    parent = trace.SpanContext(1, 2, True, trace.TraceFlags(1), trace.TraceState([("shop", "1")]))
+    usual = propagate.get_global_textmap()
+    with (
+        Producer(broker.address, tracing=True) as producer,
+        trace.use_span(trace.NonRecordingSpan(parent)),
+    ):
+        producer.send("state", b"v")
+        producer.submit("state", b"v").result()
+        producer.send("state", b"v", headers={"traceparent": b"own"})
+        propagate.set_global_textmap(CompositePropagator([]))  # as OTEL_PROPAGATORS=none does
+        try:
+            producer.send("state", b"v")
+        finally:
+            propagate.set_global_textmap(usual)
+    with Consumer(broker.address, "state", start="earliest") as consumer:
+        records = iter(consumer)
+        sent, submitted, own, disabled = (dict(next(records).headers) for _ in range(4))
+    assert sent["tracestate"] == submitted["tracestate"] == b"shop=1"
+    assert (own, disabled) == ({"traceparent": b"own"}, {})

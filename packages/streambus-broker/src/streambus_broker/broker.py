@@ -65,7 +65,7 @@ from streambus_broker.requests.logins import Authenticator
 from streambus_broker.requests.pipeline import Pipeline
 from streambus_broker.requests.security_setup import install_authorizer, problems, start_maintenance
 from streambus_broker.requests.table import Handlers, build_api_table, link_rows, make_handlers
-from streambus_broker.requests.tracing import trace_requests
+from streambus_broker.requests.tracing import select_exporters, trace_requests
 from streambus_broker.schemas.registry import Registry
 from streambus_broker.scrubbing.scrubber import Scrubber, scrub
 from streambus_broker.security.loader import load_credentials
@@ -73,7 +73,6 @@ from streambus_broker.status.reporter import StatusReporter
 from streambus_broker.status.stalls import CHECK_INTERVAL_S as STALLS_S
 from streambus_broker.status.stalls import StallDetector
 from streambus_broker.system import require_supported_system
-from streambus_broker.telemetry import check_tracing
 from streambus_broker.telemetry.health import HealthInputs, evaluate_health
 from streambus_broker.telemetry.lag import LoopLag
 from streambus_broker.telemetry.logs import Logger, LogSink
@@ -210,8 +209,7 @@ class Broker(BrokerAliases):
         config = self.config
         began_s = time.perf_counter()
         check_advertised(config)
-        if config.tracing != OFF:
-            check_tracing()
+        exporters = select_exporters(config)
         self._directory.make()
         await inspect(self._directory, config)
         self._directory.renew_reserve()
@@ -268,8 +266,10 @@ class Broker(BrokerAliases):
         if listener is not None:
             self.history = History(self, self.jobs)
             self.jobs.supervise("http", lambda: self._serve_http(listener))
-        if config.tracing != OFF:
-            self.jobs.spawn(trace_requests(self.node.server, self.pipeline, config.node_id))
+        if exporters:
+            self.jobs.supervise(
+                "tracing", lambda: trace_requests(server, self.pipeline, config.node_id, exporters)
+            )
 
     async def _open_trees(self, stack: contextlib.AsyncExitStack) -> None:
         """Open the metadata tree and the data tree concurrently.
@@ -415,6 +415,8 @@ class Broker(BrokerAliases):
         start_maintenance(jobs, node, quorum, self._logger)
         self.conductor.schedule_jobs(jobs)
         self.links.start(jobs)
+        if (tokens := self.logins.tokens) is not None:
+            jobs.supervise("issuer_keys", lambda: tokens.watch_keys(self.logger("network")))
         jobs.every(self.config.retention_check_ms / 1000, "retention", housekeeping.apply_retention)
         jobs.every(self.config.retention_check_ms / 1000, "compaction", compactor.compact)
 
@@ -607,7 +609,7 @@ class Broker(BrokerAliases):
                 cluster_problem=self._cluster_problem(),
                 untold=self.coordinators.describe_overdue_marker(),
                 failing_jobs=self.jobs.failing,
-                security_problems=problems(node),
+                security_problems=problems(node) + self.logins.problems(),
                 damage=None if self.scrubber is None else self.scrubber.problem,
                 backup_problem=self.conductor.problem,
                 link_problem=self.links.problem,

@@ -1,7 +1,7 @@
 """OpenTelemetry tracing: creates a span for each send, and propagates its trace context.
 
-Enabled by ``tracing=True``. The frame carries the context to the broker. The record header
-``traceparent`` (W3C Trace Context) carries it to consumers.
+Enabled by ``tracing=True``. The frame carries the context to the broker. Record headers carry it
+to consumers, as written by the program's propagators (``OTEL_PROPAGATORS``).
 """
 
 from __future__ import annotations
@@ -28,16 +28,21 @@ class Tracing:
     """The spans and trace contexts of a producer with ``tracing=True``.
 
     Raises:
-        InvalidArgumentError: opentelemetry-api is not installed.
+        InvalidArgumentError: opentelemetry-api or a selected propagator is not installed.
     """
 
     def __init__(self) -> None:
         try:
-            from opentelemetry import trace
+            from opentelemetry import propagate, trace
         except ImportError as error:
             raise InvalidArgumentError(
                 "tracing", "needs a library; run: pip install 'opentelemetry-api>=1.27,<2'"
             ) from error
+        except ValueError as error:
+            raise InvalidArgumentError(
+                "tracing", f"cannot use OTEL_PROPAGATORS: {error}"
+            ) from error
+        self._inject = propagate.inject
         self._trace = trace
         self._tracer = trace.get_tracer("streambus_client", __version__)
 
@@ -50,19 +55,26 @@ class Tracing:
             attributes={
                 "messaging.system": "streambus",
                 "messaging.operation.name": "send",
+                "messaging.operation.type": "send",
                 "messaging.destination.name": topic,
             },
         ) as span:
-            context = _context(span)
+            fields = self._propagated_fields()
+            context = _context(span) if fields else None
             token = frame_context.set(context.to_bytes() if context is not None else b"")
             try:
-                yield _with_context(headers, context)
+                yield _with_fields(headers, fields)
             finally:
                 frame_context.reset(token)
 
     def inject_context(self, headers: Headers | None) -> Headers | None:
         """Return the headers with the context of the caller's span, if it has one."""
-        return _with_context(headers, _context(self._trace.get_current_span()))
+        return _with_fields(headers, self._propagated_fields())
+
+    def _propagated_fields(self) -> dict[str, str]:
+        fields: dict[str, str] = {}
+        self._inject(fields)
+        return fields
 
 
 def _context(span: Any) -> TraceContext | None:
@@ -76,10 +88,14 @@ def _context(span: Any) -> TraceContext | None:
     )
 
 
-def _with_context(headers: Headers | None, context: TraceContext | None) -> Headers | None:
-    if context is None:
+def _with_fields(headers: Headers | None, fields: dict[str, str]) -> Headers | None:
+    if not fields:
         return headers
-    pairs = headers.items() if isinstance(headers, Mapping) else headers or ()
-    if any(name == TRACEPARENT_HEADER for name, _ in pairs):
-        return headers  # the caller propagates its own context
-    return [*pairs, (TRACEPARENT_HEADER, context.to_traceparent().encode())]
+    pairs = list(headers.items() if isinstance(headers, Mapping) else headers or ())
+    present = {name for name, _ in pairs}
+    if TRACEPARENT_HEADER in present:
+        return pairs  # the caller propagates its own context
+    return [
+        *pairs,
+        *((name, text.encode()) for name, text in fields.items() if name not in present),
+    ]

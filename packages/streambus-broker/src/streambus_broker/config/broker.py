@@ -41,7 +41,17 @@ from streambus_client.inputs.paths import expand_path
 
 LEVELS = ("debug", "info", "warning", "error")
 COMPONENTS = ("broker", "network", "storage", "topics", "retention", "http", "cluster")
-_PATHS = ("data_dir", "security", "oauth_keys", "token", "backup_key", "link_profiles", "log_file")
+_PATHS = (
+    "data_dir",
+    "security",
+    "oauth_keys",
+    "oauth_keys_ca",
+    "oauth_keys_token",
+    "token",
+    "backup_key",
+    "link_profiles",
+    "log_file",
+)
 _TOPIC_DEFAULTS = {
     key: default
     for key, (_, default, _) in settings_of(TopicSettings).items()
@@ -167,6 +177,17 @@ class BrokerConfig(ConfigAliases):
         "",
         "location of the issuer's public keys (JWKS): an https URL or a file",
         check=_check_keys,
+    )
+    oauth_keys_ca: str = setting(
+        "",
+        "file with the CAs that verify the oauth_keys URL; empty means the system's",
+        check=_check_path,
+    )
+    oauth_keys_token: str = setting(
+        "", "file with a bearer token to send to the oauth_keys URL", check=_check_path
+    )
+    oauth_audience_claim: str = setting(
+        "aud", "token claim that must contain oauth_audience; 'scope' for tokens without 'aud'"
     )
     oauth_claim: str = setting("sub", "token claim that contains the user name")
     insecure: bool = setting(
@@ -491,7 +512,7 @@ class BrokerConfig(ConfigAliases):
         ]
         oauth = {"oauth_issuer": self.oauth_issuer, "oauth_audience": self.oauth_audience}
         oauth["oauth_keys"] = self.oauth_keys
-        if any(oauth.values()):
+        if any(oauth.values()) or self.oauth_keys_ca or self.oauth_keys_token:
             remedy = "without it the broker would accept tokens meant for other services"
             problems += [
                 SettingError(

@@ -148,6 +148,7 @@ class Connection(asyncio.Protocol):
         "fetch_fast_path",
         "fetch_session",
         "frame_began_tick",
+        "has_session",
         "is_closed_by_broker",
         "is_handshake_done",
         "is_peer",
@@ -182,6 +183,7 @@ class Connection(asyncio.Protocol):
         self.login: Any = None  # the login in progress: see `requests.logins`
         self.is_verifying_login = False  # a login message is being checked
         self.keys: Mapping[str, ScramKeys] | None = None  # the keys that verified the login
+        self.has_session = False  # authenticated by SASL, which the client can repeat
         self.expiry_tick = NEVER_TICK  # the tick at which the authentication expires
         self.channel_binding: bytes | None = None  # binds logins to this TLS connection
         self.pending = 0  # requests whose responses come later

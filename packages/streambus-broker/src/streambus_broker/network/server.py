@@ -496,7 +496,7 @@ class DataServer:
                 self._reset_timeouts(connection)
             began = connection.frame_began_tick
             if connection.ready and tick >= connection.expiry_tick:
-                if connection.keys is None:
+                if not connection.has_session:
                     self.close_with_reason(
                         connection, "certificate", "the client certificate has expired"
                     )
@@ -506,6 +506,8 @@ class DataServer:
                 detail = (
                     "login timed out" if connection.is_handshake_done else "handshake timed out"
                 )
+                if connection.has_session:
+                    detail = "the session has expired, and the client did not log in again"
                 self.close_with_reason(connection, "handshake_timeout", detail)
             elif began >= 0 and tick - began > frame:
                 self.close_with_reason(

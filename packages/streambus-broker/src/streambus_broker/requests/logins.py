@@ -82,17 +82,23 @@ class Authenticator:
 
     Attributes:
         attempts: Counts failed logins by address.
+        tokens: Verifies OAuth tokens; None if the broker accepts none.
     """
 
     def __init__(self, node: Node, logger: Logger) -> None:
         self._node = node
         self._server = node.server
-        self._tokens = load_token_verifier(node.config, node.clock_ms)
+        self.tokens = load_token_verifier(node.config, node.clock_ms)
+        self._verify_token = None if self.tokens is None else self.tokens.verify
         self._logger = logger
         self.attempts = LoginRateLimiter()
         self._password_slots = asyncio.Semaphore(_PASSWORD_CHECKS_MAX)
         self._token_slots = asyncio.Semaphore(_TOKEN_CHECKS_MAX)
         self._waiting = self._delayed_count = 0
+
+    def problems(self) -> tuple[str, ...]:
+        """Why valid logins may fail, for the health check."""
+        return () if self.tokens is None else self.tokens.problems()
 
     async def step(self, connection: Connection, mechanism: str, message: bytes) -> LoginResponse:
         """Handle a client's next message.
@@ -150,7 +156,7 @@ class Authenticator:
             else:
                 user, _, password = base64.b64decode(text, validate=True).decode().partition(":")
                 mechanism, message = PLAIN, write_plain(user, password)
-            checks = Verifiers(self._node.state.users, self._tokens)
+            checks = Verifiers(self._node.state.users, self._verify_token)
             found = begin_login(mechanism, checks, Channel(True, None, False), "").step(message)
             assert isinstance(found, BlockingStep), "both mechanisms have one message"
             result = await self._verify_login(found)
@@ -168,7 +174,7 @@ class Authenticator:
         )
         nonce = f"{self._node.random.getrandbits(192):048x}"
         users = self._node.state.users
-        login = begin_login(mechanism, Verifiers(users, self._tokens), channel, nonce)
+        login = begin_login(mechanism, Verifiers(users, self._verify_token), channel, nonce)
         return _PendingLogin(login, users, mechanism)
 
     async def _verify_login(self, check: BlockingStep) -> AuthResult:
@@ -219,6 +225,7 @@ class Authenticator:
                 raise SaslError("the client's credentials have expired")
         connection.principal = principal
         connection.keys = keys
+        connection.has_session = True
         whole_s = -(-lifetime_ms // 1000)
         # Do not count the current tick, which may be about to end.
         connection.expiry_tick = NEVER_TICK if lifetime_ms < 0 else server.tick + whole_s + 1

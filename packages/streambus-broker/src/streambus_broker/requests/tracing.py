@@ -2,20 +2,44 @@
 
 from __future__ import annotations
 
+import os
 from typing import TYPE_CHECKING
 
 import anyio
 
-from streambus_broker.telemetry import load_traces
+from streambus_broker.config.addresses import OFF
 
 if TYPE_CHECKING:
+    from importlib.metadata import EntryPoint
+
+    from streambus_broker.config.broker import BrokerConfig
     from streambus_broker.network.server import DataServer
     from streambus_broker.requests.pipeline import Pipeline
+    from streambus_broker.telemetry.traces import Traces
 
 
-async def trace_requests(server: DataServer, pipeline: Pipeline, node_id: int) -> None:
+def select_exporters(config: BrokerConfig) -> list[EntryPoint]:
+    """Return the span exporters; none if tracing is off. Raises as `find_exporters`."""
+    if config.tracing == OFF:
+        return []
+    from streambus_broker.telemetry.exporters import find_exporters  # imported only if used
+
+    return find_exporters(os.environ)
+
+
+def _load_traces(node_id: int, exporters: list[EntryPoint]) -> Traces:
+    from opentelemetry.sdk.trace.export import BatchSpanProcessor
+
+    from streambus_broker.telemetry.traces import Traces
+
+    return Traces(node_id, *(BatchSpanProcessor(each.load()()) for each in exporters))
+
+
+async def trace_requests(
+    server: DataServer, pipeline: Pipeline, node_id: int, exporters: list[EntryPoint]
+) -> None:
     """Trace requests from now on, until cancelled; then export the remaining spans."""
-    traces = await anyio.to_thread.run_sync(load_traces, node_id)
+    traces = await anyio.to_thread.run_sync(_load_traces, node_id, exporters)
     server.tracer = traces
     pipeline.enable_tracing()
     try:

@@ -14,14 +14,12 @@ if TYPE_CHECKING:
 
     from streambus_broker.config.broker import BrokerConfig
     from streambus_broker.security.credentials import Credentials
-    from streambus_broker.security.login import AuthResult
+    from streambus_broker.security.tokens import TokenVerifier
 
 RELOAD_S = 10.0
 
 
-def load_token_verifier(
-    config: BrokerConfig, clock_ms: Callable[[], int]
-) -> Callable[[str], AuthResult] | None:
+def load_token_verifier(config: BrokerConfig, clock_ms: Callable[[], int]) -> TokenVerifier | None:
     """Create the verifier of OAuth tokens; None if the broker accepts none.
 
     Raises:
@@ -33,7 +31,7 @@ def load_token_verifier(
         from streambus_broker.security.tokens import TokenVerifier
     except ImportError as exc:
         raise BrokerError("oauth_issuer needs `pip install 'PyJWT[crypto]>=2.15.1,<3'`") from exc
-    return TokenVerifier(config, clock_ms).verify
+    return TokenVerifier(config, clock_ms)
 
 
 def load_credentials(config: BrokerConfig) -> Credentials | None:

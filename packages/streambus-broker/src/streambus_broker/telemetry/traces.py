@@ -1,4 +1,4 @@
-"""OpenTelemetry spans of requests, exported by OTLP over HTTP as the ``OTEL_*`` variables say.
+"""OpenTelemetry spans of requests, configured by the ``OTEL_*`` variables.
 
 A request whose frame carries a trace context continues that trace; any other request starts a new
 trace, if it is sampled (``OTEL_TRACES_SAMPLER``). A span covers the handler: waiting for records or
@@ -13,9 +13,8 @@ from __future__ import annotations
 import contextlib
 from typing import TYPE_CHECKING
 
-from opentelemetry.sdk.resources import SERVICE_NAME, Resource
+from opentelemetry.sdk.resources import OTELResourceDetector, Resource
 from opentelemetry.sdk.trace import TracerProvider
-from opentelemetry.sdk.trace.export import BatchSpanProcessor
 from opentelemetry.trace import (
     NonRecordingSpan,
     SpanContext,
@@ -35,26 +34,23 @@ if TYPE_CHECKING:
     from streambus_protocol import TraceContext
 
 _NAMES = {int(api): f"streambus {api.name.lower()}" for api in ApiKey}
+_OPERATION_TYPES = {int(ApiKey.PRODUCE): "send", int(ApiKey.FETCH): "receive"}
 
 
 class Traces:
     """Opens a span around each request.
 
     Args:
-        node_id: This broker's id, exported as an OpenTelemetry resource attribute.
-        processor: Where spans go; None for OTLP over HTTP in batches.
+        node_id: This broker's id, the default of the resource attribute ``service.instance.id``.
+        processors: Each receives every span.
     """
 
-    def __init__(self, node_id: int, processor: SpanProcessor | None = None) -> None:
-        if processor is None:
-            from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter
-
-            processor = BatchSpanProcessor(OTLPSpanExporter())
-        resource = Resource.create({"service.instance.id": str(node_id)})
-        if str(resource.attributes[SERVICE_NAME]).startswith("unknown_service"):
-            resource = resource.merge(Resource({SERVICE_NAME: "streambus-broker"}))
+    def __init__(self, node_id: int, *processors: SpanProcessor) -> None:
+        defaults = {"service.name": "streambus-broker", "service.instance.id": str(node_id)}
+        resource = Resource.create(defaults).merge(OTELResourceDetector().detect())
         self._provider = TracerProvider(resource=resource)
-        self._provider.add_span_processor(processor)
+        for processor in processors:
+            self._provider.add_span_processor(processor)
         self._tracer = self._provider.get_tracer("streambus_broker")
 
     @contextlib.contextmanager
@@ -73,6 +69,9 @@ class Traces:
             _NAMES.get(api, f"streambus api {api}"), context=parent, kind=SpanKind.SERVER
         ) as span:
             span.set_attribute("messaging.system", "streambus")
+            if api in _OPERATION_TYPES:
+                span.set_attribute("messaging.operation.name", ApiKey(api).name.lower())
+                span.set_attribute("messaging.operation.type", _OPERATION_TYPES[api])
             yield
 
     def handler_span(self, api: int) -> contextlib.AbstractContextManager[None]:

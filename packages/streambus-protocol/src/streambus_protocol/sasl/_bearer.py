@@ -31,7 +31,7 @@ def read_bearer(message: bytes) -> tuple[str, str]:
         raise SaslError("the login message holds an invalid token") from None
     if scheme.lower() != _SCHEME or not token or (name and name[:2] != "a="):
         raise SaslError("the login message holds no bearer token")
-    return name[2:], token
+    return name[2:].replace("=2C", ",").replace("=3D", "="), token  # RFC 5801's escapes
 
 
 def write_bearer(token: str) -> bytes:
