@@ -150,12 +150,12 @@ def test_consumer_settings(text: str, settings: dict[str, object]) -> None:
         ("topic", "retention.ms=" + "9" * 5000, Disposition.INVALID),
         ("topic", "retention.ms=", Disposition.INVALID),
         ("topic", "cleanup.policy=delete, compact", Disposition.CONVERTED),
-        ("topic", "min.cleanable.dirty.ratio=0.5", Disposition.NOT_NEEDED),
+        ("topic", "min.cleanable.dirty.ratio=1.5", Disposition.INVALID),
         ("topic", "cleanup.policy=shred", Disposition.INVALID),
-        ("topic", "cleanup.policy=", Disposition.NOT_SUPPORTED),
-        ("topic", "max.message.bytes=99999999", Disposition.NOT_SUPPORTED),
-        ("topic", "unclean.leader.election.enable=FALSE", Disposition.NOT_NEEDED),
-        ("topic", "unclean.leader.election.enable=true", Disposition.NOT_SUPPORTED),
+        ("topic", "cleanup.policy=", Disposition.CONVERTED),
+        ("topic", "max.message.bytes=9999999999", Disposition.NOT_SUPPORTED),
+        ("topic", "remote.storage.enable=FALSE", Disposition.NOT_NEEDED),
+        ("topic", "remote.storage.enable=true", Disposition.NOT_SUPPORTED),
         ("topic", "segment.bytes=1", Disposition.NOT_NEEDED),
         ("topic", "no.such.key=1", Disposition.UNKNOWN),
         ("server", "log.dirs=/a,/b", Disposition.NOT_SUPPORTED),
@@ -191,7 +191,7 @@ def test_outcome_of_each_key(kind: str, text: str, expected: Disposition) -> Non
 
 
 def test_duplicate_is_reported_and_the_last_counts() -> None:
-    conversion = converted("retention.ms=1\nsegment.ms=2\nretention.ms=3", "topic")
+    conversion = converted("retention.ms=1\nsegment.bytes=2\nretention.ms=3", "topic")
     assert [finding.fate for finding in conversion.findings] == [
         Disposition.OVERRIDDEN,
         Disposition.NOT_NEEDED,

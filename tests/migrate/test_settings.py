@@ -35,6 +35,7 @@ def test_the_defaults_of_the_target_do_not_replace_those_of_kafka(
         there.create_topic("t", partitions=1)
         MigrationRunner(tmp_path, source.kafka_address or "", target.address).move()
         kept, given = here.describe_topic("t").config, there.describe_topic("t").config
+    given = {**given, "max_message_bytes": "1048588"}  # the default that Kafka clients are shown
     assert {name: kept[name] for name in others} == {name: given[name] for name in others}
 
 
@@ -47,7 +48,7 @@ def test_the_defaults_of_the_target_do_not_replace_those_of_kafka(
             0,
         ),
         ({"retention.bytes": "-2"}, {"retention_bytes": -1}, 0),
-        ({"max.message.bytes": "20000000"}, {"max_message_bytes": 15 * 1024 * 1024}, 1),
+        ({"max.message.bytes": "20000000"}, {"max_message_bytes": 20_000_000}, 0),
     ],
     ids=["no cleanup", "negative size", "large batches"],
 )
@@ -56,3 +57,16 @@ def test_a_value_without_a_counterpart_does_not_become_a_stricter_default(
 ) -> None:
     settings, remarks = convert_topic_settings("t", given)
     assert (settings, len(remarks)) == (planned, remark_count)
+
+
+def test_explicit_settings_are_carried_over_or_named(client, target, move):
+    config = {"segment.bytes": "2097152", "message.timestamp.before.max.ms": "5", "flush.ms": "7"}
+    client.create("t", config=config)
+    client.create("small", config=config | {"segment.bytes": "3145728"})
+    move.make_plan()
+    move.plan.write_text(move.plan.read_text().replace('"3145728"', '"14"'))  # as Kafka 3 allows
+    assert move.run("topics").count("created without kafka.segment.bytes:") == 1
+    with Admin(target.address) as admin:
+        for name in ("t", "small"):
+            kept = admin.describe_topic(name).config
+            assert (kept["timestamp_before_ms_max"], kept["flush_ms"]) == ("5", "7")

@@ -123,8 +123,10 @@ def test_connection_properties_are_parsed_like_kafka_tools() -> None:
     [
         ("sasl.mechanism=PLAIN\nsasl.jaas.config=M required username=me password=tea;", "tea"),
         (
-            "sasl.mechanism: PLAIN\r\nsasl.jaas.config=M required \\\r\n username='me'"
-            ' password = "username=x //;" /* password="old" */;',
+            (
+                "sasl.mechanism: PLAIN\r\nsasl.jaas.config=M required \\\r\n username='me'"
+                ' password = "username=x //;" /* password="old" */;'
+            ),
             "username=x //;",
         ),
         ("sasl.mechanisms=PLAIN\nsasl.username=me\nsasl.password=ü\\u=#\\\n", "ü\\u=#\\"),

@@ -6,6 +6,8 @@ import asyncio
 from random import Random
 from typing import TYPE_CHECKING, Any
 
+import pytest
+
 from streambus_client import AsyncAdmin, AsyncProducer
 from tests.cluster.calm import ScriptedCluster
 
@@ -90,5 +92,44 @@ def test_a_partition_below_its_minimum_is_copied_without_the_limit() -> None:
             hosts.kill(dying, power_loss=False)
             async with asyncio.timeout(15):  # the limited copy would take 250 s
                 await producer.send(TOPIC, b"x")
+
+    cluster.run(script)
+
+
+@pytest.mark.parametrize(("side", "share"), [("leader", 2), ("follower", 1)])
+def test_listed_replicas_are_copied_at_the_brokers_rate(side, share):
+    """Two leaders send to one follower: each has the leader rate, and both share the follower's."""
+    cluster = ScriptedCluster(5)
+    hosts, rate = cluster.hosts, f"{side}_throttle_bytes_per_s"
+
+    async def script():
+        await cluster.ready()
+        async with (
+            AsyncAdmin(hosts.bootstrap, random=Random(1)) as admin,
+            AsyncProducer(hosts.bootstrap, acks="all", random=Random(2)) as producer,
+        ):
+            await admin.alter_broker_settings(None, {rate: 10_000})
+            for topic, replicas in ((TOPIC, "*"), ("unlisted", "7:1")):
+                config = {f"{side}_throttled_replicas": replicas}
+                await admin.create_topic(topic, partitions=3, replication_factor=3, config=config)
+            first, _, behind = hosts.all
+            await hosts.stop(behind)
+            for topic in (TOPIC, "unlisted"):
+                for number in range(60):
+                    await producer.send(topic, Random(3).randbytes(10_000), partition=number % 3)
+            hosts.start(behind)
+
+            def is_in_sync(topic):
+                return all(len(e.in_sync) == 3 for e in first.node.state.topics[topic].partitions)
+
+            await cluster.until(lambda: is_in_sync("unlisted"), "other topics are not throttled")
+            await asyncio.sleep(2.0)
+            before = behind.node.fetchers.fetched_bytes
+            await asyncio.sleep(12.0)
+            copied = behind.node.fetchers.fetched_bytes - before
+            assert copied == pytest.approx(share * 120_000, rel=0.3)
+            await admin.alter_broker_settings(None, {rate: None})
+            await asyncio.sleep(3.0)
+            assert is_in_sync(TOPIC)
 
     cluster.run(script)

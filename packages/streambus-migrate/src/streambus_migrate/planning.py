@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from streambus_migrate.config.conversion import convert
 from streambus_migrate.config.properties import Entry, Section
-from streambus_migrate.config.topic_keys import MESSAGE_BYTES_MAX, TOPIC
+from streambus_migrate.config.topic_keys import TOPIC
 from streambus_migrate.errors import SourceError
 from streambus_migrate.plan import Plan, PlannedTopic
 from streambus_migrate.source.groups import list_groups
@@ -30,6 +30,10 @@ if TYPE_CHECKING:
 
 _REASON_INTERNAL = "is internal to Kafka; groups and transactions are migrated separately"
 _REASON_NOT_SELECTED = "was not selected"
+_FILE_SETTINGS = (
+    "file.delete.delay.ms", "index.interval.bytes", "preallocate", "segment.bytes",
+    "segment.index.bytes", "segment.jitter.ms",
+)  # fmt: skip
 
 
 async def make_plan(
@@ -133,8 +137,7 @@ async def _measure_rates(
 def convert_topic_settings(name: str, config: dict[str, str]) -> tuple[dict[str, Value], list[str]]:
     """Convert a topic's explicit settings; list those without a counterpart. Pure.
 
-    Omitting a setting would apply the target's default. To avoid that, a retention or size limit
-    beyond StreamBus's range is clamped to the nearest supported value.
+    Settings that only tune Kafka's files are carried along, so that tools read them back.
     """
     if config.get("cleanup.policy") == "":  # Kafka neither deletes nor compacts such a topic
         config = config | {
@@ -148,6 +151,5 @@ def convert_topic_settings(name: str, config: dict[str, str]) -> tuple[dict[str,
     conversion = convert(Section(name, "topic", entries), TOPIC)
     unsupported = [f"{each.key}: {each.reason}" for each in conversion.findings if each.fate.lost]
     settings = dict(conversion.settings)
-    if int(config.get("max.message.bytes") or 0) > MESSAGE_BYTES_MAX:
-        settings["max_message_bytes"] = MESSAGE_BYTES_MAX
+    settings |= {f"kafka.{key}": config[key] for key in _FILE_SETTINGS if key in config}
     return settings, unsupported

@@ -6,7 +6,11 @@ from enum import StrEnum
 from typing import TYPE_CHECKING
 
 from streambus_client import Security
-from streambus_client.errors import TopicNotFoundError
+from streambus_client.errors import (
+    InvalidSettingError,
+    TopicNotFoundError,
+    UnsupportedByBrokerError,
+)
 from streambus_migrate.errors import StoppedError
 from streambus_protocol import BatchFlags, check_batch, iterate_batches
 
@@ -16,6 +20,15 @@ if TYPE_CHECKING:
     from streambus_client import AsyncAdmin, AsyncImporter, TopicPartition
     from streambus_migrate.plan import Plan, PlannedTopic
     from streambus_protocol import BatchHeader
+
+_TUNING = ("flush_", "min_cleanable_dirty_ratio", "segment_ms")
+"""The prefixes of settings that a target below cluster version 5 can do without."""
+_DISABLED = (
+    ("timestamp_after_ms_max", -1),
+    ("timestamp_before_ms_max", -1),
+    ("unclean_leader_election", False),
+)
+"""Values that describe how such a target behaves anyway."""
 
 
 class MigrationState(StrEnum):
@@ -120,9 +133,7 @@ async def create_target_topic(admin: AsyncAdmin, plan: Plan, topic: PlannedTopic
     try:
         found = await admin.describe_topic(topic.name)
     except TopicNotFoundError:
-        config = {**topic.settings, "importing": True, "imported_from": origin}
-        await admin.create_topic(topic.name, partitions=topic.partitions, config=config)
-        return "created"
+        return await _create(admin, topic, origin)
     known = found.config.get("imported_from", "")
     if known == rollback_marker(origin):
         raise StoppedError(topic.name, MigrationState.ROLLED_BACK.blocker)
@@ -134,3 +145,27 @@ async def create_target_topic(admin: AsyncAdmin, plan: Plan, topic: PlannedTopic
         await admin.alter_topic(topic.name, partitions=topic.partitions)
         return f"{missing} partitions added"
     return "is there"
+
+
+async def _create(admin: AsyncAdmin, topic: PlannedTopic, origin: str) -> str:
+    """Create a copy. If the target refuses settings that only tune it, leave them out and say so.
+
+    Kafka 3 allows smaller files than the target accepts, and an older target knows fewer settings.
+    """
+    config = {**topic.settings, "importing": True, "imported_from": origin}
+    files = [key for key in config if key.startswith("kafka.")]
+    tuning = [key for key in config if key.startswith(_TUNING) or (key, config[key]) in _DISABLED]
+    optional = [keys for keys in (files, tuning) if keys]
+    dropped: list[str] = []
+    outcome = "created"
+    while True:
+        kept = {key: value for key, value in config.items() if key not in dropped}
+        try:
+            await admin.create_topic(topic.name, partitions=topic.partitions, config=kept)
+        except (InvalidSettingError, UnsupportedByBrokerError) as error:
+            if not optional:
+                raise
+            dropped += optional.pop(0)
+            outcome = f"created without {', '.join(dropped)}: {error}"
+        else:
+            return outcome

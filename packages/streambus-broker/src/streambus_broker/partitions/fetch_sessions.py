@@ -401,7 +401,6 @@ class FetchSessions:
         node = self._node
         responses: list[ReplicaData] = []
         remaining_bytes = session.bytes_max
-        throttled_bytes = self.throttle.available_bytes(node.loop.time())
         for partition_id in list(session.due):
             if remaining_bytes <= 0:
                 break
@@ -410,22 +409,26 @@ class FetchSessions:
             if position is None or replica is None or replica.leading is None:
                 del session.due[partition_id]
                 continue
-            throttled = (
+            log, limit_bytes = replica.stored.log, remaining_bytes
+            throttles: tuple[Throttle, ...] = ()
+            if (
                 session.broker_id not in replica.leading.in_sync
                 and node.live_isr_count(replica) >= replica.leading.min_in_sync
-            )
-            if throttled and throttled_bytes == 0:
-                continue
-            log = replica.stored.log
+            ):
+                listed = node.replica_throttles.for_sending(
+                    log.settings, log.partition, session.broker_id
+                )
+                throttles = (self.throttle, *listed)
+                allowed = (each.available_bytes(node.loop.time()) for each in throttles)
+                limit_bytes = min(each for each in (limit_bytes, *allowed) if each is not None)
+                if not limit_bytes:
+                    continue
             if position.offset < log.log_start_offset:  # deleted after the follower requested it
                 del session.due[partition_id]
                 responses.append(
                     _error(position, ErrorCode.OFFSET_OUT_OF_RANGE, log.log_start_offset)
                 )
                 continue
-            limit_bytes = remaining_bytes
-            if throttled and throttled_bytes is not None:
-                limit_bytes = min(remaining_bytes, throttled_bytes)
             try:
                 batches = b"" if position.offset == log.next_offset else node.store.read(
                     log, position.offset, limit_bytes, at_least_one=not responses,
@@ -455,14 +458,13 @@ class FetchSessions:
             session.stale_watermarks.pop(partition_id, None)
             remaining_bytes -= len(batches)
             self.sent_bytes += len(batches)
-            if throttled:
+            if throttles:
                 pair = partition_id, session.broker_id
                 self.rates.setdefault(pair, Rate()).record(len(batches), node.loop.time())
             else:
                 self.rates.pop((partition_id, session.broker_id), None)
-            if throttled and throttled_bytes is not None:
-                self.throttle.consume(len(batches))
-                throttled_bytes = max(0, throttled_bytes - len(batches))
+            for throttle in throttles:
+                throttle.consume(len(batches))
             responses.append(_data(partition_id, log, batches, marks))
         return responses
 

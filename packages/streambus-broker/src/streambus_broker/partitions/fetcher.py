@@ -11,6 +11,7 @@ import asyncio
 from typing import TYPE_CHECKING
 
 from streambus_broker.controller import level_2
+from streambus_broker.controller.election import min_in_sync_of
 from streambus_broker.network.peers import PeerConnection, PeerError, connect
 from streambus_broker.partitions.compaction_marks import store_marks
 from streambus_broker.partitions.delete_records import shorten
@@ -40,6 +41,7 @@ if TYPE_CHECKING:
     from streambus_broker.partitions.follower import Action
     from streambus_broker.partitions.node import Node
     from streambus_broker.partitions.replica import Replica
+    from streambus_broker.partitions.throttle import Throttle
 
 _WAIT_MS = 500
 _BYTES_MAX = 8 * 1024 * 1024
@@ -71,6 +73,7 @@ class Fetcher:
         self._waiter: asyncio.Future[None] | None = None
         self._wakes_on_change = False
         self._pending_progress: dict[int, ReplicaDurable] = {}
+        self._throttled: set[int] = set()  # partitions whose next fetch may have to wait
         self._link: PeerConnection | None = None
         self._is_send_scheduled = False
         self._has_partitions = asyncio.Event()
@@ -224,11 +227,34 @@ class Fetcher:
         registration = node.registration
         if registration is None:
             raise PeerError("this broker is not registered")
+        if self._throttled:
+            self._delay_throttled()
         positions, forgotten = self.session.build_request(node.loop.time())
         return ReplicaFetchRequest(
             registration.broker_id, registration.epoch, registration.incarnation, _WAIT_MS,
             _BYTES_MAX, positions, forgotten, node.state.index,
         )  # fmt: skip
+
+    def _throttle_of(self, replica: Replica) -> Throttle | None:
+        """This broker's follower throttle, if it applies to a replica now."""
+        node, log = self._node, replica.stored.log
+        node_id, topic = node.config.node_id, node.state.topics.get(replica.topic)
+        if topic is None or node_id in replica.record.in_sync:
+            return None
+        if node.live_isr_count(replica) < min_in_sync_of(replica.record, topic.overrides):
+            return None
+        return node.replica_throttles.of_follower(log.settings, log.partition, node_id)
+
+    def _delay_throttled(self) -> None:
+        """Withhold the new positions of throttled replicas while the throttle is used up."""
+        now_s = self._node.loop.time()
+        for partition_id in sorted(self._throttled):
+            replica = self._node.replicas.get(partition_id)
+            throttle = None if replica is None else self._throttle_of(replica)
+            if throttle is not None and throttle.available_bytes(now_s) == 0:
+                self.session.back_off(partition_id, now_s)
+            else:
+                self._throttled.remove(partition_id)
 
     def _handle_response(self, response: ReplicaFetchResponse, requested_s: float) -> None:
         if response.error:
@@ -291,6 +317,11 @@ class Fetcher:
         self, replica: Replica, batches: bytes, marks: tuple[ReplicaCompaction, ...]
     ) -> None:
         self.fetched_bytes += len(batches)
+        is_listed = replica.stored.log.settings.follower_throttled_replicas
+        if is_listed and (throttle := self._throttle_of(replica)):
+            throttle.available_bytes(self._node.loop.time())  # refills it up to now
+            throttle.consume(len(batches))
+            self._throttled.add(replica.partition_id)
         try:
             if batches:
                 self._node.disk.admit(replica.topic, len(batches), is_copy=True)

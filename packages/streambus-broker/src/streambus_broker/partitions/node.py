@@ -54,6 +54,7 @@ from streambus_broker.partitions.replica_log import ReplicaLog, stored_partition
 from streambus_broker.partitions.schema_check import SchemaCheck
 from streambus_broker.partitions.stamps import DirectoryStamps
 from streambus_broker.partitions.storage import StorageState
+from streambus_broker.partitions.throttle import ReplicaThrottles
 from streambus_protocol import COORDINATION_TOPIC, ErrorCode
 from streambus_storage import RealFileSystem, StorageError, WriteBatch
 
@@ -139,6 +140,7 @@ class Node:
             set when coordinators start.
         restart: Shuts this process down cleanly and starts it again.
         release_offsets: Has a coordinator release the offsets that it holds for a transaction.
+        replica_throttles: The throttles for the replicas that topics list.
         grants_changed: Called when grants or quotas change.
         users_changed: Called when a user is removed or gets a new password.
         changed_count: How many partition changes this process has applied from the metadata log.
@@ -212,6 +214,7 @@ class Node:
         self.common_time = ClusterClock()
         self.changed_count = 0
         self.restart: Callable[[], None] = _cannot_restart
+        self.replica_throttles = ReplicaThrottles(state, config.node_id)
         self.grants_changed: Callable[[], None] = lambda: None
         self.users_changed: Callable[[], None] = lambda: None
         self.retention_deleted_bytes = self.compaction_removed_bytes = 0
@@ -397,6 +400,7 @@ class Node:
 
     def _apply_settings(self) -> None:
         """Apply the cluster-wide settings."""
+        self.replica_throttles.apply_settings()
         key = "replication_throttle_bytes_per_s"
         self.fetch_sessions.throttle.set_limit(
             effective_value(self.state.settings, self.config, key)

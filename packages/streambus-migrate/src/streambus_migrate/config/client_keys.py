@@ -23,6 +23,7 @@ if TYPE_CHECKING:
 
 SECURITY_NOT_CONVERTED = "TLS and SASL are not carried over: set addresses and `security` by hand"
 FRAME_BYTES_MAX = 16 * 1024 * 1024
+"""The frame size that brokers of every release accept."""
 CLIENT_METRICS = "clients keep no metrics of their own; the broker's /metrics has the rates"
 
 CLIENT_TARGETS = {

@@ -110,7 +110,7 @@ def _replication() -> Rows:
         harmless=["true"],
     )
     yield from not_supported(
-        "unclean leader election is never automatic",
+        "set unclean_leader_election on the topics",
         "unclean.leader.election.enable",
         harmless=["false"],
     )

@@ -29,7 +29,7 @@ from streambus_migrate.config.topic_keys import (
     INT64_MAX,
     TOPIC_TARGETS,
     cleanup_policy,
-    compaction_lag,
+    limit,
     stored_codec,
     timestamp_type,
 )
@@ -44,7 +44,7 @@ SERVER_TARGETS = {
     "data_dir": Target(str, default="streambus-data"),
     "listen": Target(str, default="127.0.0.1:9092"),
     "advertise": Target(str, default=""),
-    "request_bytes_max": Target(int, 64 * KIB, GIB, default=16 * MIB),
+    "request_bytes_max": Target(int, 64 * KIB, GIB, default=100 * MIB),
     "connections_max": Target(int, 1, 1_000_000, default=10_000),
     "connections_per_address_max": Target(int, 1, 1_000_000, default=256),
     "idle_timeout_ms": Target(int, 100, DAY_MS, default=600_000),
@@ -137,9 +137,7 @@ def _topics() -> Rows:
     yield from maps_to(
         "log.cleaner.min.compaction.lag.ms", "default_min_compaction_lag_ms", integer
     )
-    yield from maps_to(
-        "log.cleaner.max.compaction.lag.ms", "default_max_compaction_lag_ms", compaction_lag
-    )
+    yield from maps_to("log.cleaner.max.compaction.lag.ms", "default_max_compaction_lag_ms", limit)
     yield from maps_to(
         "message.max.bytes", "default_max_message_bytes", integer, "per batch, as sent on the wire"
     )

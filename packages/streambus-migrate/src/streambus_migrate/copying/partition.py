@@ -11,7 +11,7 @@ from collections import deque
 from typing import TYPE_CHECKING, NamedTuple
 
 from streambus_migrate.source.committed import filter_committed
-from streambus_protocol import kafka
+from streambus_protocol import BATCH_BYTES_MAX, kafka
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -20,7 +20,6 @@ if TYPE_CHECKING:
     from streambus_protocol.kafka.messages.fetch import PartitionData
 
 REQUEST_BYTES_MAX = 8 * 1024 * 1024
-BATCH_BYTES_MAX = 15 * 1024 * 1024
 
 
 class Chunk(NamedTuple):

@@ -34,6 +34,11 @@ _INHERITED_SETTINGS = {
     "min.compaction.lag.ms", "max.message.bytes", "message.timestamp.type",
 }  # fmt: skip
 """The settings that decide which records a topic accepts and retains."""
+_TIMESTAMP_DEFAULTS = {
+    "message.timestamp.after.max.ms": "3600000",
+    "message.timestamp.before.max.ms": str(2**63 - 1),
+}
+"""These are inherited only if they differ from the default, which native producers do not have."""
 
 
 async def list_offsets(
@@ -140,7 +145,9 @@ async def fetch_topic_configs(
         found[result.resource_name] = {
             each.name: each.value or ""
             for each in result.configs
-            if each.config_source == _DYNAMIC_TOPIC_CONFIG or each.name in _INHERITED_SETTINGS
+            if each.config_source == _DYNAMIC_TOPIC_CONFIG
+            or each.name in _INHERITED_SETTINGS
+            or each.value != _TIMESTAMP_DEFAULTS.get(each.name, each.value)
         }
     return found
 
