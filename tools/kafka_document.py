@@ -111,8 +111,7 @@ later parts fail too, because they use settings of brokers or groups.
 - A request may name 100,000 topics, partitions, replicas and groups together, or five times
   `partitions_max` if that is more. Produce, Fetch, Metadata, the requests about offsets and a few
   others may name half as many. The broker closes the connection of a larger request.
-- An ACL for a single host is refused, and with it the whole request. An ACL that denies Create on
-  a topic also overrides Create on the cluster.
+- A quota for an IP needs an address, not a host name. Connections over it are closed without delay.
 - A broker accepts 256 connections from one address (`connections_per_address_max`).
 - `__consumer_offsets` is a read-only view of [`__coordination`](../formats/coordination.md).
   Reading it needs an ACL or the grant `read __coordination`. It shows offset commits and deletions
@@ -129,8 +128,7 @@ later parts fail too, because they use settings of brokers or groups.
 - The `Reader` of segmentio's kafka-go 0.4 skips no control record, from Kafka either. It delivers
   ours as tombstones with the key `00 00 ff ff`: ignore them.
   Empty batches in their place would make kafka-go repeat records, and KafkaJS spin.
-- Log levels, listeners and connection limits cannot be changed at run time. Quotas apply to Kafka's
-  clients, but only `streambus quota` shows and changes them.
+- Log levels, listeners and connection limits cannot be changed at run time.
 - Share groups (KIP-932), streams groups (KIP-1071), two-phase commit (KIP-939), client telemetry
   (KIP-714), delegation tokens and Kerberos are not supported.
 """

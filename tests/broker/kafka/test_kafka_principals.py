@@ -96,3 +96,4 @@ def test_a_cluster_acl_covers_every_topic_from_level_5(operation):
     for level in (4, 5):
         state.cluster = state.cluster._replace(level=level)
         assert is_allowed(state, BOB, operation, "topic", "t") == (level == 5)
+        assert not is_allowed(state, BOB, "delete_records", "topic", "t")

@@ -30,6 +30,7 @@ OPERATIONS = {
     "write": a.WRITE,
     "create": a.CREATE,
     "delete": a.DELETE,
+    "delete_records": a.DELETE,
     "alter": a.ALTER,
     "describe": a.DESCRIBE,
     "cluster_action": a.CLUSTER_ACTION,

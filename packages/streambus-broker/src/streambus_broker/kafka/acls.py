@@ -43,7 +43,7 @@ Brokers are authorized by their certificates, and every producer may use idempot
 _WHOLE_CLUSTER = {"monitor": a.DESCRIBE, "operate": a.ALTER, ADMIN: a.ALL}
 _CONFIGS = ("describe_configs", "alter_configs")
 _AUTHORIZED = {
-    "topic": ("read", "write", "create", "delete", "alter", "describe", *_CONFIGS),
+    "topic": ("read", "write", "create", "delete_records", "alter", "describe", *_CONFIGS),
     "group": ("read", "delete", "describe"),
     "cluster": ("create", "alter", "describe", "cluster_action", "idempotent_write", *_CONFIGS),
 }

@@ -48,6 +48,8 @@ class Operation(StrEnum):
     # ACLs distinguish the following; a grant includes them in one of the operations above.
     CREATE = "create"
     DELETE = "delete"
+    DELETE_RECORDS = "delete_records"
+    """Needs Delete on the topic itself; Delete on the cluster covers only whole topics."""
     ALTER = "alter"
     DESCRIBE_CONFIGS = "describe_configs"
     ALTER_CONFIGS = "alter_configs"

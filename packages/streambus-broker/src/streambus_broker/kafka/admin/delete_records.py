@@ -37,7 +37,7 @@ class DeleteRecords(DirectHandler):
     """Handles DeleteRecords for the partitions that this broker leads."""
 
     api = ApiKey.ALTER_TOPICS
-    operation = Operation.DELETE
+    operation = Operation.DELETE_RECORDS
 
     def __init__(self, request: Any, version: int, node: Node) -> None:
         super().__init__(request, version, node)
