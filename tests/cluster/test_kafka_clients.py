@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
 from streambus_client import Admin
-from streambus_protocol import kafka
+from streambus_protocol import BatchFlags, ProducerStamp, kafka
 from streambus_protocol.kafka import KafkaErrorCode as Code
 from streambus_protocol.kafka.messages import (
     delete_records,
@@ -19,7 +20,11 @@ from streambus_protocol.kafka.messages import (
     offset_for_leader_epoch,
     sync_group,
 )
+from streambus_protocol.kafka.messages.describe_cluster import DescribeClusterRequest
+from streambus_protocol.kafka.messages.find_coordinator import FindCoordinatorRequest
+from streambus_protocol.kafka.messages.init_producer_id import InitProducerIdRequest
 from streambus_protocol.kafka.messages.metadata import MetadataRequest, MetadataRequestTopic
+from tests.broker.kafka.test_cluster_fields import abort
 from tests.cluster.conftest import Cluster, running_cluster
 from tests.support.kafka_client import KafkaClient
 from tests.support.waiting import wait_until
@@ -209,3 +214,33 @@ def test_offsets_of_a_group_survive_its_coordinator(kafka_cluster: Cluster) -> N
         return bool(response.topics[0].partitions[0] == (0, 42, 7, "note", 0))
 
     wait_until(is_there, "the offset at its new coordinator")
+
+
+def test_a_partition_leader_aborts_at_another_coordinator(kafka_cluster: Cluster) -> None:
+    with Admin(kafka_cluster.bootstrap) as admin:
+        admin.create_topic("t", partitions=1, replication_factor=1)
+    leader, _ = kafka_cluster.record("t")
+    with connect(kafka_cluster, leader) as client:
+        keys, found = tuple(map(str, range(32))), []
+
+        def is_initialized() -> bool:
+            for one in client.ask(FindCoordinatorRequest("", 1, keys), 4).coordinators:
+                if one.node_id not in (leader, -1):
+                    with connect(kafka_cluster, one.node_id) as other:
+                        found[:] = one, other.ask(InitProducerIdRequest(one.key, 600_000), 5)
+                    return not found[1].error_code
+            return False
+
+        wait_until(is_initialized)
+        coordinator, producer = found
+        stamp = ProducerStamp(producer.producer_id, producer.producer_epoch, 0)
+        batch = kafka.encode_record_batch(
+            [b"v"], base_timestamp_ms=-1, flags=BatchFlags.TRANSACTIONAL, producer=stamp
+        )
+        wait_until(lambda: not client.produce("t", batch, 12, name=coordinator.key).error_code)
+        writer = SimpleNamespace(client=client, name="t", id=producer.producer_id)
+        wait_until(lambda: abort(writer, producer.producer_epoch) == 0)
+        wait_until(lambda: client.fetch("t").last_stable_offset == 2)
+        kafka_cluster.stop(coordinator.node_id)
+        request = DescribeClusterRequest(include_fenced_brokers=True)
+        wait_until(lambda: any(one.is_fenced for one in client.ask(request, 2).brokers))

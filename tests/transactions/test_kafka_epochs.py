@@ -41,7 +41,7 @@ from tests.transactions.raw import WAIT_S_MAX
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-NOW_MS = 4_000_000_000_000  # retention never reaches it
+NOW_MS = int(time.time() * 1000)
 
 
 class Writer:

@@ -319,10 +319,10 @@ class BrokerConfig(ConfigAliases):
     )
     connections_max: int = setting(10_000, "maximum connections", minimum=1, maximum=1_000_000)
     connections_per_address_max: int = setting(
-        256, "maximum connections from one address", minimum=1, maximum=1_000_000
+        1_000_000, "maximum connections from one address", minimum=1, maximum=1_000_000
     )
     connections_new_per_address_per_s_max: int = setting(
-        50,
+        1_000_000,
         "new connections from one address per second; bursts up to connections_per_address_max",
         minimum=1,
         maximum=1_000_000,

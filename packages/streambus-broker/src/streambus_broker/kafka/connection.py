@@ -37,7 +37,12 @@ from streambus_broker.kafka.sasl import (
     handle_handshake,
     is_sasl_api,
 )
-from streambus_broker.kafka.table import API_VERSIONS, SUPPORTED_APIS, api_versions_response
+from streambus_broker.kafka.table import (
+    API_VERSIONS,
+    SUPPORTED_APIS,
+    api_versions_response,
+    describe_unsupported,
+)
 from streambus_broker.kafka.topic_ids import resolve_topic_ids
 from streambus_broker.network.calls import PAUSE_MS_MAX, TimeSlice, run_in_thread
 from streambus_broker.network.connection import ApiStats, Connection
@@ -62,6 +67,11 @@ _PRODUCE_HEADS = frozenset(
     for version in range(SUPPORTED_APIS[0].version_min, SUPPORTED_APIS[0].version_max + 1)
 )
 """The first bytes (API key 0 and a version) of Produce frames, which may be large."""
+_REQUEST_HEADS = frozenset(
+    key.to_bytes(2) + version.to_bytes(2)
+    for key, spec in SUPPORTED_APIS.items()
+    for version in range(spec.version_min, spec.version_max + 1)
+)
 _FETCH = SUPPORTED_APIS[1]
 _FETCH_HEADS = frozenset(
     _FETCH.key.to_bytes(2) + version.to_bytes(2)
@@ -238,6 +248,7 @@ class KafkaConnection(Connection):
     offers_binding = False
     receives_errors = False
     serves_brokers = False
+    needs_handshake = False
 
     def __init__(self, node: Node, pipeline: Pipeline, groups: KafkaGroups) -> None:
         super().__init__(node.server)
@@ -257,7 +268,7 @@ class KafkaConnection(Connection):
     def data_received(self, data: bytes) -> None:
         """Decode the bytes, and serve every whole request."""
         self.record_read(len(data))
-        if not self.is_handshake_done and data[4:8] in _PRODUCE_HEADS:
+        if not self.is_handshake_done and data[4:8] in _REQUEST_HEADS:
             self.complete_handshake()  # some clients ask one broker for versions, then use all
         self.take(data)
         busy_poll = self.server.busy_poll
@@ -426,14 +437,17 @@ class KafkaConnection(Connection):
         """Translate a request into a native request, and pass it to the pipeline.
 
         A large request is put back into ``rest`` until it is decoded; the result is then None.
+        The result is also None if the request is not supported, which closes the connection.
 
         Raises:
-            ProtocolError: The request is malformed, or its API version is not supported.
+            ProtocolError: The request is malformed.
         """
         key, version, began_s = header.api_key, header.api_version, perf_counter()
         spec = SUPPORTED_APIS.get(key)
         if spec is None or not spec.version_min <= version <= spec.version_max:
-            raise ProtocolError(f"API {key} of Kafka is not served in version {version}")
+            detail = f"client {header.client_id!r:.100}: {describe_unsupported(key, version)}"
+            self._node.server.close_unsupported(self, detail)
+            return None
         assert spec.translation is not None, "produce requests are served by `_produce`"
         if header is TOKEN_HEADER:
             request: Any = SaslAuthenticateRequest(bytes(frame))

@@ -21,6 +21,7 @@ from streambus_broker.log.record_limits import RecordSizeError, TimestampError, 
 from streambus_broker.network.calls import TIME_SLICE_S, Call
 from streambus_broker.requests.authorizer import Resource
 from streambus_protocol import (
+    ACKS_ALL,
     ACKS_LEADER,
     ACKS_NONE,
     DECOMPRESSED_BYTES_MAX,
@@ -67,6 +68,7 @@ _ERROR_OF, _PARTITION_OF = itemgetter(0), itemgetter(0, 1)
 _MERGED_MAX = 32  # requests and batches together
 _new_tuple = tuple.__new__  # bypasses the NamedTuple constructor's extra call
 _LEADER_HINT_VERSION = 10
+_ABORTABLE_VERSION = 11
 _TRANSACTIONS_V2_VERSION = 12
 _FIRST_BATCHES: WeakKeyDictionary[Node, PendingFirstBatches] = WeakKeyDictionary()
 _EXPANDED_BYTES_MAX, _LARGE_BYTES = 64 * MIB, 15 * MIB
@@ -356,6 +358,13 @@ class ProduceCall(OrderedCall):
             caller = self.connection.principal
             if not is_allowed(self._node.state, caller, "write", "transaction", name):
                 return KafkaErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
+        if (
+            self._codec.acks not in (ACKS_NONE, ACKS_LEADER, ACKS_ALL)
+            and error == ErrorCode.INVALID_REQUEST
+        ):
+            return KafkaErrorCode.INVALID_REQUIRED_ACKS
+        if error == ErrorCode.TRANSACTION_ENDED and self.version >= _ABORTABLE_VERSION:
+            return KafkaErrorCode.TRANSACTION_ABORTABLE
         return kafka_code(error) if self._name_of(topic) else KafkaErrorCode.UNKNOWN_TOPIC_ID
 
 

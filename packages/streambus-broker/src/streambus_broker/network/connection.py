@@ -122,11 +122,14 @@ class Connection(asyncio.Protocol):
         receives_errors: Whether those clients understand an error response that refuses the
             connection.
         serves_brokers: Whether other brokers use this protocol.
+        needs_handshake: Whether a client has to send its first request within the handshake
+            timeout, even if it need not log in.
     """
 
     offers_binding: ClassVar[bool] = True
     receives_errors: ClassVar[bool] = True
     serves_brokers: ClassVar[bool] = True
+    needs_handshake: ClassVar[bool] = True
 
     __slots__ = (
         "_backlog",

@@ -357,6 +357,15 @@ class DataServer:
         )
         connection.abort()
 
+    def close_unsupported(self, connection: Connection, detail: str) -> None:
+        """Close a connection after an unsupported request; only this log can give the reason."""
+        reason = "unsupported"
+        self.close_counts[reason] = self.close_counts.get(reason, 0) + 1
+        self._logger.warning(
+            "close_connection", detail, reason=reason, address=connection.address, sparse=True
+        )
+        connection.abort()
+
     def log_unexpected(self, api: int, error: Exception) -> None:
         """Log an error that no request should be able to cause."""
         self.unexpected_errors += 1
@@ -502,7 +511,8 @@ class DataServer:
                     )
                 else:
                     connection.expire_session()
-            if not connection.ready and tick - connection.opened_tick > handshake:
+            is_late = not connection.ready and tick - connection.opened_tick > handshake
+            if is_late and (connection.needs_handshake or self.requires_login(connection)):
                 detail = (
                     "login timed out" if connection.is_handshake_done else "handshake timed out"
                 )

@@ -132,7 +132,8 @@ class WriteTxnMarkers(ClusterHandler):
         return self._response(repeat(code))
 
     def _response(self, codes: Iterator[int]) -> write_txn_markers.WriteTxnMarkersResponse:
-        row, results = write_txn_markers.WritableTxnMarkerPartitionResult, []
+        row = write_txn_markers.WritableTxnMarkerPartitionResult
+        results = []
         for marker in self.request.markers:
             topics = tuple(
                 write_txn_markers.WritableTxnMarkerTopicResult(
