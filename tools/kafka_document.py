@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
+import textwrap
+
 from streambus_broker.kafka.sasl import SASL_HANDSHAKE
 from streambus_broker.kafka.table import API_VERSIONS, SUPPORTED_APIS, api_versions_response
 from streambus_protocol import kafka
+from tests.kafka.differential.allowed import ALLOWED
+from tests.kafka.stock_tools import TOOLS
 from tools import ROOT
 
 DOCUMENT = ROOT / "docs/kafka/compatibility.md"
 
 _INTRODUCTION = """# Kafka compatibility
 
-Generated from the tables in `streambus_broker.kafka`; do not edit by hand.
+Generated from the tables in `streambus_broker.kafka` and from the differential test's
+[allowed differences](../../tests/kafka/differential/allowed.py); do not edit by hand.
 
 `streambus serve --kafka-listen HOST:PORT` serves [Kafka clients](clients.md) on the same topics as
 native clients.
@@ -58,7 +63,7 @@ _NOTES = {
     " in backups.",
 }
 
-_SETTINGS = """
+_SECTIONS = """
 ## Settings
 
 Settings of topics, brokers and groups have
@@ -70,7 +75,11 @@ Settings of topics, brokers and groups have
 
 - Kafka's Java client 4.4, franz-go 1.22, KafkaJS 2.2, confluent-kafka 2.16, kafka-python 3.0 and
   aiokafka 0.14: produce, and consume in a group over transactions and compacted batches
-- kcat 1.7, and Kafka's tools for topics, settings, groups, transactions and the quorum
+- kcat 1.7
+{tools}
+- MirrorMaker 2 (4.3), from and to Kafka: records, topic settings, partitions and group offsets
+- Faust (faust-streaming 0.15 with aiokafka 0.14) and Quix Streams 3, which recover their state from
+  a compacted changelog; FastStream with both of its Kafka back ends
 - VerifiableProducer, VerifiableConsumer and TransactionalMessageCopier, while brokers are killed
 - [Connect, Streams, Flink, Spark and Debezium](connectors.md)
 - TLS with SASL: kcat, confluent-kafka, kafka-python and Kafka's console producer
@@ -103,6 +112,18 @@ later parts fail too, because they use settings of brokers or groups.
 
 ## Differences from Kafka
 
+### In responses
+
+A [differential test](../../tests/kafka/differential/__init__.py) in `hatch run kafka:test` sends
+seeded sequences of admin, group and transaction requests to one broker each of Kafka 4.4 and
+StreamBus, in random API versions and under random ACLs. It compares the responses field by field,
+except for error messages, the order of lists, and values that a broker chooses freely, such as ids
+and assignments. Only these differences are allowed:
+
+{allowed}
+
+### In features, defaults and limits
+
 - `acks=all` waits for the in-sync replicas' disks; Kafka waits only for their memory.
 - Topics are created on first use only if `auto_create_topics` is set.
 - `min.insync.replicas` is a majority unless it is set.
@@ -118,7 +139,7 @@ later parts fail too, because they use settings of brokers or groups.
   for all groups, but no group membership and no tombstones for deleted topics. Groups map to
   different partitions than in Kafka.
 - There is no `__transaction_state`.
-- Leader epochs begin above 0. An offset committed with the epoch 0 comes back without an epoch.
+- An offset committed with the epoch 0 comes back without an epoch.
 - A batch without timestamps (-1) counts as written when it arrived, for retention and for searches
   by time. Kafka's retention uses the time of the segment's file, and its searches skip them.
 - The broker leaves aborted records out for `read_committed`. Clients see markers as control
@@ -132,6 +153,10 @@ later parts fail too, because they use settings of brokers or groups.
 - Share groups (KIP-932), streams groups (KIP-1071), two-phase commit (KIP-939), client telemetry
   (KIP-714), delegation tokens and Kerberos are not supported.
 """
+
+
+def _bullet(text: str) -> str:
+    return textwrap.fill(f"- {text}", 100, subsequent_indent="  ", break_on_hyphens=False)
 
 
 def render() -> str:
@@ -148,7 +173,11 @@ def render() -> str:
         f" {_NOTES.get(kafka.APIS[key].name, '')} |"
         for key, versions in sorted(rows)
     ]
-    return _INTRODUCTION + "\n".join(lines) + "\n" + _SETTINGS
+    sections = _SECTIONS.format(
+        tools=_bullet("Kafka's tools: " + ", ".join(f"`kafka-{name}`" for name in TOOLS)),
+        allowed="\n".join(_bullet(each.text) for each in ALLOWED),
+    )
+    return _INTRODUCTION + "\n".join(lines) + "\n" + sections
 
 
 if __name__ == "__main__":

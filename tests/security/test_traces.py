@@ -143,6 +143,7 @@ def test_refusals_by_coordinators_are_audited(target: Target) -> None:
         client.ask(FindCoordinatorRequest("g"), 3)
         wait_until(lambda: commit(client, "mine") == 0)
         assert commit(client, "secret")
+        assert client.ask(FindCoordinatorRequest("foreign"), 3).error_code
         assert client.ask(InitProducerIdRequest("pay", 60_000), 4).error_code
     with RawClient(target.address, tls=target.root.context()) as owner, target.raw() as bob:
         theirs = RawProducer(owner).begin()
@@ -153,6 +154,7 @@ def test_refusals_by_coordinators_are_audited(target: Target) -> None:
     refused = {e["what"] for e in target.admin.audit_log(1000) if e["event"] == "refusal"}
     assert refused >= {
         "commit_offsets topic secret",
+        "find_coordinator group foreign",
         "init_producer_id transaction pay",
         f"produce transaction {theirs.id}",
         f"end_transaction transaction {theirs.id}",

@@ -25,7 +25,6 @@ if TYPE_CHECKING:
 
 SECRET = "secret"
 OPEN = {
-    "kafka_find_coordinator": "it names a broker, and nothing of the group",
     "kafka_describe_cluster": "it names the brokers, which every client needs",
     "kafka_list_groups": "it lists what the caller may see",
     "kafka_list_transactions": "it lists what the caller may see",

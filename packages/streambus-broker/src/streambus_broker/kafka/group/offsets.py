@@ -38,7 +38,10 @@ if TYPE_CHECKING:
     from streambus_broker.partitions.node import Node
     from streambus_broker.security.principal import Principal
 
-_GROUP, _TRANSACTION = 0, 1
+_KEY_TYPES = {
+    0: ("group", KafkaErrorCode.GROUP_AUTHORIZATION_FAILED),
+    1: ("transaction", KafkaErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED),
+}
 _BATCHED_KEYS_VERSION = 4
 _MULTI_GROUP_VERSION = 8
 _TOPIC_ID_VERSION = 10
@@ -67,6 +70,7 @@ class FindCoordinator(SlicedTranslation):
     def __init__(self, request: Any, version: int, node: Node) -> None:
         super().__init__(request, version, node)
         self.native = MetadataRequest((COORDINATION_TOPIC,))
+        self._is_audited = False
 
     def response_steps(
         self, found: Any, throttle_ms: int
@@ -84,11 +88,22 @@ class FindCoordinator(SlicedTranslation):
             throttle_ms, code, detail, node_id, host, port
         )
 
+    def _audit_denial(self, what: str) -> None:
+        """Audit the request's first refusal: the client will not get to ask the coordinator."""
+        audit, caller = self.node.server.audit, self.caller
+        if audit is not None and caller is not None and not self._is_audited:
+            self._is_audited = True
+            audit.log_event("refusal", caller, caller.host, what)
+
     def _find_coordinator(self, key: str, found: Any) -> find_coordinator.Coordinator:
-        if self.request.key_type not in (_GROUP, _TRANSACTION):
+        if self.request.key_type not in _KEY_TYPES:
             detail = "only groups and transactions have coordinators here"
             code = KafkaErrorCode.INVALID_REQUEST
             return find_coordinator.Coordinator(key, -1, "", -1, code, detail)
+        kind, code = _KEY_TYPES[self.request.key_type]
+        if not is_allowed(self.node.state, self.caller, "describe", kind, key):
+            self._audit_denial(f"find_coordinator {kind} {key}")
+            return find_coordinator.Coordinator(key, -1, "", -1, code, None)
         partitions = found.topics[0].partitions if found.topics else ()
         number = coordination_partition(key)
         leader = partitions[number].leader if number < len(partitions) else -1
