@@ -7,8 +7,13 @@ import pytest
 
 from streambus_broker import BrokerConfig, ConfigError, EmbeddedBroker, TopicSettings
 from streambus_broker.config import load_config
+from streambus_broker.config.scoped import BROKER, check_key
 from streambus_broker.config.table import settings_of
-from streambus_broker.config.topics import SINGLE_TOPIC_SETTINGS, parse_topic_settings
+from streambus_broker.config.topics import (
+    EXTENDED_SETTINGS,
+    SINGLE_TOPIC_SETTINGS,
+    parse_topic_settings,
+)
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -31,7 +36,9 @@ def test_every_setting_has_help_and_a_default_within_its_range() -> None:
 def test_every_topic_setting_has_a_default_in_the_broker_table() -> None:
     names = {field.name for field in dataclasses.fields(BrokerConfig)}
     shared = set(settings_of(TopicSettings)) - SINGLE_TOPIC_SETTINGS
-    assert {f"default_{key}" for key in shared} <= names
+    assert {f"default_{key}" for key in shared - EXTENDED_SETTINGS} <= names
+    for key in shared & EXTENDED_SETTINGS:  # these are set at run time
+        check_key(BROKER, f"default_{key}")
 
 
 def test_flags_override_environment_which_overrides_file(tmp_path: Path) -> None:

@@ -21,9 +21,11 @@ from streambus_protocol import (
     MetadataRequest,
 )
 from streambus_protocol.kafka.messages import (
+    alter_configs,
     create_acls,
     delete_acls,
     delete_records,
+    incremental_alter_configs,
     offset_delete,
     write_txn_markers,
 )
@@ -72,6 +74,16 @@ CHANGES: dict[str, tuple[Any, str | None]] = {
     "kafka_write_txn_markers": (
         write_txn_markers.WriteTxnMarkersRequest((write_txn_markers.WritableTxnMarker(7),)),
         "'transaction': 7",
+    ),
+    "kafka_alter_configs": (
+        alter_configs.AlterConfigsRequest(((2, "mine", (("segment.ms", "7"),)),)),
+        "'segment_ms': 7",
+    ),
+    "kafka_incremental_alter_configs": (
+        incremental_alter_configs.IncrementalAlterConfigsRequest(
+            ((32, "other", (("consumer.session.timeout.ms", 0, "50000"),)),)
+        ),
+        "'session_timeout_ms': 50000",
     ),
     "kafka_delete_groups": (DeleteGroupsRequest(("g",)), "'delete': True"),
     "kafka_offset_delete": (offset_delete.OffsetDeleteRequest("g"), "'group': 'g'"),

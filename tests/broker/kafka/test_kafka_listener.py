@@ -295,7 +295,7 @@ def test_topic_is_created_described_and_deleted(
 ) -> None:
     configs = tuple(
         create_topics.CreatableTopicConfig(name, value)
-        for name, value in {"retention.ms": "5000", "segment.bytes": "1000"}.items()
+        for name, value in {"retention.ms": "5000", "segment.bytes": "1048576"}.items()
     )
     wanted = (
         create_topics.CreatableTopic("made", 2, -1, configs=configs),

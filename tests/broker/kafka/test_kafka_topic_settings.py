@@ -5,6 +5,7 @@ from uuid import uuid4
 
 import pytest
 
+from streambus_broker.controller import commands
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_client import Admin
 from streambus_protocol import Codec
@@ -95,6 +96,18 @@ def test_described_settings_create_an_equal_topic(client, topic):
     created = create(client, copy, settings)
     assert {each.name: each.value for each in created.configs} == settings
     assert described(client, copy) == settings
+
+
+def test_unfinalized_cluster_accepts_what_the_earlier_release_did(monkeypatch):
+    monkeypatch.setattr(commands, "LEVEL_MAX", 4)
+    tuning = {"segment.ms": "5", "preallocate": "true", "unclean.leader.election.enable": "false"}
+    with EmbeddedBroker(kafka=True) as old, KafkaClient(old.kafka_address) as client:
+        assert create(client, "t", tuning).error_code == 0
+        assert replace(client, "t", {"cleanup.policy": "delete,compact"}).error_code == 0
+        assert old.broker.node.state.topics["t"].overrides == {"cleanup_policy": "compact,delete"}
+        assert "level 5" in update(client, "t", {"max.message.bytes": "20000000"}).error_message
+        deletion = ("leader.replication.throttled.rate", DELETE, None)
+        assert change(client, "1", deletion, kind=BROKER).error_code == 0
 
 
 def test_native_change_replaces_kafkas_spelling(broker, client, topic):

@@ -134,7 +134,7 @@ def check_topic_name(name: str) -> None:
     Raises:
         RefusedError: The name is invalid.
     """
-    if not _TOPIC_NAME.fullmatch(name) or name in (".", ".."):
+    if not _TOPIC_NAME.fullmatch(name) or name in {".", ".."}:
         problem = "is not made of letters, digits, '.', '_' and '-'"
     elif len(name) > TOPIC_NAME_CHARACTERS_MAX:
         problem = f"has {len(name)} characters, more than {TOPIC_NAME_CHARACTERS_MAX}"

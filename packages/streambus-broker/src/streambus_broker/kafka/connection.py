@@ -162,7 +162,8 @@ class KafkaCall(OrderedCall):
         """Build a large response in a task; the connection's later requests wait for it."""
         if self.api is ApiKey.FETCH and not isinstance(self.translation, DirectHandler):
             return False
-        if self.size_bytes < LARGE_REQUEST_BYTES and not is_large(message):
+        is_small = self.size_bytes < LARGE_REQUEST_BYTES and not self.translation.has_large_response
+        if is_small and not is_large(message):
             return False
         connection = self.connection
         if self.api is ApiKey.AUTHENTICATE:  # building its response changes the connection's state
