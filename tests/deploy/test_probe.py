@@ -15,9 +15,9 @@ def test_the_probe_passes_only_while_the_broker_runs(has_tls, tmp_path):
     data, http, unused = (f"127.0.0.1:{port}" for port in free_ports(3))
     security = Certificates(tmp_path).broker(1) if has_tls else ""
     cases = [
+        (unused, {"STREAMBUS_HTTP": "off", "STREAMBUS_LISTEN": data}),
         (http, {}),
         (unused, {"STREAMBUS_HTTP": http.replace("127.0.0.1", "0.0.0.0")}),
-        (unused, {"STREAMBUS_HTTP": "off", "STREAMBUS_LISTEN": data}),
     ]
     with EmbeddedBroker(config_for(tmp_path / "data", listen=data, http=http, security=security)):
         wait_until(lambda: all(probe(*case) is None for case in cases))
