@@ -31,7 +31,7 @@ _NOTES = {
     "Produce": "Stored as sent, compressed or not. One batch per partition, as in Kafka. Versions 0"
     " to 2 are advertised but rejected, as in Kafka (KAFKA-18659).",
     "ConsumerGroupHeartbeat": "Members with `group.protocol=consumer` (KIP-848) share groups with"
-    " native clients.",
+    " classic and native members.",
     "DescribeAcls": "Lists the stored ACLs, and the grants of users as ACLs.",
     "CreateAcls": "[Stored as written](../operations/security.md#kafka-acls). Requests are atomic.",
     "AlterPartitionReassignments": "Requests are atomic.",
@@ -54,7 +54,8 @@ _NOTES = {
     "ListTransactions": "Producers with a `transactional.id`; `streambus transaction list` shows"
     " native transactions too.",
     "DescribeProducers": "The coordinator epoch is always -1.",
-    "DescribeQuorum": "Without times, directory ids and listeners.",
+    "DescribeQuorum": "Without times and directory ids.",
+    "WriteTxnMarkers": "Only aborts. The whole transaction is aborted, in all its partitions.",
     "AlterReplicaLogDirs": "Accepts only the broker's one directory.",
     "DescribeConfigs": "Topics, brokers and groups.",
     "IncrementalAlterConfigs": "Topics, brokers and groups.",
@@ -133,7 +134,6 @@ and assignments. Only these differences are allowed:
   `partitions_max` if that is more. Produce, Fetch, Metadata, the requests about offsets and a few
   others may name half as many. The broker closes the connection of a larger request.
 - A quota for an IP needs an address, not a host name. Connections over it are closed without delay.
-- A broker accepts 256 connections from one address (`connections_per_address_max`).
 - `__consumer_offsets` is a read-only view of [`__coordination`](../formats/coordination.md).
   Reading it needs an ACL or the grant `read __coordination`. It shows offset commits and deletions
   for all groups, but no group membership and no tombstones for deleted topics. Groups map to

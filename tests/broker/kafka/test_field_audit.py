@@ -19,7 +19,43 @@ import pytest
 from streambus_broker.kafka import table
 from streambus_protocol import kafka
 
-EXCEPTIONS = {}
+EXCEPTIONS = {
+    "read or written by the API's own codec": """
+        ProduceRequest.transactional_id ProduceRequest.topic_data ProduceRequest.name
+        ProduceRequest.topic_id ProduceRequest.partition_data ProduceRequest.records
+        ProduceResponse.log_append_time_ms ProduceResponse.log_start_offset
+        FetchRequest.session_id FetchResponse.session_id""",
+    "read by position, or by the connection": """
+        CreateAclsRequest.resource_type CreateAclsRequest.resource_name CreateAclsRequest.host
+        CreateAclsRequest.resource_pattern_type CreateAclsRequest.principal
+        DescribeClientQuotasRequest.entity_type DescribeClientQuotasRequest.match_type
+        DescribeClientQuotasRequest.match AlterClientQuotasRequest.entity_type
+        AlterClientQuotasRequest.entity_name IncrementalAlterConfigsRequest.config_operation
+        DescribeProducersRequest.partition_indexes AlterReplicaLogDirsRequest.path
+        SaslHandshakeRequest.mechanism""",
+    "only for Kafka's brokers, whose fetches are refused": """
+        FetchRequest.cluster_id FetchRequest.replica_epoch FetchRequest.replica_directory_id
+        FetchRequest.log_start_offset FetchResponse.snapshot_id FetchResponse.end_offset
+        FetchResponse.epoch""",
+    "every caller is a consumer; some leave the field at 0": """
+        ListOffsetsRequest.replica_id OffsetForLeaderEpochRequest.replica_id""",
+    "the current coordinator writes the marker": "WriteTxnMarkersRequest.coordinator_epoch",
+    "aborted records are left out, so no aborted transaction is listed": """
+        FetchResponse.producer_id FetchResponse.first_offset""",
+    "the response waits for no other broker": """
+        ListOffsetsRequest.timeout_ms ListPartitionReassignmentsRequest.timeout_ms""",
+    "the metadata quorum's own timeout applies": """
+        ElectLeadersRequest.timeout_ms AlterPartitionReassignmentsRequest.timeout_ms""",
+    "Kafka uses it only to label metrics": """
+        ApiVersionsRequest.client_software_name ApiVersionsRequest.client_software_version""",
+    "the default is always right": """
+        MetadataResponse.error_code DescribeClusterResponse.endpoint_type
+        DescribeLogDirsResponse.is_future_key CreateTopicsResponse.is_sensitive
+        ApiVersionsResponse.throttle_time_ms ApiVersionsResponse.zk_migration_ready""",
+    "the default means unknown": """
+        DescribeQuorumResponse.replica_directory_id DescribeQuorumResponse.last_fetch_timestamp
+        DescribeQuorumResponse.last_caught_up_timestamp""",
+}
 """For each reason, the fields that no handler reads or sets by name."""
 LISTED = {field for fields in EXCEPTIONS.values() for field in fields.split()}
 SERVED = {
@@ -80,6 +116,10 @@ def fields_set(structure, nodes):
     for each in nodes:
         if isinstance(each, ast.Assign) and name_of(each.value) == structure.__name__:
             names.add(name_of(each.targets[0]))
+        elif isinstance(each, ast.AnnAssign) and name_of(each.value) == structure.__name__:
+            names.add(name_of(each.target))
+        elif isinstance(each, ast.alias) and each.name == structure.__name__ and each.asname:
+            names.add(each.asname)
     found = set()
     for each in nodes:
         if name_of(each) == "_make" and name_of(each.value) in names:

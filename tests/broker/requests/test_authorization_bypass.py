@@ -153,7 +153,7 @@ def test_kafka_metadata_does_not_reveal_which_topics_exist(tried: Tried) -> None
             assert found.error_code == KafkaErrorCode.TOPIC_AUTHORIZATION_FAILED, name
         by_id = (MetadataRequestTopic(topic_id=topic_id, name=None),)
         [found] = client.ask(KafkaMetadataRequest(by_id), 12).topics
-        assert (found.error_code, found.name) == (KafkaErrorCode.UNKNOWN_TOPIC_ID, "")
+        assert (found.error_code, found.name) == (KafkaErrorCode.UNKNOWN_TOPIC_ID, None)
         deleted = DeleteTopicsRequest((DeleteTopicState(None, topic_id),))
         [gone] = client.ask(deleted, 6).responses
         assert (gone.error_code, gone.name) == (KafkaErrorCode.UNKNOWN_TOPIC_ID, None)

@@ -44,7 +44,7 @@ _WHOLE_CLUSTER = {"monitor": a.DESCRIBE, "operate": a.ALTER, ADMIN: a.ALL}
 _CONFIGS = ("describe_configs", "alter_configs")
 _AUTHORIZED = {
     "topic": ("read", "write", "create", "delete_records", "alter", "describe", *_CONFIGS),
-    "group": ("read", "delete", "describe"),
+    "group": ("read", "delete", "describe", "describe_configs", "alter_configs"),
     "cluster": ("create", "alter", "describe", "cluster_action", "idempotent_write", *_CONFIGS),
 }
 """The operations that responses report for each kind of resource."""

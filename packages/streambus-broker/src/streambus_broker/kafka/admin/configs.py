@@ -263,14 +263,14 @@ class ListConfigResources(Translation):
 
     def to_response(self, found: Any, throttle_ms: int) -> Any:
         """List the resources that the caller may see."""
-        response = partial(list_config_resources.ListConfigResourcesResponse, throttle_ms)
+        response = list_config_resources.ListConfigResourcesResponse
         may = partial(is_allowed, self.node.state, self.caller)
         if found is ErrorCode.NOT_ALLOWED:
-            return response(KafkaErrorCode.CLUSTER_AUTHORIZATION_FAILED)
+            return response(throttle_ms, KafkaErrorCode.CLUSTER_AUTHORIZATION_FAILED)
         if isinstance(found, ErrorCode):
-            return response(kafka_code(found))
+            return response(throttle_ms, kafka_code(found))
         if not self._types <= {*SCOPES, _BROKER_LOGGER, _CLIENT_METRICS}:
-            return response(KafkaErrorCode.UNSUPPORTED_VERSION)
+            return response(throttle_ms, KafkaErrorCode.UNSUPPORTED_VERSION)
         rows = self.node.state.scoped_settings.rows()
         groups = (name for scope, name, _ in rows if scope == GROUP)
         names = {
@@ -284,7 +284,7 @@ class ListConfigResources(Translation):
             if kind in self._types
             for name in names[scope]
         )
-        return response(0, resources)
+        return response(throttle_ms, 0, resources)
 
     def rejection_response(self, code: ErrorCode, detail: str) -> ErrorCode:
         """Return the error code unchanged."""

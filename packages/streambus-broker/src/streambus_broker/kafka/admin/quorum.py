@@ -13,6 +13,7 @@ if TYPE_CHECKING:
     from streambus_broker.partitions.node import Node
 
 _TOPIC = "__cluster_metadata"
+_NODES_VERSION = 2
 _LISTENER = "STREAMBUS"
 """The name of the native port, on which the voters reach each other."""
 
@@ -62,7 +63,7 @@ class DescribeQuorum(Translation):
                 one.broker_id, (describe_quorum.Listener(_LISTENER, one.host, one.port),)
             )
             for one in found.members
-            if one.role == "voter"
+            if one.role == "voter" and self.version >= _NODES_VERSION
         )
         return describe_quorum.DescribeQuorumResponse(0, None, (topic,), nodes)
 
