@@ -51,8 +51,9 @@ def test_key_with_expired_tombstone_is_not_silently_resurrected(
     cut_over(source, move, "t", cleanup_policy="compact")
     with Admin(target.address) as admin, Producer(target.address) as producer:
         producer.send("t", value, key=b"a")
+        producer.send("t", b"old", key=b"b")  # a tombstone stays while it is the last record
         admin.alter_topic("t", config={"delete_retention_ms": 1, "max_compaction_lag_ms": 1})
-        left = [(b"b", b"old"), (b"a", value)] if value else [(b"b", b"old")]
+        left = [(b"a", value), (b"b", b"old")] if value else [(b"b", b"old")]
         wait_until(lambda: records_of(target) == left, "compaction")
         if value is None:
             for options in ((), ("--dry-run",)):

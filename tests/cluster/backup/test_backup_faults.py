@@ -174,6 +174,7 @@ async def test_a_key_is_deleted_and_forgotten_while_nothing_is_saved(site: Site,
     await asyncio.sleep(LOSS_S_MAX)
     await site.admin.stop_backup()
     await site.write(None)
+    await site.write(b"kept", key=b"other")  # a tombstone stays while it is the last record
     while await site.values() != [b"kept"]:
         await asyncio.sleep(LOSS_S_MAX)
     await site.admin.start_backup(URL)

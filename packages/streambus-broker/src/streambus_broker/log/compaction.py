@@ -378,7 +378,7 @@ def next_mark(
     forget_to = last.forget_to
     for time_ms, clean_to in last.history:
         if time_ms <= now_ms - settings.delete_retention_ms:
-            forget_to = max(forget_to, clean_to)
+            forget_to = max(forget_to, min(clean_to, last.clean_to))
     if tombstones_from is not None:
         forget_to = max(last.forget_to, min(forget_to, tombstones_from))
     is_dirty = dirty_range.stop > last.clean_to

@@ -154,7 +154,10 @@ def has_committed_mark(log: PartitionLog, found: ReplicaDigestResponse) -> bool:
     mark = log.compaction.committed_mark(log.high_watermark)
     if found.clean_to < 0:  # an earlier release
         return found.high_watermark > mark.offset
-    return CompactionExtent(found.clean_to, found.forget_to).covers(mark.extent)
+    # After a restart, the high watermark may be below a mark that was already applied.
+    state = log.compaction
+    applied = state.extent.limited_to(state.cleaned_to, state.forgotten_to)
+    return CompactionExtent(found.clean_to, found.forget_to).covers(mark.extent.union(applied))
 
 
 def _comparable_epochs(stored: ReplicaLog) -> tuple[EpochStart, ...]:

@@ -119,7 +119,7 @@ class ReverseCopy:
             StoppedError: Keys that were deleted on the target would reappear after the rollback.
             SourceError, ClientError: One of the clusters does not respond.
         """
-        if self.log.next_offset == self.checkpoint.cut:  # the log was never compacted
+        if self.log.next_offset == self.checkpoint.cut:  # nothing was written, so no deletion
             return
         source, tp, stop = self._clusters.source, self.tp, self.checkpoint.source_end
         # Kafka's offsets never exceed the target's, so a key missing from here on was not removed
