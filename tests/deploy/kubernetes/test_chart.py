@@ -32,7 +32,7 @@ def test_the_chart_runs_a_cluster(plane: ControlPlane, nodes: Nodes, tmp_path: P
     plane.run(commands("kubernetes", "Certificates")[0], tmp_path)
     install = commands("kubernetes", "Install")[1].strip()
     guide = (ROOT / "docs/operations/kubernetes.md").read_text(encoding="utf-8")
-    (login,) = (each for each in guide.split("```") if "oauth_issuer" in each)
+    (login,) = (each for each in guide.split("```") if "oauth_issuer =" in each)
     (tmp_path / "values.yaml").write_text(login.removeprefix("yaml\n"))
     plane.run(f"{install} -f {tmp_path}/values.yaml; {ROLLED_OUT}")
     (inside,) = commands("kubernetes", "Commands and backups")

@@ -123,6 +123,7 @@ def replicas(admin: Admin) -> dict[int, int]:
     ("spec", "problem"),
     [
         ({"replica": 4}, "unknown field"),
+        ({"kafkaAdvertise": "no port"}, "kafkaAdvertise"),
         ({"replicas": 2}, "replicas must be at least voters"),
         ({"voters": 5, "replicas": 5}, "voters cannot be changed"),
         ({"securitySecret": "other"}, "securitySecret cannot be changed"),
@@ -131,6 +132,15 @@ def replicas(admin: Admin) -> dict[int, int]:
 def test_the_api_server_refuses_a_wrong_spec(site: Site, spec: Any, problem: str) -> None:
     with pytest.raises(OSError, match=problem):
         site.change(**spec)
+
+
+def test_a_wrong_setting_reaches_no_pod(site: Site) -> None:
+    pods = site.uids(f"{CORE}/pods")
+    site.change(settings='log_levl = "debug"')
+    site.reaches("Blocked")
+    site.change(settings=None)
+    site.reaches("Ready")
+    assert site.uids(f"{CORE}/pods") == pods
 
 
 def test_the_operator_passes_its_liveness_probe(site: Site) -> None:
