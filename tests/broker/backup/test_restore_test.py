@@ -113,4 +113,5 @@ def test_sample_bounds_the_bytes_and_number_of_shared_objects():
     for bytes_max, wanted in ((1, 1), (1_050, 10), (1 << 30, OBJECTS_MAX)):
         sample = sample_plan(plan, bytes_max, Random(bytes_max))
         assert len(sample.objects) == wanted
-        assert [end - start for _, _, (_, start, end) in sample.parts.values()] == [wanted] * 10
+        ends = [each.end for each in sample.parts.values()]
+        assert [each.end_offset - each.start_offset for each in ends] == [wanted] * 10
