@@ -21,10 +21,12 @@ from streambus_protocol import (
     MetadataRequest,
 )
 from streambus_protocol.kafka.messages import (
+    alter_client_quotas,
     alter_configs,
     create_acls,
     delete_acls,
     delete_records,
+    describe_client_quotas,
     incremental_alter_configs,
     offset_delete,
     write_txn_markers,
@@ -85,6 +87,13 @@ CHANGES: dict[str, tuple[Any, str | None]] = {
         ),
         "'session_timeout_ms': 50000",
     ),
+    "kafka_alter_client_quotas": (
+        alter_client_quotas.AlterClientQuotasRequest(
+            (((("user", "mia"),), (("producer_byte_rate", 1e9, False),)),)
+        ),
+        "producer_byte_rate",
+    ),
+    "kafka_describe_client_quotas": (describe_client_quotas.DescribeClientQuotasRequest(), None),
     "kafka_delete_groups": (DeleteGroupsRequest(("g",)), "'delete': True"),
     "kafka_offset_delete": (offset_delete.OffsetDeleteRequest("g"), "'group': 'g'"),
 }

@@ -93,6 +93,27 @@ def fill(broker: EmbeddedBroker) -> None:
         consumer.commit()
 
 
+def test_large_record_and_settings_are_restored(tmp_path: Path) -> None:
+    (tmp_path / "backup").mkdir()
+    url, config = str(tmp_path / "backup"), {"max_message_bytes": "1GiB", "kafka.preallocate": True}
+    with EmbeddedBroker(config_for(tmp_path / "old")) as old, Admin(old.address) as admin:
+        admin.create_topic("t", config=config)
+        with Producer(old.address) as producer:
+            producer.send("t", bytes(17 << 20))
+        ran(old, "group", "settings", "g", "-c", "session_timeout_ms=30s")
+        ran(old, "cluster", "settings", "--node", "all", "-c", "default_flush_ms=5")
+        ran(old, "backup", "start", url)
+        saved(old)
+        before = batches(old, "t", 1)
+    with EmbeddedBroker(config_for(tmp_path / "new")) as new, Admin(new.address) as admin:
+        ran(new, "restore", url, "--yes")
+        assert batches(new, "t", 1) == before
+        assert admin.alter_group_settings("g")[0].value == "30000"
+        assert admin.describe_topic("t").config["flush_ms"] == "5"
+        ran(new, "restore", url, "--topic", "t", "--as", "u", "--yes")
+        assert admin.describe_topic("u").config["kafka.preallocate"] == "true"
+
+
 def test_cluster_is_restored_byte_for_byte(url: str, tmp_path: Path) -> None:
     with EmbeddedBroker(config_for(tmp_path / "old")) as old:
         ran(old, "backup", "start", url, "--keep", "30d")

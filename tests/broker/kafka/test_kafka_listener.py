@@ -333,8 +333,9 @@ def test_topic_is_created_described_and_deleted(
         assert (config["max_message_bytes"], config["retention_ms"]) == ("5000", "604800000")
 
     state = delete_topics.DeleteTopicState(None, made.topic_id)
-    answers = client.ask(delete_topics.DeleteTopicsRequest((state, state), (), 9000), 6).responses
-    assert [one.error_code for one in answers] == [0, Code.UNKNOWN_TOPIC_OR_PARTITION]
+    for count, code in ((2, Code.INVALID_REQUEST), (1, 0), (1, Code.UNKNOWN_TOPIC_ID)):
+        response = client.ask(delete_topics.DeleteTopicsRequest((state,) * count, (), 9000), 6)
+        assert [one.error_code for one in response.responses] == [code]
 
 
 def test_topics_are_created_on_first_use_unless_the_client_forbids_it(client: KafkaClient) -> None:

@@ -26,7 +26,7 @@ def end_of(client: KafkaClient, epoch: int) -> Any:
 def test_position_in_an_empty_partition_stays_valid() -> None:
     with EmbeddedBroker(kafka=True) as broker:
         with KafkaClient(broker.kafka_address or "") as client:
-            client.create("t")
+            client.create("t", config={"message.timestamp.after.max.ms": str(2**63 - 1)})
             topics = (
                 list_offsets.ListOffsetsTopic("t", (list_offsets.ListOffsetsPartition(0, -1, -1),)),
             )
