@@ -64,11 +64,11 @@ def test_throttle_time_does_not_count_as_silence():
 
 def test_a_request_times_out_on_silence_but_not_on_duration():
     async def client(connection):
-        assert await connection.request(FetchRequest(), 2.0) == FetchResponse()
+        assert await connection.request(FetchRequest(), 6.0) == FetchResponse()
         with pytest.raises(SourceLostError, match="no response"):
             await connection.request(FetchRequest(), 0.01)
 
-    talk([(FetchResponse(), 0, 0.11)], client)
+    talk([(FetchResponse(), 0, 0.32)], client)
 
 
 def test_a_registry_read_is_retried_and_the_reason_is_passed_on():

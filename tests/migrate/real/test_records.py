@@ -169,6 +169,8 @@ def test_a_rollback_names_a_timestamp_that_kafka_refuses(
     create(move.source, topic, message_timestamp_after_max_ms=3_600_000)  # Kafka 4's default
     move.move()
     move.run("cutover", "--quiet", "0")
+    with Admin(move.target) as admin:
+        admin.alter_topic(topic, config={"timestamp_after_ms_max": -1})
     producer = producer_of(target.kafka_address or "")
     for time_ms in (1_700_000_000_000, 7_000_000_000_000):
         producer.produce(topic, b"v", timestamp=time_ms)
