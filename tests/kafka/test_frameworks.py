@@ -32,8 +32,11 @@ def install(site: Site, program: str, *requirements: str) -> tuple[str, ...]:
     return python, str(PROGRAMS / program), site.kafka
 
 
-def process(site: Site, command: tuple[str, ...], group: str) -> None:
-    """Run a program until it has processed and committed some new records."""
+def process(site: Site, command: tuple[str, ...], group: str, ready: str = "") -> None:
+    """Run a program until it has processed and committed some new records.
+
+    The records are written once the program has logged ``ready``.
+    """
 
     def has_committed() -> bool:
         with KafkaClient(site.kafka) as client:
@@ -41,6 +44,7 @@ def process(site: Site, command: tuple[str, ...], group: str) -> None:
         return [each.committed_offset for each in offsets.get("input", ())] == [len(site.fed)]
 
     program = site.start(*command)
+    site.wait(lambda: ready in program.log.read_text(), "the start")
     for _ in range(4):
         for _ in range(5):
             site.feed()
@@ -49,9 +53,9 @@ def process(site: Site, command: tuple[str, ...], group: str) -> None:
     program.stop()
 
 
-def check_recovery(site: Site, command: tuple[str, ...]) -> None:
+def check_recovery(site: Site, command: tuple[str, ...], ready: str = "") -> None:
     """The counts continue after the changelog was compacted while the program was down."""
-    process(site, command, "count")
+    process(site, command, "count", ready)
     with KafkaClient(site.kafka) as client:
         topics = client.ask(MetadataRequest(None), 9).topics
         [changelog] = [topic.name for topic in topics if "changelog" in topic.name]
@@ -64,13 +68,14 @@ def check_recovery(site: Site, command: tuple[str, ...]) -> None:
             )
 
         site.wait(lambda: record_count() == 10, "one record for each digit")
-    process(site, command, "count")
+    process(site, command, "count", ready)
     site.expect([f"{value[-1]}={int(value) // 10 + 1}" for value in site.fed])
 
 
 def test_faust_recovers_its_table_from_a_compacted_changelog(site: Site) -> None:
     command = install(site, "faust_count.py", "faust-streaming==0.15.3", "aiokafka==0.14.*")
-    check_recovery(site, (*command, "worker", "-l", "info"))
+    # Faust resumes its input before it seeks, and may drop or repeat records that arrive between.
+    check_recovery(site, (*command, "worker", "--without-web", "-l", "info"), "Worker ready")
 
 
 def test_quix_streams_recovers_its_state_from_a_compacted_changelog(site: Site) -> None:

@@ -4,10 +4,7 @@ import sys
 
 import faust
 
-app = faust.App(
-    "count", broker=f"kafka://{sys.argv.pop(1)}", store="memory://", topic_partitions=1,
-    web_enabled=False,
-)  # fmt: skip
+app = faust.App("count", broker=f"kafka://{sys.argv.pop(1)}", store="memory://", topic_partitions=1)
 source = app.topic("input", key_serializer="raw", value_serializer="raw")
 sink = app.topic("output", value_serializer="raw")
 counts = app.Table("counts", default=int)

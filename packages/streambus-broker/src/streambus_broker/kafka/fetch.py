@@ -46,6 +46,8 @@ The native batch that reaches the limit is still included.
 """
 _RECORD_BYTES = 50  # translating a record costs about as much as this many bytes
 _LEADER_HINT_VERSION = 16
+_DEBUGGING_CONSUMER = -2
+"""The replica id with which ``kafka-replica-verification`` reads from followers too."""
 _CONTROL = int(BatchFlags.CONTROL)
 _CODES = {KafkaErrorCode.LEADER_NOT_AVAILABLE: KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION}
 """Replaces the error for an unknown topic: Java's consumer raises on LEADER_NOT_AVAILABLE."""
@@ -79,12 +81,15 @@ class FetchTranslation(Translation):
         bytes_min = max(0, request.min_bytes)
         if bytes_min > 1 and any(topic.topic == COORDINATION_TOPIC for topic in request.topics):
             bytes_min = 1  # under `FETCH_BYTES_MAX`, even a long backlog might not reach it
+        rack = request.rack_id or None
+        if _DEBUGGING_CONSUMER in (request.replica_id, request.replica_state.replica_id):
+            rack = node.config.rack or ""  # a replica serves its own rack without redirecting
         self.native = FetchRequest(
             max(0, request.max_wait_ms),
             bytes_min,
             max(0, request.max_bytes),
             partitions,
-            request.rack_id or None,
+            rack,
             committed,
         )
 

@@ -265,7 +265,7 @@ class KafkaSession(ConsumerSession):
         wire = self._wire
         body = wire.without_topics(trailer)
         request = kafka.decode_message(FetchRequest, body, wire.version, entries_max=entries_max)
-        if request.replica_state.replica_id >= 0:
+        if request.replica_state.replica_id != -1:
             raise UnusualRequestError
         rack, forgotten = request.rack_id or None, request.forgotten_topics_data
         if len(request.rack_id) > RACK_CHARACTERS_MAX or (self.entries and rack != self.rack):

@@ -24,6 +24,7 @@ if TYPE_CHECKING:
 # The first version with each feature.
 _LOG_START, _SESSIONS, _LEADER_EPOCH, _RACK = 5, 7, 9, 11
 _FLEXIBLE, _TOPIC_IDS, _REPLICA_STATE = 12, 13, 15
+_CONSUMER_REPLICA_ID = (-1).to_bytes(4, signed=True)
 NO_SESSION = -1
 """The session epoch of a request that wants no session."""
 Position = tuple[int, int, int, int]
@@ -93,7 +94,7 @@ class FetchWire:
         repeated: dict[bytes, list[bytes]] = {}  # librdkafka's rotation splits topics
         try:
             limits = self._limits.unpack_from(frame, at)
-            if self.version < _REPLICA_STATE and frame[at] < 128:  # the replica id of a broker
+            if self.version < _REPLICA_STATE and frame[at : at + 4] != _CONSUMER_REPLICA_ID:
                 raise UnusualRequestError
             topic_count, at = self._read_length(frame, at + self._limits.size)
             entries_max -= topic_count
