@@ -146,7 +146,8 @@ def check_settings(table: object) -> None:
         ConfigError: One or more fields are wrong; all of them are listed.
     """
     problems = []
-    for key, (kind, _, spec) in settings_of(type(table)).items():
+    table_class: type = type(table)
+    for key, (kind, _, spec) in settings_of(table_class).items():
         try:
             check_value(key, getattr(table, key), kind, spec)
         except SettingError as problem:

@@ -333,9 +333,9 @@ class Copier:
         self._fetch_count += 1
         self._unreachable_brokers.discard(node_id)
         fetched_bytes, needs_refresh = 0, bool(response.error_code)
-        for topic in response.responses:
-            name = topic.topic or ids.get(topic.topic_id, "")
-            for data in topic.partitions:
+        for fetched in response.responses:
+            name = fetched.topic or ids.get(fetched.topic_id, "")
+            for data in fetched.partitions:
                 copy = self.partitions[name, data.partition_index]
                 if data.error_code in _STALE_METADATA_CODES:
                     needs_refresh = True
