@@ -67,7 +67,8 @@ def check_unambiguous(url: str) -> None:
     if not url.startswith("file:") and _DROPPED_PART.search(url):
         remedy = (
             "write # as %23, and leave out . and .. segments, control characters and trailing"
-            " spaces; a host and port belong in AWS_ENDPOINT"
+            " spaces; a host and port belong in AWS_ENDPOINT. A backup that an earlier release"
+            " wrote to this URL is at the URL without the # and all that follows it"
         )
         raise BackupError(repr(url), "has a part that the store would ignore", remedy)
 

@@ -181,6 +181,13 @@ class CompactionState(NamedTuple):
         kept = tuple(each for each in self.marks if in_force <= each.offset < mark.offset)
         return self._replace(marks=(*kept, mark))
 
+    def depends_on(self, offset: int, high_watermark: int) -> bool:
+        """Whether compaction may have changed the log because of batches from ``offset`` on.
+
+        Such batches are committed, so a follower truncates them only after data loss.
+        """
+        return offset < self.cleaning_to or offset <= self.committed_mark(high_watermark).offset
+
     def truncate(self, end: int) -> CompactionState:
         """Record that the log was truncated to ``end``."""
         marks = tuple(each for each in self.marks if each.offset < end)

@@ -295,11 +295,7 @@ class Fetcher:
                         self.remove_partition(action.partition_id)
                         node.stamps.pause_fetching(action.partition_id)
                 case TruncateFully(_, offset):
-                    node.cluster_logger.info(
-                        "follow", "replica discards its log to resync", topic=log.topic,
-                        partition=log.partition, offset=offset,
-                    )  # fmt: skip
-                    stored.truncate_fully(offset)
+                    self._discard(replica, offset)
                     self._update_position(replica)
         except StorageError as error:
             node.storage.record_failure("follow", error)
@@ -371,16 +367,27 @@ class Fetcher:
 
         node.durability.when_durable(node.store.tree.last_sequence, synced)
 
+    def _discard(self, replica: Replica, offset: int) -> None:
+        self._node.cluster_logger.info(
+            "follow", "replica discards its log to resync", topic=replica.topic,
+            partition=replica.partition, offset=offset,
+        )  # fmt: skip
+        replica.stored.truncate_fully(offset)
+
     def _truncate(self, replica: Replica, end: int) -> None:
         log, node = replica.stored.log, self._node
         watermark = log.high_watermark
         before = log.next_offset
-        replica.stored.truncate(end)
-        if log.next_offset < watermark:
+        if log.compaction.depends_on(end, watermark):
+            # The leader still has the records that the lost ones had superseded here.
+            self._discard(replica, 0)
+        else:
+            end = replica.stored.truncate(end)
+        if end < watermark:
             node.cluster_logger.error(
                 "truncate", "committed records were truncated: the leader does not have them",
                 category="cluster", topic=log.topic, partition=log.partition,
-                high_watermark=watermark, next_offset=log.next_offset,
+                high_watermark=watermark, next_offset=end,
             )  # fmt: skip
         else:
             node.cluster_logger.info(
