@@ -127,7 +127,6 @@ and assignments. Only these differences are allowed:
 
 - `acks=all` waits for the in-sync replicas' disks; Kafka waits only for their memory.
 - Topics are created on first use only if `auto_create_topics` is set.
-- `min.insync.replicas` is a majority unless it is set.
 - A batch has at most 99 MiB. It may decompress to 64 MiB, or to 100 MiB if `max.message.bytes`
   is above 15 MiB.
 - A request may name 100,000 topics, partitions, replicas and groups together, or five times
@@ -139,7 +138,12 @@ and assignments. Only these differences are allowed:
   for all groups, but no group membership and no tombstones for deleted topics. Groups map to
   different partitions than in Kafka.
 - There is no `__transaction_state`.
-- An offset committed with the epoch 0 comes back without an epoch.
+- Some requests that Kafka refuses are served: OffsetCommit before version 9 from a KIP-848 member,
+  a write without AddPartitionsToTxn in a producer's first transaction, and a change of both SCRAM
+  mechanisms of a user at once.
+- In a transaction, a KIP-848 member can commit offsets only for partitions that it owns.
+- A KIP-848 member subscribes to at most 1,000 topics, a transaction has at most 1,000 partitions,
+  and a transactional id at most 1,000 characters. Group names must be printable and not empty.
 - A batch without timestamps (-1) counts as written when it arrived, for retention and for searches
   by time. Kafka's retention uses the time of the segment's file, and its searches skip them.
 - The broker leaves aborted records out for `read_committed`. Clients see markers as control

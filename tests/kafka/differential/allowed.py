@@ -32,6 +32,29 @@ class Difference(NamedTuple):
     condition: Callable[[Mismatch], bool]
 
 
+def _holds_no_offset(value: object) -> bool:
+    return set(re.findall(r"'\.committed_offset': (-?\d+)", str(value))) == {"-1"}
+
+
+def _ignores_marker(mismatch: Mismatch) -> bool:
+    _, path, kafka, streambus = mismatch
+    match path.rpartition("]")[2]:
+        case ".coordinator_epoch":
+            return streambus == -1
+        case ".producer_epoch":
+            return streambus < kafka
+        case ".last_sequence":
+            return kafka == -1
+        case "":
+            return streambus == ABSENT and kafka[".last_sequence"] == -1
+    return False
+
+
+def _is_dead_in_kafka(mismatch: Mismatch) -> bool:
+    """Whether Kafka's value is that of a missing group, in a version without an error for it."""
+    return mismatch.call.version < 6 and mismatch.kafka in ("Dead", "", ABSENT)
+
+
 _CREATE_AND_DELETE = 1 << 5 | 1 << 6
 
 ALLOWED = (
@@ -39,6 +62,67 @@ ALLOWED = (
         "Leader epochs begin above 0, so that a recreated topic never reuses one.",
         r".*\.leader_epoch",
         lambda m: 0 <= m.kafka < m.streambus,
+    ),
+    Difference(
+        "An offset committed with the leader epoch 0 comes back without an epoch.",
+        r"OffsetFetch\..*\.committed_leader_epoch",
+        lambda m: (m.kafka, m.streambus) == (0, -1),
+    ),
+    Difference(
+        "Committing the offset -1 without metadata deletes the offset, so it is not listed.",
+        r"OffsetFetch\..*\]",
+        lambda m: m.streambus == ABSENT and _holds_no_offset(m.kafka),
+    ),
+    Difference(
+        "KIP-848 members heartbeat every second by default, not every five seconds.",
+        r".*(\.heartbeat_interval_ms|\[consumer\.heartbeat\.interval\.ms\]\.value)",
+        lambda m: (str(m.kafka), str(m.streambus)) == ("5000", "1000"),
+    ),
+    Difference(
+        "DescribeGroups before version 6 also describes KIP-848 and native groups, so that older"
+        " tools show them. Kafka reports a KIP-848 group as `Dead`.",
+        r"DescribeGroups\.groups\[consumer-\d+-g\]\.(group_state|protocol_\w+|members\[.*\])",
+        _is_dead_in_kafka,
+    ),
+    Difference(
+        "`min.insync.replicas` is a majority of a topic's replicas unless the topic sets it. There"
+        " is no cluster-wide value.",
+        r".*\[min\.insync\.replicas\]\.(config_source|synonyms\[min\.insync\.replicas 3\])",
+        lambda m: (m.kafka, m.streambus) == (3, 5) or m.streambus == ABSENT,
+    ),
+    Difference(
+        "Fencing a producer that has an open transaction raises its epoch by one, not by two.",
+        r"(InitProducerId|EndTxn|DescribeTransactions\..*)\.producer_epoch",
+        lambda m: 0 < m.streambus < m.kafka <= 2 * m.streambus,
+    ),
+    Difference(
+        "TxnOffsetCommit may refuse an unknown producer id as fenced, with `INVALID_PRODUCER_EPOCH`"
+        " instead of `INVALID_PRODUCER_ID_MAPPING`.",
+        r"TxnOffsetCommit\..*\.error_code",
+        lambda m: (
+            (m.kafka, m.streambus) == ("INVALID_PRODUCER_ID_MAPPING", "INVALID_PRODUCER_EPOCH")
+        ),
+    ),
+    Difference(
+        "DescribeProducers reports each producer's last batch, and ignores transaction markers.",
+        r"DescribeProducers\..*\.active_producers\[.*",
+        _ignores_marker,
+    ),
+    Difference(
+        "The response to a duplicate batch has no append time on a `CreateTime` topic.",
+        r"Produce\..*\.log_append_time_ms",
+        lambda m: m.streambus == ABSENT and "transactional_id" in m.call.request,
+    ),
+    Difference(
+        "After DeleteRecords within a batch, Produce reports the start of that batch as the log"
+        " start offset. Fetch and ListOffsets report the exact offset.",
+        r"Produce\..*\.log_start_offset",
+        lambda m: m.streambus >= 0 and m.kafka - m.streambus in (1, 2),  # batches have 3 records
+    ),
+    Difference(
+        "The search for the largest timestamp skips deleted records; Kafka may return one.",
+        r"ListOffsets\..*\.(offset|timestamp|leader_epoch)",
+        lambda m: m.call.request.get("found_deleted_record", False),
     ),
     Difference(
         "Authorization comes first: a request that is both invalid and forbidden gets the"

@@ -51,6 +51,11 @@ def commit_offsets(s: Session) -> None:
     s.call("OffsetCommit", **commit_fields(s))
 
 
+def commit_with_member_epoch(s: Session) -> None:
+    """Commit in the versions for KIP-848 members; only StreamBus accepts older ones from them."""
+    s.call("OffsetCommit", s.version("OffsetCommit", 9), **commit_fields(s))
+
+
 def fetch_offsets(s: Session) -> None:
     name, wanted = one_group(s), s.pick(None, some_partitions(s))
     with_ids = wanted and [(topic, s.topic_id(topic), partitions) for topic, partitions in wanted]

@@ -55,7 +55,10 @@ SUBJECTS = {
     "users": (*_ACLS, *_CREDENTIALS),
     "offsets": (*_GROUPS, topics.delete_topic, topics.create_topics),
     "classic": (*_GROUPS, *_CLASSIC),
-    "consumer": (*_GROUPS, *_CONSUMER * 2, members.consumer_join),
+    "consumer": (
+        *(step for step in _GROUPS if step is not groups.commit_offsets),
+        *[groups.commit_with_member_epoch, *_CONSUMER] * 2, members.consumer_join,
+    ),
     "transactions": (*_TRANSACTIONS, transactions.produce, topics.fetch, topics.end_offset),
     "pending": (
         *[transactions.commit_offsets, transactions.end, groups.fetch_offsets] * 3, *_OFFSETS,

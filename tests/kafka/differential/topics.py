@@ -185,12 +185,14 @@ def _delivered(partition: Any) -> list[tuple[int, bytes]]:
 
 def list_offsets(s: Session) -> None:
     timestamp = s.pick(-1, -1, -2, -3, -4, -5, 0, START_MS + 50, _FUTURE_MS)
-    s.call(
-        "ListOffsets",
-        replica_id=-1,
-        isolation_level=s.pick(0, 1),
-        topics=[(one_topic(s), [(one_partition(s), -1, timestamp)])],
-    )
+    fields = {"replica_id": -1, "isolation_level": s.pick(0, 1)}
+    name, partition, version = one_topic(s), one_partition(s), s.version("ListOffsets")
+    first = s.inspect("ListOffsets", 7, topics=[(name, [(partition, -1, -2)])], **fields)
+    fields["topics"] = [(name, [(partition, -1, timestamp)])]
+    response = s.send("ListOffsets", version, **fields)
+    found, start = (each.topics[0].partitions[0].offset for each in (response, first))
+    fields["found_deleted_record"] = timestamp == -3 and 0 <= found < start
+    s.record("ListOffsets", version, fields, response)
 
 
 def end_offset(s: Session) -> None:

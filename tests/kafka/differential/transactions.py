@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from streambus_protocol import BatchFlags, ProducerStamp, kafka
+from tests.kafka.differential.comparison import error_codes
 from tests.kafka.differential.groups import commit_fields
 from tests.kafka.differential.session import poll
 from tests.kafka.differential.topics import START_MS, some_partitions, topics, write
@@ -25,6 +26,7 @@ class Producer:
     id: int
     epoch: int
     sequences: Counter[tuple[int, str, int]] = field(default_factory=Counter)
+    has_ended_transaction: bool = False
 
     @property
     def is_v2(self) -> bool:
@@ -83,10 +85,10 @@ def start_idempotent_producer(s: Session) -> None:
     s.record("InitProducerId", version, {}, response._replace(producer_id="<new>"))
 
 
-def _add_partitions(s: Session, producer: Producer, wanted: list[Any]) -> None:
+def _add_partitions(s: Session, producer: Producer, wanted: list[Any]) -> bool:
     fields = _identity(s, producer) | {"topics": wanted}
     named = {f"v3_and_below_{name}": value for name, value in fields.items()}
-    s.call("AddPartitionsToTxn", s.pick(0, 1, 2, 3), **named)
+    return not any(error_codes(s.call("AddPartitionsToTxn", s.pick(0, 1, 2, 3), **named)))
 
 
 def add_partitions(s: Session) -> None:
@@ -95,8 +97,10 @@ def add_partitions(s: Session) -> None:
 
 def produce(s: Session) -> None:
     producer, topic, partition = _producer(s), topics(s)[0], s.pick(0, 0, 1)
-    if not producer.is_v2 and s.chance(0.85):
-        _add_partitions(s, producer, [(topic, [partition])])
+    if not producer.is_v2:
+        is_added = s.chance(0.85) and _add_partitions(s, producer, [(topic, [partition])])
+        if not is_added and not producer.has_ended_transaction:
+            return  # StreamBus would add the partition itself, and the logs would diverge
     epoch = _identity(s, producer)["producer_epoch"]
     expected = producer.sequences[epoch, topic, partition]
     sequence = s.rarely(expected, expected - 1, expected + 5) if expected else 0
@@ -126,6 +130,7 @@ def end(s: Session) -> None:
     response = s.call("EndTxn", version, committed=s.chance(0.6), **_identity(s, producer))
     if producer.is_v2 and not response.error_code:
         producer.epoch = response.producer_epoch
+    producer.has_ended_transaction |= not response.error_code
     _wait_for_markers(s, producer.name)
 
 

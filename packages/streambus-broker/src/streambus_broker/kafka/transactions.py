@@ -274,15 +274,22 @@ class TxnOffsetCommit(OffsetCommit):
             authorize_transactional_id(self, call, request.transactional_id)
         except RefusedError:
             return self.error_response(KafkaErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED)
+        codes, _ = self._validate_offsets(call, self.groups.get_group(request.group_id))
+        if all(self._refused(codes, 0)):  # no usable partition, so no transaction begins
+            return self._response(codes)
         if coordination_partition(request.transactional_id) != transaction_coordinator(
             request.producer_id
         ):
-            return self.error_response(KafkaErrorCode.INVALID_PRODUCER_ID_MAPPING)
+            return self._response(self._refused(codes, KafkaErrorCode.INVALID_PRODUCER_ID_MAPPING))
         self._is_group_authorized = True
         producer = (request.producer_id, request.producer_epoch)
         coordinator = self.groups.get_group(request.group_id).coordinator
         user = user_of(call.connection.principal)
-        await coordinator.transactor.add_offsets_partition(request.group_id, *producer, user)
+        try:
+            await coordinator.transactor.add_offsets_partition(request.group_id, *producer, user)
+        except RefusedError as error:
+            code = ErrorCode(error.code)
+            return self._response(self._refused(codes, _CODES.get(code) or group_code(code)))
         # The member is checked after the wait: a successor may have read the offsets meanwhile.
         group = self.groups.get_group(request.group_id)
         codes, kept = self._validate_offsets(call, group)

@@ -129,10 +129,7 @@ class AlterScramUsers(DirectHandler):
         upsertions, deleted = self._upsertions[name], self._deleted[name]
         mechanisms = [*deleted, *(each.mechanism for each in upsertions)]
         current = self.node.state.users.passwords.get(name, {})
-        if len(set(mechanisms)) < len(mechanisms):
-            code = KafkaErrorCode.DUPLICATE_RESOURCE
-            detail = f"the request changes a credential of {name:.300} twice"
-        elif not name:
+        if not name:
             code, detail = KafkaErrorCode.UNACCEPTABLE_CREDENTIAL, "the user name is empty"
         elif not set(mechanisms) <= set(_MECHANISMS):
             code = KafkaErrorCode.UNSUPPORTED_SASL_MECHANISM
@@ -140,6 +137,9 @@ class AlterScramUsers(DirectHandler):
         elif not all(ITERATIONS_MIN <= each.iterations <= _ITERATIONS_MAX for each in upsertions):
             code = KafkaErrorCode.UNACCEPTABLE_CREDENTIAL
             detail = f"the iteration count must be {ITERATIONS_MIN} to {_ITERATIONS_MAX}"
+        elif len(set(mechanisms)) < len(mechanisms):
+            code = KafkaErrorCode.DUPLICATE_RESOURCE
+            detail = f"the request changes a credential of {name:.300} twice"
         elif not upsertions and any(_MECHANISMS[each] not in current for each in deleted):
             code = KafkaErrorCode.RESOURCE_NOT_FOUND
             detail = f"{name:.300} has no password for that mechanism"

@@ -272,6 +272,8 @@ class OffsetCommit(DirectHandler):
             known = self.groups.find_assignment(group, member_id)
             latest = EPOCH_MAX if known is None or known.epoch is None else known.epoch
             return 0 if 0 <= generation <= latest else KafkaErrorCode.STALE_MEMBER_EPOCH
+        if stored.members and member_id not in stored.members:
+            return KafkaErrorCode.UNKNOWN_MEMBER_ID
         problem = group.validate_classic(member_id, request.group_instance_id, generation)
         if not problem and group.classic.state is State.COMPLETING:
             return KafkaErrorCode.REBALANCE_IN_PROGRESS
