@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import re
 from typing import TYPE_CHECKING, Any
-from urllib.parse import quote, unquote
 
 from streambus_protocol import NamedTuple
 
@@ -51,6 +50,8 @@ class Principal(NamedTuple):
     @property
     def uri(self) -> str:
         """The URI that identifies this principal in a certificate."""
+        from urllib.parse import quote  # slow to import, and needed only with TLS
+
         name = quote(self.name, safe="", errors="surrogatepass")
         return f"streambus://{self.domain}/{self.kind}/{name}"
 
@@ -67,6 +68,8 @@ def is_valid_user_name(text: str) -> bool:
 
 def parse_uri(uri: str) -> Principal | None:
     """Parse a principal URI; None unless the whole string matches."""
+    from urllib.parse import unquote  # slow to import, and needed only with TLS
+
     found = _URI.fullmatch(uri)
     if found is None:
         return None
