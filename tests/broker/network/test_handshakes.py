@@ -109,3 +109,27 @@ def test_no_handshake_begins_for_a_client_that_has_left() -> None:
             # Closing returns once the other side has acknowledged it.
             client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 60))
         assert "the client disconnected" in asyncio.run(serve(listener))
+
+
+def test_client_that_is_accepted_during_shutdown_is_disconnected() -> None:
+    released = asyncio.Event()
+
+    class Port(TlsPort):
+        def try_admit(self, arrival: IncomingConnection) -> bool:
+            asyncio.get_running_loop().call_soon(self.close)  # before the handshake starts
+            return True
+
+        def release_slot(self, arrival: IncomingConnection) -> None:
+            released.set()
+
+    async def serve(listener: socket.socket) -> None:
+        with closing(Port(listener, HandshakeLimiter(), 60)):
+            await asyncio.wait_for(released.wait(), 60)
+
+    with (
+        socket.create_server(("127.0.0.1", 0)) as listener,
+        socket.create_connection(listener.getsockname(), 60) as client,
+        asyncio.Runner(loop_factory=asyncio.SelectorEventLoop) as runner,
+    ):
+        runner.run(serve(listener))
+        assert client.recv(1) == b""

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import select
 import socket
+from functools import partial
 from typing import TYPE_CHECKING
 
 from streambus_broker.network.admission import IncomingConnection
@@ -23,6 +24,7 @@ if TYPE_CHECKING:
 _TLS_HANDSHAKE = 0x16
 _SHUTDOWN_S = 1.0
 _PAUSE_S = 0.1
+_ACCEPTS_PER_ITERATION = 100
 _TIMED_OUT = "the TLS handshake timed out"
 _DISCONNECTED = "the client disconnected during the TLS handshake"
 
@@ -39,12 +41,14 @@ class TlsPort:
     def __init__(
         self, listener: socket.socket, handshakes: HandshakeLimiter, timeout_s: float
     ) -> None:
-        self.handshake_tasks: dict[asyncio.Task[None], None] = {}
+        self.handshake_tasks: dict[asyncio.Task[bool], None] = {}
         self._loop = asyncio.get_running_loop()
         self._listener = listener
         self._handshakes = handshakes
         self._timeout_s = timeout_s
-        self._accept_task = self._loop.create_task(self._accept())
+        self._is_closed = False
+        listener.setblocking(False)
+        self._listen()
 
     # --- for subclasses ------------------------------------------------------------------------
 
@@ -77,29 +81,53 @@ class TlsPort:
 
     def close(self) -> None:
         """Stop accepting connections, and abort unfinished handshakes."""
-        self._accept_task.cancel()
+        if self._is_closed:
+            return
+        self._is_closed = True
+        self._loop.remove_reader(self._listener)
         for task in self.handshake_tasks:
             task.cancel()
         self._listener.close()
 
-    async def _accept(self) -> None:
-        while True:
+    def _listen(self) -> None:
+        # Not `sock_accept`: cancelling it drops a socket that it has just accepted.
+        if not self._is_closed:
+            self._loop.add_reader(self._listener, self._accept)
+
+    def _accept(self) -> None:
+        for _ in range(_ACCEPTS_PER_ITERATION):
             try:
-                accepted, peer = await self._loop.sock_accept(self._listener)
+                accepted, peer = self._listener.accept()
+            except BlockingIOError:
+                return
             except OSError:  # out of file descriptors, or the client has already disconnected
-                await asyncio.sleep(_PAUSE_S)
-                continue
+                self._loop.remove_reader(self._listener)
+                self._loop.call_later(_PAUSE_S, self._listen)
+                return
+            accepted.setblocking(False)
             arrival = IncomingConnection(str(peer[0]))
             if not self.try_admit(arrival):
                 accepted.close()
                 continue
             task = self._loop.create_task(self._do_handshake(accepted, arrival))
             self.handshake_tasks[task] = None
-            task.add_done_callback(lambda done: self.handshake_tasks.pop(done, None))
+            task.add_done_callback(partial(self._finish_handshake, accepted, arrival))
 
-    async def _do_handshake(self, accepted: socket.socket, arrival: IncomingConnection) -> None:
-        """Perform the TLS handshake, and hand the socket over to its protocol object."""
+    def _finish_handshake(
+        self, accepted: socket.socket, arrival: IncomingConnection, task: asyncio.Task[bool]
+    ) -> None:
+        """Clean up after a handshake, even if its task was cancelled before it started."""
+        self.handshake_tasks.pop(task, None)
         is_connected = False
+        try:
+            is_connected = not task.cancelled() and task.result()
+        finally:
+            if not is_connected:  # no transport owns the socket
+                accepted.close()
+                self.release_slot(arrival)
+
+    async def _do_handshake(self, accepted: socket.socket, arrival: IncomingConnection) -> bool:
+        """Perform the TLS handshake; return whether a protocol object has taken the socket."""
         problems: list[str] = []
         PROBLEMS.set(problems)
         try:
@@ -112,16 +140,13 @@ class TlsPort:
                     await self._loop.connect_accepted_socket(lambda: plain, accepted)
                 else:
                     await self._start_tls(accepted, arrival)
-            is_connected = True
         except (OSError, TimeoutError) as error:
             default_reason = _TIMED_OUT if isinstance(error, TimeoutError) else _DISCONNECTED
             self.on_handshake_failed(
                 arrival.address, next(iter(problems), str(error) or default_reason)
             )
-        finally:
-            if not is_connected:  # no transport owns the socket yet
-                accepted.close()
-                self.release_slot(arrival)
+            return False
+        return True
 
     async def _start_tls(self, accepted: socket.socket, arrival: IncomingConnection) -> None:
         accepted.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
