@@ -220,4 +220,11 @@ def test_internal_topics_match_by_name_only() -> None:
 @pytest.mark.parametrize("name", ["", pytest.param("x" * 32_768, id="long"), "a\nb"])
 def test_invalid_names_are_refused(name: str) -> None:
     with pytest.raises(RefusedError, match="printable"):
-        check_name(name)
+        check_name(name, 5)
+
+
+def test_long_name_is_refused_until_every_coordinator_accepts_it():
+    check_name("g" * 249, 4)
+    check_name("g" * 250, 5)
+    with pytest.raises(RefusedError, match="level 5"):
+        check_name("g" * 250, 4)

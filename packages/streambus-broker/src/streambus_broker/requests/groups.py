@@ -69,7 +69,7 @@ class GroupsApi:
 
     def heartbeat(self, call: Call, request: GroupHeartbeatRequest) -> None:
         """GROUP_HEARTBEAT: keep a member alive, and tell it its assignment."""
-        check_name(request.group)
+        check_name(request.group, self._node.state.cluster.level)
         self._coordinators.for_group(request.group).heartbeat(call, request)
 
     def fast_path(self, serve: Serve) -> Serve:
@@ -107,7 +107,7 @@ class GroupsApi:
 
     async def alter(self, call: Call, request: AlterGroupRequest) -> AlterGroupResponse:
         """Set a group's offsets, or delete it."""
-        check_name(request.group)
+        check_name(request.group, self._node.state.cluster.level)
         coordinator = self._coordinators.for_group(request.group)
         if request.delete:
             coordinator.delete(request.group, dry_run=request.validate_only)

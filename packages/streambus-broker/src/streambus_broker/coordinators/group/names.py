@@ -18,12 +18,15 @@ if TYPE_CHECKING:
 
 NAME_BYTES_MAX = 32_767
 """The longest string of Kafka's protocol."""
+_LONG_NAMES_LEVEL = 5
+_EARLIER_CHARACTERS_MAX = 249
+"""Releases below `_LONG_NAMES_LEVEL` cannot take over a group with a longer name."""
 _SHORT_NAME_BYTES = 1_000
 _KEY_BYTES_MAX = 4 * 1024 * 1024
 
 
-def check_name(name: str) -> None:
-    """Refuse an invalid group name.
+def check_name(name: str, level: int) -> None:
+    """Refuse a group name that is invalid in a cluster of this level.
 
     Raises:
         RefusedError: It is empty, too long, or has characters that cannot be printed.
@@ -32,6 +35,12 @@ def check_name(name: str) -> None:
         raise RefusedError(
             ErrorCode.INVALID_REQUEST,
             f"a group name needs 1 to {NAME_BYTES_MAX} bytes of printable text, not {name[:300]!r}",
+        )
+    if len(name) > _EARLIER_CHARACTERS_MAX and level < _LONG_NAMES_LEVEL:
+        raise RefusedError(
+            ErrorCode.INVALID_REQUEST,
+            f"a group name of more than {_EARLIER_CHARACTERS_MAX} characters requires cluster level"
+            f" {_LONG_NAMES_LEVEL}: use a shorter name, or finalize the upgrade",
         )
 
 

@@ -166,7 +166,7 @@ class KafkaGroups:
         Raises:
             RefusedError: Another broker coordinates it, or the name is invalid.
         """
-        check_name(name)
+        check_name(name, self._node.state.cluster.level)
         coordinator = self.coordinators.for_group(name)
         classic = self._load_groups(coordinator).get(name)
         if classic is None:
