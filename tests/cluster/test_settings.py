@@ -75,6 +75,19 @@ def test_values_that_earlier_releases_refuse_need_their_level(command, level):
     assert level_of_command(command) == level
 
 
+@pytest.mark.parametrize(
+    "command",
+    [
+        c.AlterTopic("t", -1, {"flush_ms": 1}, (), 100, expected=(("flush_ms", None),)),
+        c.AlterSettings("broker", "", {"default_flush_ms": 1}, (("default_flush_ms", None),)),
+    ],
+)
+def test_change_computed_from_an_outdated_value_is_refused(command):
+    state = cluster_state(create(), command)
+    with pytest.raises(RefusedError, match="concurrently"):
+        state_machine.plan(state, command)
+
+
 def test_snapshot_and_restore_keep_the_settings():
     saved = cluster_state(
         create({"kafka.preallocate": "true"}),

@@ -1,6 +1,7 @@
 """Settings through Kafka's APIs: a change is applied as in Kafka, or refused whole."""
 
 import time
+from contextlib import ExitStack
 from uuid import uuid4
 
 import pytest
@@ -20,7 +21,7 @@ from tests.support.kafka_client import KafkaClient
 from tests.support.waiting import wait_until
 
 TOPIC, BROKER, GROUP = 2, 4, 32
-SET, DELETE, APPEND = range(3)
+SET, DELETE, APPEND, SUBTRACT = range(4)
 NO_LIMIT = str(2**63 - 1)
 
 
@@ -261,3 +262,25 @@ def test_missing_value_does_not_reset_a_setting(client, topic, name, operation):
     before = described(client, topic)
     assert change(client, topic, (name, operation, None)).error_code == Code.INVALID_REQUEST
     assert described(client, topic) == before
+
+
+def test_concurrent_list_operations_all_take_effect(broker, client, topic):
+    key, items = "leader.replication.throttled.replicas", [f"0:{each}" for each in range(6)]
+    with ExitStack() as stack:
+        others = [stack.enter_context(KafkaClient(broker.kafka_address)) for _ in items]
+        for operation, expected in ((APPEND, items), (SUBTRACT, [""])):
+            for other, item in zip(others, items, strict=True):
+                configs = (incremental.AlterableConfig(key, operation, item),)
+                resource = incremental.AlterConfigsResource(TOPIC, topic, configs)
+                other.send(incremental.IncrementalAlterConfigsRequest((resource,)), 1)
+            assert {each.receive().responses[0].error_code for each in others} == {0}
+            assert sorted(described(client, topic)[key].split(",")) == expected
+
+
+def test_append_to_an_inherited_policy_does_not_enable_deletion(client, topic):
+    key = "log.cleanup.policy"
+    assert change(client, "", (key, SET, "compact"), kind=BROKER).error_code == 0
+    assert change(client, "1", (key, APPEND, "compact"), kind=BROKER).error_code == 0
+    assert described(client, topic)["cleanup.policy"] == "compact"
+    for name in ("", "1"):
+        assert change(client, name, (key, DELETE, None), kind=BROKER).error_code == 0

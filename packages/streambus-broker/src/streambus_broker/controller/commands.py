@@ -21,6 +21,9 @@ from streambus_protocol import pack_value
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
+ExpectedSettings = tuple[tuple[str, int | bool | str | None], ...]
+"""The stored values from which a change was computed; None for a setting that was unset."""
+
 FORMAT_VERSION = 1
 LEVEL_MIN, LEVEL_MAX = 1, 5
 """The range of metadata levels that this release supports. The first new command or field after a
@@ -316,11 +319,13 @@ class AlterSettings:
         scope: ``broker`` or ``group``.
         name: The group's name or the broker's id; empty for all brokers.
         changes: Already parsed values; None resets a setting.
+        expected: The command is refused unless the settings still have these values.
     """
 
     scope: str
     name: str
     changes: Mapping[str, int | bool | str | None]
+    expected: ExpectedSettings = ()
 
 
 @_command(61, level=3)
@@ -579,6 +584,7 @@ class AlterTopic:
         reset: Settings to reset to their defaults.
         partitions_max: How many partitions all topics together may have.
         assignments: The replicas of each new partition; empty to place them by rack and load.
+        expected: The command is refused unless the settings still have these values.
     """
 
     name: str
@@ -587,6 +593,7 @@ class AlterTopic:
     reset: tuple[str, ...]
     partitions_max: int
     assignments: tuple[tuple[int, ...], ...] = field(default=(), metadata={"level": 5})
+    expected: ExpectedSettings = field(default=(), metadata={"level": 5})
 
 
 @_command(22)

@@ -46,6 +46,17 @@ def check_name(state: ClusterState, scope: str, name: str) -> None:
         raise RefusedError(ErrorCode.INVALID_REQUEST, problem)
 
 
+def check_expected(values: Values, expected: c.ExpectedSettings) -> None:
+    """Refuse a change that would overwrite a concurrent one.
+
+    Raises:
+        RefusedError: A value differs from the one that the change was computed from.
+    """
+    for key, value in expected:
+        if values.get(key) != value:
+            raise RefusedError(ErrorCode.TOO_BUSY, f"{key} was changed concurrently; try again")
+
+
 def alter(state: ClusterState, command: c.AlterSettings) -> MetadataDelta:
     """Change the settings of a broker or a group.
 
@@ -54,7 +65,9 @@ def alter(state: ClusterState, command: c.AlterSettings) -> MetadataDelta:
     """
     scope, name = command.scope, command.name
     check_name(state, scope, name)
-    merged = {**stored_values(state, scope, name), **command.changes}
+    stored = stored_values(state, scope, name)
+    check_expected(stored, command.expected)
+    merged = {**stored, **command.changes}
     values = {key: value for key, value in merged.items() if value is not None}
     try:
         check_values(scope, values)

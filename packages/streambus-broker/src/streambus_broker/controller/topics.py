@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.controller import placement, reassignment
 from streambus_broker.controller.records import ClusterRecord, PartitionRecord, TopicRecord
+from streambus_broker.controller.setting_changes import check_expected
 from streambus_broker.controller.state import MetadataDelta, with_partitions
 from streambus_broker.errors import RefusedError
 from streambus_protocol import COORDINATION_TOPIC, ErrorCode
@@ -65,6 +66,7 @@ def alter(state: ClusterState, command: c.AlterTopic) -> MetadataDelta:
         RefusedError: There is no such topic, or it cannot have so many partitions.
     """
     topic = state.topic(command.name)
+    check_expected(topic.overrides, command.expected)
     overrides = {**topic.overrides, **command.overrides}
     for key in command.reset:
         overrides.pop(key, None)

@@ -13,6 +13,7 @@ from streambus_broker.errors import RefusedError, SettingError
 from streambus_protocol import AlterSettingsResponse, ClusterSetting, ErrorCode
 
 if TYPE_CHECKING:
+    from streambus_broker.controller.commands import ExpectedSettings
     from streambus_broker.network.calls import Call
     from streambus_broker.partitions.node import Node
     from streambus_protocol import AlterSettingsRequest
@@ -22,14 +23,14 @@ _KEY_CHARACTERS_MAX = 100
 
 
 async def alter_settings(
-    node: Node, call: Call, request: AlterSettingsRequest
+    node: Node, call: Call, request: AlterSettingsRequest, expected: ExpectedSettings = ()
 ) -> AlterSettingsResponse:
     """Apply the changes atomically, and list the settings in effect."""
     del call
     scope, name = request.scope, request.name
     try:
         check_name(node.state, scope, name)
-        await _change(node, request)
+        await _change(node, request, expected)
     except SettingError as error:
         return AlterSettingsResponse(ErrorCode.INVALID_CONFIG, f"{error!s:.1000}", ())
     except RefusedError as error:
@@ -47,7 +48,7 @@ async def alter_settings(
     return AlterSettingsResponse(0, None, tuple(found.values()))
 
 
-async def _change(node: Node, request: AlterSettingsRequest) -> None:
+async def _change(node: Node, request: AlterSettingsRequest, expected: ExpectedSettings) -> None:
     state, scope, texts = node.state, request.scope, request.changes
     if len(texts) > _CHANGES_MAX or any(len(key) > _KEY_CHARACTERS_MAX for key in texts):
         raise RefusedError(ErrorCode.INVALID_CONFIG, "too many settings, or too long a name")
@@ -56,7 +57,7 @@ async def _change(node: Node, request: AlterSettingsRequest) -> None:
         stored = stored_values(state, scope, request.name)
         changes = {key: value for key, value in changes.items() if stored.get(key) != value}
     if changes:
-        command = AlterSettings(scope, request.name, changes)
+        command = AlterSettings(scope, request.name, changes, expected)
         check_level(state, command)
         state_machine.plan(state, command)
         if not request.validate_only:

@@ -41,6 +41,7 @@ from streambus_protocol import (
 if TYPE_CHECKING:
     from collections.abc import Coroutine, Iterable, Mapping
 
+    from streambus_broker.controller.commands import ExpectedSettings
     from streambus_broker.network.calls import Call
     from streambus_broker.partitions.node import Node
     from streambus_broker.quorum.metadata import MetadataQuorum
@@ -71,11 +72,14 @@ class TopicsApi:
         )
         return CreateTopicsResponse(await self._run_changes(changes, request.timeout_ms))
 
-    async def alter(self, call: Call, request: AlterTopicsRequest) -> AlterTopicsResponse:
-        """Alter topics."""
+    async def alter(
+        self, call: Call, request: AlterTopicsRequest, expected: ExpectedSettings = ()
+    ) -> AlterTopicsResponse:
+        """Alter topics, if their settings still have the ``expected`` values."""
         del call
         changes = (
-            self._alter(topic, validate_only=request.validate_only) for topic in request.topics
+            self._alter(topic, expected, validate_only=request.validate_only)
+            for topic in request.topics
         )
         return AlterTopicsResponse(await self._run_changes(changes, request.timeout_ms))
 
@@ -197,7 +201,9 @@ class TopicsApi:
         )
         node.topics_logger.info("create_topic", "topic created on demand", topic=name)
 
-    async def _alter(self, alteration: TopicAlteration, *, validate_only: bool) -> None:
+    async def _alter(
+        self, alteration: TopicAlteration, expected: ExpectedSettings, *, validate_only: bool
+    ) -> None:
         check_not_internal(alteration.name)
         node = self._node
         changed = {key: value for key, value in alteration.config.items() if value is not None}
@@ -213,6 +219,7 @@ class TopicsApi:
             reset,
             node.config.partitions_max,
             alteration.assignments,
+            expected,
         )
         command = self._validated(command)
         if not validate_only:

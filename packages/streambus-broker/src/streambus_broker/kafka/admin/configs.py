@@ -6,7 +6,8 @@ from collections import Counter
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from streambus_broker.config.scoped import ALL_BROKERS, BROKER, GROUP
+from streambus_broker.config.scoped import ALL_BROKERS, BROKER, DEFAULT_PREFIX, GROUP
+from streambus_broker.config.topics import EXTENDED_LEVEL
 from streambus_broker.controller.acl_checks import is_allowed
 from streambus_broker.controller.setting_changes import check_name, stored_values
 from streambus_broker.controller.topics import check_topic_name
@@ -44,14 +45,16 @@ from streambus_protocol.kafka.messages import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Callable, Iterable
 
+    from streambus_broker.controller.commands import ExpectedSettings
     from streambus_broker.controller.scoped_settings import Values
     from streambus_broker.network.steps import Steps
     from streambus_broker.partitions.node import Node
 
 _BROKER_LOGGER, _CLIENT_METRICS = 8, 16
 _TIMEOUT_MS = 30_000  # the requests have none
+_LIST_OPERATIONS = (AlterOperation.APPEND, AlterOperation.SUBTRACT)
 _DENIALS = {
     TOPIC: KafkaErrorCode.TOPIC_AUTHORIZATION_FAILED,
     GROUP: KafkaErrorCode.GROUP_AUTHORIZATION_FAILED,
@@ -179,15 +182,43 @@ class IncrementalAlterConfigsTranslation(DirectHandler):
             elif node.loop.time() > deadline_s:
                 outcome = ErrorCode.REQUEST_TIMED_OUT, "the request timed out; nothing was changed"
             else:
-                outcome = await self._alter(call, one)
+                outcome = await self._alter(call, one, deadline_s)
             results.append(self._result(one, *outcome))
         return self._response(0, tuple(results))
 
-    async def _alter(self, call: Any, resource: Any) -> tuple[int, str | None]:
+    async def _alter(self, call: Any, resource: Any, deadline_s: float) -> tuple[int, str | None]:
+        """Change a resource; start over if another request has changed one of its lists first."""
+        while True:
+            expected = self._edited_lists(resource)
+            code, detail = await self._try_alter(call, resource, expected)
+            is_conflict = code == ErrorCode.TOO_BUSY and expected != self._edited_lists(resource)
+            if not is_conflict or self.node.loop.time() > deadline_s:
+                return code, detail
+
+    def _edited_lists(self, resource: Any) -> ExpectedSettings:
+        """The stored values from which APPEND and SUBTRACT compute the new ones."""
+        scope = SCOPES.get(resource.resource_type)
+        if scope is None or self.node.state.cluster.level < EXTENDED_LEVEL:
+            return ()
+        keys = (
+            setting.prefix + setting.definition.native
+            for each in resource.configs
+            if getattr(each, "config_operation", None) in _LIST_OPERATIONS
+            and (setting := CHANGEABLE[scope].get(each.name))
+        )
+        stored = self._stored(scope, resource.resource_name)
+        return tuple((key, stored.get(key)) for key in keys)
+
+    async def _try_alter(
+        self, call: Any, resource: Any, expected: ExpectedSettings
+    ) -> tuple[int, str | None]:
         try:
             call.api, native = self._translate(resource)  # the API to authorize and to audit
-            handle = next(row.handle for row in self.pipeline.rows if row.api is call.api)
-            found = await self.pipeline.execute_change(call, native, partial(handle, call, native))
+            handle: Callable[..., Any] = next(
+                row.handle for row in self.pipeline.rows if row.api is call.api
+            )
+            work = partial(handle, call, native, expected)
+            found = await self.pipeline.execute_change(call, native, work)
         except RefusedError as error:
             return error.code, error.detail
         except UncertainError as error:
@@ -202,12 +233,11 @@ class IncrementalAlterConfigsTranslation(DirectHandler):
             RefusedError: The resource's name or a change is invalid.
         """
         scope, name, state = _scope_of(resource), resource.resource_name, self.node.state
-        stored = stored_values(state, scope, name)
         if scope == TOPIC:
             if not name:
                 raise RefusedError(ErrorCode.INVALID_REQUEST, "the topic's name is missing")
             check_topic_name(name)
-            stored = self._topic_values(name)
+        stored = {**self._inherited_policy(scope, name), **self._stored(scope, name)}
         configs = self._new_values(scope, stored, resource.configs)
         changes = to_native(scope, stored, configs, state.cluster.level)
         if scope == TOPIC:
@@ -216,12 +246,21 @@ class IncrementalAlterConfigsTranslation(DirectHandler):
         is_dry_run = self.request.validate_only
         return ApiKey.ALTER_SETTINGS, AlterSettingsRequest(scope, name, changes, is_dry_run)
 
-    def _topic_values(self, name: str) -> Values:
-        """A topic's own values, and its effective cleanup policy for APPEND and SUBTRACT."""
+    def _stored(self, scope: str, name: str) -> Values:
+        """A resource's own values."""
+        if scope != TOPIC:
+            return stored_values(self.node.state, scope, name)
         topic = self.node.state.topics.get(name)
-        if topic is None:
-            return {}
-        return {"cleanup_policy": self.node.topic_settings(topic).cleanup_policy, **topic.overrides}
+        return {} if topic is None else topic.overrides
+
+    def _inherited_policy(self, scope: str, name: str) -> Values:
+        """The cleanup policy that APPEND and SUBTRACT edit if the resource has none of its own.
+
+        Starting from Kafka's built-in ``delete`` would enable retention on compacted topics.
+        """
+        if scope == TOPIC and (topic := self.node.state.topics.get(name)):
+            return {"cleanup_policy": self.node.topic_settings(topic).cleanup_policy}
+        return {DEFAULT_PREFIX + "cleanup_policy": self.node.topic_defaults.cleanup_policy}
 
     def _new_values(self, scope: str, stored: Values, configs: Any) -> dict[str, str | None]:
         return {each.name: apply_operation(scope, stored, *each) for each in configs}
