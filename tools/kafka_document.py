@@ -141,6 +141,7 @@ and assignments. Only these differences are allowed:
 - Some requests that Kafka refuses are served: OffsetCommit before version 9 from a KIP-848 member,
   a write without AddPartitionsToTxn in a producer's first transaction, and a change of both SCRAM
   mechanisms of a user at once.
+- A transaction leaves no marker in a partition that it added but did not write to.
 - In a transaction, a KIP-848 member can commit offsets only for partitions that it owns.
 - A KIP-848 member subscribes to at most 1,000 topics, a transaction has at most 1,000 partitions,
   and a transactional id at most 1,000 characters. Group names must be printable and not empty.

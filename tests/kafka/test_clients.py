@@ -137,9 +137,7 @@ def test_tools_show_transactions_and_the_quorum(site: Site) -> None:
         )
 
     assert "writer" in tool("TransactionsCommand", "list")
-    assert "CompleteAbort" in tool(
-        "TransactionsCommand", "describe", "--transactional-id", "writer"
-    )
+    assert "Empty" in tool("TransactionsCommand", "describe", "--transactional-id", "writer")
     assert "input" not in tool("TransactionsCommand", "find-hanging", "--broker-id", "1")
     assert "LeaderId: 1" in " ".join(tool("MetadataQuorumCommand", "describe", "--status").split())
 

@@ -104,6 +104,21 @@ ALLOWED = (
         ),
     ),
     Difference(
+        "After a producer has bumped its own epoch (KIP-360), its state is still that of its last"
+        " transaction, not `Empty`.",
+        r"(Describe|List)Transactions\..*\.transaction_(state|start_time_ms)",
+        lambda m: (
+            (m.kafka, m.streambus)
+            in {("Empty", "CompleteAbort"), ("Empty", "CompleteCommit"), (ABSENT, "<present>")}
+        ),
+    ),
+    Difference(
+        "A KIP-848 heartbeat to a classic group gets `UNKNOWN_MEMBER_ID`, so that the member"
+        " rejoins, instead of `GROUP_ID_NOT_FOUND`.",
+        r"ConsumerGroupHeartbeat\.error_code",
+        lambda m: (m.kafka, m.streambus) == ("GROUP_ID_NOT_FOUND", "UNKNOWN_MEMBER_ID"),
+    ),
+    Difference(
         "DescribeProducers reports each producer's last batch, and ignores transaction markers.",
         r"DescribeProducers\..*\.active_producers\[.*",
         _ignores_marker,
@@ -126,9 +141,13 @@ ALLOWED = (
     ),
     Difference(
         "Authorization comes first: a request that is both invalid and forbidden gets the"
-        " authorization error.",
+        " authorization error, or `UNKNOWN_TOPIC_ID` if it names no topic.",
         r".*\.error_code",
-        lambda m: m.kafka == "INVALID_REQUEST" and m.streambus.endswith("AUTHORIZATION_FAILED"),
+        lambda m: (
+            m.kafka == "INVALID_REQUEST"
+            and m.call.user != ADMIN
+            and m.streambus.endswith(("AUTHORIZATION_FAILED", "UNKNOWN_TOPIC_ID"))
+        ),
     ),
     Difference(
         "ListConfigResources needs no permission on the cluster. It lists only the resources that"

@@ -33,7 +33,8 @@ def some_partitions(s: Session) -> list[tuple[str, list[int]]]:
 
 
 def set_up(s: Session) -> None:
-    s.inspect("CreateTopics", 7, topics=[(name, 2, 1) for name in topics(s)[:2]])
+    configs = [("segment.ms", str(_FUTURE_MS))]  # Kafka answers a fetch from a single segment
+    s.inspect("CreateTopics", 7, topics=[(name, 2, 1, [], configs) for name in topics(s)[:2]])
     _learn_ids(s, topics(s))
 
 

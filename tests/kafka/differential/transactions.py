@@ -88,7 +88,14 @@ def start_idempotent_producer(s: Session) -> None:
 def _add_partitions(s: Session, producer: Producer, wanted: list[Any]) -> bool:
     fields = _identity(s, producer) | {"topics": wanted}
     named = {f"v3_and_below_{name}": value for name, value in fields.items()}
-    return not any(error_codes(s.call("AddPartitionsToTxn", s.pick(0, 1, 2, 3), **named)))
+    if any(error_codes(s.call("AddPartitionsToTxn", s.pick(0, 1, 2, 3), **named))):
+        return False
+    # Only Kafka writes a marker to a partition without records, and the logs would diverge.
+    for topic, partitions in wanted:
+        for partition in partitions:
+            sequence = producer.sequences[producer.epoch, topic, partition]
+            _write(s, producer, (producer.epoch, topic, partition), sequence)
+    return True
 
 
 def add_partitions(s: Session) -> None:
@@ -104,6 +111,11 @@ def produce(s: Session) -> None:
     epoch = _identity(s, producer)["producer_epoch"]
     expected = producer.sequences[epoch, topic, partition]
     sequence = s.rarely(expected, expected - 1, expected + 5) if expected else 0
+    _write(s, producer, (epoch, topic, partition), sequence)
+
+
+def _write(s: Session, producer: Producer, key: tuple[int, str, int], sequence: int) -> None:
+    epoch, topic, partition = key
     batch = kafka.encode_record_batch(
         [s.random.randbytes(4)],
         [s.random.randbytes(4)],
