@@ -481,7 +481,7 @@ class BrokerConfig(ConfigAliases):
         minimum=1000, maximum=365 * 24 * HOUR_MS,
     )  # fmt: skip
     block_cache_bytes: int = setting(
-        16 * MIB, "bytes of table blocks kept in memory", minimum=0, maximum=256 * GIB
+        8 * MIB, "bytes of table blocks kept in memory", minimum=0, maximum=256 * GIB
     )
     tail_cache_bytes: int = setting(
         16 * MIB, "bytes of the newest batches cached in memory for caught-up consumers",
