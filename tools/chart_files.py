@@ -11,6 +11,7 @@ from streambus_broker.config.table import settings_of
 from streambus_broker.kubernetes.documents import documents
 from streambus_broker.kubernetes.values import (
     CHOICES,
+    KAFKA_DISABLED,
     SHARED_KAFKA_ADDRESS,
     TOO_FEW_REPLICAS,
     type_of,
@@ -30,7 +31,8 @@ kubeVersion: ">=1.29.0-0"
 """
 # JSON Schema cannot compare two values. Without `replicas`, Kubernetes starts one pod.
 # Helm cannot parse TOML, so it finds the names in `settings` by line, unless a string spans lines.
-CHECKS = """\
+CHECKS = (
+    """\
 {{- $replicas := ternary 1 (int .Values.replicas) (kindIs "invalid" .Values.replicas) }}
 {{- $voters := int .Values.voters }}
 {{- if and (gt $replicas 0) (lt $replicas $voters) }}
@@ -40,6 +42,9 @@ CHECKS = """\
 {{- if and (gt $replicas 1) (not (contains "{ordinal}" $address)) }}
 {{- fail SHARED }}
 {{- end }}
+{{- if and .Values.kafkaAdvertise (not .Values.kafka) }}
+{{- fail DISABLED }}
+{{- end }}
 {{- $settings := .Values.settings | default "" }}
 {{- if not (regexMatch `"{3}|'{3}` $settings) }}
 {{- range regexFindAll "(?m)^[[:blank:]]*[A-Za-z0-9_.-]+" $settings -1 }}
@@ -48,8 +53,9 @@ CHECKS = """\
 {{- end }}
 {{- end }}
 {{- end }}
-""".replace("MESSAGE", json.dumps(TOO_FEW_REPLICAS)).replace(
-    "SHARED", json.dumps(SHARED_KAFKA_ADDRESS)
+""".replace("MESSAGE", json.dumps(TOO_FEW_REPLICAS))
+    .replace("SHARED", json.dumps(SHARED_KAFKA_ADDRESS))
+    .replace("DISABLED", json.dumps(KAFKA_DISABLED))
 )
 
 

@@ -127,8 +127,10 @@ and assignments. Only these differences are allowed:
 
 - `acks=all` waits for the in-sync replicas' disks; Kafka waits only for their memory.
 - Topics are created on first use only if `auto_create_topics` is set.
-- A batch has at most 99 MiB. It may decompress to 64 MiB, or to 100 MiB if `max.message.bytes`
-  is above 15 MiB.
+- A batch has at most 99 MiB. It may decompress to 4 MiB, or to 16 times `max.message.bytes` if
+  that is more. The factor is 4 for topics that compact, rewrite, validate or flush records. The
+  ceiling is 64 MiB, or 100 MiB if `max.message.bytes` is above 15 MiB.
+- Once Kafka clients hold half of `connections_max`, an address gets only 256 more connections.
 - A request may name 100,000 topics, partitions, replicas and groups together, or five times
   `partitions_max` if that is more. Produce, Fetch, Metadata, the requests about offsets and a few
   others may name half as many. The broker closes the connection of a larger request.

@@ -19,7 +19,7 @@ voters: 3
 settings: ""
 
 # Serve Kafka clients on port 9094.
-kafka: true
+kafka: false
 
 # HOST:PORT of each pod for Kafka clients; {ordinal} is its number. Default: pod DNS.
 kafkaAdvertise: ""
@@ -66,11 +66,14 @@ tolerations: []
 # Annotations of the brokers' pods.
 podAnnotations: {}
 
-# NetworkPolicy peers that may reach every port; [] for everybody.
+# NetworkPolicy peers that may reach the brokers; [] for everybody.
 clients: []
 
-# Further peers that may reach the HTTP port; [] for everybody.
+# NetworkPolicy peers that may reach the HTTP port; [] for everybody.
 monitors: []
+
+# Open the HTTP port to `clients` for the schema registry.
+schemaRegistry: false
 
 # Have the Prometheus operator scrape metrics. Needs its CRDs.
 serviceMonitor: false

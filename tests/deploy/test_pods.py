@@ -136,7 +136,11 @@ def test_with_a_secret_of_certificates_everything_is_encrypted(tmp_path: Path) -
     """The secret is made by the commands of the guide."""
     secret = tmp_path / "made" / "security"
     with ExitStack() as stack:
-        values = {"securitySecret": "certificates", "kafkaAdvertise": "k{ordinal}.example:9094"}
+        values = {
+            "securitySecret": "certificates",
+            "kafka": True,
+            "kafkaAdvertise": "k{ordinal}.example:9094",
+        }
         pods = Pods(tmp_path, values, secret)
         stack.callback(pods.end)
         guide = (ROOT / "docs/operations/kubernetes.md").read_text(encoding="utf-8")

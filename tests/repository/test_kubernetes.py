@@ -31,7 +31,10 @@ CHOSEN: dict[str, dict[str, Any]] = {
         "clients": [{"namespaceSelector": {}}], "image": "registry.example/streambus:1",
     },
     "native": {"kafka": False, "assignedUser": True, "serviceAccountToken": True},
-    "outside": {"kafkaAdvertise": "k{ordinal}.example:3100{ordinal}", "runAsUser": 1000680000},
+    "outside": {
+        "kafka": True, "kafkaAdvertise": "k{ordinal}.example:3100{ordinal}",
+        "runAsUser": 1000680000, "schemaRegistry": True,
+    },
     "missing": {"kafka": None, "kafkaAdvertise": None, "runAsUser": None, "assignedUser": None},
     "lines": {"settings": '# a comment\nlog_levels = """\nnetwork=debug"""\n'},
     "stopped": {"replicas": 0, "voters": "3", "securitySecret": False, "serviceMonitor": "true"},
@@ -48,6 +51,7 @@ REFUSED = [
     ({"settings": {"rack": "a"}}, "settings"),
     ({"settings": 'rack = "a"\n oauth_isuer = "x"'}, "oauth_isuer"),
     ({"kafka": "false"}, "kafka"),
+    ({"kafkaAdvertise": "k{ordinal}:9094"}, "requires kafka=true"),
     ({"kafkaAdvertise": "k{pod}:9094"}, "kafkaAdvertise"),
     ({"kafkaAdvertise": "kafka.example:9094"}, "each broker needs its own address"),
     ({"runAsUser": 0}, "runAsUser"),
@@ -146,10 +150,22 @@ def test_the_command_refuses_settings_with_which_no_broker_starts(settings):
         manifests({"settings": settings}, "bus", "shop")
 
 
+def test_clients_reach_only_the_native_port_by_default():
+    found = by_name(manifests({"monitors": [{"podSelector": {}}]}, "bus", "shop"))
+    rules = found["NetworkPolicy", "bus"]["spec"]["ingress"]
+    assert [rule["ports"] for rule in rules if not rule["from"]] == [[{"port": 9092}]]
+    assert "9094" not in json.dumps(list(found.values()))
+
+
 @pytest.mark.parametrize(("kafka", "ports"), [(True, {9092, 9094, 9192}), (False, {9092, 9192})])
 def test_clients_reach_every_served_port(kafka, ports):
     clients = [{"namespaceSelector": {}}]
-    values = {"kafka": kafka, "clients": clients, "monitors": [{"podSelector": {}}]}
+    values = {
+        "kafka": kafka,
+        "schemaRegistry": True,
+        "clients": clients,
+        "monitors": [{"podSelector": {}}],
+    }
     found = by_name(manifests(values, "bus", "shop"))
     (rule,) = (e for e in found["NetworkPolicy", "bus"]["spec"]["ingress"] if e["from"] == clients)
     for part in (rule, found["Service", "bus"]["spec"], found["Service", "bus-brokers"]["spec"]):

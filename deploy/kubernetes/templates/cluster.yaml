@@ -8,6 +8,9 @@
 {{- if and (gt $replicas 1) (not (contains "{ordinal}" $address)) }}
 {{- fail "kafkaAdvertise must contain {ordinal}: each broker needs its own address" }}
 {{- end }}
+{{- if and .Values.kafkaAdvertise (not .Values.kafka) }}
+{{- fail "kafkaAdvertise requires kafka=true" }}
+{{- end }}
 {{- $settings := .Values.settings | default "" }}
 {{- if not (regexMatch `"{3}|'{3}` $settings) }}
 {{- range regexFindAll "(?m)^[[:blank:]]*[A-Za-z0-9_.-]+" $settings -1 }}
@@ -168,7 +171,9 @@ spec:
     - from: {{ toJson .Values.clients }}
       ports:
         - port: 9092
+        {{- if .Values.schemaRegistry }}
         - port: 9192
+        {{- end }}
         {{- if .Values.kafka }}
         - port: 9094
         {{- end }}

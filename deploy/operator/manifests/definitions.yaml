@@ -137,13 +137,16 @@ spec:
                   items:
                     type: "object"
                     x-kubernetes-preserve-unknown-fields: true
-                  description: "NetworkPolicy peers that may reach every port; [] for everybody."
+                  description: "NetworkPolicy peers that may reach the brokers; [] for everybody."
                 monitors:
                   type: "array"
                   items:
                     type: "object"
                     x-kubernetes-preserve-unknown-fields: true
-                  description: "Further peers that may reach the HTTP port; [] for everybody."
+                  description: "NetworkPolicy peers that may reach the HTTP port; [] for everybody."
+                schemaRegistry:
+                  type: "boolean"
+                  description: "Open the HTTP port to `clients` for the schema registry."
                 serviceMonitor:
                   type: "boolean"
                   description: "Have the Prometheus operator scrape metrics. Needs its CRDs."

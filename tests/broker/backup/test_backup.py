@@ -96,7 +96,8 @@ def fill(broker: EmbeddedBroker) -> None:
 def test_large_record_and_settings_are_restored(tmp_path: Path) -> None:
     (tmp_path / "backup").mkdir()
     url, config = str(tmp_path / "backup"), {"max_message_bytes": "1GiB", "kafka.preallocate": True}
-    with EmbeddedBroker(config_for(tmp_path / "old")) as old, Admin(old.address) as admin:
+    large = config_for(tmp_path / "old", request_bytes_max=20 << 20)
+    with EmbeddedBroker(large) as old, Admin(old.address) as admin:
         admin.create_topic("t", config=config)
         with Producer(old.address) as producer:
             producer.send("t", bytes(17 << 20))

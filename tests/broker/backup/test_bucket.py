@@ -7,6 +7,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
+from streambus_broker.backup.bucket_credentials import credential_options
 from streambus_broker.backup.repository import Repository
 from streambus_broker.backup.store import TIMEOUT_S, check_unambiguous, check_url, open_store
 from streambus_broker.backup.transfers import Transfer
@@ -117,12 +118,14 @@ def test_an_aws_profile_signs_the_requests(server, tmp_path, monkeypatch):
     monkeypatch.delenv("AWS_SECRET_ACCESS_KEY")
     monkeypatch.setenv("AWS_CONFIG_FILE", str(tmp_path / "config"))
     monkeypatch.setenv("AWS_SHARED_CREDENTIALS_FILE", str(tmp_path / "none"))
-    monkeypatch.setenv("AWS_PROFILE", "shop")
+    monkeypatch.setenv("AWS_PROFILE", "inherited")
+    assert credential_options(URL) == {}
+    monkeypatch.setenv("BACKUP_AWS_PROFILE", "shop")
     server.responses = [ok("data")]
     asyncio.run(open_store(URL).read("a"))
     key, _, region, *_ = server.requests[0]["authorization"].partition("Credential=")[2].split("/")
     assert (key, region) == ("profiled", "eu-west-1")
-    monkeypatch.setenv("AWS_PROFILE", "mistyped")
+    monkeypatch.setenv("BACKUP_AWS_PROFILE", "mistyped")
     with pytest.raises(BackupError, match="mistyped"):
         open_store(URL)
 

@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import pytest
 
+from streambus_broker.controller import state_machine
 from streambus_broker.controller.acl_checks import is_allowed
+from streambus_broker.controller.commands import AlterAcls
 from streambus_broker.controller.grants import check_user_name
+from streambus_broker.controller.state import ClusterState
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_broker.errors import ConfigError, RefusedError
 from streambus_broker.security.principal import is_valid_user_name, parse_uri
@@ -91,9 +94,31 @@ def test_hosts_match_by_address_and_range():
 
 
 @pytest.mark.parametrize("operation", ["create", "delete"])
-def test_a_cluster_acl_covers_every_topic_from_level_5(operation):
-    state = state_with([on_cluster(ALL), deny(ALL)])
-    for level in (4, 5):
+def test_a_cluster_acl_covers_every_topic_only_if_created_at_level_5(operation):
+    state = ClusterState()
+
+    def allowed_after(level, *added):
         state.cluster = state.cluster._replace(level=level)
-        assert is_allowed(state, BOB, operation, "topic", "t") == (level == 5)
-        assert not is_allowed(state, BOB, "delete_records", "topic", "t")
+        state.adopt(state_machine.plan(state, AlterAcls(tuple(map(tuple, added)))))
+        state.load(state.encode())
+        assert not is_allowed(state, BOB, "delete_records", "topic", "other")
+        return [is_allowed(state, BOB, operation, "topic", name) for name in ("t", "other")]
+
+    assert allowed_after(4, on_cluster(ALL), deny(ALL)) == [False, operation == "create"]
+    assert allowed_after(5, on_cluster(READ)) == [False, operation == "create"]
+    assert allowed_after(5, on_cluster(ALL)) == [True, True]
+    denial = on_cluster(ALL)._replace(permission_type=deny(ALL).permission_type)
+    assert allowed_after(5, denial) == [False, False]
+
+
+def test_only_operators_may_exceed_the_native_request_limit(site):
+    broker, _, certificates = site
+    with Admin(broker.address, security=certificates.user("ordinary")) as user:
+        user.list_topics()
+        server = broker.broker.node.server
+        limits = {
+            each.principal.name: server.frame_limit(each)
+            for each in list(server.connections)
+            if each.principal
+        }
+    assert (limits["ordinary"], limits["admin"]) == (16 << 20, 100 << 20)

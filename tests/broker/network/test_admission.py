@@ -36,3 +36,18 @@ def test_idle_addresses_are_forgotten() -> None:
     admission.release("a")
     admission.evict_idle(200)
     assert admission._addresses == {}
+
+
+def test_kafka_connections_from_one_address_leave_room_for_other_clients() -> None:
+    admission = ConnectionQuotas(20, 2, 1, exempt_slots=10)
+
+    def admitted(address, now_s, *, is_native):
+        found = [admission.try_admit(address, now_s, is_native=is_native) for _ in range(30)]
+        return found.count("")
+
+    assert admitted("a", 0, is_native=False) == 12
+    assert admitted("b", 0, is_native=False) == admitted("c", 0, is_native=True) == 2
+    for _ in range(12):
+        admission.release("a", is_native=False)
+    assert admitted("a", 9, is_native=True) == 2
+    assert admitted("a", 9, is_native=False) == 10

@@ -128,9 +128,11 @@ def test_variables_select_the_exporters(variables, names):
 
 
 @pytest.mark.parametrize("variable", ["OTEL_TRACES_EXPORTER", "OTEL_EXPORTER_OTLP_PROTOCOL"])
-def test_an_unknown_exporter_or_protocol_is_refused(variable):
-    with pytest.raises(ConfigError, match=f"{variable}.*pigeon"):
-        find_exporters({variable: "pigeon"})
+def test_an_unknown_exporter_or_protocol_is_ignored_with_a_warning(variable):
+    warnings = []
+    (exporter,) = find_exporters({variable: "pigeon"}, warnings.append)
+    assert exporter.name == "otlp_proto_http"
+    assert "pigeon" in warnings[0]
 
 
 GRPC_EXPORT = """

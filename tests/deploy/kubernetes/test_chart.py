@@ -34,7 +34,7 @@ def test_the_chart_runs_a_cluster(plane: ControlPlane, nodes: Nodes, tmp_path: P
     guide = (ROOT / "docs/operations/kubernetes.md").read_text(encoding="utf-8")
     (login,) = (each for each in guide.split("```") if "oauth_issuer =" in each)
     (tmp_path / "values.yaml").write_text(login.removeprefix("yaml\n"))
-    plane.run(f"{install} -f {tmp_path}/values.yaml; {ROLLED_OUT}")
+    plane.run(f"{install} --set kafka=true -f {tmp_path}/values.yaml; {ROLLED_OUT}")
     (inside,) = commands("kubernetes", "Commands and backups")
     assert nodes.containers["streambus-0"].execute(inside.split(" -- ")[1].split()).wait() == 0
     security = Security.from_profile(f"{plane.folder}/.config/streambus/default")

@@ -209,7 +209,7 @@ class Broker(BrokerAliases):
         config = self.config
         began_s = time.perf_counter()
         check_advertised(config)
-        exporters = select_exporters(config)
+        exporters = select_exporters(config, self._logger)
         self._directory.make()
         await inspect(self._directory, config)
         self._directory.renew_reserve()

@@ -7,7 +7,8 @@ to consumers, as written by the program's propagators (``OTEL_PROPAGATORS``).
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Mapping
+import logging
+from collections.abc import Callable, Mapping
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any
 
@@ -28,21 +29,17 @@ class Tracing:
     """The spans and trace contexts of a producer with ``tracing=True``.
 
     Raises:
-        InvalidArgumentError: opentelemetry-api or a selected propagator is not installed.
+        InvalidArgumentError: opentelemetry-api is not installed.
     """
 
     def __init__(self) -> None:
         try:
-            from opentelemetry import propagate, trace
+            from opentelemetry import trace
         except ImportError as error:
             raise InvalidArgumentError(
                 "tracing", "needs a library; run: pip install 'opentelemetry-api>=1.27,<2'"
             ) from error
-        except ValueError as error:
-            raise InvalidArgumentError(
-                "tracing", f"cannot use OTEL_PROPAGATORS: {error}"
-            ) from error
-        self._inject = propagate.inject
+        self._inject = _load_injector()
         self._trace = trace
         self._tracer = trace.get_tracer("streambus_client", __version__)
 
@@ -75,6 +72,18 @@ class Tracing:
         fields: dict[str, str] = {}
         self._inject(fields)
         return fields
+
+
+def _load_injector() -> Callable[[dict[str, str]], None]:
+    """Load the selected propagators; use W3C Trace Context if one is not installed."""
+    try:
+        from opentelemetry import propagate
+    except ValueError as error:
+        from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
+
+        logging.getLogger(__name__).warning("OTEL_PROPAGATORS is ignored: %s", error)
+        return TraceContextTextMapPropagator().inject
+    return propagate.inject
 
 
 def _context(span: Any) -> TraceContext | None:

@@ -1,7 +1,8 @@
 """Loads the credentials that obstore does not read itself, through the vendors' libraries.
 
-obstore ignores ``AWS_PROFILE``, and would use the machine's role instead. It also cannot read
-Google's files for workload identity federation.
+obstore reads neither AWS profiles nor Google's files for workload identity federation. A profile is
+selected by a variable of its own: an inherited ``AWS_PROFILE`` must not change the identity of a
+backup that uses the machine's role.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from typing import Any
 
 from streambus_broker.errors import BackupError
 
+_AWS_PROFILE = "BACKUP_AWS_PROFILE"
 _AWS_REFRESH = dt.timedelta(minutes=9)
 """botocore renews temporary credentials at least ten minutes before they expire."""
 _GOOGLE_SCOPE = "https://www.googleapis.com/auth/cloud-platform"
@@ -27,19 +29,19 @@ def credential_options(url: str) -> dict[str, Any]:
         BackupError: The vendor's library is not installed, or the profile does not exist.
     """
     variable = os.environ.get
-    if url.startswith("s3:") and variable("AWS_PROFILE") and not variable("AWS_ACCESS_KEY_ID"):
-        return _aws_profile_options(url)
+    if url.startswith("s3:") and (profile := variable(_AWS_PROFILE)):
+        return _aws_profile_options(url, profile)
     if url.startswith("gs:") and not variable("GOOGLE_SERVICE_ACCOUNT"):
         return _google_options(url, variable("GOOGLE_APPLICATION_CREDENTIALS", ""))
     return {}
 
 
-def _aws_profile_options(url: str) -> dict[str, Any]:
-    session = _import(url, "botocore.session", "botocore", "AWS_PROFILE").Session()
+def _aws_profile_options(url: str, name: str) -> dict[str, Any]:
+    session = _import(url, "botocore.session", "botocore", _AWS_PROFILE).Session(profile=name)
     try:
         profile = session.get_scoped_config()
     except import_module("botocore.exceptions").BotoCoreError as exc:
-        raise BackupError(url, f"cannot be opened: {exc}", "correct AWS_PROFILE") from exc
+        raise BackupError(url, f"cannot be opened: {exc}", f"correct {_AWS_PROFILE}") from exc
 
     def provide() -> dict[str, Any]:
         if (credentials := session.get_credentials()) is None:

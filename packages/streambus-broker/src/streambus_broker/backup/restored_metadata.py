@@ -97,7 +97,7 @@ def intersect_access(saved: ClusterState, newest: ClusterState) -> list[str]:
             saved.grants[holder] = tuple(kept)
     one, other = set(saved.acls), set(newest.acls)
     denying = sorted(each for each in one ^ other if each.permission_type == DENY)
-    saved.acls = Acls((*(one & other), *denying))
+    saved.acls = Acls((*(one & other), *denying), saved.acls.topic_wide & newest.acls.topic_wide)
     saved.revoked = saved.revoked | newest.revoked
     return notes + [f"in force, though it was added or removed later: {each}" for each in denying]
 

@@ -312,17 +312,20 @@ class BrokerConfig(ConfigAliases):
     )
 
     request_bytes_max: int = setting(
-        100 * MIB, "largest request in bytes", minimum=64 * KIB, maximum=GIB
+        16 * MIB,
+        "largest request in bytes; at the default, Kafka requests and imports may have 100 MiB",
+        minimum=64 * KIB,
+        maximum=GIB,
     )
     handshake_request_bytes_max: int = setting(
         64 * KIB, "largest request in bytes before the handshake", minimum=KIB, maximum=MIB
     )
     connections_max: int = setting(10_000, "maximum connections", minimum=1, maximum=1_000_000)
     connections_per_address_max: int = setting(
-        1_000_000, "maximum connections from one address", minimum=1, maximum=1_000_000
+        256, "maximum connections from one address", minimum=1, maximum=1_000_000
     )
     connections_new_per_address_per_s_max: int = setting(
-        1_000_000,
+        50,
         "new connections from one address per second; bursts up to connections_per_address_max",
         minimum=1,
         maximum=1_000_000,
@@ -545,6 +548,21 @@ class BrokerConfig(ConfigAliases):
     def topic_defaults(self) -> TopicSettings:
         """Return the default topic settings."""
         return TopicSettings(**{key: getattr(self, f"default_{key}") for key in _TOPIC_DEFAULTS})
+
+    @property
+    def large_request_bytes_max(self) -> int:
+        """The limit for Kafka clients and imports: Kafka's default, unless the setting differs."""
+        return 100 * MIB if self._is_default("request_bytes_max") else self.request_bytes_max
+
+    @property
+    def has_default_address_limits(self) -> bool:
+        """Whether both per-address connection limits are unchanged."""
+        keys = ("connections_per_address_max", "connections_new_per_address_per_s_max")
+        return all(map(self._is_default, keys))
+
+    def _is_default(self, key: str) -> bool:
+        _, default, _ = settings_of(BrokerConfig)[key]
+        return bool(getattr(self, key) == default)
 
     def levels(self) -> dict[str, str]:
         """Return the log level of each component."""

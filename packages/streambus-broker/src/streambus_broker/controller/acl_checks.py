@@ -4,6 +4,8 @@ Rules:
 
 - Brokers and the user ``admin`` may do everything, like Kafka's super users.
 - Create or Delete on the cluster allows creating or deleting every topic, whatever its own ACLs.
+  An ACL from before cluster level 5 keeps its meaning: it extends only Create to topics, and a
+  topic's DENY ACL wins.
 - Otherwise an ACL that denies an operation wins over every grant and every other ACL.
 - Otherwise a grant or an ACL must allow the operation.
 - An ACL that allows Read, Write, Delete or Alter also allows Describe, and AlterConfigs also allows
@@ -57,8 +59,6 @@ _RESOURCE_TYPES = {
     "acls": a.CLUSTER,
 }
 """Kafka's ACL resource type for each kind of resource that ACLs can apply to."""
-_CLUSTER_WIDE_LEVEL = 5
-"""Below this level, only Create on the cluster extends to topics, and a topic's DENY ACL wins."""
 _IMPLIED_BY = {
     a.DESCRIBE: (a.READ, a.WRITE, a.DELETE, a.ALTER),
     a.DESCRIBE_CONFIGS: (a.ALTER_CONFIGS,),
@@ -96,9 +96,7 @@ def is_allowed(
     )
     if not state.acls:
         return is_granted
-    if state.cluster.level >= _CLUSTER_WIDE_LEVEL and _is_allowed_cluster_wide(
-        state, caller, operation, kind
-    ):
+    if _is_allowed_cluster_wide(state, caller, operation, kind):
         return True
     if denying_acl(state, caller, operation, kind, name) is not None:
         return False
@@ -147,7 +145,9 @@ def _acls_allow(
     needed = _required_operations(operation, kind)
     if not needed or denying_acl(state, caller, operation, kind, name) is not None:
         return False
-    if operation == "create" and _is_allowed_cluster_wide(state, caller, operation, kind):
+    if (operation, kind) == ("create", "topic") and _acls_allow(
+        state, caller, operation, "cluster", ""
+    ):
         return True
     matching = _matching_acls(state, caller, kind, name)
     allowed = {acl.operation for acl in matching if acl.permission_type == a.ALLOW}
@@ -161,7 +161,11 @@ def _is_allowed_cluster_wide(
     return (
         kind == "topic"
         and operation in ("create", "delete")
-        and _acls_allow(state, caller, operation, "cluster", "")
+        and denying_acl(state, caller, operation, "cluster", "") is None
+        and any(
+            acl in state.acls.topic_wide and acl.operation in (a.ALL, OPERATIONS[operation])
+            for acl in _matching_acls(state, caller, "cluster", "")
+        )
     )
 
 

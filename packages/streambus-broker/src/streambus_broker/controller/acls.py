@@ -36,6 +36,8 @@ CLUSTER_NAME = "kafka-cluster"
 OFFSETS_TOPIC = "__consumer_offsets"
 USER_PREFIX = "User:"
 WILDCARD = "*"
+TOPIC_WIDE_LEVEL = 5
+"""From this cluster level, a new ACL for Create or Delete on the cluster covers every topic."""
 _HOSTS_LEVEL = 5
 """The cluster level from which every broker evaluates the host of an ACL."""
 _TEXT_CHARACTERS_MAX = 1_000
@@ -134,12 +136,17 @@ def names_of(resource_type: int, name: str) -> tuple[str, ...]:
 
 
 class Acls:
-    """An immutable set of ACLs, indexed by principal and resource."""
+    """An immutable set of ACLs, indexed by principal and resource.
 
-    __slots__ = ("_all", "_by_pattern", "_prefix_lengths")
+    Attributes:
+        topic_wide: The cluster ACLs among them that were created at `TOPIC_WIDE_LEVEL` or above.
+    """
 
-    def __init__(self, acls: Iterable[Acl] = ()) -> None:
+    __slots__ = ("_all", "_by_pattern", "_prefix_lengths", "topic_wide")
+
+    def __init__(self, acls: Iterable[Acl] = (), topic_wide: Iterable[Acl] = ()) -> None:
         self._all = tuple(sorted(set(acls)))
+        self.topic_wide = frozenset(topic_wide).intersection(self._all)
         self._by_pattern: dict[tuple[str, int, int, str], list[Acl]] = defaultdict(list)
         self._prefix_lengths: dict[tuple[str, int], set[int]] = defaultdict(set)
         for acl in self._all:
@@ -158,7 +165,11 @@ class Acls:
 
     def __eq__(self, other: object) -> bool:
         """Compare the ACLs."""
-        return isinstance(other, Acls) and self._all == other._all
+        return (
+            isinstance(other, Acls)
+            and self._all == other._all
+            and self.topic_wide == other.topic_wide
+        )
 
     def __hash__(self) -> int:
         """Hash the ACLs."""
@@ -185,4 +196,5 @@ class Acls:
     def without_allowed(self, user: str) -> Acls:
         """Drop the user's ALLOW ACLs, and keep the DENY ACLs."""
         dropped = (USER_PREFIX + user, ALLOW)
-        return Acls(acl for acl in self._all if (acl.principal, acl.permission_type) != dropped)
+        kept = (acl for acl in self._all if (acl.principal, acl.permission_type) != dropped)
+        return Acls(kept, self.topic_wide)

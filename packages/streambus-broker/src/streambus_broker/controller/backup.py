@@ -226,7 +226,7 @@ def restore(state: ClusterState, command: c.Restore) -> MetadataDelta:
     saved.scoped_settings = ScopedSettings(scoped.rows() + merged)
     saved.topic_defaults = state.topic_defaults.after_restore(saved.topic_defaults)
     saved.grants = {**saved.grants, **state.grants}
-    saved.acls = Acls((*saved.acls, *state.acls))
+    saved.acls = Acls((*saved.acls, *state.acls), saved.acls.topic_wide | state.acls.topic_wide)
     saved.quotas = {**saved.quotas, **state.quotas}
     saved.client_quotas = {**saved.client_quotas, **state.client_quotas}
     saved.revoked = {**saved.revoked, **state.revoked}

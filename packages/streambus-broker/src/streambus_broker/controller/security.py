@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from streambus_broker.controller.acls import WILDCARD, Acl, Acls
+from streambus_broker.controller.acls import CLUSTER, TOPIC_WIDE_LEVEL, WILDCARD, Acl, Acls
 from streambus_broker.controller.grants import (
     Grant,
     apply_grant_changes,
@@ -53,12 +53,15 @@ def alter_grants(state: ClusterState, command: AlterGrants) -> MetadataDelta:
 def alter_acls(state: ClusterState, command: AlterAcls) -> MetadataDelta:
     """Apply all changes of a request at once. Removing a missing ACL or grant changes nothing."""
     acls = set(state.acls).difference(map(Acl._make, command.remove))
-    acls.update(map(Acl._make, command.add))
+    added, topic_wide = list(map(Acl._make, command.add)), set(state.acls.topic_wide)
+    acls.update(added)
+    if state.cluster.level >= TOPIC_WIDE_LEVEL:
+        topic_wide.update(acl for acl in added if acl.resource_type == CLUSTER)
     grants = dict(state.grants)
     for holder, *fields in command.remove_grants:
         if Grant(*fields) in grants.get(holder, ()):
             grants = apply_grant_changes(grants, holder, (), (tuple(fields),))
-    return MetadataDelta(grants=grants, acls=Acls(acls))
+    return MetadataDelta(grants=grants, acls=Acls(acls, topic_wide))
 
 
 def set_password(state: ClusterState, command: SetPassword) -> MetadataDelta:

@@ -409,6 +409,7 @@ class ClusterState:
             self.checkpoints,
             client_quotas.to_rows(self.client_quotas),
             self.scoped_settings.rows(),
+            sorted(self.acls.topic_wide),
         ]
         while optional and not optional[-1]:  # keep the bytes that earlier releases write
             optional.pop()
@@ -488,7 +489,10 @@ class ClusterState:
             writers = row[18] if len(row) > 18 else {}
             self.backup_writers = {url: tuple(each) for url, each in writers.items()}
             self.topic_defaults = TopicDefaults.from_row(row[19]) if len(row) > 19 else NO_DEFAULTS
-            self.acls = Acls(map(Acl._make, row[20] if len(row) > 20 else ()))
+            self.acls = Acls(
+                map(Acl._make, row[20] if len(row) > 20 else ()),
+                map(Acl._make, row[25] if len(row) > 25 else ()),
+            )
             lost = row[21] if len(row) > 21 else {}
             self.truncations = {key: tuple(map(Truncation._make, lost[key])) for key in lost}
             atomic = row[22] if len(row) > 22 else {}

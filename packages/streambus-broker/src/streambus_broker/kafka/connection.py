@@ -350,7 +350,7 @@ class KafkaConnection(Connection):
         if not self._advance_produce(call, began_s, is_new=True):
             self.pending += 1
             self.hold_requests()
-            self.server.loop.call_soon(self._resume_produce, call)
+            self._schedule_produce(call)
         return self._pipeline.stats_of(_PRODUCE_NAME)
 
     def _advance_produce(self, call: ProduceCall, began_s: float, *, is_new: bool) -> bool:
@@ -372,10 +372,28 @@ class KafkaConnection(Connection):
             self._refuse(call, error, pipeline.stats_of(_PRODUCE_NAME))
         return True
 
+    def _schedule_produce(self, call: ProduceCall) -> None:
+        """Continue a produce request in the next turn, or when the worker thread is done."""
+        server = self._node.server
+        if call.unpacking is None:
+            server.loop.call_soon(self._resume_produce, call)
+            return
+
+        def resume(unpacking: asyncio.Task[Any]) -> None:
+            server.task_ended(self)
+            server.decoding_ended(call.request_bytes)
+            if not unpacking.cancelled():
+                self._pipeline.charge_time(self, perf_counter() - call.unpacking_s)
+                self._resume_produce(call)
+
+        server.task_started(self)
+        server.decoding_started(call.request_bytes)
+        call.unpacking.add_done_callback(resume)
+
     def _resume_produce(self, call: ProduceCall) -> None:
         """Continue a large produce request; once it is done, serve the queued requests."""
         if not self._advance_produce(call, perf_counter(), is_new=False):
-            self.server.loop.call_soon(self._resume_produce, call)
+            self._schedule_produce(call)
             return
         self.pending -= 1
         self.server.dirty.append(self)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from itertools import islice
 from operator import itemgetter
+from time import thread_time
 from typing import TYPE_CHECKING, Any
 from weakref import WeakKeyDictionary
 
@@ -18,7 +19,7 @@ from streambus_broker.kafka.ordered_call import OrderedCall
 from streambus_broker.kafka.topic_ids import UNKNOWN, names_by_id
 from streambus_broker.kafka.translation import kafka_code
 from streambus_broker.log.record_limits import RecordSizeError, TimestampError, check_limits
-from streambus_broker.network.calls import TIME_SLICE_S, Call
+from streambus_broker.network.calls import TIME_SLICE_S, Call, run_in_thread
 from streambus_broker.requests.authorizer import Resource
 from streambus_protocol import (
     ACKS_ALL,
@@ -53,13 +54,16 @@ from streambus_protocol.kafka.messages.produce import (
 )
 
 if TYPE_CHECKING:
+    import asyncio
     from collections import deque
 
     from streambus_broker.log.partition import PartitionLog
     from streambus_broker.network.connection import Connection
     from streambus_broker.partitions.node import Node
     from streambus_broker.requests.pipeline import Pipeline
-    from streambus_protocol.kafka import ProduceCodec
+    from streambus_protocol.kafka import ProduceCodec, RecordBatchHeader
+
+    _Unpacked = tuple[RecordBatchHeader, bytes]
 
 _PRODUCE = ApiKey.PRODUCE
 _REFUSED = (ErrorCode.INTERNAL, None, -1, -1, -1)
@@ -73,6 +77,7 @@ _TRANSACTIONS_V2_VERSION = 12
 _FIRST_BATCHES: WeakKeyDictionary[Node, PendingFirstBatches] = WeakKeyDictionary()
 _EXPANDED_BYTES_MAX, _LARGE_BYTES = 64 * MIB, 15 * MIB
 """Earlier releases decompress at most 64 MiB. Only a topic for large batches may exceed that."""
+_INLINE_BYTES_MAX = 4 * MIB  # of decompressed records that are validated on the event loop
 _AHEAD_KEY = "timestamp_after_ms_max"
 _AHEAD_MS_MAX = HOUR_MS  # Kafka's default for it
 _OVERSIZE_BYTES = 12  # a batch that is further over its limit is refused before it is unpacked
@@ -87,6 +92,10 @@ class ProduceCall(OrderedCall):
         node: This broker.
         codec: Reads ``frame``.
         frame: The request.
+
+    Attributes:
+        unpacking: The validation of a large batch in the worker thread, if one has begun.
+        unpacking_s: The CPU time of the latest such validation.
 
     Raises:
         ProtocolError: The request is malformed.
@@ -105,6 +114,8 @@ class ProduceCall(OrderedCall):
         "_node",
         "_outlines",
         "_refused",
+        "unpacking",
+        "unpacking_s",
     )
 
     def __init__(
@@ -113,6 +124,8 @@ class ProduceCall(OrderedCall):
         Call.__init__(self, connection, _PRODUCE, codec.version, 0, b"", _encode)
         self.frame = None
         self.request_bytes = len(frame)
+        self.unpacking: asyncio.Task[_Unpacked] | None = None
+        self.unpacking_s = 0.0
         self._node = node
         self._codec = codec
         self._batches, outline = codec.read(frame)
@@ -180,7 +193,7 @@ class ProduceCall(OrderedCall):
 
         Returns:
             The native request, or None if the time slice is used up. In that case, yield to other
-            requests and call this method again.
+            requests, wait for `unpacking` if it is set, and call this method again.
         """
         node, batches, checked = self._node, self._batches, self._checked
         deadline_s = node.steady_s() + TIME_SLICE_S
@@ -203,6 +216,9 @@ class ProduceCall(OrderedCall):
             except RefusedError as error:
                 self._refused[index] = (kafka_code(error.code), error.detail)
             else:
+                if batch is None:
+                    self._next = index
+                    return None
                 checked.append(_new_tuple(ProducePartition, (topic, partition, batch)))
                 self._logs.append(node.logs.get((topic, partition)))
             if index + 1 < self._count and node.steady_s() >= deadline_s:
@@ -222,8 +238,8 @@ class ProduceCall(OrderedCall):
 
     def _validate_and_wrap(
         self, index: int, topic: str, partition: int, records: memoryview
-    ) -> bytes:
-        """Validate a partition's batch, and prepend StreamBus's header.
+    ) -> bytes | None:
+        """Validate a partition's batch, and prepend StreamBus's header; None while `unpacking`.
 
         Raises:
             BatchError: The records are not exactly one valid batch.
@@ -231,22 +247,18 @@ class ProduceCall(OrderedCall):
         """
         if not records:
             raise UnsupportedBatchError("the request has no record batch for this partition")
-        node = self._node
-        log = node.logs.get((topic, partition))
+        unpacking, self.unpacking = self.unpacking, None
+        unpacked = unpacking.result() if unpacking else None
+        log = self._node.logs.get((topic, partition))
         if log is None:  # the partition is not here, and nothing limits the decompression
             header, stored = read_record_batch_header(records), wrap_record_batch(records)
         elif len(records) > (limit := log.settings.max_message_bytes) + _OVERSIZE_BYTES:
             raise BatchTooLargeError("a batch", len(records), limit)
         else:
-            header, stored = wrap_produced_batch(
-                records,
-                check_inside=node.config.kafka_check_records,
-                decompressed_bytes_max=_EXPANDED_BYTES_MAX
-                if limit <= _LARGE_BYTES
-                else DECOMPRESSED_BYTES_MAX,
-            )
-            if log.rewrite is not None or header.max_timestamp_ms > node.clock_ms() + _AHEAD_MS_MAX:
-                self._check_limits(log, stored)
+            unpacked = unpacked or self._start_unpacking(log, records)
+            if unpacked is None:
+                return None
+            header, stored = unpacked
             if log.rewrite is not None and log.settings.compacts:
                 self._keyed[index] = records
         producer_id = header.producer_id
@@ -255,6 +267,35 @@ class ProduceCall(OrderedCall):
             leads = log is not None and log.leads
             self._check_unknown_producer(index, stream, header.base_sequence, leads=leads)
         return stored
+
+    def _start_unpacking(self, log: PartitionLog, records: memoryview) -> _Unpacked | None:
+        """Validate a small batch now. Pass a large one to the worker thread, and return None."""
+        if len(records) <= _INLINE_BYTES_MAX:
+            try:
+                return self._unpack(log, records, _INLINE_BYTES_MAX)
+            except BatchTooLargeError:
+                if _expanded_bytes_max(log) <= _INLINE_BYTES_MAX:
+                    raise
+        work = run_in_thread(self._unpack_large, log, records)
+        self.unpacking = self._node.server.loop.create_task(work)
+        return None
+
+    def _unpack_large(self, log: PartitionLog, records: memoryview) -> _Unpacked:
+        began_s = thread_time()
+        try:
+            return self._unpack(log, records, _expanded_bytes_max(log))
+        finally:
+            self.unpacking_s = thread_time() - began_s
+
+    def _unpack(self, log: PartitionLog, records: memoryview, bytes_max: int) -> _Unpacked:
+        """Check a batch's records. This changes no state, so the worker thread may run it."""
+        node = self._node
+        header, stored = wrap_produced_batch(
+            records, check_inside=node.config.kafka_check_records, decompressed_bytes_max=bytes_max
+        )
+        if log.rewrite is not None or header.max_timestamp_ms > node.clock_ms() + _AHEAD_MS_MAX:
+            self._check_limits(log, stored)
+        return header, stored
 
     def _check_limits(self, log: PartitionLog, stored: bytes) -> None:
         """Apply `check_limits` with Kafka's defaults. Unlike the append, this names the records."""
@@ -366,6 +407,13 @@ class ProduceCall(OrderedCall):
         if error == ErrorCode.TRANSACTION_ENDED and self.version >= _ABORTABLE_VERSION:
             return KafkaErrorCode.TRANSACTION_ABORTABLE
         return kafka_code(error) if self._name_of(topic) else KafkaErrorCode.UNKNOWN_TOPIC_ID
+
+
+def _expanded_bytes_max(log: PartitionLog) -> int:
+    """The limit on a batch's decompressed size; lower if the append decodes it on the loop."""
+    limit = log.settings.max_message_bytes
+    ceiling = _EXPANDED_BYTES_MAX if limit <= _LARGE_BYTES else DECOMPRESSED_BYTES_MAX
+    return min(ceiling, limit * (16 if log.rewrite is None else 4))
 
 
 def _encode(results: list[Any], call: Call) -> bytes:

@@ -126,14 +126,17 @@ def _disruption_budget() -> dict[str, Any]:
 
 def _network_policy() -> dict[str, Any]:
     brokers = {"podSelector": {"matchLabels": LABELS}}
-    # Clients need the HTTP port for the schema registry.
-    all_ports = [{"port": CLIENTS}, {"port": HTTP}, IfSet("kafka", {"port": KAFKA})]
+    client_ports = [
+        {"port": CLIENTS},
+        IfSet("schemaRegistry", {"port": HTTP}),
+        IfSet("kafka", {"port": KAFKA}),
+    ]
     spec = {
         "podSelector": {"matchLabels": LABELS},
         "policyTypes": ["Ingress"],
         "ingress": [
             {"from": [brokers], "ports": [{"port": CLIENTS}]},
-            {"from": Value("clients"), "ports": all_ports},
+            {"from": Value("clients"), "ports": client_ports},
             {"from": Value("monitors"), "ports": [{"port": HTTP}]},
         ],
     }

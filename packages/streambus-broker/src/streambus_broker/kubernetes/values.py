@@ -76,7 +76,7 @@ CHOICES: dict[str, Choice] = {
     "replicas": Choice(3, "Number of brokers, at least `voters`. Remove brokers before lowering."),
     "voters": Choice(3, "Number of initial voters. Never change it after the cluster has formed."),
     "settings": Choice("", "Settings of the brokers, as lines of TOML."),
-    "kafka": Choice(True, "Serve Kafka clients on port 9094."),
+    "kafka": Choice(False, "Serve Kafka clients on port 9094."),
     "kafkaAdvertise": Choice(
         "", "HOST:PORT of each pod for Kafka clients; {ordinal} is its number. Default: pod DNS."
     ),
@@ -103,8 +103,9 @@ CHOICES: dict[str, Choice] = {
     "affinity": Choice({}, "Affinity of the pods, for example to forbid two brokers on one node."),
     "tolerations": Choice([], "Taints that the brokers tolerate."),
     "podAnnotations": Choice({}, "Annotations of the brokers' pods."),
-    "clients": Choice([], "NetworkPolicy peers that may reach every port; [] for everybody."),
-    "monitors": Choice([], "Further peers that may reach the HTTP port; [] for everybody."),
+    "clients": Choice([], "NetworkPolicy peers that may reach the brokers; [] for everybody."),
+    "monitors": Choice([], "NetworkPolicy peers that may reach the HTTP port; [] for everybody."),
+    "schemaRegistry": Choice(False, "Open the HTTP port to `clients` for the schema registry."),
     "serviceMonitor": Choice(
         False, "Have the Prometheus operator scrape metrics. Needs its CRDs."
     ),
@@ -156,6 +157,7 @@ TOO_FEW_REPLICAS = (
 )
 """The error message for ``replicas`` below ``voters``, shared by the command and the chart."""
 SHARED_KAFKA_ADDRESS = "kafkaAdvertise must contain {ordinal}: each broker needs its own address"
+KAFKA_DISABLED = "kafkaAdvertise requires kafka=true"
 
 
 def type_of(name: str) -> ValueType:
@@ -198,6 +200,8 @@ def resolve_values(given: dict[str, Any]) -> dict[str, Any]:
         raise InvalidValueError(TOO_FEW_REPLICAS % (replicas, values["voters"]))
     if replicas > 1 and values["kafkaAdvertise"] and "{ordinal}" not in values["kafkaAdvertise"]:
         raise InvalidValueError(SHARED_KAFKA_ADDRESS)
+    if values["kafkaAdvertise"] and not values["kafka"]:
+        raise InvalidValueError(KAFKA_DISABLED)
     _check_settings(values["settings"] or "")
     return values
 

@@ -3,6 +3,9 @@
 Clients may share a machine with another broker, and only the handshake distinguishes them. So each
 broker's address has reserved slots beyond every limit. A connection keeps a reserved slot only if
 its handshake identifies a broker.
+
+Kafka has no per-address limits by default, so a number of Kafka connections are exempt from them.
+The other slots remain protected: one address cannot lock out all clients.
 """
 
 from __future__ import annotations
@@ -32,6 +35,7 @@ class IncomingConnection:
 @dataclass(slots=True, eq=False, repr=False)
 class _AddressQuota:
     open_count: int = 0
+    exempt_count: int = 0
     tokens: float = 0.0
     filled_s: float = 0.0
     paid_s: float = float("-inf")  # when its connections are paid off at its quota's rate
@@ -46,6 +50,7 @@ class ConnectionQuotas:
         per_address_max: The limit on open connections from one address; also the largest burst of
             new connections from that address.
         new_per_s_max: New connections per second from one address, in the long run.
+        exempt_slots: How many more Kafka connections may bypass the two per-address limits.
         open_count: The number of open connections, except those in reserved slots.
         peers: The address at which each other broker was last reached, by node id.
     """
@@ -53,6 +58,7 @@ class ConnectionQuotas:
     connections_max: int
     per_address_max: int
     new_per_s_max: int
+    exempt_slots: int = 0
     open_count: int = 0
     peers: dict[int, str] = field(default_factory=dict)
     _addresses: dict[str, _AddressQuota] = field(default_factory=dict)
@@ -63,12 +69,13 @@ class ConnectionQuotas:
         """Apply the ``connection_creation_rate`` quotas, by address; "" is the default."""
         self._rates = rates
 
-    def try_admit(self, address: str, now_s: float) -> str:
+    def try_admit(self, address: str, now_s: float, *, is_native: bool = True) -> str:
         """Admit a connection, or return the limit that it exceeds.
 
         Args:
             address: The client's IP address.
             now_s: Monotonic time.
+            is_native: False for a connection to the Kafka port.
 
         Returns:
             An empty string if the connection is admitted (`release` must follow); else the name of
@@ -76,22 +83,29 @@ class ConnectionQuotas:
         """
         quota = self._addresses.get(address)
         if quota is None:
-            quota = self._addresses[address] = _AddressQuota(0, float(self.per_address_max), now_s)
+            quota = self._addresses[address] = _AddressQuota(
+                tokens=float(self.per_address_max), filled_s=now_s
+            )
         refill = (now_s - quota.filled_s) * self.new_per_s_max
         quota.tokens = min(float(self.per_address_max), quota.tokens + refill)
         quota.filled_s = now_s
         if self.open_count >= self.connections_max:
             return "connections_max"
-        if quota.open_count >= self.per_address_max:
+        is_exempt = not is_native and self.exempt_slots > 0
+        if not is_exempt and quota.open_count - quota.exempt_count >= self.per_address_max:
             return "connections_per_address_max"
-        if quota.tokens < 1:
+        if not is_exempt and quota.tokens < 1:
             return "connections_new_per_address_per_s_max"
         if rate := self._rates.get(address.removeprefix("::ffff:")) or self._rates.get(""):
             paid_s = max(quota.paid_s, now_s - _RATE_WINDOW_S) + 1 / rate
             if paid_s > now_s:
                 return "connection_creation_rate"
             quota.paid_s = paid_s
-        quota.tokens -= 1
+        if is_exempt:
+            quota.exempt_count += 1
+            self.exempt_slots -= 1
+        else:
+            quota.tokens -= 1
         quota.open_count += 1
         self.open_count += 1
         return ""
@@ -107,12 +121,16 @@ class ConnectionQuotas:
         self._reserved[address] += 1
         return True
 
-    def release(self, address: str, *, reserved: bool = False) -> None:
+    def release(self, address: str, *, reserved: bool = False, is_native: bool = True) -> None:
         """Record that an admitted connection has closed."""
         if reserved:
             self._reserved[address] -= 1
             return
-        self._addresses[address].open_count -= 1
+        quota = self._addresses[address]
+        if not is_native and quota.exempt_count:
+            quota.exempt_count -= 1
+            self.exempt_slots += 1
+        quota.open_count -= 1
         self.open_count -= 1
 
     def evict_idle(self, now_s: float) -> None:

@@ -438,7 +438,7 @@ class Connection(asyncio.Protocol):
     def accept_large_frames(self) -> None:
         """Allow full-size frames, once the client has logged in or if no login is required."""
         self.ready = True
-        self._decoder.frame_bytes_max = self.server.frame_bytes_max
+        self._decoder.frame_bytes_max = self.server.frame_limit(self)
 
     # --- serving -------------------------------------------------------------------------------
 

@@ -61,7 +61,6 @@ class ServerContext(Protocol[ConnectionT, TargetT]):
     due: list[Any]
     dirty: list[ConnectionT]
 
-    frame_bytes_max: int
     handshake_bytes_max: int
     response_bytes_max: int
     flush_bytes: int
@@ -81,6 +80,9 @@ class ServerContext(Protocol[ConnectionT, TargetT]):
 
     def connection_closed(self, connection: ConnectionT) -> None:
         """Forget a closed connection."""
+
+    def frame_limit(self, connection: ConnectionT) -> int:
+        """The largest frame that a connection may send after its login."""
 
     def requires_login(self, connection: ConnectionT) -> bool:
         """Whether a connection must log in first."""

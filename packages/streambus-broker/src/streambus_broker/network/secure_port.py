@@ -119,7 +119,9 @@ class SecurePort(TlsPort):
 
     def release_slot(self, arrival: IncomingConnection) -> None:
         """Release the slot of a client that failed to establish its connection."""
-        self._server.admission.release(arrival.address, reserved=bool(arrival.exceeds))
+        self._server.admission.release(
+            arrival.address, reserved=bool(arrival.exceeds), is_native=self._is_native
+        )
 
     def on_handshake_failed(self, address: str, problem: str) -> None:
         """Count and log a failed TLS handshake."""

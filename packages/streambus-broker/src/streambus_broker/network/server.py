@@ -62,6 +62,7 @@ class DataServer:
         coalescing: Serves heartbeats in batches while there are many.
         steady_s: A clock that advances even while the event loop is blocked.
         after_read: Called when the requests of one read are served.
+        may_import: Whether a caller is authorized to import batches.
         on_closed: Called with each connection that has ended.
         fast_path_generation: A fast path (`requests.fast_path`) is valid only while this equals the
             generation in which it was made; -1 turns all fast paths off.
@@ -82,7 +83,7 @@ class DataServer:
         self.complete_fetches: Callable[[list[Any]], None] = list.clear
         self.after_read: Callable[[], None] = lambda: None
         self.on_closed: Callable[[Connection], None] = lambda _: None
-        self.frame_bytes_max = config.request_bytes_max
+        self.may_import: Callable[[Principal | None], bool] = lambda _: True
         self.handshake_bytes_max = config.handshake_request_bytes_max
         self.flush_bytes = _FLUSH_BYTES
         self.response_bytes_max = config.queued_bytes_per_connection_max
@@ -95,10 +96,12 @@ class DataServer:
         self.unexpected_errors = 0
         self.held_bytes = self._decoding_bytes = 0
         descriptors = descriptors_for_connections()
+        connections_max = min(config.connections_max, descriptors)
         self.admission = ConnectionQuotas(
-            min(config.connections_max, descriptors),
+            connections_max,
             config.connections_per_address_max,
             config.connections_new_per_address_per_s_max,
+            exempt_slots=connections_max // 2 if config.has_default_address_limits else 0,
         )
         self._config = config
         self._logger = logger
@@ -267,12 +270,20 @@ class DataServer:
                 for brokers.
             serves_brokers: Whether other brokers connect to its port.
         """
-        reason = self.admission.try_admit(arrival.address, self._loop.time())
+        reason = self.admission.try_admit(
+            arrival.address, self._loop.time(), is_native=serves_brokers
+        )
         if reason and not (serves_brokers and self.admission.reserve(arrival.address)):
             self._count_refusal(reason, arrival.address)
             return False
         arrival.exceeds = reason
         return True
+
+    def frame_limit(self, connection: Connection) -> int:
+        """The largest frame after the login; a restore must fit any batch of a Kafka client."""
+        if connection.serves_brokers and not self.may_import(connection.principal):
+            return self._config.request_bytes_max
+        return self._config.large_request_bytes_max
 
     def refuse_reserved(self, connection: Connection) -> None:
         """Refuse a client that occupies a slot reserved for brokers."""
@@ -343,7 +354,11 @@ class DataServer:
                 self._release_slot(connection)
 
     def _release_slot(self, connection: Connection) -> None:
-        self.admission.release(connection.address, reserved=bool(connection.exceeded_limit))
+        self.admission.release(
+            connection.address,
+            reserved=bool(connection.exceeded_limit),
+            is_native=connection.serves_brokers,
+        )
 
     def close_on_protocol_error(self, connection: Connection, error: ProtocolError) -> None:
         """Close a connection that does not speak the protocol."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from streambus_broker.controller.acl_checks import is_allowed
 from streambus_broker.controller.client_quotas import connection_rates
 from streambus_broker.quorum.staleness import check_metadata_current
 from streambus_broker.requests.audit import NOTE_S, checkpoint_audit_head
@@ -44,6 +45,7 @@ def install_authorizer(
         GrantAuthorizer(credentials.principal.domain, node.state, optional=credentials.optional)
     )
     pipeline.check_current = partial(_check_change, node, quorum)
+    node.server.may_import = lambda caller: is_allowed(node.state, caller, "operate", "cluster", "")
     node.users_changed = logins.users_changed
     credentials.on_reload = node.server.close_revoked
 

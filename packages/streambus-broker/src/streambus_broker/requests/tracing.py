@@ -15,16 +15,17 @@ if TYPE_CHECKING:
     from streambus_broker.config.broker import BrokerConfig
     from streambus_broker.network.server import DataServer
     from streambus_broker.requests.pipeline import Pipeline
+    from streambus_broker.telemetry.logs import Logger
     from streambus_broker.telemetry.traces import Traces
 
 
-def select_exporters(config: BrokerConfig) -> list[EntryPoint]:
+def select_exporters(config: BrokerConfig, logger: Logger) -> list[EntryPoint]:
     """Return the span exporters; none if tracing is off. Raises as `find_exporters`."""
     if config.tracing == OFF:
         return []
     from streambus_broker.telemetry.exporters import find_exporters  # imported only if used
 
-    return find_exporters(os.environ)
+    return find_exporters(os.environ, lambda event: logger.warning("start", event))
 
 
 def _load_traces(node_id: int, exporters: list[EntryPoint]) -> Traces:

@@ -9,12 +9,13 @@ from typing import TYPE_CHECKING
 from streambus_broker.errors import ConfigError, SettingError
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Callable, Mapping
 
 _EXPORTER = "OTEL_TRACES_EXPORTER"
 _PROTOCOLS = ("OTEL_EXPORTER_OTLP_TRACES_PROTOCOL", "OTEL_EXPORTER_OTLP_PROTOCOL")
+_DEFAULT = "otlp_proto_http"
 _OTLP_EXPORTERS = {
-    "http/protobuf": "otlp_proto_http",
+    "http/protobuf": _DEFAULT,
     "grpc": "otlp_proto_grpc",
     "http/json": "otlp_json_http",
 }
@@ -24,9 +25,6 @@ def exporter_names(environment: Mapping[str, str]) -> list[str]:
     """Return the entry point names of the selected exporters; none if tracing is disabled.
 
     As OpenTelemetry specifies, values ignore case, and an empty variable counts as unset.
-
-    Raises:
-        ConfigError: The OTLP protocol is unknown.
     """
 
     def read(variable: str) -> str:
@@ -35,10 +33,7 @@ def exporter_names(environment: Mapping[str, str]) -> list[str]:
     def otlp() -> str:
         variable = next(filter(read, _PROTOCOLS), _PROTOCOLS[0])
         protocol = read(variable) or "http/protobuf"
-        if protocol not in _OTLP_EXPORTERS:
-            remedy = f"use one of {', '.join(_OTLP_EXPORTERS)}"
-            raise ConfigError([SettingError(variable, protocol, "is not an OTLP protocol", remedy)])
-        return _OTLP_EXPORTERS[protocol]
+        return _OTLP_EXPORTERS.get(protocol, f"otlp_{protocol}")
 
     names = read(_EXPORTER).replace(",", " ").split() or ["otlp"]
     if read("OTEL_SDK_DISABLED") == "true" or "none" in names:
@@ -46,22 +41,25 @@ def exporter_names(environment: Mapping[str, str]) -> list[str]:
     return list(dict.fromkeys(otlp() if name == "otlp" else name for name in names))
 
 
-def find_exporters(environment: Mapping[str, str]) -> list[EntryPoint]:
+def find_exporters(environment: Mapping[str, str], warn: Callable[[str], None]) -> list[EntryPoint]:
     """Return the selected exporters, not yet imported.
 
+    As OpenTelemetry specifies, an unsupported value is ignored with a warning. If no exporter
+    remains, the default applies.
+
     Raises:
-        ConfigError: The OTLP protocol is unknown, or an exporter is not installed.
+        ConfigError: The SDK is not installed, or the default exporter is needed and missing.
     """
     names = exporter_names(environment)
+    if not names:
+        return []
     installed = entry_points(group="opentelemetry_traces_exporter")
+    usable = [name for name in names if name in installed.names] or [_DEFAULT]
+    if usable[0] not in installed.names or not importlib.util.find_spec("opentelemetry.sdk"):
+        problem = "needs packages that are not installed"
+        remedy = 'pip install opentelemetry-exporter-otlp-proto-http, or tracing = "off"'
+        raise ConfigError([SettingError("tracing", "otlp", problem, remedy)])
     for name in names:
-        if name in installed.names and importlib.util.find_spec("opentelemetry.sdk"):
-            continue
-        if name in _OTLP_EXPORTERS.values():
-            problem = "needs packages that are not installed"
-            package = f"opentelemetry-exporter-{name.replace('_', '-')}"
-            remedy = f'pip install {package}, or tracing = "off"'
-            raise ConfigError([SettingError("tracing", "otlp", problem, remedy)])
-        remedy = f"use one of {', '.join(sorted({'none', 'otlp', *installed.names}))}"
-        raise ConfigError([SettingError(_EXPORTER, name, "is not an installed exporter", remedy)])
-    return [installed[name] for name in names]
+        if name not in usable:
+            warn(f"OTEL_* selects {name}, which is not installed; using {', '.join(usable)}")
+    return [installed[name] for name in usable]
