@@ -37,7 +37,8 @@ def _table(url: str) -> list[str]:
     rows = set()
     for family in families:
         name = family.name + ("_total" if family.type == "counter" else "")
-        rows.add(f"| `{name}` | {family.type} | {family.documentation} |")
+        if f"| `{name}` |" not in _HEAD:  # those appear only once the backup has begun
+            rows.add(f"| `{name}` | {family.type} | {family.documentation} |")
     return ["| Metric | Type | Meaning |", "|---|---|---|", *sorted(rows)]
 
 

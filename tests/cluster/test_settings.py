@@ -142,7 +142,7 @@ def test_silent_member_stays_for_the_session_timeout_of_its_group():
 
 
 def test_large_record_and_settings_reach_followers_and_a_link():
-    east = Site(0, brokers=2)
+    east = Site(0, brokers=2, request_bytes_max=20 << 20)
     west = Site(brokers=1, beside=east)
     value = bytes(17 << 20)
     config = {"max_message_bytes": "20971520", "kafka.preallocate": "true", "segment_ms": "5"}

@@ -143,6 +143,7 @@ def test_timestamp_limits_name_the_records(client, topic, settings, refused):
         ({}, 17_000_000, Codec.NONE, Code.MESSAGE_TOO_LARGE),
         ({"max.message.bytes": "20971520"}, 17_000_000, Codec.NONE, 0),
         ({}, 5_000_000, Codec.GZIP, 0),
+        ({}, 17_000_000, Codec.GZIP, Code.MESSAGE_TOO_LARGE),
         ({"compression.type": "uncompressed"}, 5_000_000, Codec.GZIP, Code.MESSAGE_TOO_LARGE),
         ({"max.decompressed.message.bytes": "1000"}, 2_000, Codec.GZIP, Code.INVALID_RECORD),
     ],

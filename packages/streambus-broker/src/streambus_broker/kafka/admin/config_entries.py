@@ -173,6 +173,8 @@ class ConfigEntries:
         for name, (kind, key) in _FLAGS.items():
             value, (_, default, _) = getattr(self._node.config, key), settings_of(BrokerConfig)[key]
             source = Source.DEFAULT if value == default else Source.STATIC
+            if key == "request_bytes_max":
+                value = self._node.config.large_request_bytes_max
             yield _read_only(name, kind, value, source)
         for name, kind, value in self._broker_facts():
             yield _read_only(name, kind, value, Source.DEFAULT if value is None else Source.STATIC)
