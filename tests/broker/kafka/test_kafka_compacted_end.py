@@ -1,9 +1,10 @@
-"""Kafka clients find a record before the end offset, also if the log ends in compaction marks."""
+"""The end offset that Kafka clients get for a compacted log, before and after an upgrade."""
 
 import pytest
 
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_broker.log.compaction import MARKS_BESIDE_LOG_LEVEL
+from streambus_client import Admin
 from streambus_protocol import LATEST, kafka
 from streambus_protocol.kafka.messages import list_offsets
 from tests.broker.conftest import config_for
@@ -22,7 +23,7 @@ def end_and_last_record(client):
 
 
 @pytest.mark.parametrize("marks_in_log", [0, 1])
-def test_compaction_keeps_the_end_offset(tmp_path, marks_in_log):
+def test_an_upgrade_keeps_the_end_offset(tmp_path, marks_in_log):
     config = config_for(tmp_path, kafka_listen="127.0.0.1:0", retention_check_ms=20)
     batch = kafka.encode_record_batch([b"old", None], [b"k", b"k"], base_timestamp_ms=0)
     with (
@@ -35,8 +36,10 @@ def test_compaction_keeps_the_end_offset(tmp_path, marks_in_log):
         log = broker.broker.node.logs["t", 0]
         wait_until(lambda: log.compaction.cleaned_to == 2, "compaction")
         assert log.next_offset == 2 + marks_in_log
-        assert end_and_last_record(client) == (2, 1)
+        assert end_and_last_record(client) == (2 + marks_in_log, 1)
     with EmbeddedBroker(config) as broker, KafkaClient(broker.kafka_address) as client:
-        assert end_and_last_record(client) == (2, 1)
+        with Admin(broker.address) as admin:
+            admin.alter_cluster({"level": MARKS_BESIDE_LOG_LEVEL})
+        assert end_and_last_record(client) == (2 + marks_in_log, 1)
         base = client.produce("t", batch).base_offset
         assert end_and_last_record(client) == (base + 2, base + 1)

@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 import math
-from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.controller.backup import is_restoring
 from streambus_broker.kafka.large_responses import SlicedTranslation
 from streambus_broker.kafka.translation import READ_COMMITTED, check_isolation_level, kafka_code
 from streambus_protocol import (
-    LATEST,
     ApiKey,
     EpochEndOffset,
     EpochQuery,
@@ -21,10 +19,8 @@ from streambus_protocol import (
     OffsetForLeaderEpochRequest,
     OffsetForLeaderEpochResponse,
     OffsetQuery,
-    ProtocolError,
 )
 from streambus_protocol.kafka.messages import list_offsets, offset_for_leader_epoch
-from streambus_storage import StorageError
 
 if TYPE_CHECKING:
     from streambus_broker.network.steps import Steps
@@ -102,8 +98,6 @@ class ListOffsetsTranslation(SlicedTranslation):
                     problem := self._check_query(topic.name, one)
                 ):
                     error, offset, timestamp_ms, epoch = problem, -1, -1, -1
-                if one.timestamp == LATEST and not error:
-                    offset = self._end_before_marks(topic.name, one.partition_index, offset)
                 responses.append(
                     list_offsets.ListOffsetsPartitionResponse(
                         one.partition_index,
@@ -115,13 +109,6 @@ class ListOffsetsTranslation(SlicedTranslation):
                 )
             topics.append(list_offsets.ListOffsetsTopicResponse(topic.name, tuple(responses)))
         return list_offsets.ListOffsetsResponse(throttle_ms, tuple(topics))
-
-    def _end_before_marks(self, topic: str, partition: int, end: int) -> int:
-        """Exclude trailing compaction marks: applications wait for the record at ``end - 1``."""
-        if (log := self.node.logs.get((topic, partition))) is not None:
-            with suppress(StorageError, ProtocolError):  # fetches and the scrubber report damage
-                return self.node.store.end_before_marks(log, end)
-        return end
 
     def rejection_response(self, code: ErrorCode, detail: str) -> Any:
         """Refuse every partition."""

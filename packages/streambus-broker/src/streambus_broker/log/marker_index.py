@@ -54,11 +54,6 @@ class MarkerIndex:
         first, last = bisect_left(self._bounds, start), bisect_right(self._bounds, stop) - 1
         return sum(filter(None, self._counts[first:last]))
 
-    def may_contain(self, offset: int) -> bool:
-        """Whether an offset may hold a marker."""
-        index = bisect_right(self._bounds, offset) - 1
-        return 0 <= index < len(self._counts) and self._counts[index] != 0
-
     def first_unknown(self, start: int, stop: int) -> tuple[int, int] | None:
         """The first part of a range that has to be read before `count` is exact."""
         bounds = self._bounds

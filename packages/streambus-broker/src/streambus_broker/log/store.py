@@ -19,7 +19,6 @@ from streambus_broker.log.compaction import (
     DirtyRange,
     decode_compaction,
     is_control,
-    read_mark,
 )
 from streambus_broker.log.keys import (
     KEY,
@@ -346,26 +345,6 @@ class LogStore:
             if skipped_bytes > _TRAILING_BYTES_MAX:
                 return CompactionExtent(header.base_offset, header.base_offset)
         return NO_EXTENT
-
-    def end_before_marks(self, log: PartitionLog, end: int) -> int:
-        """Lower an end offset to exclude the compaction marks that were appended last, if any.
-
-        Raises:
-            StorageError: The tree cannot be read.
-            BatchError: A batch is corrupt.
-        """
-        if not log.compaction.marks or not log.markers.may_contain(end - 1):
-            return end
-        has_mark, last_offset = False, -1
-        for batch in self._iter_backwards(log, end):
-            data = memoryview(batch.value)[TOTALS_BYTES:]
-            if is_control(batch.header) and read_mark(data):
-                has_mark = True
-                continue
-            if has_mark:  # an earlier release may have removed this batch's last records
-                last_offset = decode_columns(data).offsets[-1]
-            break
-        return min(end, max(log.earliest_offset, last_offset + 1)) if has_mark else end
 
     def dirty_range(self, log: PartitionLog, stable_offset: int, now_ms: int) -> DirtyRange:
         """Measure the part of a log that was appended since its last compaction.
