@@ -241,6 +241,23 @@ def test_replicas_that_clean_at_different_times_end_up_equal(seed: int) -> None:
     assert max(leader.rows()) == max(leader.written), seed
 
 
+def test_a_rebuilt_leader_resets_a_follower_that_missed_a_removed_tombstone() -> None:
+    random = Random(0)
+    leader, rebuilt, absent = Leader(random), Leader(random), Disk(random)
+    leader.append(encode_batch([b"old"], [b"deleted"], base_timestamp_ms=5))
+    absent.copy(leader)
+    leader.append(encode_batch([None], [b"deleted"], base_timestamp_ms=5))
+    leader.append(encode_batch([b"new"], [b"kept"], base_timestamp_ms=5))
+    leader.order(2)
+    leader.clean()
+    rebuilt.copy(leader)
+    rebuilt.clean()
+    for _ in range(2):
+        absent.copy(rebuilt)
+    absent.clean()
+    assert absent.rows() == {2: (b"kept", b"new")}
+
+
 @pytest.mark.parametrize("seed", range(5))
 def test_size_retention_uses_compacted_size(seed: int) -> None:
     random = Random(seed)

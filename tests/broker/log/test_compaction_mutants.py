@@ -33,7 +33,7 @@ MUTANTS = [
         "away-and-back",
         "log.compaction",
         "TombstoneGuard.may_resume",
-        "return compaction.forgetting_to <= max(end, self._clean_to.get(follower, 0))",
+        "return removed_to <= max(end, self._clean_to.get(follower, 0))",
         "return True",
         "a replica that was away for long goes on, with deleted keys",
     ),

@@ -308,7 +308,9 @@ class TombstoneGuard:
         if end is None:
             self._clean_to[follower] = compaction.cleaned_to
             return True
-        return compaction.forgetting_to <= max(end, self._clean_to.get(follower, 0))
+        # A rebuilt replica never had the removed tombstones, so only its `forgotten_to` advances.
+        removed_to = max(compaction.forgetting_to, compaction.forgotten_to)
+        return removed_to <= max(end, self._clean_to.get(follower, 0))
 
 
 class LaggedEndOffsets:
