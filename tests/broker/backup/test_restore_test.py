@@ -55,7 +55,9 @@ def test_restore_test_uses_the_newest_point_and_detects_a_lost_object(tmp_path: 
         admin.start_backup(str(folder))
         status = status_when(admin, lambda now: now.restored_ms or now.problem)
         assert status.problem is None
-        assert b" ago" in ran(broker, "backup", "status").stdout.partition(b"rehearsed")[2]
+        shown = ran(broker, "backup", "status").stdout.partition(b"rehearsed")[2]
+        assert b" ago" in shown
+        assert b"may omit group offsets" in shown
         plan = asyncio.run(planned(opener(str(key), None)(str(folder)), NEWEST_MS))
         oldest = next(iter(plan.objects))
         removed = (folder / oldest.name).rename(tmp_path / "removed")

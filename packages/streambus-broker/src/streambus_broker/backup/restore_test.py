@@ -1,8 +1,9 @@
-"""Periodic restore tests, which prove that the backup can be restored.
+"""Periodic restore tests, which check that a sample of the backup can be restored.
 
 Another process does the work (``commands/rehearsal.py``), so the broker's requests do not wait for
 it. That process restores the newest restore point into a temporary broker: all the metadata, and as
-many objects as `backup_rehearsal_bytes` allows.
+many objects as `backup_rehearsal_bytes` allows. Group offsets are restored only if those objects
+include the start of the coordination log.
 """
 
 from __future__ import annotations

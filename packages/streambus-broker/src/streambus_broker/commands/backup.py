@@ -133,6 +133,8 @@ def show_status(found: BackupStatus, output: Output) -> None:
         typer.echo(f"warning   {_INEXACT}")
     for label, time_ms in (("verified", found.verified_ms), ("rehearsed", found.restored_ms)):
         typer.echo(f"{label:9} {'nothing yet' if time_ms is None else _with_age(time_ms)}")
+    if found.restored_ms is not None:
+        typer.echo(f"{'':9} (metadata and a sample of records, which may omit group offsets)")
     for topic, count in found.behind.items():
         if count != 0:
             behind = "not known yet" if count is None else f"{count} records behind"

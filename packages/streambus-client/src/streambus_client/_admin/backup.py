@@ -31,7 +31,7 @@ class BackupStatus:
         problem: why the backup is blocked; None while it runs.
         behind: committed records that are not saved yet, by topic; None while that is unknown.
         restored_ms: the newest restore point that passed the controller's restore test; None if
-            there is none.
+            there is none. The test restores a sample of the records, which may omit group offsets.
         exact_ms: the newest restore point that holds no partial transaction; None if there is none.
         is_exact: whether the newest restore point holds no partial transaction. False while a
             partition is offline or stuck. None without a restore point, or if the controller's
