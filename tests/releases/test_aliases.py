@@ -59,6 +59,8 @@ def test_variables_of_other_readers_get_no_warning():
     links = ["SERVICE_HOST", "SERVICE_PORT_HTTP", "PORT", "PORT_9092_TCP", "PORT_9092_TCP_ADDR"]
     names = [f"STREAMBUS_{service}{link}" for service in ("", "EU_1_") for link in links]
     environment = dict.fromkeys([*ours, *names, "STREAMBUS_TEST_GO"], "tcp://127.0.0.1:9092")
+    # The health probe reads these two settings of the broker, so they need valid values.
+    environment |= {"STREAMBUS_LISTEN": "127.0.0.1:9092", "STREAMBUS_HTTP": "off"}
     assert load_config(None, environment).warnings == []
 
 

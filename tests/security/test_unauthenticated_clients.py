@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import ssl
 import struct
 from contextlib import ExitStack, closing, suppress
@@ -72,7 +73,9 @@ def test_corrupt_tls_hellos_stop_no_port(target: Target) -> None:
     with Admin(target.address, security=target.root) as admin:
         assert admin.list_topics()
     assert target.console.get("").status == 200
-    assert '"level":"error"' not in target.log.getvalue().replace(" ", "")
+    wait_until(lambda: "issuer_keys" in target.log.getvalue(), "the fixture's issuer is down")
+    events = map(json.loads, target.log.getvalue().splitlines())
+    assert [each["operation"] for each in events if each["level"] == "error"] == ["issuer_keys"]
 
 
 @pytest.mark.parametrize("name", ["password", "certificate"])

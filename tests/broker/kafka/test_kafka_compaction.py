@@ -23,6 +23,7 @@ if TYPE_CHECKING:
 
 KEYS = [b"a", b"b", b"a"]
 VALUES = [b"old", b"odd", b"new"]
+ANY_TIMESTAMP = {"message.timestamp.after.max.ms": str(2**63 - 1)}
 
 
 def batch_of(base_ms: int, delta_ms: int, header_count: int) -> bytes:
@@ -48,7 +49,7 @@ def test_the_rest_stays_readable(
         tmp_path, kafka_listen="127.0.0.1:0", retention_check_ms=100, kafka_check_records=False
     )
     with EmbeddedBroker(config) as broker, KafkaClient(broker.kafka_address or "") as client:
-        client.create("t", 1, {"retention.ms": "-1", "max.compaction.lag.ms": "1"})
+        client.create("t", 1, {"retention.ms": "-1", "max.compaction.lag.ms": "1", **ANY_TIMESTAMP})
         first = kafka.encode_record_batch([b"first"], [b"a"], base_timestamp_ms=0)
         for batch in (first, batch_of(base_ms, delta_ms, header_count)):
             assert not client.produce("t", batch).error_code

@@ -48,10 +48,17 @@ def test_native_requests(running: EmbeddedBroker, naming: Callable[[tuple[str, .
 
 
 def test_kafka_metadata_names_each_topic_once(running: EmbeddedBroker) -> None:
-    topics = tuple(metadata.MetadataRequestTopic(bytes([one]) * 16, "t") for one in range(100))
+    by_name = (metadata.MetadataRequestTopic(bytes(16), "t"),) * 100
+    unknown = [metadata.MetadataRequestTopic(bytes([one]) * 16, "t") for one in range(1, 100)]
     with KafkaClient(running.kafka_address or "") as client:
-        (topic,) = client.ask(metadata.MetadataRequest(topics), 12).topics
-    assert (topic.name, topic.error_code) == ("t", 0)
+        (topic,) = client.ask(metadata.MetadataRequest(by_name), 12).topics
+        by_id = [metadata.MetadataRequestTopic(topic.topic_id, str(one)) for one in range(100)]
+        request = metadata.MetadataRequest((*by_name, *by_id, *unknown, *unknown))
+        first, *others = client.ask(request, 12).topics
+    assert (topic.name, topic.error_code, first) == ("t", 0, topic)
+    assert [(each.error_code, len(each.partitions)) for each in others] == [
+        (KafkaErrorCode.UNKNOWN_TOPIC_ID, 0)  # an id takes precedence over a name
+    ] * len(unknown)
 
 
 def test_kafka_descriptions(running: EmbeddedBroker) -> None:

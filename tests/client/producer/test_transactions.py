@@ -17,6 +17,7 @@ from streambus_client.errors import (
     TopicNotFoundError,
     TransactionStateError,
 )
+from streambus_protocol import FRAME_BYTES_MAX
 from tests.client.both import SHELLS, ClientFactory, maybe_await, run_on
 from tests.client.group.test_groups import WAIT_S_MAX, fill, group_name
 from tests.support.waiting import wait_until
@@ -155,7 +156,7 @@ def test_misuse_is_a_clear_error_and_harms_nothing(
             thread.start()
             thread.join()
             with pytest.raises(RecordTooLargeError):
-                transaction.send(topic, bytes(20 << 20))
+                transaction.send(topic, bytes(FRAME_BYTES_MAX))
             with pytest.raises(TopicNotFoundError):
                 transaction.send("missing", b"3")
             with pytest.raises(InvalidArgumentError):

@@ -43,6 +43,11 @@ def test_a_broker_leads_again_only_with_the_directory_that_it_left(
         cluster.wait_ready()
         produce(cluster, b"new")
         produce(cluster, b"newest")
+        # Raft requires a voter to keep the entries that it has acknowledged. A commit without this
+        # voter ensures that both others have them, so that only records depend on the rollback.
+        cluster.stop(first)
+        with Admin(cluster.bootstrap) as admin:
+            admin.create_topic("barrier", replication_factor=1, if_not_exists=True)
         cluster.stop_all()
         if is_rolled_back:
             shutil.rmtree(own)
