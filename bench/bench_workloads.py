@@ -122,7 +122,7 @@ def _parse(arguments: list[str]) -> argparse.Namespace:
     add("--systems", nargs="+", choices=SYSTEMS, help="default: all; a search omits kafka-fsync")
     add("--seconds", type=float, default=5, help="length of the measured window")
     add("--lead-in", type=float, default=2, help="seconds of load before each window")
-    add("--warm", type=float, default=40, help="seconds of load on a new Kafka cluster")
+    add("--warm", type=float, default=80, help="seconds of load on a new Kafka cluster")
     add("--rounds", type=int, default=1, help="repeats of each turn; the median is reported")
     add("--search-steps", type=int, default=5, help="rates tried in each search")
     add("--strict", action="store_true", help="exit 1 if a floor is missed")

@@ -12,11 +12,12 @@ import sys
 from typing import NamedTuple
 
 from bench.report import RESULTS
+from bench.workloads.results import SUSTAINABLE
+from bench.workloads.shapes import SHAPES
 
 UTILISATION = 0.6
 """Share of a broker's time that the load may take while one other broker is down."""
 DISK_FILL = 0.7
-_BENCH_RECORD_BYTES = 100
 _DAY_S = 86_400
 
 
@@ -48,15 +49,15 @@ class Speeds(NamedTuple):
 
     Attributes:
         request_s: Time for one acknowledged request, without the disk's sync.
-        write_bytes_per_s: Batched, synced writes.
-        read_bytes_per_s: Batched reads.
+        records_per_s: Records written plus records read, at the service shape's sustainable rate.
+        bytes_per_s: Bytes written plus bytes read, at the keyed shape's sustainable rate.
         rebuild_bytes_per_s: Copying to an empty follower.
         restore_bytes_per_s: Restoring from a backup.
     """
 
     request_s: float
-    write_bytes_per_s: float
-    read_bytes_per_s: float
+    records_per_s: float
+    bytes_per_s: float
     rebuild_bytes_per_s: float
     restore_bytes_per_s: float
 
@@ -69,11 +70,18 @@ def load_speeds() -> Speeds:
         wanted = [row for row in rows if field == "figure" or row["baseline_name"] == "one broker"]
         return float(next(row[field] for row in wanted if row["what"].startswith(what)))
 
+    def records_per_s(shape: str) -> float:
+        clients = ("listener", "native")
+        rate = min(figure("workloads", f"{shape}: {each}: {SUSTAINABLE}") for each in clients)
+        if not rate:
+            sys.exit(f"no rate passed; run: hatch run bench workloads --search {shape} --record")
+        return rate * (1 + SHAPES[shape].groups)
+
     return Speeds(
         figure("cluster", "send, acks=all, 3 replicas, unsynced (in memory), p50", "baseline")
         / 1e3,
-        figure("cluster", "produce, batched, acks=all", "baseline") * _BENCH_RECORD_BYTES,
-        figure("client", "consume, as columns") * _BENCH_RECORD_BYTES,
+        records_per_s("service"),
+        records_per_s("keyed") * SHAPES["keyed"].mean_bytes,
         figure("cluster", "an empty follower catches up") * 1e6,
         figure("operations", "restore into one broker") * 1e6,
     )
@@ -83,10 +91,10 @@ def plan(load: Load, speeds: Speeds) -> dict[str, str]:
     """Size a cluster; return the output lines by label."""
     rate = load.records_per_s * load.record_bytes
     writes, reads = load.replicas, load.replicas - 1 + load.readers
-    busy_brokers = (
-        (writes + reads) * load.records_per_s / load.batch_records * speeds.request_s
-        + writes * rate / speeds.write_bytes_per_s
-        + reads * rate / speeds.read_bytes_per_s
+    busy_brokers = (writes + reads) * max(
+        load.records_per_s / load.batch_records * speeds.request_s,
+        load.records_per_s / speeds.records_per_s,
+        rate / speeds.bytes_per_s,
     )
     kept_bytes = rate * load.retention_days * _DAY_S
     needs = {

@@ -6,7 +6,7 @@ import pytest
 
 from bench.capacity import Load, Speeds, plan, render_plan
 
-SPEEDS = Speeds(1e-4, 100e6, 300e6, 100e6, 100e6)
+SPEEDS = Speeds(1e-4, 400_000, 140e6, 100e6, 100e6)
 
 
 @pytest.mark.parametrize(
@@ -16,8 +16,9 @@ SPEEDS = Speeds(1e-4, 100e6, 300e6, 100e6, 100e6)
         (Load(10, replicas=1), "1, for replication"),
         (Load(10, replicas=2), "3, for a majority of voters"),
         (Load(10_000), "13, for disk space"),  # 18,144 GB on disks that take 1,400
-        (Load(100_000, retention_days=0.01), "9, for throughput"),  # (0.6 + 3 + 1) / 0.6, a spare
-        (Load(10_000, 10, batch_records=1), "12, for throughput"),  # 6.004 / 0.6, a spare
+        (Load(100_000, retention_days=0.01), "9, for throughput"),  # bytes: 4.3 / 0.6, a spare
+        (Load(100_000, 1), "4, for throughput"),  # records: 1.5 / 0.6, a spare
+        (Load(10_500, 10, batch_records=1), "12, for throughput"),  # requests: 6.3 / 0.6, a spare
     ],
 )
 def test_the_scarcest_resource_decides(load: Load, brokers: str) -> None:
