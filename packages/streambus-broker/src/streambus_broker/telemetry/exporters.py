@@ -57,7 +57,11 @@ def find_exporters(environment: Mapping[str, str], warn: Callable[[str], None]) 
     usable = [name for name in names if name in installed.names] or [_DEFAULT]
     if usable[0] not in installed.names or not importlib.util.find_spec("opentelemetry.sdk"):
         problem = "needs packages that are not installed"
-        remedy = 'pip install opentelemetry-exporter-otlp-proto-http, or tracing = "off"'
+        remedy = (
+            "pip install 'opentelemetry-exporter-otlp-proto-grpc>=1.27,<2'"
+            " 'opentelemetry-exporter-otlp-proto-http>=1.27,<2' 'opentelemetry-sdk>=1.27,<2',"
+            ' or tracing = "off"'
+        )
         raise ConfigError([SettingError("tracing", "otlp", problem, remedy)])
     for name in names:
         if name not in usable:
