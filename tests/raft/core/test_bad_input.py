@@ -115,11 +115,12 @@ def test_implausibly_high_term_is_ignored() -> None:
     assert box.core.status().term == 0
 
 
-def test_conflict_with_committed_entry_stops_node() -> None:
+@pytest.mark.parametrize("count", [1, 2, 3])
+def test_conflict_with_committed_entry_stops_node(count: int) -> None:
     box: NodeHarness = Cluster()[2]
     first = [Entry(index, Term(1), EntryKind.COMMAND, b"x") for index in (1, 2)]
     box.step(AppendRequest(NodeId(1), NodeId(2), Term(1), 1, 0, Term(0), 2, first))
-    other = [Entry(index, Term(2), EntryKind.COMMAND, b"y") for index in (1, 2, 3)]
+    other = [Entry(index, Term(2), EntryKind.COMMAND, b"y") for index in range(1, count + 1)]
     box.step(AppendRequest(NodeId(3), NodeId(2), Term(2), 1, 0, Term(0), 2, other))
     box.work()
     reason = box.core.status().quarantine

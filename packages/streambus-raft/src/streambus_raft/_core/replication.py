@@ -218,11 +218,14 @@ def handle_append(node: Node, message: AppendRequest) -> str | None:
     if message.prev_index < node.commit:
         # Every later leader holds the committed entries too. Skip them: they may be compacted here.
         known = node.commit - message.prev_index
+        skipped = entries[:known]
+        index = message.prev_index + len(skipped)
+        term = skipped[-1].term if skipped else message.prev_term
+        if index >= log.first() - 1 and log.term(index) != term:
+            return f"the entry committed at {index} differs from the leader's"
         if len(entries) <= known:
             _acknowledge(node, message, node.commit)
             return None
-        if entries[known - 1].term != log.term(node.commit):
-            return f"the entry committed at {node.commit} differs from the leader's"
         entries = entries[known:]
     elif not log.matches(message.prev_index, message.prev_term):
         hint, hint_term = log.find_match_point(min(message.prev_index, log.last), message.prev_term)
