@@ -75,7 +75,9 @@ def test_certificates_for_more_brokers_and_users(
         assert Credentials(str(security / f"broker-{node}"), node).principal.name == str(node)
     streambus(environment, tmp_path, "security", "issue", "alice")
     assert (security / "user-alice" / "client.crt").exists()
-    for wrong in ("a/b", "x@host", "4@"):
+    streambus(environment, tmp_path, "security", "issue", "../a/b")
+    assert (security / "user-..%2Fa%2Fb" / "client.crt").exists()  # a name is never a path
+    for wrong in ("a\nb", "x@host", "4@"):
         streambus(environment, tmp_path, "security", "issue", wrong, code=2)
 
 
