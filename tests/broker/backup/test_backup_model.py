@@ -109,7 +109,7 @@ class Model:
         for each in plan.objects:
             assert each.name in self.bucket.objects
             for offset, epoch in self.contents[each.name].items():
-                _, start, end, _ = plan.parts[each.pieces[0].partition_id].end
+                _, start, end, *_ = plan.parts[each.pieces[0].partition_id].end
                 if start <= offset < end:
                     restored[each.pieces[0].partition_id].setdefault(offset, epoch)
         for key, records in self.past[plan.time_ms].items():
