@@ -56,12 +56,24 @@ def test_acls_and_quotas_are_copied_compared_and_pruned(site):
     stale = ClientQuota(entity, {"request_percentage": "9", "producer_byte_rate": "1"})
     before = new.alter_acls(add=[acl(a.READ)]), new.alter_client_quotas([stale])
     move.make_plan()
-    for command in ("acls", "quotas"):
-        assert "would be copied" in move.run(command, "--dry-run", "--prune")
+    for command in (["acls", "--as-written"], ["quotas"]):
+        assert "would be copied" in move.run(*command, "--dry-run", "--prune")
     assert (new.alter_acls(), new.alter_client_quotas()) == before
-    for command in ("acls", "quotas"):
-        assert "only on the target" in move.run(command, code=7)
-        assert "copied" not in move.run(command, "--prune")
+    for command in (["acls", "--as-written"], ["quotas"]):
+        assert "only on the target" in move.run(*command, code=7)
+        assert "copied" not in move.run(*command, "--prune")
     assert (new.alter_acls(), new.alter_client_quotas()) == (acls, quotas)
     old.alter_acls(add=[acl(a.READ, user="admin")])
-    assert "review manually: User:admin" in move.run("acls", code=7)
+    assert "review manually: User:admin" in move.run("acls", "--as-written", code=7)
+
+
+def test_acls_become_grants_of_common_names_by_default(site):
+    move, old, new = site
+    old.alter_acls(add=[acl(a.ALL, a.CLUSTER_NAME, a.CLUSTER), acl(a.READ, user="CN=app,O=x")])
+    move.make_plan()
+    said = move.run("acls", "-o", "json", code=7)
+    assert '{"user":"app","grant":"readt","outcome":"granted"}' in "".join(said.split())
+    assert list(new.alter_grants("")["app"]) == ["read t"]
+    assert not new.alter_acls()
+    assert "CN=app" not in move.run("users", code=7)
+    assert "CN=app" in move.run("users", "--as-written", code=7)

@@ -97,7 +97,7 @@ def test_remote_tls_sasl_source_migrates_until_password_expires(
             produce(kafka.address, "t", [os.urandom(1000)] * 1000)
             move.move()
         assert move.verify()["records"] == 2000
-        granted = move.run("acls", "--dry-run", "--as-grants", code=7)
+        granted = move.run("acls", "--dry-run", code=7)
         assert "shop" in granted
         assert "review manually" in granted
         assert "SCRAM-SHA-512" in move.run("users", code=7)

@@ -29,19 +29,18 @@ def acls(
     dry_run: DryRun = False,
     output_format: Format = OutputFormat.TABLE,
     prune: Prune = False,
-    as_grants: Annotated[
-        bool, typer.Option("--as-grants", help="Convert Allow ACLs to grants, and list the rest.")
+    as_written: Annotated[
+        bool, typer.Option("--as-written", help="Copy every ACL unchanged, including Deny.")
     ] = False,
 ) -> None:
-    """Copy Kafka's ACLs as written, and compare both clusters.
+    """Convert Kafka's ACLs into grants, or copy them as written.
 
-    Exits with 7 if the ACLs differ afterwards, or if a principal needs manual review.
+    Exits with 7 if an ACL or a principal needs manual review, or if copied ACLs differ afterwards.
     """
-    if prune and as_grants:
-        raise typer.BadParameter("--prune removes ACLs, and does not apply to --as-grants")
+    if prune and not as_written:
+        raise typer.BadParameter("--prune removes ACLs, and needs --as-written")
 
     async def work() -> int:
-        from streambus_client.errors import UnsupportedByBrokerError
         from streambus_migrate.clusters import open_clusters
         from streambus_migrate.plan import read_plan
         from streambus_migrate.source.acls import read_acls
@@ -54,13 +53,8 @@ def acls(
             elif target_security() is None:
                 print_message("the target enforces no permissions before `streambus security init`")
             await _report_access_without_acls(clusters.source)
-            if not as_grants:
-                try:
-                    return await _copy(admin, rules, output_format, prune=prune, dry_run=dry_run)
-                except UnsupportedByBrokerError:
-                    if prune:
-                        raise
-                    print_message("the target is too old to take ACLs: converting them to grants")
+            if as_written:
+                return await _copy(admin, rules, output_format, prune=prune, dry_run=dry_run)
             return await _convert(admin, rules, output_format, dry_run=dry_run)
 
     run(work())
@@ -100,6 +94,8 @@ async def _convert(
     show(rows, output_format)
     for rule, reason in permissions.undecided:
         print_message(f"review manually: an ACL {rule}; {reason}")
+    if permissions.undecided:
+        print_message("--as-written copies every ACL unchanged, instead of converting it")
     return EXIT_PARTIAL if permissions.undecided else 0
 
 
@@ -163,7 +159,14 @@ def quotas(
     run(work())
 
 
-def users(plan_file: PlanFile, output_format: Format = OutputFormat.TABLE) -> None:
+def users(
+    plan_file: PlanFile,
+    output_format: Format = OutputFormat.TABLE,
+    as_written: Annotated[
+        bool,
+        typer.Option("--as-written", help="Keep whole principal names, and require passwords."),
+    ] = False,
+) -> None:
     """List the users of the source, and whether they are on the target.
 
     Kafka exports no password, not even hashed: set each password again, or issue a certificate.
@@ -175,12 +178,12 @@ def users(plan_file: PlanFile, output_format: Format = OutputFormat.TABLE) -> No
         from streambus_migrate.plan import read_plan
 
         async with open_clusters(read_plan(plan_file)) as clusters:
-            found, is_complete = await _source_users(clusters.source)
+            found, is_complete = await _source_users(clusters.source, as_written=as_written)
             known = {each.name: each for each in await clusters.admin.list_users()}
         rows = []
         for name, how in sorted(found.items()):
             argument = ("-- " if name.startswith("-") else "") + shlex.quote(name)
-            if name in known and (how == _NAMED or known[name].has_password):
+            if name in known and (not as_written or how == _NAMED or known[name].has_password):
                 state = "is there"
             elif how == _NAMED and "=" in name:  # the target keeps no list of certificates
                 state = f"streambus security issue --user {argument}"
@@ -193,12 +196,13 @@ def users(plan_file: PlanFile, output_format: Format = OutputFormat.TABLE) -> No
     run(work())
 
 
-async def _source_users(source: KafkaCluster) -> tuple[dict[str, str], bool]:
+async def _source_users(source: KafkaCluster, *, as_written: bool) -> tuple[dict[str, str], bool]:
     """Return how each user is known, and whether both SCRAM users and ACLs could be listed.
 
     Raises:
         SourceError: Neither can be listed.
     """
+    from streambus_migrate.acls import user_of
     from streambus_migrate.source.acls import read_acls, read_users
 
     found: dict[str, str] = {}
@@ -217,6 +221,10 @@ async def _source_users(source: KafkaCluster) -> tuple[dict[str, str], bool]:
         return found, False
     for rule in rules:
         kind, _, name = rule.principal.partition(":")
-        if kind == "User" and name not in ("*", "ANONYMOUS"):
+        if not as_written:
+            name = user_of(rule.principal)
+        elif kind != "User" or name in ("*", "ANONYMOUS"):
+            continue
+        if name:
             found.setdefault(name, _NAMED)
     return found, is_complete

@@ -159,7 +159,11 @@ def plan(
             migration = await make_plan(
                 cluster, source, config, brokers, topics or [], watch_s, print_message
             )
-            others = [*await _summarize_security(cluster), _summarize_schemas(registry)]
+            others = [
+                *await _summarize_security(cluster),
+                *await _summarize_settings(cluster, migration.groups),
+                _summarize_schemas(registry),
+            ]
         write_atomically(output, encode_plan(migration), overwrite=yes)
         rows = [
             {
@@ -197,13 +201,36 @@ async def _summarize_security(cluster: KafkaCluster) -> list[str]:
         return f"{count} {what}: {advice}" if count else ""
 
     lines = await asyncio.gather(
-        summarize(read_acls(cluster), "ACLs", "`streambus migrate acls` copies them"),
+        summarize(read_acls(cluster), "ACLs", "`streambus migrate acls --as-written` copies them"),
         summarize(
             read_users(cluster), "users with passwords", "`streambus migrate users` lists them"
         ),
         summarize(read_quotas(cluster), "quotas", "`streambus migrate quotas` copies them"),
     )
     return [line for line in lines if line]
+
+
+async def _summarize_settings(cluster: KafkaCluster, groups: Sequence[str]) -> list[str]:
+    """List the run-time settings of brokers and groups, which no command copies."""
+    from streambus_migrate.errors import SourceError
+    from streambus_migrate.source.inventory import list_broker_overrides, list_group_overrides
+
+    async def summarize(reading: Awaitable[dict[str, list[str]]], what: str) -> list[str]:
+        try:
+            found = await reading
+        except SourceError as error:
+            return [f"settings of {what} are not copied, and cannot be listed: {error}"]
+        return [
+            f"settings of {owner} are not copied: {', '.join(names)}"
+            for owner, names in found.items()
+            if names
+        ]
+
+    parts = await asyncio.gather(
+        *(summarize(list_broker_overrides(cluster, each), "brokers") for each in cluster.brokers),
+        summarize(list_group_overrides(cluster, groups), "groups"),
+    )
+    return sorted({line for lines in parts for line in lines})
 
 
 def _summarize_schemas(url: str) -> str:

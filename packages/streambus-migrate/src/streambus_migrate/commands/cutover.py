@@ -46,7 +46,10 @@ def groups(
         plan = read_plan(plan_file)
         names = {topic.name for topic in plan.included_topics}
         async with open_clusters(plan) as clusters:
-            rows = [await move_group(clusters, group, names) for group in only or plan.groups]
+            rows = [
+                await move_group(clusters, group, names, print_message)
+                for group in only or plan.groups
+            ]
         show(rows, output_format)
         return EXIT_PARTIAL if any(row["outcome"] not in {MOVED, ACTIVE} for row in rows) else 0
 

@@ -87,9 +87,16 @@ async def list_groups(source: KafkaCluster) -> dict[str, str]:
     return found
 
 
-@_retry_on_disconnect
 async def committed_offsets(source: KafkaCluster, group: str) -> dict[tuple[str, int], int]:
-    """Return a group's committed offsets.
+    """Return a group's committed offsets; raises as `read_commits`."""
+    return {tp: offset for tp, (offset, _) in (await read_commits(source, group)).items()}
+
+
+@_retry_on_disconnect
+async def read_commits(
+    source: KafkaCluster, group: str
+) -> dict[tuple[str, int], tuple[int, str | None]]:
+    """Return a group's committed offsets, each with its metadata.
 
     Raises:
         SourceError: Its coordinator is unreachable.
@@ -112,7 +119,10 @@ async def committed_offsets(source: KafkaCluster, group: str) -> dict[tuple[str,
             if not code:
                 names = {topic_id: name for name, topic_id in source.topic_ids.items()}
                 return {
-                    (_topic_name(topic, names), one.partition_index): one.committed_offset
+                    (_topic_name(topic, names), one.partition_index): (
+                        one.committed_offset,
+                        one.metadata,
+                    )
                     for topic in result.topics
                     for one in topic.partitions
                     if one.committed_offset >= 0

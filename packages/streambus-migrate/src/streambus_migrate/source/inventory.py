@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from streambus_migrate.errors import SourceLostError, SourceRefusalError
 from streambus_migrate.source.fetcher import STALE_METADATA_ERRORS
+from streambus_protocol.kafka import KafkaErrorCode
 from streambus_protocol.kafka.messages.describe_configs import (
     DescribeConfigsRequest,
     DescribeConfigsResource,
@@ -28,6 +29,8 @@ if TYPE_CHECKING:
 EARLIEST, LATEST = -2, -1
 _READ_UNCOMMITTED, _READ_COMMITTED = 0, 1
 _TOPIC, _DYNAMIC_TOPIC_CONFIG = 2, 1
+_BROKER, _GROUP = 4, 32
+_DYNAMIC_BROKER_CONFIG, _DYNAMIC_DEFAULT_BROKER_CONFIG, _DYNAMIC_GROUP_CONFIG = 2, 3, 8
 _ATTEMPTS, _BACKOFF_S = 10, 0.3
 _INHERITED_SETTINGS = {
     "retention.ms", "retention.bytes", "cleanup.policy", "delete.retention.ms",
@@ -149,6 +152,48 @@ async def fetch_topic_configs(
             or each.name in _INHERITED_SETTINGS
             or each.value != _TIMESTAMP_DEFAULTS.get(each.name, each.value)
         }
+    return found
+
+
+async def list_broker_overrides(source: KafkaCluster, node_id: int) -> dict[str, list[str]]:
+    """Name the settings that were changed at run time, for one broker and for all brokers.
+
+    Raises:
+        SourceError: The broker does not respond, or the caller lacks permission.
+    """
+    request = DescribeConfigsRequest((DescribeConfigsResource(_BROKER, str(node_id), None),))
+    [result] = (await source.try_request(request, node_id)).results
+    if result.error_code:
+        needs = "DescribeConfigs on the cluster"
+        raise SourceRefusalError("of the source", "broker settings", result.error_code, needs=needs)
+    owners = {
+        _DYNAMIC_BROKER_CONFIG: f"broker {node_id}",
+        _DYNAMIC_DEFAULT_BROKER_CONFIG: "all brokers",
+    }
+    return {
+        owner: sorted(each.name for each in result.configs if each.config_source == origin)
+        for origin, owner in owners.items()
+    }
+
+
+async def list_group_overrides(source: KafkaCluster, groups: Iterable[str]) -> dict[str, list[str]]:
+    """Name each group's own settings.
+
+    Raises:
+        SourceError: No broker responds, or the caller lacks permission.
+    """
+    resources = tuple(DescribeConfigsResource(_GROUP, name, None) for name in groups)
+    if not resources:
+        return {}
+    found = {}
+    for result in (await source.try_request(DescribeConfigsRequest(resources))).results:
+        owner, code = f"group {result.resource_name}", result.error_code
+        if code not in (0, KafkaErrorCode.INVALID_REQUEST):  # groups have settings since Kafka 4
+            needs = "DescribeConfigs on the group"
+            raise SourceRefusalError("of the source", f"settings of {owner}", code, needs=needs)
+        found[owner] = sorted(
+            each.name for each in result.configs if each.config_source == _DYNAMIC_GROUP_CONFIG
+        )
     return found
 
 

@@ -154,7 +154,7 @@ class Cutover:
         if commits or (await list_groups(source)).get(group) in _ACTIVE_GROUP_STATES:
             problem = f"group {group} still reads from the source: stop its members first"
             raise StoppedError(subject, problem)
-        outcome = (await move_group(self._clusters, group, topics))["outcome"]
+        outcome = (await move_group(self._clusters, group, topics, self._notify))["outcome"]
         if outcome not in {MOVED, ACTIVE}:
             raise StoppedError(subject, f"group {group} {outcome}")
         self._notify(f"{subject}: group {group} {outcome}")

@@ -6,11 +6,11 @@ from typing import TYPE_CHECKING, Any
 
 from streambus_client import TopicPartition
 from streambus_client.errors import GroupNotEmptyError, GroupNotFoundError
-from streambus_migrate.source.groups import committed_offsets
+from streambus_migrate.source.groups import read_commits
 from streambus_migrate.source.inventory import high_watermarks
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Mapping
+    from collections.abc import Callable, Collection, Mapping
 
     from streambus_migrate.clusters import Clusters
 
@@ -42,10 +42,16 @@ def offsets_to_set(
     return updates, waiting
 
 
-async def move_group(clusters: Clusters, group: str, topics: Collection[str]) -> dict[str, Any]:
+async def move_group(
+    clusters: Clusters,
+    group: str,
+    topics: Collection[str],
+    warn: Callable[[str], None] = lambda _: None,
+) -> dict[str, Any]:
     """Set a group's offsets on the target to those of the source.
 
-    A group that has members on the target is left alone, and offsets are never rewound.
+    A group that has members on the target is left alone, and offsets are never rewound. Their
+    metadata is not copied; ``warn`` is called if they have any.
 
     Returns:
         A report row: the action taken, and how many partitions it concerned.
@@ -53,8 +59,8 @@ async def move_group(clusters: Clusters, group: str, topics: Collection[str]) ->
     Raises:
         SourceError, ClientError: One of the clusters does not respond.
     """
-    committed = await committed_offsets(clusters.source, group)
-    source_offsets = {tp: offset for tp, offset in committed.items() if tp[0] in topics}
+    committed = await read_commits(clusters.source, group)
+    source_offsets = {tp: offset for tp, (offset, _) in committed.items() if tp[0] in topics}
     target_offsets: dict[tuple[str, int], int] = {}
     has_members = False
     try:
@@ -81,6 +87,8 @@ async def move_group(clusters: Clusters, group: str, topics: Collection[str]) ->
             await clusters.admin.reset_group(group, dict(updates))
         except GroupNotEmptyError:  # a member has just joined
             return {"group": group, "outcome": BEHIND, "partitions": 0}
+    if count := sum(bool(committed[tp][1]) for tp in updates):
+        warn(f"group {group}: {count} offsets were copied without their metadata")
     outcome = f"{WAITING} of {waiting[0]}" if waiting else MOVED
     for tp, end in (await high_watermarks(clusters.source, waiting)).items():
         if source_offsets[tp] > end:  # beyond the source's log end, so the target never reaches it
