@@ -14,11 +14,16 @@ from streambus_broker.coordinators.group.classic import (
     encode_subscription,
 )
 from streambus_broker.embedded import EmbeddedBroker
+from streambus_client import Admin
 from streambus_protocol.kafka import KafkaErrorCode as Code
 from streambus_protocol.kafka.messages import join_group, list_groups, sync_group
 from streambus_protocol.kafka.messages.consumer_group_describe import ConsumerGroupDescribeRequest
+from streambus_protocol.kafka.messages.find_coordinator import FindCoordinatorRequest
+from tests.broker.conftest import config_for
 from tests.broker.kafka.test_kafka_consumer_groups import Member
 from tests.broker.kafka.test_kafka_groups import beat, commit, connect, fetch
+from tests.broker.secured import Certificates
+from tests.support.kafka_client import KafkaClient
 from tests.support.waiting import wait_until
 
 ALL = {0, 1, 2, 3}
@@ -40,15 +45,24 @@ def client(running):
 class Classic:
     """A classic consumer of topic t. As a leader, it assigns everything to itself."""
 
-    def __init__(self, client, name=None, *, cooperative=False, assignor="range", user_data=b""):
+    def __init__(
+        self,
+        client,
+        name=None,
+        *,
+        cooperative=False,
+        assignor="range",
+        user_data=b"",
+        topics=("t",),
+    ):
         self.client, self.name, self.cooperative = client, name, cooperative
-        self.assignor, self.user_data = assignor, user_data
+        self.assignor, self.user_data, self.topics = assignor, user_data, topics
         self.member_id, self.owned, self.session_ms = "", set(), 600_000
         self.error = self.join()
 
     def request(self):
         kept = [("t", each) for each in self.owned if self.cooperative]
-        metadata = b"\0\1" + encode_subscription(["t"])[2:] + encode_assignment(kept)[2:-4]
+        metadata = b"\0\1" + encode_subscription(self.topics)[2:] + encode_assignment(kept)[2:-4]
         protocols = (join_group.JoinGroupRequestProtocol(self.assignor, metadata),)
         return join_group.JoinGroupRequest(
             "g", self.session_ms, 600_000, self.member_id, self.name, "consumer", protocols
@@ -67,7 +81,8 @@ class Classic:
             "g", self.generation_id, self.member_id, self.name, "consumer", self.assignor, parts
         )
         synced = self.client.ask(request, 5)
-        self.owned = {number for _, number in assigned_partitions(synced.assignment)}
+        self.assigned = set(assigned_partitions(synced.assignment))
+        self.owned = {number for topic, number in self.assigned if topic == "t"}
         return synced.error_code
 
     def beat(self):
@@ -122,6 +137,36 @@ def test_a_cooperative_member_keeps_a_partition_until_it_rejoins_without_it(clie
     assert (old.join(), len(old.owned)) == (0, 2)
     assert (new.beat(), new.owned) == (0, set())
     balance(old, new)
+
+
+def test_an_upgraded_member_gains_only_topics_that_it_may_describe(tmp_path):
+    certificates = Certificates(tmp_path)
+    config = config_for(
+        tmp_path / "data", security=certificates.broker(1), kafka_listen="127.0.0.1:0"
+    )
+    with (
+        EmbeddedBroker(config) as broker,
+        Admin(broker.address, security=certificates.user("admin")) as admin,
+        KafkaClient(broker.kafka_address, certificates.user("bob").context()) as bob,
+    ):
+        topics = ("t", "open", "secret")
+        for name in topics:
+            admin.create_topic(name, partitions=4)
+        admin.alter_grants("bob", add=["read t", "read open", "read group:g"])
+        wait_until(lambda: not bob.ask(FindCoordinatorRequest("g"), 3).error_code)
+        wait_until(lambda: not fetch(bob)[0][-1])
+        old, new = Classic(bob, topics=topics), Member(bob, "new")
+        wait_until(lambda: beat(bob, old) == Code.REBALANCE_IN_PROGRESS)
+        (group,) = bob.ask(ConsumerGroupDescribeRequest(("g",)), 1).groups
+        assert not group.error_code, "the group has a topic that bob may not describe"
+
+        def is_assigned(*expected):
+            assert old.beat() == new.beat() == 0
+            return {topic for topic, _ in old.assigned} - {"t"} == set(expected)
+
+        wait_until(lambda: is_assigned("open"))
+        admin.alter_grants("bob", add=["read secret"], remove=["read open"])
+        wait_until(lambda: is_assigned("secret"))
 
 
 def test_classic_members_join_a_consumer_group(client):

@@ -309,7 +309,9 @@ class Heartbeat(DirectHandler):
         code = group.validate_classic(member_id, request.group_instance_id, generation)
         if not code and not group.stored.members:
             code = group.classic.heartbeat(member_id, generation, self.groups.now_s)
-        elif not code and mixed.must_rejoin(group.stored, group.sessions, member_id):
+        elif not code and mixed.must_rejoin(
+            group.stored, group.sessions, member_id, partial(self.may, "describe", "topic")
+        ):
             code = KafkaErrorCode.REBALANCE_IN_PROGRESS
         return heartbeat.HeartbeatResponse(error_code=code)
 

@@ -7,6 +7,8 @@ Rules:
     3. It releases a revoked partition by rejoining without it. That covers eager and cooperative
        consumers. Each join has a new generation, which fences the member's earlier commits.
     4. A group with only classic members is downgraded, so that their assignor applies again.
+    5. A classic member gains partitions only of topics that it may describe. Its user is known only
+       during its own requests, so an upgrade subscribes it to just the topics that it already has.
 
 The functions return the entries to store, and leave the state unchanged.
 
@@ -34,7 +36,11 @@ from streambus_broker.coordinators.entries import (
     group_key,
 )
 from streambus_broker.coordinators.group import membership
-from streambus_broker.coordinators.group.classic import assigned_partitions, has_user_data
+from streambus_broker.coordinators.group.classic import (
+    assigned_partitions,
+    decode_subscription,
+    has_user_data,
+)
 from streambus_broker.coordinators.group.names import check_room
 from streambus_broker.kafka.group.classic import (
     CONSUMER,
@@ -104,10 +110,18 @@ def current_partitions(group: Group, sessions: GroupSessions, member_id: str) ->
     return {(each.topic, each.partition) for each in claims if each.epoch not in revoked}
 
 
-def must_rejoin(group: Group, sessions: GroupSessions, member_id: str) -> bool:
-    """Whether a classic member has partitions to release, or an outdated assignment."""
+def must_rejoin(
+    group: Group, sessions: GroupSessions, member_id: str, is_visible: Callable[[str], bool]
+) -> bool:
+    """Whether a classic member has partitions to release, or outdated topics or partitions."""
+    state = classic_state(group, member_id)
+    subscription = decode_subscription(bytes(state.protocols[0][1]))
+    assert subscription is not None, "checked by `validate_join` or `can_upgrade`"
+    visible = set(filter(is_visible, literal_topics(subscription.topics)))
+    if visible != set(group.members[member_id].topics):
+        return True
     current = current_partitions(group, sessions, member_id)
-    sent = set(assigned_partitions(classic_state(group, member_id).assignment))
+    sent = set(assigned_partitions(state.assignment))
     return current != sent or len(current) < len(group.owned.get(member_id, ()))
 
 
@@ -148,8 +162,7 @@ def join(
     subscription, member_id = request.subscription(), request.member_id
     assert subscription is not None, "checked by `validate_join`"
     value = group.value or GroupValue(CONSUMER, 0, NOT_EMPTY)
-    member = _member(request, value.generation + 1, b"")
-    member = member._replace(topics=tuple(filter(is_visible, member.topics)))
+    member = _member(request, value.generation + 1, b"", is_visible)
     membership.check_subscription(group, catalogue, member_id, member.topics)
     entries = [Entry(Key(Kind.MEMBER, group.name, member_id), member)]
     previous_id, epoch = static_member_id(group, request.name) or member_id, value.epoch
@@ -175,7 +188,9 @@ def record_assignment(group: Group, member_id: str, assignment: bytes) -> list[E
     return [Entry(Key(Kind.MEMBER, group.name, member_id), member)]
 
 
-def _member(request: JoinRequest, generation: int, assignment: bytes) -> MemberValue:
+def _member(
+    request: JoinRequest, generation: int, assignment: bytes, is_visible: Callable[[str], bool]
+) -> MemberValue:
     subscription = request.subscription()
     assert subscription is not None
     state = ClassicState(
@@ -185,7 +200,7 @@ def _member(request: JoinRequest, generation: int, assignment: bytes) -> MemberV
         tuple(request.protocols.items()),
         assignment,
     )
-    topics = literal_topics(subscription.topics)
+    topics = literal_topics(filter(is_visible, subscription.topics))
     return MemberValue(
         request.name, request.client_id, request.host, subscription.rack, topics, state
     )
@@ -217,13 +232,17 @@ def upgrade(group: Group, classic: ClassicGroup, catalogue: TopicCatalog) -> lis
     entries = [Entry(classic_key(group.name), None)]
     owners: dict[Partition, str] = {}
     for member_id, member in classic.members.items():
-        converted = _member(member.join_request, member.generation, member.assignment)
-        entries.append(Entry(Key(Kind.MEMBER, group.name, member_id), converted))
         subscription = member.join_request.subscription()
         assert subscription is not None, "checked by `can_upgrade`"
+        assigned = list(assigned_partitions(member.assignment))
+        held = {topic for topic, _ in (*assigned, *subscription.owned)}
+        converted = _member(
+            member.join_request, member.generation, member.assignment, held.__contains__
+        )
+        entries.append(Entry(Key(Kind.MEMBER, group.name, member_id), converted))
         for each in subscription.owned:  # a cooperative member may not have released these yet
             owners.setdefault(each, member_id)
-        owners |= dict.fromkeys(assigned_partitions(member.assignment), member_id)
+        owners |= dict.fromkeys(assigned, member_id)
     value = group.value or GroupValue(CONSUMER, 0, NOT_EMPTY)
     epoch, claims = value.epoch, {}
     for member_id in classic.members:  # ownerships from before the last downgrade
