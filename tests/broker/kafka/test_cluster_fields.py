@@ -8,7 +8,7 @@ import pytest
 
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_broker.kafka.table import describe_unsupported
-from streambus_protocol import kafka
+from streambus_protocol import AbortTransactionRequest, ErrorCode, kafka
 from streambus_protocol.kafka import KafkaErrorCode as Code
 from streambus_protocol.kafka.messages import (
     describe_quorum,
@@ -23,6 +23,7 @@ from streambus_protocol.kafka.messages.describe_cluster import DescribeClusterRe
 from streambus_protocol.kafka.messages.elect_leaders import ElectLeadersRequest
 from streambus_protocol.kafka.messages.end_txn import EndTxnRequest
 from tests.broker.kafka.test_kafka_groups import connect
+from tests.broker.raw import RawClient
 from tests.support.kafka_client import KafkaClient
 from tests.support.waiting import wait_until
 from tests.transactions.test_kafka_epochs import Writer
@@ -65,6 +66,22 @@ def test_an_operator_aborts_a_transaction(client):
     assert client.fetch(writer.name).last_stable_offset == 2
     assert writer.end(1, commit=True)[0] == Code.INVALID_TXN_STATE
     assert writer.committed() == []
+
+
+def test_a_delayed_abort_spares_the_producers_next_transaction(running, client):
+    writer = Writer(client, "spared")
+    assert writer.send(b"first", 0) == 0
+    assert writer.end(0, commit=True) == (0, 1)
+    wait_until(lambda: writer.send(b"second", 1) == 0)
+    own, other = (running.broker.node.logs[each, 0].partition_id for each in (writer.name, "t"))
+
+    with RawClient(running.address) as peer:
+        stale = peer.call(AbortTransactionRequest(writer.id, 0, own), 1)
+        elsewhere = peer.call(AbortTransactionRequest(writer.id, 1, other), 1)
+    assert stale.error == ErrorCode.INVALID_PRODUCER_EPOCH
+    assert elsewhere.error == ErrorCode.TRANSACTION_ENDED
+    assert writer.end(1, commit=True) == (0, 2)
+    wait_until(lambda: writer.committed() == [b"first", b"second"])
 
 
 def test_an_ended_transaction_never_reports_the_other_outcome(client):

@@ -176,14 +176,26 @@ class TransactionCoordinator:
             entries += self._reservations.reserve(self.known, request.transaction_id, now_s, now_ms)
         self._store(entries, owner)
 
-    def abort(self, transaction_id: int) -> None:
+    def abort(self, transaction_id: int, epoch: int = -1, partition_id: int = -1) -> None:
         """Abort a transaction whose producer does not end it.
+
+        Args:
+            transaction_id: The id, which a Kafka producer's transactions share.
+            epoch: The epoch that the transaction must have; -1 for the current transaction.
+            partition_id: A partition that it must include, if ``epoch`` is given.
 
         Raises:
             RefusedError: The transaction does not exist, or was committed.
         """
         if transaction_id not in self.known.by_id:
             detail = f"there is no transaction {transaction_id}; see `streambus transaction list`"
+            raise RefusedError(ErrorCode.TRANSACTION_ENDED, detail)
+        current = self.known.by_id[transaction_id]
+        if epoch not in (-1, current.epoch):
+            raise RefusedError(ErrorCode.INVALID_PRODUCER_EPOCH, f"the epoch is {current.epoch}")
+        included = {each.partition_id for each in current.partitions}
+        if epoch != -1 and current.state is State.OPEN and partition_id not in included:
+            detail = "the producer's open transaction does not include this partition"
             raise RefusedError(ErrorCode.TRANSACTION_ENDED, detail)
         now_ms = self._node.local_time_ms()
         self._store(transactions.abort(self.known, transaction_id, now_ms))

@@ -82,7 +82,7 @@ class TransactionsApi:
         del call
         number = transaction_coordinator(request.transaction_id)
         coordinator = await self._coordinators.wait_loaded(number)
-        coordinator.transactor.abort(request.transaction_id)
+        coordinator.transactor.abort(*request)
         await coordinator.committed()
         return AbortTransactionResponse(0, None)
 

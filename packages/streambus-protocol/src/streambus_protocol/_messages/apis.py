@@ -197,7 +197,7 @@ APIS: dict[int, Api] = {
             tm.DescribeTransactionsResponse,
         ),
         Api(
-            ApiKey.ABORT_TRANSACTION, 0, 0, tm.AbortTransactionRequest, tm.AbortTransactionResponse
+            ApiKey.ABORT_TRANSACTION, 0, 1, tm.AbortTransactionRequest, tm.AbortTransactionResponse
         ),
         Api(ApiKey.IMPORT, 0, 2, om.ImportRequest, om.ImportResponse),
         Api(ApiKey.BACKUP, 0, 2, bm.BackupRequest, bm.BackupResponse),

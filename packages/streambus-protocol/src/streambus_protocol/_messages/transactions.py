@@ -101,9 +101,15 @@ class DescribeTransactionsResponse(NamedTuple):
 
 
 class AbortTransactionRequest(NamedTuple):
-    """An operator's request to abort a hanging transaction."""
+    """An operator's request to abort a hanging transaction.
+
+    Kafka's producers have one id for all their transactions. Unless ``epoch`` is -1, the request is
+    refused if the current transaction has another epoch, or does not include ``partition_id``.
+    """
 
     transaction_id: Int64
+    epoch: Annotated[Int16, Since(1)] = -1
+    partition_id: Annotated[Int64, Since(1)] = -1
 
 
 class AbortTransactionResponse(NamedTuple):

@@ -38,6 +38,8 @@ if TYPE_CHECKING:
 
 _TIMEOUT_S = 20.0
 _POLL_S = 0.01
+_EPOCH_CHECK_LEVEL = 5
+"""A coordinator of an earlier release aborts the current transaction, whatever its epoch."""
 
 
 class WriteTxnMarkers(ClusterHandler):
@@ -84,7 +86,8 @@ class WriteTxnMarkers(ClusterHandler):
         if marker.producer_epoch < latest:
             raise RefusedError(ErrorCode.INVALID_PRODUCER_EPOCH, f"the epoch is {latest}")
         if epoch is not None:
-            await self._abort_at_coordinator(producer_id)
+            request = AbortTransactionRequest(producer_id, epoch, replica.partition_id)
+            await self._abort_at_coordinator(request)
             while self._open_epoch(replica, producer_id) == epoch:
                 await asyncio.sleep(_POLL_S)
                 replica = self._leader_replica(topic, number)
@@ -106,18 +109,21 @@ class WriteTxnMarkers(ClusterHandler):
         log = replica.stored.log
         return log.producers.epoch_of(producer_id) if producer_id in log.transactions.open else None
 
-    async def _abort_at_coordinator(self, producer_id: int) -> None:
-        coordinators, number = self.groups.coordinators, transaction_coordinator(producer_id)
+    async def _abort_at_coordinator(self, request: AbortTransactionRequest) -> None:
+        """Have the coordinator abort, unless the producer has begun another transaction by then."""
+        coordinators = self.groups.coordinators
+        number = transaction_coordinator(request.transaction_id)
         topic = self.node.state.topics.get(COORDINATION_TOPIC)
         leader = -1 if topic is None else topic.partitions[number].leader
         if leader == self.node.config.node_id:
-            (await coordinators.wait_loaded(number)).transactor.abort(producer_id)
+            (await coordinators.wait_loaded(number)).transactor.abort(*request)
             return
         link = coordinators.markers.transport.link(leader)
         if link is None:
             raise RefusedError(ErrorCode.NOT_LEADER, "the transaction has no coordinator")
+        if self.node.state.brokers[leader].level_max < _EPOCH_CHECK_LEVEL:
+            raise RefusedError(ErrorCode.UNSUPPORTED_VERSION, f"upgrade broker {leader} first")
         try:
-            request = AbortTransactionRequest(producer_id)
             await link.request(request, AbortTransactionResponse, _TIMEOUT_S)
         except PeerError as error:
             raise RefusedError(ErrorCode(error.code or ErrorCode.NOT_LEADER), str(error)) from error
