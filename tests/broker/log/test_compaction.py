@@ -241,9 +241,14 @@ def test_replicas_that_clean_at_different_times_end_up_equal(seed: int) -> None:
     assert max(leader.rows()) == max(leader.written), seed
 
 
-def test_a_rebuilt_leader_resets_a_follower_that_missed_a_removed_tombstone() -> None:
+@pytest.mark.parametrize("has_cleaned", [False, True])
+@pytest.mark.parametrize("upgraded_at", [0, 100])
+def test_a_rebuilt_leader_resets_a_follower_that_missed_a_removed_tombstone(
+    upgraded_at, has_cleaned
+):
     random = Random(0)
     leader, rebuilt, absent = Leader(random), Leader(random), Disk(random)
+    leader.upgraded_at = upgraded_at
     leader.append(encode_batch([b"old"], [b"deleted"], base_timestamp_ms=5))
     absent.copy(leader)
     leader.append(encode_batch([None], [b"deleted"], base_timestamp_ms=5))
@@ -251,7 +256,10 @@ def test_a_rebuilt_leader_resets_a_follower_that_missed_a_removed_tombstone() ->
     leader.order(2)
     leader.clean()
     rebuilt.copy(leader)
-    rebuilt.clean()
+    if has_cleaned:
+        rebuilt.clean()
+    if not upgraded_at:
+        assert rebuilt.log.compaction.forgetting_to == 2, "links and backups rely on it"
     for _ in range(2):
         absent.copy(rebuilt)
     absent.clean()

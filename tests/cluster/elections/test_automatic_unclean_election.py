@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from streambus_broker.liveness.unclean_elections import UNCLEAN_CHECK_S
+from streambus_broker.log.compaction import NO_COMPACTION
 from tests.cluster.disks.test_repair import broker_of
 from tests.cluster.disks.test_repair_compacted import log_of, offsets
 from tests.cluster.replication.test_compaction_marks import run
@@ -24,12 +25,18 @@ async def write_past_a_dead_follower(site):
     return leader, follower
 
 
-def test_a_former_leader_regains_records_that_lost_records_had_superseded():
+@pytest.mark.parametrize("has_mark", [True, False])
+def test_a_former_leader_regains_records_that_lost_records_had_superseded(has_mark):
     async def story(site):
         leader, follower = await write_past_a_dead_follower(site)
         await site.admin.alter_topic(TOPIC, config=COMPACTED)
         await asyncio.sleep(2)
         assert offsets(broker_of(site, leader)) == [1, 2]
+        if not has_mark:  # as in a replica that has copied the batches, but not yet the mark
+            broker = broker_of(site, leader)
+            log_of(broker).compaction = NO_COMPACTION
+            broker.node.replicas[log_of(broker).partition_id].stored.checkpoint()
+            broker.data_tree.sync()
         site.kill(leader)
         site.start(follower)
         await asyncio.sleep(25)

@@ -104,7 +104,7 @@ def clean(tree: LSMTree, log: PartitionLog) -> Run[None]:
     if stop > start:
         sweep = _CleanerPass(tree, log, partial(mask_tombstones, stop=stop), forgets=True)
         if log.compaction.deletions:
-            log.compaction = log.compaction._replace(forgetting_to=stop)
+            log.compaction = log.compaction.forgetting(stop)
             yield from _save_progress(tree, log)  # before any removal: see `TombstoneGuard`
             yield from sweep.run(start, stop)
         known = log.compaction

@@ -181,6 +181,10 @@ class CompactionState(NamedTuple):
         kept = tuple(each for each in self.marks if in_force <= each.offset < mark.offset)
         return self._replace(marks=(*kept, mark))
 
+    def forgetting(self, offset: int) -> CompactionState:
+        """Record that tombstones below ``offset`` may have been removed."""
+        return self._replace(forgetting_to=max(self.forgetting_to, offset))
+
     def depends_on(self, offset: int, high_watermark: int) -> bool:
         """Whether compaction may have changed the log because of batches from ``offset`` on.
 
@@ -308,8 +312,10 @@ class TombstoneGuard:
         if end is None:
             self._clean_to[follower] = compaction.cleaned_to
             return True
-        # A rebuilt replica never had the removed tombstones, so only its `forgotten_to` advances.
         removed_to = max(compaction.forgetting_to, compaction.forgotten_to)
+        for mark in compaction.marks:
+            if not mark.is_beside_log:  # it does not say whether an earlier leader has applied it
+                removed_to = max(removed_to, mark.forget_to)
         return removed_to <= max(end, self._clean_to.get(follower, 0))
 
 

@@ -6,6 +6,8 @@ Rules:
     2. A leader does not wait for its followers to store a mark, so its successor may lack the mark.
        The successor learns the extent from the position of any replica that has it, and creates a
        mark that covers it. That is safe, because the replica's log is a prefix of the leader's.
+    3. With a mark, a follower learns how far the leader has removed tombstones. It may never have
+       received those, and as a leader must tell followers, links and backups that they are missing.
 """
 
 from __future__ import annotations
@@ -88,6 +90,7 @@ def missing_marks(
             tuple(time_ms for time_ms, _ in each.history),
             tuple(offset for _, offset in each.history),
             each.producers,
+            min(state.forgetting_to, each.forget_to),
         )
         for each in missing
         if each.offset < end
@@ -109,10 +112,10 @@ def store_marks(stored: ReplicaLog, marks: Iterable[ReplicaCompaction]) -> None:
         CorruptBatchError: A mark is invalid; earlier marks were stored.
         StorageError: A write failed; earlier marks were stored.
     """
-    for offset, clean_to, forget_to, history_ms, history_offsets, producers in marks:
+    for offset, clean_to, forget_to, history_ms, history_offsets, producers, removed_to in marks:
         try:
             history = tuple(zip(history_ms, history_offsets, strict=True))
             mark = CompactionMark(offset, clean_to, forget_to, history, producers)
-            stored.add_compaction_mark(mark)
+            stored.add_compaction_mark(mark, removed_to)
         except ValueError as exc:
             raise CorruptBatchError(f"the compaction mark at {offset} is invalid: {exc}") from exc

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.controller import level_2
 from streambus_broker.controller.election import min_in_sync_of
+from streambus_broker.controller.truncations import first_lost_offset
 from streambus_broker.network.peers import PeerConnection, PeerError, connect
 from streambus_broker.partitions.compaction_marks import store_marks
 from streambus_broker.partitions.delete_records import shorten
@@ -374,11 +375,22 @@ class Fetcher:
         )  # fmt: skip
         replica.stored.truncate_fully(offset)
 
+    def _may_lack_mark(self, replica: Replica) -> bool:
+        """Whether the log may be a partial copy of a compacted log whose end was lost since.
+
+        Such a copy has gaps, but not the mark that explains them.
+        """
+        node, stored = self._node, replica.stored
+        if not stored.log.settings.compacts or node.config.node_id in replica.record.in_sync:
+            return False
+        lost = first_lost_offset(node.state.truncations, replica.partition_id, stored.epochs.latest)
+        return lost is not None
+
     def _truncate(self, replica: Replica, end: int) -> None:
         log, node = replica.stored.log, self._node
         watermark = log.high_watermark
         before = log.next_offset
-        if log.compaction.depends_on(end, watermark):
+        if log.compaction.depends_on(end, watermark) or self._may_lack_mark(replica):
             # The leader still has the records that the lost ones had superseded here.
             self._discard(replica, 0)
         else:

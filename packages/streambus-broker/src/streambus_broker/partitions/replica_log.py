@@ -220,8 +220,12 @@ class ReplicaLog:
             with contextlib.suppress(StorageError):  # the batch is written; tried again later
                 self.checkpoint()
 
-    def add_compaction_mark(self, mark: CompactionMark) -> None:
+    def add_compaction_mark(self, mark: CompactionMark, forgetting_to: int = 0) -> None:
         """Store a compaction mark beside the log, which must contain the mark's offset.
+
+        Args:
+            mark: The mark.
+            forgetting_to: Below this offset, the log may have been copied without its tombstones.
 
         Raises:
             ValueError: The mark is invalid, and was not added.
@@ -233,7 +237,7 @@ class ReplicaLog:
         self.rebuild_producer_state()
         before = log.compaction
         self.producers.load_before(mark.producers)
-        log.compaction = before.with_mark(mark, log.high_watermark)
+        log.compaction = before.with_mark(mark, log.high_watermark).forgetting(forgetting_to)
         try:
             self.checkpoint()
         except StorageError:

@@ -267,6 +267,7 @@ class ReplicaCompaction(NamedTuple):
     Below ``clean_to`` only the last record of each key stays. Below ``forget_to`` tombstones are
     removed too. ``history_ms`` and ``history_offsets``: the time and ``clean_to`` of earlier marks.
     ``producers``: the producer state of the batches below ``clean_to``.
+    ``forgetting_to``: below this offset the leader may have removed tombstones already.
     """
 
     offset: Int64
@@ -275,6 +276,7 @@ class ReplicaCompaction(NamedTuple):
     history_ms: tuple[Int64, ...]
     history_offsets: tuple[Int64, ...]
     producers: bytes
+    forgetting_to: Int64 = 0
 
 
 class ReplicaData(NamedTuple):
