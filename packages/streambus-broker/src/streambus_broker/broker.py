@@ -284,6 +284,9 @@ class Broker(BrokerAliases):
         finally:
             self.data_tree = await opening
             stack.callback(self._close_tree, self.data_tree)
+        for tail in (*self.meta_tree.recovery.torn, *self.data_tree.recovery.torn):
+            event = "dropped the incomplete end of a write-ahead log"
+            self._logger.warning("start", event, category="storage", **tail._asdict())
 
     def _close_tree(self, tree: LSMTree) -> None:
         try:

@@ -67,6 +67,13 @@ async def add_recovery_info(
         repaired = sorted(node.repaired.ids & node.replicas.keys())
         ends = tuple((each, node.replicas[each].stored.log.next_offset) for each in repaired)
         command = replace(command, repaired_ends=ends)
+    elif node.config.node_id in node.state.brokers and _has_crashed(node):
+        node.cluster_logger.warning(
+            "register",
+            "this broker did not stop cleanly, or its write-ahead log was truncated; it copies any"
+            " missing records from other replicas",
+            category="storage", sparse=True,
+        )  # fmt: skip
     tree = node.store.tree
     with contextlib.suppress(StorageError):  # treated as an unclean stop; appends report the error
         last = tree.last()
