@@ -41,8 +41,11 @@ RUN_TIME = """
 ## Brokers at run time
 
 `streambus cluster settings --node NODE|all -c NAME=VALUE` and `Admin.alter_broker_settings` change
-these, and any `default_<setting>` except `default_min_insync_replicas`. A broker's own value
+these, and any `default_<setting>`. A broker's own value
 overrides the value for all brokers. Set topic defaults for all: each leader applies its own.
+
+`default_min_insync_replicas` needs `--node all`. It then applies at once to every topic without a
+value of its own. The flag and the cluster setting of that name only give new topics such a value.
 """
 
 KAFKA = """
@@ -53,8 +56,8 @@ an unknown name or an invalid value is refused whole. Deleting an unset setting 
 
 - *Stored only* marks the tuning of Kafka's files and threads. Native clients see such a value as
   `kafka.NAME`.
-- The broker settings that hold topic defaults, such as `log.retention.ms`, can be changed too,
-  except `min.insync.replicas`. Other broker settings are read-only.
+- The broker settings that hold topic defaults, such as `log.retention.ms`, can be changed too;
+  `min.insync.replicas` only for all brokers. Other broker settings are read-only.
 - While `max.message.bytes` is unset, Kafka producers have Kafka's limit of 1,048,588 bytes.
 - MirrorMaker 2 cannot copy a topic that has a refused value. Add the setting to its
   `config.properties.exclude`.

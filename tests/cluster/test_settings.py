@@ -221,3 +221,26 @@ def test_unclean_election_waits_for_its_setting():
             assert await first_value(site) == b"kept"
 
     site.run(program, limit_s=600)
+
+
+def test_existing_topics_follow_the_clusters_min_insync_replicas():
+    site = Site(0, brokers=3)
+
+    async def program():
+        async with site.connected():
+            await site.admin.create_topic(TOPIC)
+            await site.admin.create_topic("own", config={"min_insync_replicas": 2})
+            await site.admin.alter_broker_settings(None, {"default_min_insync_replicas": 3})
+            leader, follower, _ = (await site.admin.describe_topic(TOPIC)).partitions[0].replicas
+            site.kill(follower)
+            await asyncio.sleep(12)
+            topics = site.machines[leader].broker.node.state.topics
+            assert [len(topics[each].partitions[0].in_sync) for each in (TOPIC, "own")] == [3, 2]
+            sending = asyncio.create_task(send(site, b"held"))
+            await asyncio.sleep(5)
+            assert not sending.done()
+            await site.admin.alter_broker_settings(None, {"default_min_insync_replicas": None})
+            await sending
+            assert await first_value(site) == b"held"
+
+    site.run(program, limit_s=600)

@@ -285,3 +285,13 @@ def test_append_to_an_inherited_policy_does_not_enable_deletion(client, topic):
     assert described(client, topic)["cleanup.policy"] == "compact"
     for name in ("", "1"):
         assert change(client, name, (key, DELETE, None), kind=BROKER).error_code == 0
+
+
+def test_min_insync_replicas_is_set_for_all_brokers_only(client, topic):
+    key = "min.insync.replicas"
+    assert change(client, "1", (key, SET, "2"), kind=BROKER).error_code == Code.INVALID_REQUEST
+    for operation, value in ((SET, "2"), (DELETE, None)):
+        assert change(client, "", (key, operation, value), kind=BROKER).error_code == 0
+        assert described(client, "", BROKER).get(key) == value
+        assert described(client, "1", BROKER)[key] == (value or "1")
+        assert described(client, topic)[key] == (value or "1")

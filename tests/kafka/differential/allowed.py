@@ -85,8 +85,8 @@ ALLOWED = (
         _is_dead_in_kafka,
     ),
     Difference(
-        "`min.insync.replicas` is a majority of a topic's replicas unless the topic sets it. There"
-        " is no cluster-wide value.",
+        "`min.insync.replicas` is a majority of a topic's replicas unless it is set for the topic"
+        " or for all brokers. A new cluster has no cluster-wide value.",
         r".*\[min\.insync\.replicas\]\.(config_source|synonyms\[min\.insync\.replicas 3\])",
         lambda m: (m.kafka, m.streambus) == (3, 5) or m.streambus == ABSENT,
     ),

@@ -30,6 +30,8 @@ ALL_BROKERS = ""
 """The name under which the settings that apply to every broker are stored."""
 DEFAULT_PREFIX = "default_"
 """A broker setting with this prefix is the default of a topic setting."""
+DEFAULT_MIN_IN_SYNC = DEFAULT_PREFIX + "min_insync_replicas"
+"""Elections depend on this default, so it can be set only for all brokers."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -80,8 +82,6 @@ class GroupSettings:
 
 TABLES: dict[str, type] = {BROKER: BrokerSettings, GROUP: GroupSettings}
 DEFAULT_GROUP_SETTINGS = GroupSettings()
-# The state machine decides by min_insync_replicas, so it cannot depend on the broker.
-_WITHOUT_DEFAULT = SINGLE_TOPIC_SETTINGS | {"min_insync_replicas"}
 
 
 def check_key(scope: str, key: str) -> None:
@@ -92,7 +92,9 @@ def check_key(scope: str, key: str) -> None:
     """
     known, prefixes = list(settings_of(TABLES[scope])), [KAFKA_PREFIX]
     if scope == BROKER:
-        defaults = (each for each in settings_of(TopicSettings) if each not in _WITHOUT_DEFAULT)
+        defaults = (
+            each for each in settings_of(TopicSettings) if each not in SINGLE_TOPIC_SETTINGS
+        )
         known += [DEFAULT_PREFIX + each for each in defaults]
         prefixes.append(DEFAULT_PREFIX + KAFKA_PREFIX)
     if key not in known and not key.startswith(tuple(prefixes)):

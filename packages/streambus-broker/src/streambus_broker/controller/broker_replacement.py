@@ -91,7 +91,7 @@ def begin(state: ClusterState, command: c.ReplaceBroker) -> MetadataDelta:
     changed: dict[str, dict[int, PartitionRecord]] = {}
     moves = plan(state, command.old_id, command.new_id)
     for name, number, record, target in moves:
-        overrides = state.topics[name].overrides
+        overrides = state.replication_settings(state.topics[name])
         moved = reassignment.begin(record, target, state.electable(), overrides)
         changed.setdefault(name, {})[number] = moved
     old = state.broker(command.old_id)._replace(replaced_by=command.new_id)
@@ -129,7 +129,7 @@ def cancel(state: ClusterState, command: c.CancelReplace) -> MetadataDelta:
         changed.setdefault(name, {})[number] = reassignment.cancel(
             election.with_in_sync(ordered, record.in_sync),
             state.electable(),
-            state.topics[name].overrides,
+            state.replication_settings(state.topics[name]),
         )
     old = state.broker(command.old_id)._replace(replaced_by=NO_BROKER)
     topics = tuple(

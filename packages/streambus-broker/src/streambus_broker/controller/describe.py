@@ -4,14 +4,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from streambus_broker.controller.election import min_in_sync_of
 from streambus_protocol import PartitionTrouble, replication_problem
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterator, Mapping
 
     from streambus_broker.controller.brokers import BrokerRecord
-    from streambus_broker.controller.records import PartitionRecord, TopicRecord
+    from streambus_broker.controller.records import PartitionRecord
     from streambus_broker.controller.state import ClusterState
 
 ACTIVE_STATES = ("alive", "maintenance", "read_only")
@@ -40,11 +39,11 @@ def problem_of(record: PartitionRecord, alive: set[int], min_in_sync: int) -> st
     )
 
 
-def placement_key(record: PartitionRecord, topic: TopicRecord) -> object:
+def placement_key(record: PartitionRecord, settings: Mapping[str, object]) -> object:
     """A key for grouping partitions: those with equal keys have the same health status."""
     return (
         record.leader, record.replicas, record.in_sync, record.unproven, record.adding,
-        record.removing, topic.overrides.get("min_insync_replicas"),
+        record.removing, settings.get("min_insync_replicas"),
     )  # fmt: skip
 
 
@@ -56,11 +55,12 @@ def partition_problems(state: ClusterState) -> Iterator[PartitionTrouble]:
     alive, moves = state.live_brokers, []
     healthy: set[object] = set()  # most partitions share their placement with many others
     for topic in state.topics.values():
+        settings = state.replication_settings(topic)
         for number, record in enumerate(topic.partitions):
-            key = placement_key(record, topic)
+            key = placement_key(record, settings)
             if key in healthy:
                 continue
-            problem = problem_of(record, alive, min_in_sync_of(record, topic.overrides))
+            problem = problem_of(record, alive, state.min_in_sync(topic, number))
             if problem is None:
                 healthy.add(key)
             else:

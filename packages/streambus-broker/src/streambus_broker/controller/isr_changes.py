@@ -118,10 +118,10 @@ def _apply_isr_change(
     expanded = election.mark_proven(record, caught_up)
     expanded = election.with_in_sync(expanded, wanted | set(record.in_sync))
     removed = set(record.in_sync) - wanted
-    minimum = election.min_in_sync_of(record, topic.overrides)
+    minimum = election.min_in_sync_of(record, state.replication_settings(topic))
     altered = election.shrink_isr(expanded, removed, minimum)
     altered = altered._replace(partition_epoch=record.partition_epoch + 1)
-    done = reassignment.finish(altered, electable, topic.overrides)
+    done = reassignment.finish(altered, electable, state.replication_settings(topic))
     if done.leader in electable.able:
         return done
     # The broker led only because no other replica was in sync.

@@ -184,7 +184,7 @@ def _deactivate(state: ClusterState, broker: BrokerRecord) -> MetadataDelta:
         record = placed.record
         if broker.broker_id not in record.replicas:
             return record
-        minimum = election.min_in_sync_of(record, placed.topic.overrides)
+        minimum = election.min_in_sync_of(record, state.replication_settings(placed.topic))
         led = election.ensure_leader(record, electable)
         return election.shrink_isr(led, {broker.broker_id}, minimum)
 
@@ -226,7 +226,7 @@ def set_read_only(state: ClusterState, command: c.SetReadOnly) -> MetadataDelta:
         led = election.ensure_leader(record, electable)
         if not broker.read_only:
             return led
-        minimum = election.min_in_sync_of(record, placed.topic.overrides)
+        minimum = election.min_in_sync_of(record, state.replication_settings(placed.topic))
         return election.remove_followers_from_isr(led, {broker.broker_id}, minimum)
 
     return MetadataDelta(state.map_partitions(change), brokers=(broker,))

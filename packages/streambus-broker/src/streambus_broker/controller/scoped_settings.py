@@ -12,6 +12,7 @@ from streambus_broker.config.scoped import (
     ALL_BROKERS,
     BROKER,
     DEFAULT_GROUP_SETTINGS,
+    DEFAULT_MIN_IN_SYNC,
     DEFAULT_PREFIX,
     GROUP,
     TABLES,
@@ -58,6 +59,11 @@ class ScopedSettings:
     def get(self, scope: str, name: str) -> Values:
         """The values that are set for exactly this name."""
         return self._values.get((scope, name), {})
+
+    @property
+    def min_in_sync(self) -> int:
+        """The min_insync_replicas of topics that have none of their own; -1 means a majority."""
+        return int(self.get(BROKER, ALL_BROKERS).get(DEFAULT_MIN_IN_SYNC, -1))
 
     def of_group(self, name: str) -> GroupSettings:
         """The settings in effect for a group."""

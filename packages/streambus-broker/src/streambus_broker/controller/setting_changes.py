@@ -4,7 +4,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from streambus_broker.config.scoped import ALL_BROKERS, BROKER, DEFAULT_PREFIX, GROUP
+from streambus_broker.config.scoped import (
+    ALL_BROKERS,
+    BROKER,
+    DEFAULT_MIN_IN_SYNC,
+    DEFAULT_PREFIX,
+    GROUP,
+)
 from streambus_broker.config.topics import level_of_value
 from streambus_broker.controller import commands as c
 from streambus_broker.controller.scoped_settings import ScopedSettings, check_values
@@ -73,6 +79,9 @@ def alter(state: ClusterState, command: c.AlterSettings) -> MetadataDelta:
         check_values(scope, values)
     except (SettingError, ConfigError) as error:
         raise RefusedError(ErrorCode.INVALID_CONFIG, str(error)) from error
+    if DEFAULT_MIN_IN_SYNC in values and name != ALL_BROKERS:
+        detail = "the minimum of in-sync replicas can be set for a topic or for all brokers only"
+        raise RefusedError(ErrorCode.INVALID_CONFIG, detail)
     shared = _cluster_keys(scope, name)
     settings = {key: value for key, value in state.settings.items() if key not in shared}
     settings |= {key: values.pop(key) for key in shared if key in values}

@@ -25,7 +25,7 @@ from streambus_broker.controller.topic_defaults import NO_DEFAULTS, TopicDefault
 from streambus_broker.controller.truncations import Truncation
 from streambus_broker.controller.users import Users
 from streambus_broker.errors import RefusedError
-from streambus_protocol import ErrorCode, NamedTuple
+from streambus_protocol import COORDINATION_TOPIC, ErrorCode, NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -312,7 +312,14 @@ class ClusterState:
 
     def min_in_sync(self, topic: TopicRecord, number: int) -> int:
         """The min_insync_replicas in effect for a partition."""
-        return election.min_in_sync_of(topic.partitions[number], topic.overrides)
+        return election.min_in_sync_of(topic.partitions[number], self.replication_settings(topic))
+
+    def replication_settings(self, topic: TopicRecord) -> dict[str, int | bool | str]:
+        """A topic's own settings, and the min_insync_replicas that it inherits from the cluster."""
+        minimum = self.scoped_settings.min_in_sync
+        if minimum == -1 or topic.name == COORDINATION_TOPIC:
+            return topic.overrides
+        return {"min_insync_replicas": minimum, **topic.overrides}
 
     # --- changes -------------------------------------------------------------------------------
 

@@ -72,7 +72,7 @@ def _reassign(state: ClusterState, command: c.Reassign) -> MetadataDelta:
     electable = state.electable()
     for name, number, target in command.moves:
         record = changed.get(name, {}).get(number) or state.partition(name, number)
-        overrides = state.topics[name].overrides
+        overrides = state.replication_settings(state.topics[name])
         if target is None:
             moved = reassignment.cancel(record, electable, overrides)
         else:
@@ -131,7 +131,7 @@ def _elect(state: ClusterState, command: c.ElectLeaders) -> MetadataDelta:
             return record  # not the preferred leader: moving would gain nothing
         elected += 1
         led = election.with_leader(record, leader)
-        return reassignment.finish(led, electable, placed.topic.overrides)
+        return reassignment.finish(led, electable, state.replication_settings(placed.topic))
 
     changed = state.map_partitions(change)
     lost = with_truncations(state.truncations, state.topics.values(), ends) if ends else None

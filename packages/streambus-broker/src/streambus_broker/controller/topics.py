@@ -126,7 +126,9 @@ def set_replication_factor(state: ClusterState, command: c.SetReplicationFactor)
             target = placement.trim_replicas(
                 current, command.factor, record.leader, record.proven, live
             )
-        changed[number] = reassignment.begin(record, target, electable, topic.overrides)
+        changed[number] = reassignment.begin(
+            record, target, electable, state.replication_settings(topic)
+        )
     return MetadataDelta((with_partitions(replace(topic, grows=False), changed),))
 
 

@@ -86,7 +86,7 @@ CHANGEABLE = {
 CHANGEABLE[BROKER] |= {
     each.synonym: StoredSetting(each, DEFAULT_PREFIX)
     for each in TOPIC_DEFINITIONS.values()
-    if each.synonym not in ("", MIN_IN_SYNC)
+    if each.synonym
 }
 
 
@@ -152,8 +152,6 @@ def to_native(
 
 
 def _unknown(scope: str, name: str) -> str:
-    if scope == BROKER and name == MIN_IN_SYNC:
-        return f"set {name} on each topic: default_min_insync_replicas applies only to new topics"
     if scope == BROKER:
         return f"Cannot update these configs dynamically: [{name}]"
     is_missing = scope == GROUP and name.startswith(("share.", "streams.", "errors."))

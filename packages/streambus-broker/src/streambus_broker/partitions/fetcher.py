@@ -242,7 +242,8 @@ class Fetcher:
         node_id, topic = node.config.node_id, node.state.topics.get(replica.topic)
         if topic is None or node_id in replica.record.in_sync:
             return None
-        if node.live_isr_count(replica) < min_in_sync_of(replica.record, topic.overrides):
+        minimum = min_in_sync_of(replica.record, node.state.replication_settings(topic))
+        if node.live_isr_count(replica) < minimum:
             return None
         return node.replica_throttles.of_follower(log.settings, log.partition, node_id)
 

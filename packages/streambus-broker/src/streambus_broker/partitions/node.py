@@ -332,7 +332,8 @@ class Node:
     def creation_settings(self) -> dict[str, int | bool | str]:
         """The defaults that a new topic stores as its own settings."""
         minimum = self.topic_defaults.min_insync_replicas
-        return {} if minimum == -1 else {topic_defaults.CREATION_TIME_SETTING: minimum}
+        key = topic_defaults.CREATION_TIME_SETTING
+        return {} if minimum == -1 or key in self.scoped_defaults else {key: minimum}
 
     # --- metadata changes ----------------------------------------------------------------------
 
@@ -543,7 +544,7 @@ class Node:
                 replica.fetches_from = leader
                 self.fetchers.follow(replica)
             return
-        minimum = min_in_sync_of(record, topic.overrides)
+        minimum = min_in_sync_of(record, self.state.replication_settings(topic))
         leader_state = before_leading = replica.leading
         now_s = self.loop.time()
         if leader_state is None or replica.stored.log.leader_epoch != record.leader_epoch:

@@ -129,13 +129,14 @@ def _placements(state: ClusterState) -> Steps[tuple[PartitionPlacement, ...]]:
     grouped: dict[PartitionPlacement, list[PartitionName]] = {}
     by_key: dict[object, list[PartitionName]] = {}
     for topic in list(state.topics.values()):
+        settings = state.replication_settings(topic)
         for number, each in enumerate(topic.partitions):
             yield
-            names = by_key.get(key := placement_key(each, topic))
+            names = by_key.get(key := placement_key(each, settings))
             if names is None:
                 placement = PartitionPlacement(
                     each.leader, each.replicas, each.in_sync, each.unproven, each.adding,
-                    each.removing, min_in_sync_of(each, topic.overrides), (),
+                    each.removing, min_in_sync_of(each, settings), (),
                 )  # fmt: skip
                 names = by_key[key] = grouped.setdefault(placement, [])
             names.append(PartitionName(topic.name, number))

@@ -130,7 +130,8 @@ class ConfigEntries:
             text, unset = setting.read(overrides), self._unset.get(name)
             if name == MIN_IN_SYNC:  # Kafka has no value for "a majority"
                 majority = str(replication_factor // 2 + 1)
-                unset = _entry(TOPIC, setting.definition, [Synonym(name, majority, Source.DEFAULT)])
+                synonyms = [*self._shared_minimum(), Synonym(name, majority, Source.DEFAULT)]
+                unset = _entry(TOPIC, setting.definition, synonyms)
                 text = majority if text == "-1" else text
             if text is not None:
                 own = Synonym(name, text, Source.TOPIC)
@@ -185,7 +186,7 @@ class ConfigEntries:
         scheme = "PLAINTEXT" if node.server.credentials is None else secured
         host, port = node.kafka_advertised
         host = f"[{host}]" if ":" in host else host
-        factor, minimum = node.default_replication_factor(), node.topic_defaults.min_insync_replicas
+        factor = node.default_replication_factor()
         internal = node.state.topics.get(COORDINATION_TOPIC)
         internal_factor = factor if internal is None else internal.replication_factor
         retention_ms = int(node.defaults["group_retention_ms"])
@@ -200,17 +201,26 @@ class ConfigEntries:
         yield "log.dirs", _LIST, str(Path(config.data_dir).absolute())
         yield "num.partitions", _INT, node.default_partitions()
         yield "default.replication.factor", _INT, factor
-        yield MIN_IN_SYNC, _INT, factor // 2 + 1 if minimum == -1 else minimum
         yield "offsets.retention.minutes", _INT, max(1, retention_ms // MINUTE_MS)
         yield "offsets.topic.replication.factor", _SHORT, internal_factor
         yield "transaction.state.log.replication.factor", _SHORT, internal_factor
         yield "transaction.state.log.min.isr", _INT, internal_factor // 2 + 1
+
+    def _shared_minimum(self) -> list[Synonym]:
+        """The ``min.insync.replicas`` that is set for all brokers, if any."""
+        minimum = self._node.state.scoped_settings.min_in_sync
+        return [] if minimum == -1 else [Synonym(MIN_IN_SYNC, str(minimum), Source.ALL_BROKERS)]
 
     def _broker_synonyms(self, name: str) -> list[Synonym]:
         """The values of a changeable broker setting at all its sources."""
         setting = CHANGEABLE[BROKER].get(name)
         if setting is None:
             return []
+        if name == MIN_IN_SYNC:
+            minimum = self._node.topic_defaults.min_insync_replicas
+            if minimum == -1:
+                minimum = self._node.default_replication_factor() // 2 + 1
+            return [*self._shared_minimum(), Synonym(name, str(minimum), Source.STATIC)]
         layers = {
             Source.BROKER: self._own,
             Source.ALL_BROKERS: self._shared,

@@ -55,6 +55,8 @@ if TYPE_CHECKING:
 _BROKER_LOGGER, _CLIENT_METRICS = 8, 16
 _TIMEOUT_MS = 30_000  # the requests have none
 _LIST_OPERATIONS = (AlterOperation.APPEND, AlterOperation.SUBTRACT)
+_COORDINATION_SETTINGS: Values = {"cleanup_policy": "compact", "min_insync_replicas": -1}
+"""Coordinators compact their log themselves, and commit with a majority, whatever the defaults."""
 _DENIALS = {
     TOPIC: KafkaErrorCode.TOPIC_AUTHORIZATION_FAILED,
     GROUP: KafkaErrorCode.GROUP_AUTHORIZATION_FAILED,
@@ -127,8 +129,7 @@ class DescribeConfigsTranslation(SlicedTranslation):
         if scope == TOPIC:
             check_topic_name(name)
             topic = node.state.topic(name)
-            # Coordinators compact their log themselves, whatever its cleanup policy.
-            shown = {"cleanup_policy": "compact"} if name == COORDINATION_TOPIC else {}
+            shown = _COORDINATION_SETTINGS if name == COORDINATION_TOPIC else {}
             return entries.of_topic({**topic.overrides, **shown}, topic.replication_factor)
         if scope == GROUP:
             check_name(node.state, scope, name)
