@@ -4,6 +4,7 @@ This installs the commit, and stores its sample data and its public surface in a
 file. Commit that folder, and never change it afterwards.
 """
 
+import os
 import shutil
 import subprocess
 import sys
@@ -18,7 +19,8 @@ def anonymous(member):
     """Leave out logs, and the owner's name."""
     if member.name.count("/") == 1 and member.name.endswith(".log"):
         return None
-    return member.replace(uid=0, gid=0, uname="", gname="", deep=False)
+    member.uid, member.gid, member.uname, member.gname = 0, 0, "", ""
+    return member
 
 
 def pack(written, target):
@@ -46,4 +48,5 @@ def add(commit):
 if __name__ == "__main__":
     if len(sys.argv) != 2:
         sys.exit(__doc__)
+    os.environ.pop("PYTHONPATH", None)  # it would replace the release's code in child processes
     add(sys.argv[1])
