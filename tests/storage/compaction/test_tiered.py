@@ -9,7 +9,7 @@ import pytest
 from xxhash import xxh3_64_intdigest
 
 from streambus_storage import CorruptionError, InvalidArgumentError, LSMTree, Options
-from streambus_storage._compaction.write_stall import Pressure, compute_write_limit
+from streambus_storage._compaction.write_stall import Pressure, compute_write_limit, is_flush_behind
 from streambus_storage._manifest.extents import Extents
 from streambus_storage._manifest.sublevels import Sublevels
 from streambus_storage._manifest.version import TableMeta
@@ -294,7 +294,7 @@ def test_full_disk_purges_first_the_table_that_needs_the_least_room():
         assert len(list(tree.keys())) == 2
 
 
-@pytest.mark.parametrize("entry", [[2, {"another": "layout"}], [[1, b"no version"]]])
+@pytest.mark.parametrize("entry", [[3, {"another": "layout"}], [[1, b"no version"]]])
 def test_extents_of_an_unknown_version_are_rebuilt(tmp_path, entry):
     world = new_world()
     options = Options(**TIERED, scheduler=world.scheduler)
@@ -360,3 +360,10 @@ def test_first_and_last_match_the_scan(seed):
                 for prefix in {name[:size] for name, _ in tree.scan() for size in (0, 1, 3)}:
                     found = list(tree.scan(prefix=prefix))
                     assert (tree.first(prefix), tree.last(prefix)) == (found[0], found[-1])
+
+
+def test_flush_is_behind_from_one_and_a_half_memtables():
+    with open_tree(new_world()) as tree:
+        append(tree, [1], range(15))
+        limits = [Options(**TIERED | {"memtable_bytes": size}) for size in (28_000, 19_000)]
+        assert [is_flush_behind(tree._store.state, each) for each in limits] == [False, True]

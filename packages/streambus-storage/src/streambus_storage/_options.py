@@ -136,7 +136,7 @@ class Options:
             of each deleted range. It cannot be combined with `raw_values_in_log`, uses no helper
             process, and works best with a `table_bytes` of four memtables.
         extents_max: Tiered only: small extents that a tier may have before its oldest tables are
-            merged, ≥ 1. An extent is one partition's part of a table, and takes about 60 bytes.
+            merged, ≥ 1. An extent is one partition's part of a table, and takes 25 to 60 bytes.
         purge_seconds: Tiered only: the longest time before the files that hold a deleted or
             overwritten entry are rewritten, ≥ 1.
     """
@@ -171,7 +171,7 @@ class Options:
     scheduler: Scheduler | None = None
     reserve_for_all_writes: bool = False
     compaction_style: str = "leveled"
-    extents_max: int = 100_000
+    extents_max: int = 250_000
     purge_seconds: float = 6 * 3600.0
 
     def __post_init__(self) -> None:

@@ -69,6 +69,13 @@ def is_overfull(state: TreeState | None, options: Options) -> bool:
     return state is not None and state.active.bytes >= 2 * options.memtable_bytes
 
 
+def is_flush_behind(state: TreeState | None, options: Options) -> bool:
+    """Whether unflushed writes exceed one and a half memtables."""
+    if state is None:
+        return False
+    return 2 * sum(each.bytes for each in state.memtables) > 3 * options.memtable_bytes
+
+
 def compute_write_limit(state: TreeState | None, options: Options, *, prepared: bool) -> WriteLimit:
     """Compute the write limit from the flush and compaction backlog.
 

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 from streambus_storage._compaction.jobs import FlushJob, write_memtable
 from streambus_storage._compaction.picker import pick_flush_level
+from streambus_storage._compaction.write_stall import is_flush_behind
 from streambus_storage._engine.new_tables import leveled_builder, new_tables
 from streambus_storage._engine.worker_process import HelperProcess, picklable_options
 from streambus_storage._env.os_errors import clear_tracebacks, copy_error
@@ -114,12 +115,14 @@ class Flusher:
                 self.worker.wake(RETRY_SECONDS)
             return False
         store.clear_background_error(self._error)
+        if store.is_tiered:  # there is no helper to keep busy, and deleting files can be slow
+            self._free_deferred()
         store.delete_obsolete_files()
         self._on_flushed()
         return True
 
     def _free_deferred(self) -> None:
-        """Free flushed memtables. Runs when idle, during a helper's job, or before a flush."""
+        """Free flushed memtables. Runs when idle, during a helper's job, or around a flush."""
         with contextlib.suppress(Cancelled):  # the rest is freed with the tree
             self._store.deferred_free.drain(self._pacer().tick)
 
@@ -268,9 +271,13 @@ class Flusher:
     def _pacer(self) -> Pacer:
         store = self._store
         slice_seconds = store.options.slice_seconds
-        return Pacer(
-            store.scheduler, slice_seconds, None, lambda: store.closing, store.is_write_stopped
-        )
+        return Pacer(store.scheduler, slice_seconds, None, lambda: store.closing, self._is_urgent)
+
+    def _is_urgent(self) -> bool:
+        """Whether the flush must not pause, because writers wait or memtables pile up."""
+        store = self._store
+        is_behind = store.is_tiered and is_flush_behind(store.state, store.options)
+        return is_behind or store.is_write_stopped()
 
     def _make_job(self, memtable: MemTable, deleted: tuple[Range, ...] = ()) -> FlushJob | None:
         """Return the flush as a helper job, or None if it is too small or there is no helper."""

@@ -7,6 +7,7 @@ Rules:
   output.
 - Many flushes can occur during one large merge. The large merge therefore pauses between slices to
   run small merges of other tables, so that updates do not pile up and stall writers.
+- A merge waits for a flush that has fallen behind, so that memtables do not pile up in memory.
 - A corrupt or unreadable table is left out for a while, so that it does not block other merges.
 - On a full disk, merges shrink to one table, and grow again as they succeed. Until the normal merge
   size is restored, the merge with the smallest output runs first.
@@ -18,6 +19,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from streambus_storage._compaction.jobs import apply_filter, open_standalone_table
+from streambus_storage._compaction.write_stall import is_flush_behind
 from streambus_storage._engine.new_tables import new_tables
 from streambus_storage._engine.store import RunningCompaction
 from streambus_storage._env.filenames import segment_path, table_path
@@ -43,6 +45,7 @@ if TYPE_CHECKING:
     from streambus_storage._engine.store import Store
     from streambus_storage._env.pacer import Pacer
     from streambus_storage._env.scheduler import Worker
+    from streambus_storage._manifest.sublevels import Sublevels
     from streambus_storage._manifest.version import TableMeta, Version
     from streambus_storage._memtable.range_tombstones import Range
     from streambus_storage._sstable.builder import Builder
@@ -178,7 +181,9 @@ class TieredCompactor:
         plan = self._choose(version)
         if plan is None:
             return False
-        self._run(lambda latest: plan if latest is version else self._choose(latest))
+        levels = version.levels
+        del version  # its index would stay in memory throughout the merge
+        self._run(lambda latest: plan if latest.levels is levels else self._choose(latest))
         return True
 
     def _choose(self, version: Version) -> TieredMerge | None:
@@ -219,7 +224,9 @@ class TieredCompactor:
                 b"", END_OF_KEYS, inputs.union(outer.inputs if outer else ())
             )
         try:
-            self._merge(plan, version, numbers)
+            others = version.extent_index().with_edit(inputs)
+            version = replace(version, sublevels=None)  # keep only one index during the merge
+            self._merge(plan, version, others, numbers)
         except DiskFullError:
             if self._limit > 1 or (plan.is_purge and store.release_reserve()):
                 self._worker.wake()
@@ -234,11 +241,12 @@ class TieredCompactor:
         self._limit = min(self._limit_max, max(2 * self._limit, plan.data_bytes + 1))
         return True
 
-    def _merge(self, plan: TieredMerge, version: Version, numbers: range) -> None:
+    def _merge(
+        self, plan: TieredMerge, version: Version, others: Sublevels, numbers: range
+    ) -> None:
         store, pacer = self._store, self._new_pacer()
         removed = [table.number for table in plan.inputs]
         sizes = partition_sizes(plan.inputs, self._partitioner, pacer.tick)
-        others = version.extent_index().with_edit(removed)
         layout = Layout(others, sizes, version.sequence, plan.tier, len(numbers))
         paths = ((number, table_path(store.directory, number)) for number in numbers)
         with new_tables(
@@ -266,6 +274,9 @@ class TieredCompactor:
                 values = apply_filter(options.compaction_filter, keys, values)
                 store.counters.filtered_entries += values.count(None) - deletes
             builder.add(keys, values)
+            if is_flush_behind(store.state, options):
+                with store.order_lock:  # a running flush holds it
+                    pass
             if interleaves and flushes != store.counters.flushes:
                 flushes = store.counters.flushes
                 while self._run_next():

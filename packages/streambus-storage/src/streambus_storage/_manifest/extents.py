@@ -2,87 +2,105 @@
 
 A table with the newest entries of many logs spans nearly the whole key space, but shares no key
 with older tables. Its extents, usually one key range per partition, show that the tables do not
-overlap. A tree may have 100,000 extents, so they stay packed in memory, as they are in the
-manifest.
+overlap. A tree may have 250,000 extents, so they stay packed in memory, as they are in the
+manifest. Keys of a fixed width differ in only a few byte positions, and only those are stored.
 """
 
 from __future__ import annotations
 
 import struct
 import sys
+from abc import ABC, abstractmethod
 from array import array
 from bisect import bisect_left, bisect_right
-from dataclasses import dataclass
-from functools import lru_cache
 from itertools import accumulate, chain, pairwise
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+    from collections.abc import Sequence
 
     from streambus_storage._memtable.range_tombstones import Range
 
 Extent = tuple[bytes, bytes, int]
 """The first key, the exclusive end, and the bytes of keys and values between them."""
 
+FIXED_WIDTH_EXTENTS_MIN = 32
+"""With fewer extents, a template saves too little memory to pay for slower lookups."""
 
-@dataclass(frozen=True, slots=True)
-class Extents:
-    """One or more sorted, disjoint ranges that hold all keys of a table.
+_ROW_BYTES_MAX = 256
+"""The longest pair of bounds in which one byte can address every position."""
+
+_LITERALS = [bytes([byte]).replace(b"%", b"%%") for byte in range(256)]
+"""Each byte, escaped for ``%`` formatting."""
+
+
+class Extents(ABC):
+    """One or more sorted, disjoint ranges that hold all keys of a table. Immutable.
 
     Attributes:
-        keys: The lower and upper bound of each extent, concatenated.
-        offsets: Where each bound begins in ``keys``, and where the last one ends.
         totals: Cumulative sizes in bytes: the total before each extent, then the overall total.
         tier: How many large merges the entries have been through.
     """
 
-    keys: bytes
-    offsets: array[int]
-    totals: array[int]
-    tier: int
+    __slots__ = ("tier", "totals")
 
-    @classmethod
-    def of(cls, rows: Sequence[Extent], tier: int = 0) -> Extents:
+    def __init__(self, totals: array[int], tier: int) -> None:
+        self.totals = totals
+        self.tier = tier
+
+    @staticmethod
+    def of(rows: Sequence[Extent], tier: int = 0) -> Extents:
         """Pack sorted extents."""
         bounds = [bound for row in rows for bound in row[:2]]
         offsets = array("I", [0, *accumulate(map(len, bounds))])
         totals = array("Q", [0, *accumulate(row[2] for row in rows)])
-        return cls(b"".join(bounds), offsets, totals, tier)
+        return _pack(b"".join(bounds), offsets, totals, tier)
+
+    @staticmethod
+    def decode(fields: list[Any]) -> Extents:
+        """Build extents from their `columns` and their tier.
+
+        Raises:
+            ValueError: The fields are invalid.
+        """
+        if list(map(type, fields)) not in ([bytes] * 3 + [int], [bytes] * 5 + [int]):
+            raise ValueError("a table's key ranges (extents) have fields of the wrong type")
+        keys, *layout, stored_totals, tier = fields
+        totals = little_endian(array("Q", stored_totals))
+        count = len(totals) - 1
+        if len(layout) == 1:
+            offsets = little_endian(array("I", layout[0]))
+            if count > 0 and len(offsets) == 2 * count + 1 and offsets[-1] == len(keys):
+                return _pack(keys, offsets, totals, tier)
+        else:
+            lower, upper, positions = layout
+            is_ascending = all(a < b for a, b in pairwise([*positions, len(lower + upper)]))
+            if keys and is_ascending and len(keys) == count * len(positions):
+                return FixedWidthExtents(keys, (lower, upper), positions, totals, tier)
+        raise ValueError("a table's key ranges (extents) have columns of different lengths")
 
     def __len__(self) -> int:
         return len(self.totals) - 1
 
+    @abstractmethod
     def lower(self, index: int) -> bytes:
         """Return the first key of an extent."""
-        return self.keys[self.offsets[2 * index] : self.offsets[2 * index + 1]]
 
+    @abstractmethod
     def upper(self, index: int) -> bytes:
         """Return the exclusive end of an extent."""
-        return self.keys[self.offsets[2 * index + 1] : self.offsets[2 * index + 2]]
+
+    @abstractmethod
+    def bounds(self, first: int, stop: int) -> list[bytes]:
+        """Return the lower and upper bound of each extent in [first, stop), alternating."""
+
+    @abstractmethod
+    def columns(self) -> list[bytes | memoryview]:
+        """Return the binary fields that the manifest stores, without copying them."""
 
     def size(self, index: int) -> int:
         """Return the total size of the keys and values in one key range (extent)."""
         return self.totals[index + 1] - self.totals[index]
-
-    def bounds(self, first: int, stop: int) -> list[bytes]:
-        """Return the lower and upper bound of each extent in [first, stop), alternating."""
-        keys = self.keys
-        return [keys[begin:end] for begin, end in pairwise(self.offsets[2 * first : 2 * stop + 1])]
-
-    def row_format(self) -> str | None:
-        """Return the `struct` format of an extent's bounds, if all extents have the same."""
-        lower_bytes, row_bytes = self.offsets[1:3]
-        if len(self.keys) != row_bytes * len(self):
-            return None
-        regular = _regular_offsets(lower_bytes, row_bytes, 1 << len(self).bit_length())
-        is_regular = regular.startswith(self.offsets)
-        return f"{lower_bytes}s{row_bytes - lower_bytes}s" if is_regular else None
-
-    def regular_bounds(self, first: int, stop: int, row_format: str) -> Iterable[bytes]:
-        """Like `bounds`, but several times faster, given the result of `row_format`."""
-        packed = self.keys[self.offsets[2 * first] : self.offsets[2 * stop]]
-        return chain.from_iterable(struct.iter_unpack(row_format, packed))
 
     def ranges(self) -> list[Range]:
         """Return the bounds of all extents."""
@@ -102,32 +120,105 @@ class Extents:
             for index in self.overlapping(start, stop)
         ]
 
-    def columns(self) -> list[memoryview]:
-        """Return the binary fields that the manifest stores, without copying them."""
-        columns = little_endian(self.offsets), little_endian(self.totals)
-        return [memoryview(self.keys), *(memoryview(column).cast("B") for column in columns)]
 
-    @classmethod
-    def decode(cls, fields: list[Any]) -> Extents:
-        """Build extents from the three `columns` and the tier.
+class PlainExtents(Extents):
+    """Extents whose bounds are stored whole."""
 
-        Raises:
-            ValueError: The fields are invalid.
+    __slots__ = ("_keys", "_offsets")
+
+    def __init__(self, keys: bytes, offsets: array[int], totals: array[int], tier: int) -> None:
+        """``offsets`` tells where each bound begins in ``keys``, and where the last one ends."""
+        super().__init__(totals, tier)
+        self._keys = keys
+        self._offsets = offsets
+
+    def lower(self, index: int) -> bytes:
+        """See `Extents.lower`."""
+        return self._keys[self._offsets[2 * index] : self._offsets[2 * index + 1]]
+
+    def upper(self, index: int) -> bytes:
+        """See `Extents.upper`."""
+        return self._keys[self._offsets[2 * index + 1] : self._offsets[2 * index + 2]]
+
+    def bounds(self, first: int, stop: int) -> list[bytes]:
+        """See `Extents.bounds`."""
+        keys = self._keys
+        return [keys[begin:end] for begin, end in pairwise(self._offsets[2 * first : 2 * stop + 1])]
+
+    def columns(self) -> list[bytes | memoryview]:
+        """See `Extents.columns`."""
+        return [self._keys, _stored(self._offsets), _stored(self.totals)]
+
+
+class FixedWidthExtents(Extents):
+    """Extents whose bounds equal a template, except at a few byte positions."""
+
+    __slots__ = ("_keys", "_lower", "_positions", "_split", "_template", "_upper", "_width")
+
+    def __init__(
+        self, keys: bytes, template: Range, positions: bytes, totals: array[int], tier: int
+    ) -> None:
+        """Wrap packed bounds.
+
+        Args:
+            keys: The bytes of each extent's bounds at ``positions``, concatenated.
+            template: A lower and an upper bound, which supply all other bytes.
+            positions: Ascending indexes into the concatenation of a lower and an upper bound.
+            totals: See `Extents`.
+            tier: See `Extents`.
         """
-        if list(map(type, fields)) != [bytes, bytes, bytes, int]:
-            raise ValueError("a table's key ranges (extents) have fields of the wrong type")
-        offsets = little_endian(array("I", fields[1]))
-        totals = little_endian(array("Q", fields[2]))
-        if len(totals) < 2 or len(offsets) != 2 * len(totals) - 1 or offsets[-1] != len(fields[0]):
-            raise ValueError("a table's key ranges (extents) have columns of different lengths")
-        return cls(fields[0], offsets, totals, fields[3])
+        super().__init__(totals, tier)
+        self._keys, self._template, self._positions = keys, template, positions
+        lower_bytes = len(template[0])
+        self._split, self._width = bisect_left(positions, lower_bytes), len(positions)
+        formats = [_LITERALS[byte] for byte in b"".join(template)]
+        for position in positions:
+            formats[position] = b"%c"
+        self._lower, self._upper = b"".join(formats[:lower_bytes]), b"".join(formats[lower_bytes:])
+
+    def lower(self, index: int) -> bytes:
+        """See `Extents.lower`."""
+        at = index * self._width
+        return self._lower % tuple(self._keys[at : at + self._split])
+
+    def upper(self, index: int) -> bytes:
+        """See `Extents.upper`."""
+        at = index * self._width
+        return self._upper % tuple(self._keys[at + self._split : at + self._width])
+
+    def bounds(self, first: int, stop: int) -> list[bytes]:
+        """See `Extents.bounds`."""
+        (lower, upper), width = self._template, self._width
+        rows, row_bytes = bytearray(lower + upper) * (stop - first), len(lower) + len(upper)
+        for at, position in enumerate(self._positions, first * width):
+            rows[position::row_bytes] = self._keys[at : stop * width : width]
+        return list(chain.from_iterable(struct.iter_unpack(f"{len(lower)}s{len(upper)}s", rows)))
+
+    def columns(self) -> list[bytes | memoryview]:
+        """See `Extents.columns`."""
+        return [self._keys, *self._template, self._positions, _stored(self.totals)]
 
 
-@lru_cache(maxsize=16)
-def _regular_offsets(lower_bytes: int, row_bytes: int, count: int) -> bytes:
-    """Return `Extents.offsets` for ``count`` extents whose bounds have equal lengths."""
-    lengths = [lower_bytes, row_bytes - lower_bytes] * count
-    return array("I", [0, *accumulate(lengths)]).tobytes()
+def _pack(keys: bytes, offsets: array[int], totals: array[int], tier: int) -> Extents:
+    """Choose the smaller form for concatenated bounds; the arguments are `PlainExtents`'s."""
+    count = len(totals) - 1
+    lower_bytes, row_bytes = offsets[1:3]
+    if not (
+        count >= FIXED_WIDTH_EXTENTS_MIN
+        and 0 < row_bytes <= _ROW_BYTES_MAX
+        and offsets.tolist() == [0, *accumulate([lower_bytes, row_bytes - lower_bytes] * count)]
+    ):
+        return PlainExtents(keys, offsets, totals, tier)
+    positions = bytes(at for at in range(row_bytes) if keys[at::row_bytes].count(keys[at]) < count)
+    varying = bytearray(count * len(positions))
+    for at, position in enumerate(positions):
+        varying[at :: len(positions)] = keys[position::row_bytes]
+    template = keys[:lower_bytes], keys[lower_bytes:row_bytes]
+    return FixedWidthExtents(bytes(varying), template, positions, totals, tier)
+
+
+def _stored(column: array[int]) -> memoryview:
+    return memoryview(little_endian(column)).cast("B")
 
 
 def little_endian(column: array[int]) -> array[int]:

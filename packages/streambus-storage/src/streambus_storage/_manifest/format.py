@@ -15,7 +15,7 @@ from typing import Any
 import msgpack
 from xxhash import xxh3_64, xxh3_64_intdigest
 
-from streambus_storage._manifest.extents import Extents, little_endian
+from streambus_storage._manifest.extents import Extents, FixedWidthExtents, little_endian
 from streambus_storage._manifest.sublevels import SortedExtents
 from streambus_storage._manifest.version import TableMeta, Version, VersionEdit, VersionError
 from streambus_storage._memtable.range_tombstones import RangeTombstones
@@ -30,8 +30,11 @@ MANIFEST_VERSION = 2
 A tree without a value log still writes version 1, so that earlier releases can open it.
 """
 
-EXTENTS_VERSION = 1
-"""The layout of an edit's ``extents``. Other versions are ignored, and the extents are rebuilt."""
+EXTENTS_VERSION = 2
+"""The layout of an edit's ``extents``. Later versions are ignored, and the extents are rebuilt.
+
+Version 2 adds `FixedWidthExtents`. An edit without them still has version 1.
+"""
 
 ORDER_VERSION = 1
 """The layout of an edit's ``order``. Other versions are ignored, and the extents are sorted."""
@@ -162,11 +165,13 @@ def encode_edit_parts(edit: ManifestEdit, number: int) -> list[bytes | memoryvie
     )
     parts: list[bytes | memoryview] = [payload]
     if extents:  # the extents replace the empty array in the payload's last byte
-        head = packer.pack_array_header(1 + len(extents)) + packer.pack(EXTENTS_VERSION)
+        layout = EXTENTS_VERSION if FixedWidthExtents in map(type, extents.values()) else 1
+        head = packer.pack_array_header(1 + len(extents)) + packer.pack(layout)
         parts = [payload[:-1], head]
         for table, each in extents.items():
-            parts.append(packer.pack_array_header(5) + packer.pack(table))
-            for column in each.columns():
+            columns = each.columns()
+            parts.append(packer.pack_array_header(len(columns) + 2) + packer.pack(table))
+            for column in columns:
                 parts += [_BIN_32 + len(column).to_bytes(4), column]
             parts.append(packer.pack(each.tier))
     checksum = xxh3_64(seed=number)
@@ -355,7 +360,7 @@ def _decode_edit(fields: Any) -> ManifestEdit:
 
 def _decode_extents(entry: Any) -> dict[int, Extents]:
     """Decode an edit's extents, by table number; an unknown version gives none."""
-    if entry[:1] != [EXTENTS_VERSION]:
+    if entry[:1] not in ([1], [EXTENTS_VERSION]):
         return {}
     return {number: Extents.decode(rest) for number, *rest in entry[1:]}
 

@@ -194,9 +194,7 @@ class Sublevels:
         return self._extents[reference >> _INDEX_BITS].lower(reference & INDEX_MAX)
 
     def _upper(self, reference: int) -> bytes:
-        """`Extents.upper`, inlined: a seek calls it for each step."""
-        extents, at = self._extents[reference >> _INDEX_BITS], 2 * (reference & INDEX_MAX)
-        return extents.keys[extents.offsets[at + 1] : extents.offsets[at + 2]]
+        return self._extents[reference >> _INDEX_BITS].upper(reference & INDEX_MAX)
 
     # -- building --------------------------------------------------------------------------
 
@@ -215,7 +213,7 @@ class Sublevels:
         for number in removed:
             del self.tables[number], self._extents[number], self._levels[number]
         self._register(added)
-        self._runs = [_without(before._runs[0], removed - before.heights.keys())]
+        self._runs = [before._without(before._runs[0], removed - before.heights.keys())]
         pending = (before.heights.keys() - removed) | {table.number for _, table in added}
         if len(added) > _INSERTS_MAX or not all(
             map(self._insert, sorted(pending, key=self.recency))
@@ -253,18 +251,25 @@ class Sublevels:
                 open_extents.append((uppers[at], references[at]))
                 numbers = [reference >> _INDEX_BITS for _, reference in open_extents]
                 upper_tables.update(sorted(numbers, key=self.recency)[1:])
-        if upper_tables:
-            run = self._remove(run, upper_tables)
-        self._runs, self.heights = [run], {}
+        self._runs, self.heights = [self._without(run, upper_tables)], {}
         for number in sorted(upper_tables, key=self.recency):
             self._insert(number)
 
-    def _remove(self, run: _Run, numbers: set[int]) -> _Run:
-        """Like `_without`, but stop at the last key of these tables."""
-        end = max(each.upper(len(each) - 1) for each in map(self._extents.__getitem__, numbers))
-        stop = bisect_left(run, end, key=self._lower)
-        kept = _without(_Run("Q", run[:stop]), numbers)
-        kept.extend(run[stop:])
+    def _without(self, run: _Run, numbers: set[int]) -> _Run:
+        """Return ``run`` without the extents of some tables. Only their key range is examined."""
+        if not numbers:
+            return run
+        removed = [self._extents[number] for number in numbers]
+        first = bisect_left(run, min(each.lower(0) for each in removed), key=self._lower)
+        stop = bisect_left(run, max(each.upper(len(each) - 1) for each in removed), key=self._lower)
+        kept = _new_run(len(run) - sum(map(len, removed)))
+        with memoryview(run) as source, memoryview(kept) as target:
+            target[:first], at = source[:first], first
+            for reference in source[first:stop]:
+                if reference >> _INDEX_BITS not in numbers:
+                    target[at] = reference
+                    at += 1
+            target[at:] = source[stop:]
         return kept
 
     def _insert(self, number: int) -> bool:
@@ -280,12 +285,14 @@ class Sublevels:
             self.heights[number] = height
         if height == len(self._runs):
             self._runs.append(_Run("Q"))
-        old, run, begin = self._runs[height], _Run("Q"), 0
-        for reference, at in enumerate(positions, number << _INDEX_BITS):
-            run.extend(old[begin:at])
-            run.append(reference)
-            begin = at
-        run.extend(old[begin:])
+        old, begin = self._runs[height], 0
+        run = _new_run(len(old) + len(positions))
+        with memoryview(old) as source, memoryview(run) as target:
+            for index, at in enumerate(positions):
+                target[begin + index : at + index] = source[begin:at]
+                target[at + index] = number << _INDEX_BITS | index
+                begin = at
+            target[begin + len(positions) :] = source[begin:]
         self._runs[height] = run
         return True
 
@@ -308,7 +315,6 @@ def _windows(tables: dict[int, Extents]) -> Iterator[tuple[list[int], list[bytes
         samples += map(extents.lower, range(skipped, len(extents), _SAMPLE_STEP))
         skipped = (skipped - len(extents)) % _SAMPLE_STEP
     done = dict.fromkeys(tables, 0)
-    formats = {number: extents.row_format() for number, extents in tables.items()}
     for limit in [*sorted(samples)[_WINDOW_SAMPLES::_WINDOW_SAMPLES], END_OF_KEYS]:
         references: list[int] = []
         bounds: list[bytes] = []
@@ -317,15 +323,13 @@ def _windows(tables: dict[int, Extents]) -> Iterator[tuple[list[int], list[bytes
             if first < len(extents) and extents.lower(first) < limit:
                 stop = bisect_left(range(len(extents)), limit, first, key=extents.lower)
                 references += range(base + first, base + stop)
-                if row_format := formats[number]:
-                    bounds += extents.regular_bounds(first, stop, row_format)
-                else:
-                    bounds += extents.bounds(first, stop)
+                bounds += extents.bounds(first, stop)
                 done[number] = stop
         yield references, bounds[::2], bounds[1::2]
 
 
-def _without(run: _Run, numbers: set[int]) -> _Run:
-    if not numbers:
-        return run
-    return _Run("Q", (reference for reference in run if reference >> _INDEX_BITS not in numbers))
+def _new_run(length: int) -> _Run:
+    """Allocate a run at once. Growing megabytes in steps would fragment the heap."""
+    run = _Run("Q", [0])
+    run *= length
+    return run

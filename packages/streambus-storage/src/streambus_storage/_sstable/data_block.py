@@ -100,10 +100,11 @@ def encode_entries(
     size = len(keys)
     flat: list[Any] = [None] * (2 * size)
     flat[::2], flat[1::2] = keys, values
-    packed: bytes = msgpack.packb(flat)
-    entries = packed[1 if size < 8 else 3 if size < 1 << 15 else 5 :]  # without the array's head
     if ends is None:
-        ends = islice(accumulate(map(_packed_bytes, flat)), 1, None, 2)
+        items = list(map(msgpack.Packer().pack, flat))
+        entries, ends = b"".join(items), islice(accumulate(map(len, items)), 1, None, 2)
+    else:  # skip the array's head
+        entries = msgpack.packb(flat)[1 if size < 8 else 3 if size < 1 << 15 else 5 :]
     is_narrow = len(entries) + 2 * (size + 1) + size + _COUNT.size < WIDE_BYTES
     starts = struct.pack(f"<{size + 1}{'H' if is_narrow else 'I'}", 0, *ends)
     return b"".join((entries, starts, marks, _COUNT.pack(size)))
@@ -121,14 +122,6 @@ def short_entry_ends(lengths: Sequence[int], before: int) -> Iterable[int]:
         width = lengths.step + heads
         return range(width, width * len(lengths) + 1, width)
     return map(add, lengths, count(heads - before, heads))
-
-
-def _packed_bytes(item: Any) -> int:
-    """Return the size of a key or a value in msgpack."""
-    if type(item) is not bytes:
-        return len(msgpack.packb(item))
-    size = len(item)
-    return size + (BIN_8_HEADER_BYTES if size < SHORT_BYTES else 3 if size < 1 << 16 else 5)
 
 
 class DecodedBlock:

@@ -173,8 +173,8 @@ class TableWriter:
                 if not final:
                     break
                 end = count
-            block_values = values[begin:end]
-            if has_raw:
+            block_values, block_start = values[begin:end], position
+            if has_raw and raw_done < raw_ends[end - 1]:
                 block_values, position = self._write_raw_values(block_values, parts, position)
                 raw_done = raw_ends[end - 1]
             entry_ends = short_entry_ends(ends[begin:end], done) if is_short else None
@@ -193,7 +193,7 @@ class TableWriter:
             if position - self._file.size >= WRITE_BYTES:
                 self._file.append_parts(parts)
                 parts = []
-            self._tick(len(stored))
+            self._tick(position - block_start)
         if buffered.has_deletes:
             self._tombstones += values[:begin].count(None)
         self._buffered = EntryChunk(keys[begin:], values[begin:])
@@ -212,12 +212,10 @@ class TableWriter:
                 continue
             if type(value) is ValueLogRef:
                 placed.append(self._reference_value_log(value))
-                self._tick(0)
                 continue
             placed.append((position, len(value), xxh3_64_intdigest(value)))
             parts.append(value)
             position += len(value)
-            self._tick(len(value))
         return placed, position
 
     def _reference_value_log(self, value: ValueLogRef) -> tuple[int, int, int, int]:
