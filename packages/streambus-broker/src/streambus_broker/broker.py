@@ -179,6 +179,7 @@ class Broker(BrokerAliases):
         self._logger = self.logger("broker")
         self.jobs = Jobs(self._logger, self._fail)
         self._stack: contextlib.AsyncExitStack
+        self._housekeeping: Housekeeping
 
     # --- life ----------------------------------------------------------------------------------
 
@@ -381,6 +382,7 @@ class Broker(BrokerAliases):
         node, quorum, control = self.node, self.quorum, self.control
         jobs = self.jobs
         housekeeping = Housekeeping(node, self.logger("retention"), quorum.server.take_snapshot)
+        self._housekeeping = housekeeping
         compactor = Compactor(node, self.logger("retention"))
         in_sync = IsrUpdater(node)
         storage = StorageWatch(node, quorum, self.data_tree, self.meta_tree)
@@ -480,6 +482,8 @@ class Broker(BrokerAliases):
             await _poll_until(lambda: server.pending <= node.fetch_sessions.waiting_count)
             server.close_connections()
             await _poll_until(lambda: not server.connections)
+            if not self.failed.is_set():
+                await self._housekeeping.snapshot_if_due()
         for connection in list(server.connections):
             connection.abort()
         with contextlib.suppress(StorageError):

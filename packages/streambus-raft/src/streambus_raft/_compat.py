@@ -11,7 +11,10 @@ _Tuple = TypeVar("_Tuple", bound=type[tuple[Any, ...]])
 def dataclass_compatible(kind: _Tuple) -> _Tuple:
     """Let ``dataclasses.asdict``, ``astuple``, ``fields`` and ``replace`` accept a named tuple."""
     fields = list(kind.__annotations__.items())
-    model = dataclasses.make_dataclass(kind.__name__, fields, init=False, repr=False, eq=False)
+    body = {"__doc__": kind.__name__}  # generating a docstring takes milliseconds
+    model = dataclasses.make_dataclass(
+        kind.__name__, fields, namespace=body, init=False, repr=False, eq=False
+    )
     for name in ("__dataclass_fields__", "__dataclass_params__"):
         setattr(kind, name, getattr(model, name))
     return kind

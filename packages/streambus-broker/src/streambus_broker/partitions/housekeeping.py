@@ -85,8 +85,7 @@ class Housekeeping:
         """Checkpoint the replicas, and expire idle producers.
 
         Once this broker's metadata has first caught up, remove the records of partitions that are
-        no longer assigned to this broker. Snapshot the metadata after many changes, so that the
-        next start has less to replay.
+        no longer assigned to this broker. Also calls `snapshot_if_due`.
         """
         node = self._node
         if node.may_have_strays and node.is_caught_up:
@@ -95,18 +94,23 @@ class Housekeeping:
         if node.rewind_failed:
             node.rewind_failed = False
             node.apply_all_metadata()
-        if is_snapshot_due(
-            node.changed_count - self._changes_at_snapshot, node.state.partition_count
-        ):
-            self._changes_at_snapshot = node.changed_count
-            with contextlib.suppress(RaftError):  # on failure, the metadata log is not compacted
-                await self._take_snapshot()
+        await self.snapshot_if_due()
         if rounds_max := self._producer_expiry.due(node.loop.time()):
             time_slice = TimeSlice(node.server, node.steady_s)
             for replica in list(node.replicas.values()):
                 replica.stored.producers.expire(rounds_max)
                 await time_slice.yield_if_expired()
         await self._checkpoint_replicas()
+
+    async def snapshot_if_due(self) -> None:
+        """Snapshot the metadata after many changes, so that the next start has less to replay."""
+        node = self._node
+        if is_snapshot_due(
+            node.changed_count - self._changes_at_snapshot, node.state.partition_count
+        ):
+            self._changes_at_snapshot = node.changed_count
+            with contextlib.suppress(RaftError):  # on failure, the metadata log is not compacted
+                await self._take_snapshot()
 
     async def _checkpoint_replicas(self) -> None:
         """Write the changed replicas' checkpoints, spread over time.
