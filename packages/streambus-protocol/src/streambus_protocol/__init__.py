@@ -302,6 +302,7 @@ from streambus_protocol._records.header import (
     read_batch_header,
     stamp_batch,
 )
+from streambus_protocol._records.rows import decode_rows
 from streambus_protocol._records.single_record import LoneRecord, read_lone_record
 from streambus_protocol._tuples import NamedTuple
 from streambus_protocol._version import __version__
@@ -585,6 +586,7 @@ __all__ = [
     "coordination_partition",
     "decode_columns",
     "decode_message",
+    "decode_rows",
     "detach_batch",
     "encode_batch",
     "encode_frame",

@@ -235,10 +235,10 @@ class BlockingConnection:
             raise
         return not self._queued
 
-    def poll_response(self, correlation_id: int) -> Response | None:
-        """Read once without blocking; return the response if it is complete."""
+    def poll_response(self, correlation_id: int, timeout_s: float) -> Response | None:
+        """Read once, waiting at most ``timeout_s``; return the response if it is complete."""
         try:
-            responses = self.receive(0.0)
+            responses = self.receive(timeout_s)
             return self._match_response(responses, correlation_id) if responses else None
         except BaseException:
             self.close()

@@ -70,21 +70,17 @@ class ProduceExchange:
             self._queue_request(connection)
             if (yield None) or not connection.send_queued(blocking=False):
                 return
-            if core.options.acks != 0:
-                self._sent_at = now = time.monotonic()
-                overdue_s = min(OVERDUE_S, core.sender.response_timeout_s(call, now))
-                if (yield connection.socket, now + overdue_s):
-                    return
-                reply = connection.poll_response(self._correlation_id)
-                if reply is None:
-                    return
-                self.result = reply.error or reply.message
-            self._pool.release(connection)
         except ClientError as error:
-            if isinstance(error, ConnectionLostError):
-                self._pool.record_failure(address, error)
-            self.result = error
-        self.is_done = True
+            self._fail(connection, error)
+            return
+        if core.options.acks == 0:
+            self._pool.release(connection)
+            self.is_done = True
+            return
+        self._sent_at = now = time.monotonic()
+        overdue_s = min(OVERDUE_S, core.sender.response_timeout_s(call, now))
+        if not (yield connection.socket, now + overdue_s):
+            self._receive(connection, 0.0)
 
     def finish(self) -> CallResult:
         """Do the remaining steps, and return the result. The batches must be encoded.
@@ -95,28 +91,56 @@ class ProduceExchange:
         if self.is_done:
             return self.result
         core, call, pool = self._core, self.call, self._pool
-        now = time.monotonic()
-        waited_s = 0.0 if self._sent_at is None else now - self._sent_at
-        timeout_s = core.sender.response_timeout_s(call, now - waited_s) - waited_s
+        began = time.monotonic() if self._sent_at is None else self._sent_at
+        timeout_s = core.sender.response_timeout_s(call, began)
         connection = self._connection
         if connection is None:
             address = core.session.cluster.brokers.get(call.node_id)
             if address is None:
                 raise ConnectionLostError(f"broker {call.node_id}", "the broker left the cluster")
-            connection = pool.take(address, min(timeout_s, core.sender.connect_timeout_s(call)))
+            connection = pool.take_idle(address) or pool.take(
+                address, min(timeout_s, core.sender.connect_timeout_s(call))
+            )
             self._queue_request(connection)
         connection.send_queued(blocking=True)
         if core.options.acks == 0:
             pool.release(connection)
             return None
-        self._encode_ahead()
+        if call.is_urgent:
+            self._encode_ahead()
+        if self._sent_at is None:
+            self._sent_at = time.monotonic()
+            if self._receive(connection, timeout_s if timeout_s < OVERDUE_S else OVERDUE_S):
+                return self.result
+        waited_s = time.monotonic() - self._sent_at
         check = core.sender.leader_check(call)
         gives_up = None if check is None else partial(self._runner.run_leader_check, check)
         reply = pool.finish(
-            connection, self._correlation_id, timeout_s, gives_up, overdue_s=OVERDUE_S - waited_s
+            connection,
+            self._correlation_id,
+            timeout_s - waited_s,
+            gives_up,
+            overdue_s=OVERDUE_S - waited_s,
         )
         result: CallResult = reply.error or reply.message
         return result
+
+    def _receive(self, connection: BlockingConnection, timeout_s: float) -> bool:
+        """Read from the connection once; return whether that has ended the exchange."""
+        try:
+            reply = connection.poll_response(self._correlation_id, timeout_s)
+        except ClientError as error:
+            self._fail(connection, error)
+            return True
+        if reply is not None:
+            self.result, self.is_done = reply.error or reply.message, True
+            self._pool.release(connection)
+        return self.is_done
+
+    def _fail(self, connection: BlockingConnection, error: ClientError) -> None:
+        if isinstance(error, ConnectionLostError):
+            self._pool.record_failure(connection.address, error)
+        self.result, self.is_done = error, True
 
     def _queue_request(self, connection: BlockingConnection) -> None:
         acks = self._core.options.acks

@@ -63,8 +63,9 @@ class Signal:
 
         Waiters stay registered, so the next call wakes the rest if this call is interrupted.
         """
-        for waiter in list(self._waiters):
-            wake(waiter)
+        if self._waiters:
+            for waiter in list(self._waiters):
+                wake(waiter)
 
     def wait_for(self, holds: Callable[[], bool], timeout_s: float | None) -> bool:
         """Wait for a condition, checked under the lock; False on timeout.

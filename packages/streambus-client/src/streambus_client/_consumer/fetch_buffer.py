@@ -11,18 +11,17 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from streambus_client._consumer.open_batch import OpenBatch, make_records
 from streambus_client._consumer.partition_reader import Worklists
+from streambus_client._types import Record
 from streambus_client.errors import ClientError, ProtocolViolationError
-from streambus_protocol import BatchFlags, decode_columns, read_batch_header
+from streambus_protocol import decode_columns, decode_rows
 from streambus_protocol.errors import BatchError
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from streambus_client._consumer.partition_reader import PartitionReader
-    from streambus_client._types import Record, RecordColumns, TopicPartition
+    from streambus_client._types import RecordColumns, TopicPartition
     from streambus_protocol import Columns
-
-CONTROL = int(BatchFlags.CONTROL)
 
 
 class _Run(NamedTuple):
@@ -175,21 +174,27 @@ class FetchBuffer:
         """
         self.undo.append((reader, reader.position))
         taken: list[Record] = []
-        batches = reader.batches
+        batches, where = reader.batches, reader.where
         try:
-            while batches and reader.open is None and batches[0][0] <= records_max:
-                columns = self._decode_next(reader)
-                if columns is None:
+            while batches and reader.open is None:
+                count, header, data, start = batches[0]
+                if count > records_max:
+                    break
+                if not count or header.base_offset < reader.position:
+                    self._open_next(reader)
                     continue
-                header, values, keys, _, headers, _ = columns
-                if header.base_offset < reader.position:
-                    self._open(reader, columns)
-                    continue
-                taken += make_records(
-                    reader.where, columns.offsets, columns.timestamps_ms, keys, values, headers
-                )
-                records_max -= len(values)
-                reader.position = header.next_offset
+                if rows := decode_rows(header, data, start, Record, where.topic, where.partition):
+                    taken += rows
+                    batches.popleft()
+                    reader.buffered_bytes -= header.length
+                    self.worklists.ready_bytes -= header.length
+                elif columns := self._decode_next(reader):
+                    _, values, keys, _, headers, _ = columns
+                    taken += make_records(
+                        where, columns.offsets, columns.timestamps_ms, keys, values, headers
+                    )
+                records_max -= count
+                reader.position = header.base_offset + header.last_offset_delta + 1
             if taken and reader.open is None:
                 reader.finish_batch(reader.position)
             elif batch := reader.open or self._open_next(reader):
@@ -224,17 +229,17 @@ class FetchBuffer:
 
     def _decode_next(self, reader: PartitionReader) -> Columns | None:
         """Remove a ready partition's next batch and decode it; None for a control batch."""
-        count, batch = reader.batches[0]
+        count, header, data, start = reader.batches[0]
         try:
-            columns = decode_columns(batch) if count else None
+            columns = decode_columns(memoryview(data)[start:][: header.length]) if count else None
         except BatchError as error:
             reader.seek(reader.position)
             raise ProtocolViolationError(
                 f"{reader.where} at offset {reader.position}: {error}"
             ) from error
         reader.batches.popleft()
-        reader.buffered_bytes -= len(batch)
-        self.worklists.ready_bytes -= len(batch)
+        reader.buffered_bytes -= header.length
+        self.worklists.ready_bytes -= header.length
         if columns is None:
-            reader.finish_batch(read_batch_header(batch).next_offset)
+            reader.finish_batch(header.next_offset)
         return columns

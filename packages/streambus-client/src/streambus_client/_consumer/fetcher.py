@@ -25,7 +25,7 @@ import math
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from streambus_client._consumer.fetch_buffer import CONTROL, FetchBuffer
+from streambus_client._consumer.fetch_buffer import FetchBuffer
 from streambus_client._consumer.fetch_session import FetchSession
 from streambus_client._consumer.partition_reader import PartitionReader
 from streambus_client._consumer.read_replica import ReadReplica
@@ -47,7 +47,6 @@ from streambus_protocol import (
     FetchPartition,
     FetchRequest,
     FetchResponse,
-    read_batch_header,
     read_lone_record,
 )
 from streambus_protocol.errors import BatchError
@@ -456,26 +455,27 @@ class Fetcher(FetchBuffer):
             self.on_failure(call, violation, now)
             return
         session.epoch = max(response.session_epoch, 0)
-        for slot, result in zip(slots, response.partitions, strict=True):
+        for slot, result in zip(slots, response.partitions):  # noqa: B905 - compared above
             reader = session.readers.get(slot)
             if reader is None:
                 continue
-            if result.error:
+            error, _, high_watermark, _, batches, preferred_replica, next_offset = result
+            if error:
                 self._partition_failed(reader, call.node_id, result, now)
                 continue
             reader.leader_epoch = reader.requested_epoch
-            reader.high_watermark = result.high_watermark
+            reader.high_watermark = high_watermark
             reader.backoff.reset()
             reader.place.on_success()
-            if result.batches or result.next_offset >= 0:
-                self._buffer_batches(reader, result.batches)
-                if result.next_offset > reader.fetch_offset:  # the broker has omitted records
-                    reader.skip_to(result.next_offset)
+            if batches or next_offset >= 0:
+                self._buffer_batches(reader, batches)
+                if next_offset > reader.fetch_offset:  # the broker has omitted records
+                    reader.skip_to(next_offset)
                 session.moved[slot] = reader.fetch_offset
-            if result.preferred_read_replica != NO_NODE:
+            if preferred_replica != NO_NODE:
                 reader.leave_session()
-                if result.preferred_read_replica != call.node_id:
-                    self._switch_to_replica(reader, result.preferred_read_replica, now)
+                if preferred_replica != call.node_id:
+                    self._switch_to_replica(reader, preferred_replica, now)
 
     def _partition_failed(
         self, reader: PartitionReader, node: int, result: FetchedPartition, now: float
@@ -573,19 +573,8 @@ class Fetcher(FetchBuffer):
             cluster.mark_stale(reader.where.topic)
 
     def _buffer_batches(self, reader: PartitionReader, data: bytes) -> None:
-        view, start, end = memoryview(data), 0, len(data)
         try:
-            while start < end:
-                header = read_batch_header(data, start)
-                stop, next_offset = start + header.length, header.next_offset
-                if next_offset > reader.fetch_offset:
-                    count = 0 if header.flags & CONTROL else header.record_count
-                    if not count and not reader.batches:
-                        reader.skip_to(next_offset)
-                    else:
-                        reader.fetch_offset = next_offset
-                        reader.buffer_batch(count, view[start:stop])
-                start = stop
+            reader.buffer_batches(data)
         except BatchError as error:
             self._failure = ProtocolViolationError(f"{reader.where}: {error}")
             self._failure.__cause__ = error

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections import OrderedDict, deque
 from typing import TYPE_CHECKING
 
+from streambus_protocol import BatchFlags, read_batch_header
+
 if TYPE_CHECKING:
     from streambus_client._backoff import Backoff
     from streambus_client._consumer.fetch_session import FetchSession
@@ -12,6 +14,9 @@ if TYPE_CHECKING:
     from streambus_client._consumer.read_replica import ReadReplica
     from streambus_client._options import Start
     from streambus_client._types import TopicPartition
+    from streambus_protocol import BatchHeader
+
+_CONTROL = int(BatchFlags.CONTROL)
 
 
 class Worklists:
@@ -48,7 +53,8 @@ class PartitionReader:
         generation: counts seeks and resets.
         active: whether the partition is being read, that is, neither paused by the application nor
             suspended by flow control.
-        batches: the fetched batches that are not decoded yet, as (record count, batch) pairs.
+        batches: the fetched batches that are not decoded yet. Each has its record count (0 for a
+            control batch), its header, the fetched bytes and its position in them.
         open: the batch that is partly delivered, if any.
         session: the fetch session that has the partition, if any.
         slot: its number in that session.
@@ -107,7 +113,7 @@ class PartitionReader:
         self.session: FetchSession[PartitionReader] | None = None
         self.slot = 0
         self.buffered_bytes = 0
-        self.batches: deque[tuple[int, memoryview]] = deque()
+        self.batches: deque[tuple[int, BatchHeader, bytes, int]] = deque()
         self.open: OpenBatch | None = None
         self.backoff = backoff
         self.place = read_replica
@@ -156,13 +162,33 @@ class PartitionReader:
         self._reset()
         self.start = start
 
-    def buffer_batch(self, record_count: int, batch: memoryview) -> None:
-        """Buffer a fetched batch; a control batch counts as having no records."""
-        self.batches.append((record_count, batch))
-        self.buffered_bytes += len(batch)
-        if self.active:
-            self._lists.ready_bytes += len(batch)
-            self._lists.ready[self] = None
+    def buffer_batches(self, data: bytes) -> None:
+        """Buffer fetched batches, and advance the fetch offset past them.
+
+        Raises:
+            BatchError: a header is invalid; the batches before it are buffered.
+        """
+        start = added_bytes = 0
+        try:
+            while start < len(data):
+                header = read_batch_header(data, start)
+                base_offset, _, _, length, _, _, flags, count, last_delta = header[:9]
+                next_offset = base_offset + last_delta + 1
+                if next_offset > self.fetch_offset:
+                    if flags & _CONTROL:
+                        count = 0
+                    if count or self.batches:
+                        self.fetch_offset = next_offset
+                        self.batches.append((count, header, data, start))
+                        added_bytes += length
+                    else:
+                        self.skip_to(next_offset)
+                start += length
+        finally:
+            self.buffered_bytes += added_bytes
+            if added_bytes and self.active:
+                self._lists.ready_bytes += added_bytes
+                self._lists.ready[self] = None
 
     def skip_to(self, offset: int) -> None:
         """Move the fetch offset past offsets that have no records."""

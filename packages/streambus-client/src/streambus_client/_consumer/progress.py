@@ -147,6 +147,9 @@ class Progress:
         if stop <= start or stop <= self.done_to:
             return
         bounds = self._bounds
+        if not bounds and start <= self.done_to and stop <= self.delivered_to:  # finished in order
+            self.done_to = stop
+            return
         last = bisect_right(bounds, stop)  # an odd index lies within a range, which is merged
         if last % 2:
             stop, last = bounds[last], last + 1

@@ -63,6 +63,7 @@ LOGIN_TIMEOUT_S = 10.0
 a client that timed out earlier would miss the rejection and retry the same credentials.
 """
 
+_new_tuple = tuple.__new__
 _CORRELATION_MASK = 0xFFFFFFFF
 _RESPONSE, _ERROR = int(FrameFlags.RESPONSE), int(FrameFlags.ERROR)  # an int tests bits faster
 _TRACED = int(FrameFlags.TRACED)
@@ -153,7 +154,7 @@ class ConnectionCore:
                 failure.
         """
         api = api_of(type(message))
-        version = self.version(api.key)
+        version = self._versions.get(api.key) or self.version(api.key)
         correlation_id = self.next_id()
         body = encode_message(message, version)
         context = frame_context.get()
@@ -193,7 +194,7 @@ class ConnectionCore:
             raise ProtocolViolationError(
                 f"{self.address} does not speak StreamBus ({error}): check the address"
             ) from error
-        return [self._match_response(frame) for frame in frames]
+        return [*map(self._match_response, frames)]
 
     def _match_response(self, frame: Frame) -> Response:
         expected = self._waiting.pop(frame.correlation_id, None)
@@ -218,7 +219,7 @@ class ConnectionCore:
             raise ProtocolViolationError(f"{self.address}: {error}") from error
         if type(message) is HandshakeResponse:
             self._on_handshake(message)
-        return Response(frame.correlation_id, message, None)
+        return _new_tuple(Response, (frame.correlation_id, message, None))
 
     def _on_handshake(self, message: HandshakeResponse) -> None:
         if message.error != ErrorCode.NONE:

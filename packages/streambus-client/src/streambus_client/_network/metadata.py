@@ -130,11 +130,11 @@ class ClusterView:
 
     def leader(self, where: TopicPartition) -> int | None:
         """The leader's node id; None if it is unknown or the metadata is stale."""
-        route = self.topics.get(where.topic)
-        if route is None or route.stale or where.partition >= len(route.partitions):
+        route, partition = self.topics.get(where.topic), where.partition
+        if route is None or route.stale or partition >= len(route.partitions):
             return None
-        entry = route.partitions[where.partition]
-        return entry.leader if entry.leader in self.brokers else None
+        leader = route.partitions[partition].leader
+        return leader if leader in self.brokers else None
 
     def leader_epoch(self, where: TopicPartition) -> int:
         """The cached leader epoch; -1 if unknown."""

@@ -104,6 +104,12 @@ class Accumulator:
         Returns:
             The batch, and the record's index in the batch.
         """
+        if queue := self._queues.get(where):
+            batch = queue[-1]
+            is_busy = batch.closed or batch.adding or batch.burst is not None
+            if not is_busy and batch.size_bytes + size_bytes < batch.bytes_max:
+                self._buffered_bytes += size_bytes
+                return batch, batch.add(key, value, headers, timestamp_ms, size_bytes)
         batch = self._batch_for(where, size_bytes, timestamp_ms, now)
         before = batch.size_bytes
         index = batch.add(key, value, headers, timestamp_ms, size_bytes)
@@ -145,6 +151,8 @@ class Accumulator:
 
     def next_batches(self) -> list[PendingBatch]:
         """Return the next batch of each partition that has no batch in flight."""
+        if not self._queues:
+            return []
         return [queue[0] for queue in self._queues.values() if not queue[0].in_flight]
 
     def first(self, where: TopicPartition) -> PendingBatch:

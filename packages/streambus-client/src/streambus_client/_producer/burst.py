@@ -37,6 +37,7 @@ BURST_RECORDS = 500
 
 The buffer keeps its futures alive, and 700 new objects trigger a garbage collection.
 """
+_HEADER_PAIR_BYTES = 2 * HEADER_ITEM_BYTES
 _SLOW_PATH = None, 0
 
 
@@ -144,10 +145,10 @@ class Burst(Generic[Future]):
 
 def plain_headers(headers: Any) -> tuple[FlatHeaders | None, int]:
     """Validate, flatten and size common headers in one pass; None selects the general path."""
-    if type(headers) is dict:
+    if type(headers) is not list and type(headers) is not tuple:
+        if type(headers) is not dict:
+            return _SLOW_PATH
         headers = headers.items()
-    elif type(headers) is not list and type(headers) is not tuple:
-        return _SLOW_PATH
     if len(headers) > HEADERS_MAX:
         return _SLOW_PATH
     flat: tuple[str | bytes, ...] = ()  # the garbage collector stops tracking such a tuple
@@ -158,9 +159,9 @@ def plain_headers(headers: Any) -> tuple[FlatHeaders | None, int]:
         name, value = pair
         if type(name) is not str or type(value) is not bytes or not name.isprintable():
             return _SLOW_PATH
-        size_bytes += len(name) + len(value)
+        size_bytes += len(name) + len(value) + _HEADER_PAIR_BYTES
         flat += pair
-    return flat, size_bytes + HEADER_ITEM_BYTES * len(flat)
+    return flat, size_bytes
 
 
 class BurstColumns(NamedTuple):

@@ -62,7 +62,7 @@ Callbacks = list[Callable[[], None]]
 CallResult = ProduceResponse | ClientError | None
 
 _new_tuple = tuple.__new__
-_error_of = attrgetter("error")
+_error_of, _opened_at = attrgetter("error"), attrgetter("opened_at")
 _LEADER_REFRESH_S = 0.1
 _PAUSE_S_MIN = 0.001
 _OVERDUE_PAUSE_S = 0.02
@@ -102,7 +102,7 @@ class ProduceCall:
             _new_tuple(ProducePartition, (batch.topic, batch.partition, batch.encoded))
             for batch in self.batches
         ]
-        return ProduceRequest(acks, timeout_ms, tuple(partitions))
+        return _new_tuple(ProduceRequest, (acks, timeout_ms, tuple(partitions)))
 
 
 def is_acknowledged(call: ProduceCall, result: CallResult) -> bool:
@@ -232,18 +232,18 @@ class Sender:
             return None
         if self._backoff_until.get(node_id, 0.0) > now:
             return None
-        accumulator, leader = self._accumulator, self._cluster.leader
-        batches = [
-            batch
-            for batch in accumulator.next_batches()
-            if batch.due_at <= now and leader(batch.where) == node_id
-        ]
+        accumulator, size_bytes_max = self._accumulator, self._options.batch_bytes_max
+        batches: list[PendingBatch] = []
+        oversized: list[PendingBatch] = []
+        for batch in accumulator.next_batches():
+            if batch.due_at <= now and self._cluster.leader(batch.where) == node_id:
+                (batches if batch.size_bytes <= size_bytes_max else oversized).append(batch)
+        if len(batches) > 1:
+            batches.sort(key=_opened_at)
+        if oversized:  # these go first: behind busy partitions they might never fit
+            batches[:0] = sorted(oversized, key=_opened_at)
         if not batches:
             return None
-        size_bytes_max = self._options.batch_bytes_max
-        if len(batches) > 1:
-            # A record larger than a batch goes first: behind busy partitions it might never fit.
-            batches.sort(key=lambda batch: (batch.size_bytes <= size_bytes_max, batch.opened_at))
         call = ProduceCall(node_id, [], 0, now, self._cluster.changes)
         room = self._request_bytes_max
         for batch in batches:
@@ -345,7 +345,7 @@ class Sender:
             )
             return self.on_failure(call, problem, now)
         callbacks: Callbacks = []
-        for batch, result in zip(call.batches, response.partitions, strict=True):
+        for batch, result in zip(call.batches, response.partitions):  # noqa: B905 - compared above
             if batch.outcome.done:  # abandoned by a hard close
                 continue
             if not result.error:

@@ -40,11 +40,10 @@ from streambus_protocol.errors import CorruptBatchError, InvalidRecordError
 Headers: TypeAlias = Sequence[tuple[str, bytes | None]]
 
 _BYTES_OR_NONE = frozenset({bytes, type(None)})
-_DELTA_MAX = 2**62
+DELTA_MIN, DELTA_MAX = -(2**62), 2**62
 HEADERS_MAX = 1000
 """The maximum number of headers in a record."""
-_FLAT_HEADERS_MAX = 2 * HEADERS_MAX
-_ALL_DEFAULT = [None, None, None, None]
+FLAT_HEADERS_MAX = 2 * HEADERS_MAX
 _COLUMNS = 5
 _LAST_OFFSET_MISMATCH = "the last offset does not match the header"
 
@@ -130,7 +129,7 @@ def flatten_headers(headers: Iterable[tuple[str, bytes | None]]) -> list[str | b
         if not name.isascii() and any("\ud800" <= each <= "\udfff" for each in name):
             raise InvalidRecordError(f"header {name!r} has half a surrogate pair in its name")
         flat += (name, value)
-    if len(flat) > _FLAT_HEADERS_MAX:
+    if len(flat) > FLAT_HEADERS_MAX:
         raise InvalidRecordError(f"{len(flat) // 2} headers are over the limit of {HEADERS_MAX}")
     return flat
 
@@ -179,12 +178,18 @@ def encode_batch(
         raise InvalidRecordError("every value must be bytes or None: encode other types first")
     max_timestamp_ms = base_timestamp_ms
     columns = [values, keys, timestamp_deltas, flat_headers, offset_deltas]
-    if columns[1:] != _ALL_DEFAULT:
+    if (
+        offset_deltas is not None
+        or (keys is not None and (verify or len(keys) != count))
+        or (flat_headers is not None and (verify or len(flat_headers) != count))
+    ):
         check_columns(count, keys, columns, verify=verify)
-        if timestamp_deltas is not None:
-            max_timestamp_ms += max(timestamp_deltas)
-            if not -(2**63) <= max_timestamp_ms < 2**63:
-                raise InvalidRecordError("a record's timestamp does not fit 64 bits")
+    if timestamp_deltas is not None:
+        if len(timestamp_deltas) != count or not _are_deltas(timestamp_deltas):
+            check_columns(count, keys, columns, verify=verify)
+        max_timestamp_ms += max(timestamp_deltas)
+        if not -(2**63) <= max_timestamp_ms < 2**63:
+            raise InvalidRecordError("a record's timestamp does not fit 64 bits")
     try:
         uncompressed = pack_value(columns)
     except (TypeError, ValueError, OverflowError) as error:
@@ -260,10 +265,13 @@ def _is_ascending(numbers: Any, *, thinned: bool) -> bool:
 
 
 def _are_deltas(numbers: Any) -> bool:
-    if not numbers or countOf(map(type, numbers), int) != len(numbers):
-        return False
-    ordered = sorted(numbers)  # deltas mostly ascend: then this is faster than min and max
-    return bool(ordered[0] >= -_DELTA_MAX and ordered[-1] <= _DELTA_MAX)
+    valid = 0
+    for number in numbers:
+        if number is not valid:  # a large batch has long runs of one small int
+            if type(number) is not int or number < DELTA_MIN or number > DELTA_MAX:
+                return False
+            valid = number
+    return bool(numbers)
 
 
 def _are_flat_headers(column: Any) -> bool:
@@ -271,7 +279,7 @@ def _are_flat_headers(column: Any) -> bool:
     items: list[Any] = []
     for flat in column:
         if flat is not None:
-            if type(flat) is not list or (length := len(flat)) % 2 or length > _FLAT_HEADERS_MAX:
+            if type(flat) is not list or (length := len(flat)) % 2 or length > FLAT_HEADERS_MAX:
                 return False
             items += flat
     return 2 * countOf(map(type, items[::2]), str) == len(items) and _are_bytes_or_none(items[1::2])
@@ -294,7 +302,7 @@ def decode_native_columns(
     try:
         columns = msgpack.unpackb(
             payload,
-            max_array_len=count if count > _FLAT_HEADERS_MAX else _FLAT_HEADERS_MAX,
+            max_array_len=count if count > FLAT_HEADERS_MAX else FLAT_HEADERS_MAX,
             max_map_len=0,
             max_ext_len=0,
             list_hook=ListBudget(count + _COLUMNS + 1) if is_large else None,

@@ -9,6 +9,7 @@ invalid; ``diagnosis`` then locates the fault. Nothing received ever becomes par
 from __future__ import annotations
 
 from functools import cache
+from itertools import count, islice
 from typing import TYPE_CHECKING, Any
 
 from streambus_protocol._wire.shape import (
@@ -36,84 +37,61 @@ def compiled_decoder(message_type: type[tuple[Any, ...]], version: int) -> Calla
 
     The decoder raises MismatchError if a field has a wrong type, length or range.
     """
-    shape = message_shape(message_type)
-    present = shape.fields_in_version(version)
-    names: dict[str, Any] = {
-        "message_type": message_type,
-        "mismatch": MismatchError,
-        "new": tuple.__new__,
-        "defaults": tuple(field.default for field in shape.fields[len(present) :]),
-    }
-    variables = [f"field_{index}" for index in range(len(present))]
-    tests = [f"type(fields) is list and len(fields) == {len(present)}"]
-    values: list[str] = []
-    for variable, field in zip(variables, present, strict=True):
-        test, value = _expressions(field.shape, variable, version, names)
-        if test:
-            tests.append(test)
-        values.append(value)
-    lines = ["def decode(fields):", f"    if not ({tests[0]}):", "        raise mismatch"]
-    if variables:
-        lines.append(f"    {', '.join(variables)}, = fields")
-    lines += [f"    if not ({test}):\n        raise mismatch" for test in tests[1:]]
-    built = "".join(f"{value}, " for value in values)
-    lines.append(f"    return new(message_type, ({built}) + defaults)")
-    exec("\n".join(lines), names)  # noqa: S102 - the source is made of our own declarations alone
-    decoder: Callable[[Any], Any] = names["decode"]
+    source = _Source(version)
+    source.convert(message_shape(message_type), "fields", "    ")
+    text = "\n".join(["def decode(fields):", *source.lines, "    return fields"])
+    exec(text, source.names)  # noqa: S102 - the source is made of our own declarations alone
+    decoder: Callable[[Any], Any] = source.names["decode"]
     return decoder
 
 
-def _expressions(
-    shape: Shape, variable: str, version: int, names: dict[str, Any]
-) -> tuple[str, str]:
-    """Return two Python expressions: one validates a variable, the other builds its value.
+class _Source:
+    """The body of one decoder, and its globals. Nested structures are inlined, to avoid calls."""
 
-    The first is empty if building the value already validates it.
-    """
-    match shape:
-        case IntShape(low, high):
-            return f"type({variable}) is int and {low} <= {variable} <= {high}", variable
-        case ScalarShape(kind):
-            return f"type({variable}) is {kind.__name__}", variable
-        case OptionalShape(inner):
-            test, value = _expressions(inner, variable, version, names)
-            test = f"{variable} is None or ({test})" if test else ""
-            return (
-                test,
-                variable if value == variable else f"None if {variable} is None else {value}",
-            )
-        case ListShape(inner):
-            name = f"decode_{len(names)}"
-            names[name] = _element_decoder(inner, version)
-            return f"type({variable}) is list", f"tuple([{name}(one) for one in {variable}])"
-        case MapShape(key, inner):
-            name = f"decode_{len(names)}"
-            names[name] = _element_decoder(key, version)
-            value_name = f"decode_{len(names)}"
-            names[value_name] = _element_decoder(inner, version)
-            pairs = f"{{{name}(key): {value_name}(one) for key, one in {variable}.items()}}"
-            return f"type({variable}) is dict", pairs
-        case MessageShape(kind):
-            name = f"decode_{len(names)}"
-            names[name] = compiled_decoder(kind, version)
-            return "", f"{name}({variable})"
+    def __init__(self, version: int) -> None:
+        self._version = version
+        self._variables = (f"v{number}" for number in count())
+        self.lines: list[str] = []
+        self.names: dict[str, Any] = {"mismatch": MismatchError, "new": tuple.__new__}
 
+    def convert(self, shape: Shape, name: str, indent: str) -> None:
+        """Add statements that validate a variable, and replace it with its decoded value."""
+        deeper = indent + "    "
 
-def _element_decoder(shape: Shape, version: int) -> Callable[[Any], Any]:
-    """Compile the decoder of one entry of an array or a map.
+        def add(*lines: str) -> None:
+            self.lines += [indent + line for line in lines]
 
-    The result is not cached here; the message's decoder keeps a reference to it. Shapes (type
-    descriptions) cannot be cache keys: an optional and a list of the same inner shape are equal,
-    because NamedTuples compare as tuples.
-    """
-    if isinstance(shape, MessageShape):
-        return compiled_decoder(shape.type, version)
-    names: dict[str, Any] = {"mismatch": MismatchError}
-    test, value = _expressions(shape, "one", version, names)
-    lines = ["def decode(one):"]
-    if test:
-        lines.append(f"    if not ({test}):\n        raise mismatch")
-    lines.append(f"    return {value}")
-    exec("\n".join(lines), names)  # noqa: S102 - the source is made of our own declarations alone
-    decoder: Callable[[Any], Any] = names["decode"]
-    return decoder
+        match shape:
+            case IntShape(low, high):
+                outside = f"{name} < {low} or {name} > {high}"
+                add(f"if type({name}) is not int or {outside}: raise mismatch")
+            case ScalarShape(kind):
+                add(f"if type({name}) is not {kind.__name__}: raise mismatch")
+            case OptionalShape(inner):
+                add(f"if {name} is not None:")
+                self.convert(inner, name, deeper)
+            case ListShape(inner):
+                items, item = islice(self._variables, 2)
+                add(f"if type({name}) is not list: raise mismatch")
+                add(f"{items} = []", f"for {item} in {name}:")
+                self.convert(inner, item, deeper)
+                add(f"    {items}.append({item})", f"{name} = tuple({items})")
+            case MapShape(key_shape, inner):
+                items, key, item = islice(self._variables, 3)
+                add(f"if type({name}) is not dict: raise mismatch")
+                add(f"{items} = {{}}", f"for {key}, {item} in {name}.items():")
+                self.convert(key_shape, key, deeper)
+                self.convert(inner, item, deeper)
+                add(f"    {items}[{key}] = {item}", f"{name} = {items}")
+            case MessageShape(message_type, fields):
+                present = len(shape.fields_in_version(self._version))
+                type_name, *values = islice(self._variables, 1 + len(fields))
+                self.names[type_name] = message_type
+                add(f"if type({name}) is not list or len({name}) != {present}: raise mismatch")
+                add(f"[{', '.join(values[:present])}] = {name}")
+                for value, field in zip(values, fields, strict=True):
+                    if field.since <= self._version:
+                        self.convert(field.shape, value, indent)
+                    else:
+                        self.names[value] = field.default
+                add(f"{name} = new({type_name}, ({''.join(f'{each}, ' for each in values)}))")
