@@ -2,9 +2,8 @@
 
 One append may wake many consumers, and one fetch may read a long backlog. Meanwhile producers would
 wait, and so would the thread that syncs their records, which needs the interpreter lock. So all
-sessions together read for one short slice in each loop iteration, and queue for the next slice. The
-more time other work took before a slice, the longer the slice is, so that producers cannot starve
-consumers either.
+sessions together read for one slice, and then queue for the next loop iteration. The slice grows
+with the time that was left to other work, so that producers cannot starve consumers either.
 """
 
 from __future__ import annotations
@@ -12,33 +11,47 @@ from __future__ import annotations
 from collections import deque
 from typing import TYPE_CHECKING
 
-from streambus_broker.network.calls import TIME_SLICE_S
-
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from streambus_broker.partitions.node import Node
 
 _SLICE_S_MIN = 0.0005
+_SLICE_S_MAX = 0.020
 _PAUSE_S = 0.002
 _RECENT_S = 0.1
 
 
 class FetchScheduler:
-    """The queue of fetches that have partitions to read.
-
-    Attributes:
-        remaining_s: The seconds left in the current time slice. Each fetch subtracts the time it
-            used, and is queued if no time is left.
-    """
+    """The queue of fetches that have partitions to read."""
 
     def __init__(self, node: Node) -> None:
-        self.remaining_s = _SLICE_S_MIN
+        self._remaining_s = _SLICE_S_MIN
+        self._paused_s = node.steady_s()  # when a fetch last stopped reading
+        self._is_running = False
         self._node = node
         self._queue: deque[Callable[[], None]] = deque()
         self._is_scheduled = False
         self._sequence = -1  # the data tree's sequence number at the last backlog read
         self._written_s = 0.0
+
+    def begin(self) -> float | None:
+        """Return the time until which a fetch may read; None if it has to queue. Call `end`."""
+        now_s = self._node.steady_s()
+        if not self._is_running:
+            if self._queue:
+                return None
+            self._refill(now_s)
+        return now_s + self._remaining_s if self._remaining_s > 0 else None
+
+    def end(self, stop_s: float) -> None:
+        """Charge a fetch's time to the slice; ``stop_s`` is the result of `begin`."""
+        self._paused_s = self._node.steady_s()
+        self._remaining_s = stop_s - self._paused_s
+
+    def _refill(self, now_s: float) -> None:
+        earned_s = (now_s - self._paused_s) / 2
+        self._remaining_s, self._paused_s = min(self._remaining_s + earned_s, _SLICE_S_MAX), now_s
 
     def add(self, resume: Callable[[], None]) -> None:
         """Queue a fetch: call ``resume`` in a later time slice."""
@@ -59,14 +72,14 @@ class FetchScheduler:
     def _schedule(self) -> None:
         if not self._is_scheduled:
             self._is_scheduled = True
-            self._node.loop.call_soon(self._run, self._node.steady_s())
+            self._node.loop.call_soon(self._run)
 
-    def _run(self, scheduled_s: float) -> None:
-        others_s = self._node.steady_s() - scheduled_s
-        self.remaining_s = min(max(others_s / 2, _SLICE_S_MIN), TIME_SLICE_S)
-        while self._queue and self.remaining_s > 0:
+    def _run(self) -> None:
+        self._refill(self._node.steady_s())
+        self._remaining_s, self._is_running = max(self._remaining_s, _SLICE_S_MIN), True
+        while self._queue and self._remaining_s > 0:
             self._queue.popleft()()
-        self._is_scheduled = False
+        self._is_scheduled = self._is_running = False
         self._node.server.flush_dirty()
         if self._queue:
             self._schedule()

@@ -178,27 +178,29 @@ class PendingFetch:
         Then queue for another time slice, wait for more records, or return the response message.
         """
         node, turns = self._node, self._reader.scheduler
-        if not self._apply_changes() or (turns.remaining_s <= 0 and self._session.due):
-            turns.add(self._resume)
-            return None
-        tree_reads, stop_s = node.store.tree_reads, node.steady_s() + turns.remaining_s
-        unread = self._unread or self._start_read_pass()
-        while unread:
-            self._read(unread.pop())
-            turns.remaining_s = stop_s - node.steady_s()
-            if unread and turns.remaining_s <= 0:
-                add = turns.add_backlog if node.store.tree_reads > tree_reads else turns.add
-                add(self._resume)
+        stop_s = turns.begin()
+        try:
+            if not self._apply_changes() or (stop_s is None and self._session.due):
+                turns.add(self._resume)
                 return None
+            tree_reads = node.store.tree_reads
+            unread = self._unread or self._start_read_pass()
+            while unread:
+                self._read(unread.pop())
+                if unread and (stop_s is None or node.steady_s() >= stop_s):
+                    add = turns.add_backlog if node.store.tree_reads > tree_reads else turns.add
+                    add(self._resume)
+                    return None
+        finally:
+            if stop_s is not None:
+                turns.end(stop_s)
         return self._finish()
 
     def _apply_changes(self) -> bool:
         """Apply some of the request's changes to the session; return whether all are applied."""
         if self._changes is not None:
-            began_s = self._node.steady_s()
             try:
                 next(self._changes)
-                self._reader.scheduler.remaining_s -= self._node.steady_s() - began_s
             except StopIteration as done:
                 self._changes = None
                 self._respond_now |= done.value
