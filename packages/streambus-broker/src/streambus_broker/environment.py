@@ -10,6 +10,7 @@ import os
 import random
 import time
 from dataclasses import dataclass, field
+from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol
 
 import anyio
@@ -35,14 +36,10 @@ def wall_clock_ms() -> int:
     return time.time_ns() // 1_000_000
 
 
-if hasattr(time, "CLOCK_BOOTTIME"):  # not available on every system
-
-    def steady_clock_s() -> float:
-        """Return monotonic time in seconds."""
-        return time.clock_gettime(time.CLOCK_BOOTTIME)  # keeps counting during system suspend
-
-else:
-    steady_clock_s = time.monotonic
+steady_clock_s: Callable[[], float] = time.monotonic
+"""Returns monotonic time in seconds."""
+if hasattr(time, "CLOCK_BOOTTIME"):  # not available on every system; counts during suspend
+    steady_clock_s = partial(time.clock_gettime, time.CLOCK_BOOTTIME)
 
 
 def real_disk_space(path: str) -> tuple[int, int] | None:

@@ -197,13 +197,16 @@ class ProduceCall(OrderedCall):
         """
         node, batches, checked = self._node, self._batches, self._checked
         deadline_s = node.steady_s() + TIME_SLICE_S
+        previous, topic = None, ""
         for index in range(self._next, self._count):
             named, partition, records = batches[index]
             if index in self._refused:
                 continue
-            topic = self._name_of(named)
+            if named != previous:
+                previous, topic = named, self._name_of(named)
+            log = node.logs.get((topic, partition))
             try:
-                batch = self._validate_and_wrap(index, topic, partition, records)
+                batch = self._validate_and_wrap(index, topic, partition, log, records)
             except TimestampError as error:
                 self._refused[index] = (KafkaErrorCode.INVALID_TIMESTAMP, str(error))
                 self._mistimed[index] = error.indexes[:_RECORD_ERRORS_MAX]
@@ -220,7 +223,7 @@ class ProduceCall(OrderedCall):
                     self._next = index
                     return None
                 checked.append(_new_tuple(ProducePartition, (topic, partition, batch)))
-                self._logs.append(node.logs.get((topic, partition)))
+                self._logs.append(log)
             if index + 1 < self._count and node.steady_s() >= deadline_s:
                 self._next = index + 1
                 return None
@@ -237,7 +240,7 @@ class ProduceCall(OrderedCall):
         return names_by_id(self._node).get(topic, UNKNOWN)
 
     def _validate_and_wrap(
-        self, index: int, topic: str, partition: int, records: memoryview
+        self, index: int, topic: str, partition: int, log: PartitionLog | None, records: memoryview
     ) -> bytes | None:
         """Validate a partition's batch, and prepend StreamBus's header; None while `unpacking`.
 
@@ -249,7 +252,6 @@ class ProduceCall(OrderedCall):
             raise UnsupportedBatchError("the request has no record batch for this partition")
         unpacking, self.unpacking = self.unpacking, None
         unpacked = unpacking.result() if unpacking else None
-        log = self._node.logs.get((topic, partition))
         if log is None:  # the partition is not here, and nothing limits the decompression
             header, stored = read_record_batch_header(records), wrap_record_batch(records)
         elif len(records) > (limit := log.settings.max_message_bytes) + _OVERSIZE_BYTES:

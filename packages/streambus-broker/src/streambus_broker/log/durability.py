@@ -34,6 +34,13 @@ class DurabilityQueue:
         tree: The tree whose writes are waited for.
         loop: The event loop that runs the callbacks.
         after_sync: Called after the callbacks of each sync have run; use it to flush their output.
+
+    Attributes:
+        before_sync: Called just before `next_sync` is requested, for the last writes that it
+            covers. Must not raise.
+        next_sync: The number of the sync that all waiters wait for, while it has not been requested
+            yet; otherwise None. That sync covers every write until then, so a caller that has a
+            callback registered for it needs no second one.
     """
 
     def __init__(
@@ -49,7 +56,8 @@ class DurabilityQueue:
         self._requested_ns = 0
         self._requested_s = self._took_s = 0.0  # by the clock of the loop, which may be virtual
         self._idle = True
-        self._needs_sync = False
+        self.before_sync: Callable[[], None] = lambda: None
+        self.next_sync: int | None = None
         self._outcomes: list[Exception | None] = []  # at most one; the sync thread adds it
 
     def __len__(self) -> int:
@@ -76,7 +84,7 @@ class DurabilityQueue:
         """
         self._waiting.append((sequence, callback))
         if self._idle:
-            self._idle, self._needs_sync = False, True
+            self._idle, self.next_sync = False, self.syncs
             self._requested_s = self._loop.time()
             self._loop.call_soon(self.advance)
 
@@ -90,8 +98,9 @@ class DurabilityQueue:
         try:
             self.poll()
         finally:
-            if self._needs_sync:
-                self._needs_sync = False
+            if self.next_sync is not None:
+                self.before_sync()
+                self.next_sync = None
                 self._request_sync()
 
     async def wait_durable(self, sequence: int) -> None:
@@ -114,7 +123,7 @@ class DurabilityQueue:
         self._requested_ns = time.perf_counter_ns()
         self._requested_s = self._loop.time()
         try:
-            self._tree.on_durable(self._waiting[-1][0], self._from_sync_thread)
+            self._tree.on_durable(self._tree.last_sequence, self._from_sync_thread)
         except StorageError as error:  # the tree already refuses writes
             self._outcomes.append(error)
             self._loop.call_soon(self.advance)
@@ -137,6 +146,6 @@ class DurabilityQueue:
             while waiting and (waiting[0][0] <= covered or error is not None):
                 waiting.popleft()[1](error)
         finally:  # a failing callback must not stop later syncs
-            self._needs_sync = bool(waiting)  # `advance` runs next, and starts that sync
+            self.next_sync = self.syncs if waiting else None  # `advance` runs next, and starts it
             self._idle = not waiting
             self._after_sync()

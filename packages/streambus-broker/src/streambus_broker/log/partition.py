@@ -27,6 +27,7 @@ from streambus_broker.log.marker_index import MarkerIndex
 from streambus_broker.log.producers import ProducerStates
 from streambus_broker.log.rewrite import rewrite_for
 from streambus_broker.log.transactions import PartitionTransactions
+from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -43,6 +44,24 @@ _PLAUSIBLE_MS_MAX = 1 << 42
 """The year 2109. A later timestamp is wrong by any clock; it may be in microseconds."""
 NO_TIMESTAMP = -1
 """The timestamp of a Kafka record that has none."""
+
+
+class LogEntries(NamedTuple):
+    """Consecutive batches, ready to be written.
+
+    Attributes:
+        keys: Their keys in the tree.
+        values: Their values in the tree.
+        offsets: The base offset of each batch, and then the offset after the last batch.
+        size_bytes: The total size of the batches.
+        max_timestamp_ms: The log's largest timestamp after them.
+    """
+
+    keys: list[bytes]
+    values: list[bytes]
+    offsets: list[int]
+    size_bytes: int
+    max_timestamp_ms: int
 
 
 @dataclass(slots=True, eq=False, repr=False)
@@ -201,6 +220,28 @@ class PartitionLog:
         self.start_position = self.end_position = 0
         self.max_timestamp_ms = -1
         self.compaction = NO_COMPACTION
+
+    def build_entries(self, batches: list[tuple[BatchHeader, bytes]]) -> LogEntries:
+        """Like `build_entry`, for several batches; nothing changes until `record_appends`."""
+        before = self.end_position, self.next_offset, self.max_timestamp_ms
+        keys, values, offsets = [], [], []
+        try:
+            for header, batch in batches:
+                key, value = self.build_entry(header, batch)
+                keys.append(key)
+                values.append(value)
+                offsets.append(self.record_append(header))
+            offsets.append(self.next_offset)
+            size_bytes = self.end_position - before[0]
+            return LogEntries(keys, values, offsets, size_bytes, self.max_timestamp_ms)
+        finally:
+            self.end_position, self.next_offset, self.max_timestamp_ms = before
+
+    def record_appends(self, entries: LogEntries) -> None:
+        """Record that the result of `build_entries` was written."""
+        self.next_offset = entries.offsets[-1]
+        self.end_position += entries.size_bytes
+        self.max_timestamp_ms = entries.max_timestamp_ms
 
     def record_append(self, header: BatchHeader, base_offset: int | None = None) -> int:
         """Record that the batch last prepared by `build_entry` was written; return its base offset.

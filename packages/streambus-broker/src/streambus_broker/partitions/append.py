@@ -112,8 +112,8 @@ def append(node: Node, replica: Replica, batch: bytes | memoryview, acks: int) -
             append_time_ms = now_ms
         if log.settings.flushes and not leader_state.followers:  # replicated logs always sync
             node.loop.call_soon(_flush, node, replica)
-    base_offset, sequence = stored.append(header, batch)
-    after_append(node, replica, sequence, header.length)
+    base_offset, _ = stored.append(header, batch)
+    after_append(node, replica, header.length)
     done = base_offset, log.next_offset, append_time_ms, header.record_count, header.length
     result: AppendResult = _new_tuple(AppendResult, done)
     return result
@@ -121,7 +121,7 @@ def append(node: Node, replica: Replica, batch: bytes | memoryview, acks: int) -
 
 def _flush(node: Node, replica: Replica) -> None:
     if replica.leading is not None and not node.closing:
-        schedule_sync(node, replica, node.store.tree.last_sequence)
+        schedule_sync(node, replica)
 
 
 def check_settings(node: Node, topic: TopicRecord, batch: bytes) -> None:
@@ -194,8 +194,8 @@ def append_internal(node: Node, replica: Replica, batch: bytes) -> int:
     """
     _, stored = require_leader(node, replica)
     header = read_batch_header(batch)
-    base_offset, sequence = stored.append(header, batch)
-    after_append(node, replica, sequence, header.length)
+    base_offset, _ = stored.append(header, batch)
+    after_append(node, replica, header.length)
     return base_offset
 
 

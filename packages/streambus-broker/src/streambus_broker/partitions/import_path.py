@@ -250,15 +250,15 @@ async def _append(
             check_min_isr(node, replica, leader_state)
         try:
             if verbatim:
-                sequence = stored.append_replicated(header, batch)
+                stored.append_replicated(header, batch)
             else:
-                _, sequence = stored.append(header, batch, header.base_offset)
+                stored.append(header, batch, header.base_offset)
         except WriteStallError:
             if node.loop.time() >= deadline_s:
                 raise
             await asyncio.sleep(_STALL_RETRY_S)
         else:
-            after_append(node, replica, sequence, header.length)
+            after_append(node, replica, header.length)
             return
 
 

@@ -49,7 +49,7 @@ from streambus_broker.partitions.backlog import SLICE_PARTITIONS, Backlog
 from streambus_broker.partitions.consumer_sessions import SessionCache
 from streambus_broker.partitions.disk_guard import DiskGuard
 from streambus_broker.partitions.repaired import RepairedLogs
-from streambus_broker.partitions.replica import NO_BROKER, Replica
+from streambus_broker.partitions.replica import NO_BROKER, PendingSync, Replica
 from streambus_broker.partitions.replica_log import ReplicaLog, stored_partitions
 from streambus_broker.partitions.schema_check import SchemaCheck
 from streambus_broker.partitions.stamps import DirectoryStamps
@@ -571,7 +571,7 @@ class Node:
             # partitions also arrive here, and would cancel a pending ISR request.
             leader_state.update_isr(record.in_sync, record.unproven)
         if replica.stored.durable < replica.stored.log.next_offset:
-            schedule_sync(self, replica, self.store.tree.last_sequence)
+            schedule_sync(self, replica)
         publish_high_watermark(self, replica)
 
     def _rewind(self, replica: Replica, topic: TopicRecord) -> bool:
@@ -705,20 +705,19 @@ class Node:
 # --- committing ----------------------------------------------------------------------------------
 
 
-def after_append(node: Node, replica: Replica, sequence: int, size_bytes: int) -> None:
+def after_append(node: Node, replica: Replica, size_bytes: int) -> None:
     """Start to replicate and sync an append. Without followers, make it readable at once.
 
     Args:
         node: This broker.
         replica: The partition; this broker leads it.
-        sequence: The storage tree's sequence number of the write.
         size_bytes: How much was appended.
     """
     leader_state, log = replica.leading, replica.stored.log
     assert leader_state is not None
     leader_state.record_append(log.next_offset)
     if leader_state.followers:
-        schedule_sync(node, replica, sequence)
+        schedule_sync(node, replica)
         node.fetch_sessions.on_append(log.partition_id)
     else:
         log.high_watermark = log.next_offset
@@ -731,27 +730,46 @@ def call_when_committed(
     """Call back when everything before ``offset`` is committed: see `Replica.when_committed`."""
     waiting = replica.when_committed(offset, callback)
     if replica.leading is not None and not replica.leading.followers:
-        schedule_sync(node, replica, node.store.tree.last_sequence)
+        schedule_sync(node, replica)
     return waiting
 
 
-def schedule_sync(node: Node, replica: Replica, sequence: int) -> None:
-    """Advance the leader's own durable offset once its writes are synced."""
-    written, leader_state = replica.stored.write_position(), replica.leading
+def schedule_sync(node: Node, replica: Replica) -> None:
+    """Advance the leader's own durable offset once its writes so far are synced.
 
-    def synced(error: Exception | None) -> None:
-        if error is not None:
-            assert isinstance(error, StorageError)
-            _, detail = node.storage.record_failure("sync", error)
-            if replica.leading is leader_state and leader_state is not None:
-                replica.stop_leading(detail)
-            return
-        if replica.leading is leader_state and leader_state is not None:
-            replica.stored.mark_durable(written)
-            leader_state.record_sync(written.end)
-            publish_high_watermark(node, replica)
+    All appends before a sync begins share one callback.
+    """
+    leader_state, durability = replica.leading, node.durability
+    if leader_state is None:
+        return
+    pending = replica.pending_sync
+    if (
+        pending is not None
+        and pending.number is not None
+        and pending.number == durability.next_sync
+    ):
+        pending.written = replica.stored.write_position()
+        return
+    pending = replica.pending_sync = PendingSync(leader_state, replica.stored.write_position())
+    durability.when_durable(
+        node.store.tree.last_sequence, partial(_complete_sync, node, replica, pending)
+    )
+    pending.number = durability.next_sync
 
-    node.durability.when_durable(sequence, synced)
+
+def _complete_sync(
+    node: Node, replica: Replica, pending: PendingSync, error: Exception | None
+) -> None:
+    leader_state, written = pending.leader_state, pending.written
+    if error is not None:
+        assert isinstance(error, StorageError)
+        _, detail = node.storage.record_failure("sync", error)
+        if replica.leading is leader_state:
+            replica.stop_leading(detail)
+    elif replica.leading is leader_state:
+        replica.stored.mark_durable(written)
+        leader_state.record_sync(written.end)
+        publish_high_watermark(node, replica)
 
 
 def publish_high_watermark(node: Node, replica: Replica) -> None:

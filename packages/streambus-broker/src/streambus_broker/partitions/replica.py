@@ -11,26 +11,37 @@ from bisect import bisect_left, insort
 from typing import TYPE_CHECKING
 
 from streambus_broker.partitions.leader import LeaderReplication
-from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from streambus_broker.controller.records import PartitionRecord
     from streambus_broker.partitions.marker_linger import MarkerLinger
-    from streambus_broker.partitions.replica_log import ReplicaLog
+    from streambus_broker.partitions.replica_log import ReplicaLog, WritePosition
 
 NO_BROKER = -1
-_new_tuple = tuple.__new__  # bypasses the NamedTuple constructor's extra call
+CommitWaiter = tuple[int, int, "Callable[[str | None], None]"]
+"""A request that waits for a commit: the end offset, a serial number, and the callback.
+
+The callback receives None on commit, or the reason why the outcome is unknown here.
+"""
 
 
-class CommitWaiter(NamedTuple):
-    """A request that waits until everything before ``offset`` is committed."""
+class PendingSync:
+    """A leader's appends that wait for one sync.
 
-    offset: int
-    number: int
-    call: Callable[[str | None], None]
-    """Called with None on commit, or with the reason why the outcome is unknown here."""
+    Attributes:
+        leader_state: The leadership that appended them.
+        written: Their end.
+        number: The `DurabilityQueue.next_sync` that covers them; None if a sync was in progress.
+    """
+
+    __slots__ = ("leader_state", "number", "written")
+
+    def __init__(self, leader_state: LeaderReplication, written: WritePosition) -> None:
+        self.leader_state = leader_state
+        self.written = written
+        self.number: int | None = None
 
 
 class Replica:
@@ -46,6 +57,7 @@ class Replica:
         fetches_from: The leader from which this replica fetches; otherwise NO_BROKER.
         marker_linger: The transaction markers delayed until the next batch; None before the first
             marker.
+        pending_sync: The latest appends of this leadership for which a sync was scheduled.
     """
 
     __slots__ = (
@@ -55,6 +67,7 @@ class Replica:
         "leading",
         "marker_linger",
         "partition",
+        "pending_sync",
         "record",
         "stored",
         "topic",
@@ -73,6 +86,7 @@ class Replica:
         self.fetches_from = NO_BROKER
         self.marker_linger: MarkerLinger | None = None
         self.waiting: list[CommitWaiter] = []
+        self.pending_sync: PendingSync | None = None
         self._count = 0
 
     @property
@@ -99,6 +113,7 @@ class Replica:
             lag_s_max=lag_s_max,
             now_s=now_s,
         )
+        self.pending_sync = None
         return self.leading
 
     def stop_leading(self, reason: str) -> None:
@@ -106,13 +121,13 @@ class Replica:
         self.stored.log.leads = False
         self.leading = None
         waiting, self.waiting = self.waiting, []
-        for one in waiting:
-            one.call(reason)
+        for _, _, callback in waiting:
+            callback(reason)
 
     def when_committed(self, offset: int, callback: Callable[[str | None], None]) -> CommitWaiter:
         """Call back when the high watermark reaches ``offset``, or leadership ends."""
         self._count += 1
-        waiting = _new_tuple(CommitWaiter, (offset, self._count, callback))
+        waiting = offset, self._count, callback
         insort(self.waiting, waiting)
         return waiting
 
@@ -128,11 +143,8 @@ class Replica:
     def committed(self, offset: int) -> None:
         """Complete the waiting requests that a high watermark of ``offset`` satisfies."""
         waiting = self.waiting
-        count = 0
-        while count < len(waiting) and waiting[count].offset <= offset:
-            count += 1
-        if count:
-            done = waiting[:count]
-            del waiting[:count]
-            for one in done:
-                one.call(None)
+        count = bisect_left(waiting, (offset + 1,))
+        done = waiting[:count]
+        del waiting[:count]
+        for _, _, callback in done:
+            callback(None)

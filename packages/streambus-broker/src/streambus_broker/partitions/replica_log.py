@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from streambus_broker.log.compaction import CompactionMark
-    from streambus_broker.log.partition import PartitionLog
+    from streambus_broker.log.partition import LogEntries, PartitionLog
     from streambus_broker.log.store import LogStore
     from streambus_protocol import BatchHeader
 
@@ -210,6 +210,23 @@ class ReplicaLog:
         self.epochs = new_epochs
         return sequence
 
+    @property
+    def has_current_epoch(self) -> bool:
+        """Whether the start of the log's leader epoch is stored; its first `append` does that."""
+        epochs = self.epochs.epochs
+        return bool(epochs) and self.log.leader_epoch <= epochs[-1]
+
+    def record_appends(self, batches: list[tuple[BatchHeader, bytes]], entries: LogEntries) -> None:
+        """Record non-transactional batches of the current epoch that the caller has written."""
+        log, tail, offsets, values = self.log, self.store.tail, entries.offsets, entries.values
+        log.record_appends(entries)
+        for index, (header, _) in enumerate(batches):
+            tail.add(log.partition_id, offsets[index], offsets[index + 1], values[index])
+            log.producers.record_append(header, offsets[index])
+        self._unsaved += len(batches)
+        if self._unsaved >= CHECKPOINT_BATCHES:
+            self._try_checkpoint()
+
     def _after_append(self, header: BatchHeader, base_offset: int, value: bytes) -> None:
         log = self.log
         self.store.tail.add(log.partition_id, base_offset, log.next_offset, value)
@@ -217,8 +234,11 @@ class ReplicaLog:
             update_producer_state(log, header, base_offset, value)
         self._unsaved += 1
         if self._unsaved >= CHECKPOINT_BATCHES:
-            with contextlib.suppress(StorageError):  # the batch is written; tried again later
-                self.checkpoint()
+            self._try_checkpoint()
+
+    def _try_checkpoint(self) -> None:
+        with contextlib.suppress(StorageError):  # the batch is written; tried again later
+            self.checkpoint()
 
     def add_compaction_mark(self, mark: CompactionMark, forgetting_to: int = 0) -> None:
         """Store a compaction mark beside the log, which must contain the mark's offset.

@@ -14,6 +14,7 @@ from streambus_broker.network.connection import response_frame
 from streambus_broker.network.deadlines import Deadlines
 from streambus_broker.partitions.append import append, needs_add_partition
 from streambus_broker.partitions.node import call_when_committed
+from streambus_broker.partitions.write_group import WriteGroup
 from streambus_broker.requests.fast_path import cache_produce, read_trailing_batch
 from streambus_broker.security.principal import user_of
 from streambus_protocol import (
@@ -55,6 +56,10 @@ _STALL_RETRY_S = 0.002
 _TIMEOUT_MS = 10_000  # the longest wait for a write stall before a request gets TOO_BUSY
 _MAGIC_AT, _FLAGS_AT, _PRODUCER_AT = 24, 27, 56  # byte positions in a batch (flags: the low byte)
 _EPOCH_AT = _PRODUCER_AT + 12
+_UNGROUPED_PRODUCERS = 8  # for fewer producers per sync, a `WriteGroup` saves no time
+_GROUPED_REQUEST_BYTES_MAX = 8 * 1024  # a group copies each batch once more
+_GROUP_BYTES_MAX = 512 * 1024
+_GROUPS_PER_SYNC = 3  # writing a group releases its connections' next requests
 _YIELD_BYTES = 256 * 1024  # a request yields to others after appending this many bytes
 
 
@@ -168,6 +173,10 @@ class ProduceApi:
         self.rejected: dict[int, int] = {}
         self._node = node
         self._deadlines = Deadlines(node.loop)
+        self._grouped: list[_PendingProduce] = []
+        self._group_room_bytes = _GROUP_BYTES_MAX
+        self._producers: set[Connection] = set()  # that sent a request since the last group
+        node.durability.before_sync = self._append_groups
         self._tasks: set[asyncio.Task[None]] = set()
 
     def handle(self, call: Call, request: ProduceRequest) -> list[_Result] | None:
@@ -186,6 +195,11 @@ class ProduceApi:
             task = self._node.loop.create_task(self._add_partitions(pending, to_add))
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
+            return None
+        if request.acks == ACKS_ALL and self._joins_group(call):
+            pending.deferred = DeferredResponse(call)
+            call.connection.hold_requests()
+            self._grouped.append(pending)
             return None
         if not self._append_all(pending):
             call.body = b""  # the request has its own copy of the batches
@@ -375,6 +389,11 @@ class ProduceApi:
         if not is_abandoned and not self._append_all(pending):
             self._resume_later(pending)
             return
+        self._release(pending)
+
+    def _release(self, pending: _PendingProduce) -> None:
+        """Acknowledge a deferred request when it is due, and serve the connection's next ones."""
+        connection = pending.call.connection
         response = self._acknowledge(pending)
         assert pending.deferred is not None
         if response is not None:
@@ -383,6 +402,60 @@ class ProduceApi:
             pending.deferred.drop()
         connection.release_requests()
         connection.server.flush_soon()
+
+    # --- appending together --------------------------------------------------------------------
+
+    def _joins_group(self, call: Call) -> bool:
+        """Whether to append a request with those of other producers, just before their sync."""
+        if self._node.durability.next_sync is None:
+            return False
+        if len(self._producers) < _UNGROUPED_PRODUCERS:
+            self._producers.add(call.connection)
+            return False
+        size_bytes = call.size_bytes
+        if size_bytes > _GROUPED_REQUEST_BYTES_MAX or size_bytes > self._group_room_bytes:
+            return False
+        self._group_room_bytes -= size_bytes
+        return True
+
+    def _append_groups(self) -> None:
+        """Append all requests that wait for a group."""
+        for left in reversed(range(_GROUPS_PER_SYNC)):
+            requests, self._grouped = self._grouped, []
+            if not requests:
+                break
+            if not left:
+                self._group_room_bytes = -1
+            try:
+                self._append_group(requests)
+            except Exception as error:  # noqa: BLE001 - the sync has to start for other requests
+                self._node.server.log_unexpected(_PRODUCE, error)
+                for pending in requests:
+                    pending.call.connection.abort()
+        self._group_room_bytes = _GROUP_BYTES_MAX
+        self._producers.clear()
+
+    def _append_group(self, requests: list[_PendingProduce]) -> None:
+        group = WriteGroup(self._node)
+        places = [group.add(each.request.partitions, each.call.validated_logs) for each in requests]
+        try:
+            group.write()
+        except StorageError:  # each request now meets the error itself, or waits for a stall to end
+            places = [None] * len(requests)
+        self.record_bytes += group.size_bytes
+        for pending, added in zip(requests, places, strict=True):
+            for target, index in added or ():
+                replica, offsets = target.replica, target.offsets
+                offset, end = offsets[index], offsets[index + 1]
+                pending.appended.append((len(pending.results), replica, replica.leading, end))
+                pending.results.append((0, None, offset, -1, target.log.log_start_offset))
+                self.batches += 1
+                self.records += end - offset
+        for pending, added in zip(requests, places, strict=True):
+            if added is None:
+                self._resume(pending)
+            else:
+                self._release(pending)
 
     # --- acknowledging -------------------------------------------------------------------------
 

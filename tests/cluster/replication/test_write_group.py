@@ -1,0 +1,154 @@
+"""Produce requests that are appended together get the results that they would get one by one."""
+
+import asyncio
+from random import Random
+
+import pytest
+
+from streambus_broker.network.connection import Connection
+from streambus_broker.testing import SimulatedCluster
+from streambus_client import AsyncAdmin
+from streambus_protocol import (
+    ACKS_ALL,
+    ApiKey,
+    ErrorCode,
+    FrameDecoder,
+    ProducePartition,
+    ProduceRequest,
+    ProduceResponse,
+    decode_message,
+    encode_batch,
+    encode_frame,
+    encode_message,
+)
+
+PRODUCERS, PARTITIONS = 40, 3
+
+
+class Client(asyncio.Transport):
+    """A socket whose requests all arrive in the same iteration of the broker's event loop."""
+
+    def __init__(self, node):
+        super().__init__()
+        self.connection = Connection(node.server)
+        self.connection.transport = self
+        self.connection.complete_handshake()
+        self.decoder, self.responses, self.sent = FrameDecoder(), {}, 0
+
+    def send(self, batches):
+        self.sent += 1
+        body = encode_message(ProduceRequest(ACKS_ALL, 30_000, tuple(batches)), 0)
+        self.connection.data_received(encode_frame(ApiKey.PRODUCE, 0, 0, self.sent, body))
+
+    def write(self, data):
+        for frame in self.decoder.receive(data):
+            self.responses[frame.correlation_id] = decode_message(ProduceResponse, frame.body, 0)
+
+    def is_closing(self):
+        return False
+
+    def pause_reading(self):
+        pass
+
+    def resume_reading(self):
+        pass
+
+    async def results(self):
+        while len(self.responses) < self.sent:
+            await asyncio.sleep(0.01)
+        return [each for _, response in sorted(self.responses.items()) for each in response[1]]
+
+
+def batch_of(producer, sequence):
+    return encode_batch(
+        [b"%d:%d" % (producer, sequence)] * 2, base_timestamp_ms=1, producer=(producer, 0, sequence)
+    )
+
+
+def requests_of(producer, random):
+    """Yield five requests, each with the expected error codes."""
+    sequences = [0] * PARTITIONS
+    for _ in range(5):
+        batches, codes = [], []
+        for partition in random.sample(range(PARTITIONS), 2):
+            topic, sequence, code = "t", sequences[partition], 0
+            batch = batch_of(producer, sequence)
+            match random.randrange(30) if sequence else None:
+                case 0:
+                    batch = batch_of(producer, sequence - 2)  # a duplicate
+                case 1:
+                    batch, code = batch_of(producer, sequence + 2), ErrorCode.OUT_OF_ORDER_SEQUENCE
+                case 2:
+                    batch, code = batch[:-1] + b"?", ErrorCode.CORRUPT_BATCH
+                case 3:
+                    topic, code = "missing", ErrorCode.UNKNOWN_TOPIC
+                case _:
+                    sequences[partition] += 2
+            batches.append(ProducePartition(topic, partition, batch))
+            codes.append(code)
+        yield batches, codes
+
+
+async def start(cluster):
+    async with AsyncAdmin(cluster.address, random=cluster.random) as admin:
+        await admin.create_topic("t", partitions=PARTITIONS)
+    node = cluster.machines[1].broker.node
+    return node, [Client(node) for _ in range(PRODUCERS)]
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_each_acknowledged_batch_is_stored_once_and_survives_a_power_loss(seed):
+    cluster, random = SimulatedCluster(seed, brokers=1), Random(seed)
+
+    def check(node, stored):
+        for (partition, batch), offset in stored.items():
+            assert node.store.read(node.logs["t", partition], offset, 1)[12:] == batch[12:]
+        logs = [node.logs["t", each] for each in range(PARTITIONS)]
+        assert sum(log.next_offset for log in logs) == 2 * len(stored)
+        assert sum(log.size_bytes for log in logs) == sum(len(batch) for _, batch in stored)
+
+    async def program():
+        node, clients = await start(cluster)
+        expected, stored = {client: [] for client in clients}, {}
+        for number, client in enumerate(clients):
+            twin = Client(node)  # retries the first request after a reconnection
+            for batches, codes in requests_of(number, random):
+                for each in (client,) if twin.sent else (client, twin):
+                    each.send(batches)
+                    expected.setdefault(each, []).extend(zip(batches, codes, strict=True))
+        assert clients[-1].connection.is_held
+        for client, wanted in expected.items():
+            for (sent, code), result in zip(wanted, await client.results(), strict=True):
+                assert result.error == code
+                if not code:
+                    assert stored.setdefault(sent[1:], result.base_offset) == result.base_offset
+        check(node, stored)
+        cluster.kill(1, power_loss=True)
+        cluster.start(1)
+        await cluster.ready()
+        check(cluster.machines[1].broker.node, stored)
+
+    cluster.run(program)
+
+
+def test_a_failed_write_appends_nothing_and_can_be_retried():
+    cluster = SimulatedCluster(1, brokers=1)
+
+    async def program():
+        node, clients = await start(cluster)
+        for number, client in enumerate(clients):
+            client.send([ProducePartition("t", 0, batch_of(number, 0))])
+        held = [client for client in clients if client.connection.is_held]
+        disk = cluster.machines[1].disk
+        disk.capacity_bytes = 1
+        assert len(held) > PRODUCERS // 2
+        assert all([(await client.results())[0].error for client in held])
+        assert node.logs["t", 0].next_offset == 2 * (PRODUCERS - len(held))
+        disk.capacity_bytes = None
+        await asyncio.sleep(30)
+        for number, client in enumerate(clients):
+            client.send([ProducePartition("t", 0, batch_of(number, 0))])
+        offsets = [(await client.results())[1].base_offset for client in clients]
+        assert sorted(offsets) == list(range(0, 2 * PRODUCERS, 2))
+
+    cluster.run(program)
