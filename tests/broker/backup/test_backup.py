@@ -113,6 +113,10 @@ def test_large_record_and_settings_are_restored(tmp_path: Path) -> None:
         assert admin.describe_topic("t").config["flush_ms"] == "5"
         ran(new, "restore", url, "--topic", "t", "--as", "u", "--yes")
         assert admin.describe_topic("u").config["kafka.preallocate"] == "true"
+    with EmbeddedBroker(config_for(tmp_path / "small", request_bytes_max=2 << 20)) as small:
+        refused = streambus("restore", url, "--yes", address=small.address)
+        assert refused.returncode
+        assert b"request_bytes_max" in refused.stderr
 
 
 def test_cluster_is_restored_byte_for_byte(url: str, tmp_path: Path) -> None:

@@ -45,6 +45,8 @@ from streambus_protocol.errors import UnsupportedVersionError
 CLIENT_NAME = "streambus-client-python"
 RESPONSE_BYTES_MAX = 2 * FRAME_BYTES_MAX
 """The largest accepted response. One batch always fits, regardless of fetch limits."""
+_DEFAULT_REQUEST_BYTES_MAX = 16 * 1024 * 1024
+"""A broker with this limit accepts larger imports."""
 
 CLOSED_IN_HANDSHAKE = (
     "the broker closed it at once: it may be at a limit (connections_max, "
@@ -149,7 +151,7 @@ class ConnectionCore:
         Raises:
             ProtocolViolationError: the client and the broker have no common version of this
                 request.
-            RecordTooLargeError: a produce request exceeds the broker's limit. If it were sent, the
+            RecordTooLargeError: a request with records exceeds the broker's limit. If sent, the
                 broker would close the connection, which the client would mistake for a retriable
                 failure.
         """
@@ -160,11 +162,17 @@ class ConnectionCore:
         context = frame_context.get()
         flags = _TRACED if context else 0
         frame = encode_frame(api.key, version, flags, correlation_id, context + body)
-        if len(frame) > self.frame_bytes_max and api.key == ApiKey.PRODUCE:
+        if len(frame) > self.frame_bytes_max and self._is_limited(api.key):
             raise self.too_large(frame)
         if answered:
             self._waiting[correlation_id] = (api, version)
         return correlation_id, frame
+
+    def _is_limited(self, key: int) -> bool:
+        """Whether an API carries records, and ``frame_bytes_max`` applies to it."""
+        if key == ApiKey.IMPORT:
+            return self.frame_bytes_max != _DEFAULT_REQUEST_BYTES_MAX
+        return key == ApiKey.PRODUCE
 
     def too_large(self, frame: bytes) -> ClientError:
         """The error for a request that is longer than ``frame_bytes_max``."""
@@ -172,7 +180,7 @@ class ConnectionCore:
             ErrorCode.FRAME_TOO_LARGE,
             f"broker {self.address}",
             f"a request of {len(frame)} bytes exceeds request_bytes_max, {self.frame_bytes_max}; "
-            "split the record, or store it elsewhere and send a reference",
+            "raise that setting, split the record, or store it elsewhere and send a reference",
         )
 
     def expect(self, correlation_id: int, key: ApiKey) -> None:
