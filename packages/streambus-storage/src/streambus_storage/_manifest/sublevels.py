@@ -13,6 +13,7 @@ Rules:
 
 from __future__ import annotations
 
+import mmap
 from array import array
 from bisect import bisect_left, bisect_right
 from operator import le
@@ -37,6 +38,9 @@ _SAMPLE_STEP = 127
 _WINDOW_SAMPLES = 64
 """Extents are unpacked and sorted in windows of this many samples, or about 8,000 extents."""
 
+_FILTER_STEP = 1024
+"""Extents are removed from a run in steps of this many, which bounds temporary memory."""
+
 _FENCES_MAX = 2048
 _SEEKS_BEFORE_FENCES = 64
 """Number of seeks in a sorted run before a sparse index (`_Run.fences`) is built for the run.
@@ -44,17 +48,48 @@ _SEEKS_BEFORE_FENCES = 64
 Building the index costs about this many seeks, and many runs are replaced sooner.
 """
 
+_MAPPED_BYTES_MIN = 128 << 10
+"""Larger runs get their own memory mapping. Each flush replaces one, which fragments a heap."""
 
-class _Run(array):  # type: ignore[type-arg]  # not subscriptable in Python 3.11
-    """References to disjoint extents, in key order.
+
+class _Run:
+    """Disjoint extents in key order. A run changes only while its index is being built.
 
     Attributes:
+        references: The extents.
         fences: The ends of evenly spaced extents, unpacked, so that most of a seek runs in C.
         seeks: The number of seeks made before ``fences`` was built.
     """
 
-    fences: list[bytes] | None = None
-    seeks = 0
+    __slots__ = ("_buffer", "fences", "references", "seeks")
+
+    def __init__(self, capacity: int) -> None:
+        size = 8 * capacity
+        is_small = size < _MAPPED_BYTES_MIN
+        memory = bytearray(size) if is_small else mmap.mmap(-1, size, access=mmap.ACCESS_COPY)
+        self._buffer = memoryview(memory).cast("Q")
+        self._resize(0)
+
+    def _resize(self, length: int) -> None:
+        self.references = self._buffer[:length]
+        self.fences: list[bytes] | None = None
+        self.seeks = 0
+
+    def extend(self, references: memoryview | array[int]) -> None:
+        """Append extents."""
+        length = len(self.references)
+        self._resize(length + len(references))
+        self.references[length:] = references
+
+    def insert(self, number: int, positions: list[int]) -> None:
+        """Insert each extent of a table before the given position."""
+        buffer, end = self._buffer, len(self.references)
+        self._resize(end + len(positions))
+        for index in reversed(range(len(positions))):
+            at = positions[index]
+            buffer[at + index + 1 : end + index + 1] = buffer[at:end]
+            buffer[at + index] = number << _INDEX_BITS | index
+            end = at
 
 
 class SortedExtents(NamedTuple):
@@ -77,14 +112,15 @@ class Sublevels:
         heights: Maps table numbers to sublevels. Tables in the lowest sublevel are omitted.
     """
 
-    __slots__ = ("_extents", "_levels", "_runs", "heights", "tables")
+    __slots__ = ("_capacity", "_extents", "_levels", "_runs", "heights", "tables")
 
     def __init__(self) -> None:
         self.tables: dict[int, TableMeta] = {}
         self.heights: dict[int, int] = {}
         self._extents: dict[int, Extents] = {}
         self._levels: dict[int, int] = {}
-        self._runs = [_Run("Q")]  # oldest first
+        self._capacity = 0  # the number of extents in all tables
+        self._runs = [_Run(0)]  # oldest first
 
     @classmethod
     def of(
@@ -99,7 +135,9 @@ class Sublevels:
 
     def order(self) -> SortedExtents:
         """Return the order from which `of` restores this index."""
-        return SortedExtents(self._runs[0], sorted(self.heights))
+        lowest = array("Q")
+        lowest.frombytes(self._runs[0].references.cast("B"))
+        return SortedExtents(lowest, sorted(self.heights))
 
     def with_edit(
         self, removed: Collection[int], added: Collection[tuple[int, TableMeta]] = ()
@@ -119,7 +157,7 @@ class Sublevels:
     @property
     def extent_count(self) -> int:
         """The total number of key ranges (extents) that the tables occupy."""
-        return sum(map(len, self._runs))
+        return sum(len(run.references) for run in self._runs)
 
     def recency(self, number: int) -> tuple[int, int]:
         """Return a sort key that orders overlapping tables from oldest to newest."""
@@ -129,16 +167,16 @@ class Sublevels:
         """Yield the tables whose occupied key ranges (extents) contain ``key``, newest first."""
         for run in reversed(self._runs):
             at = self._seek(run, key)
-            if at < len(run) and self._lower(run[at]) <= key:
-                yield self.tables[run[at] >> _INDEX_BITS]
+            if at < len(run.references) and self._lower(run.references[at]) <= key:
+                yield self.tables[run.references[at] >> _INDEX_BITS]
 
     def overlapping(self, start: bytes, stop: bytes) -> Iterator[tuple[TableMeta, int]]:
         """Yield the table and index of each extent that overlaps [start, stop)."""
         for run in self._runs:
-            for at in range(self._seek(run, start), len(run)):
-                if self._lower(run[at]) >= stop:
+            for at in range(self._seek(run, start), len(run.references)):
+                if self._lower(run.references[at]) >= stop:
                     break
-                yield self.tables[run[at] >> _INDEX_BITS], run[at] & INDEX_MAX
+                yield self.tables[run.references[at] >> _INDEX_BITS], run.references[at] & INDEX_MAX
 
     def iter_sublevels(
         self, start: bytes, stop: bytes, *, reverse: bool
@@ -148,7 +186,11 @@ class Sublevels:
         Each iterator yields (table, lower, upper) for the run's key ranges within [start, stop).
         """
         for run in reversed(self._runs):
-            if run and start < self._upper(run[-1]) and self._lower(run[0]) < stop:
+            if (
+                run.references
+                and start < self._upper(run.references[-1])
+                and self._lower(run.references[0]) < stop
+            ):
                 yield self._walk(run, start, stop, reverse)
 
     def region(self, key: bytes) -> tuple[bool, bytes]:
@@ -156,10 +198,10 @@ class Sublevels:
         end = END_OF_KEYS
         for run in self._runs:
             at = self._seek(run, key)
-            if at < len(run):
-                lower = self._lower(run[at])
+            if at < len(run.references):
+                lower = self._lower(run.references[at])
                 if lower <= key:
-                    return True, min(end, self._upper(run[at]))
+                    return True, min(end, self._upper(run.references[at]))
                 end = min(end, lower)
         return False, end
 
@@ -168,27 +210,32 @@ class Sublevels:
     ) -> Iterator[tuple[TableMeta, bytes, bytes]]:
         if reverse:
             last = self._seek(run, stop)
-            if last == len(run) or self._lower(run[last]) >= stop:
+            if last == len(run.references) or self._lower(run.references[last]) >= stop:
                 last -= 1
             positions = range(last, -1, -1)
         else:
-            positions = range(self._seek(run, start), len(run))
+            positions = range(self._seek(run, start), len(run.references))
         for at in positions:
-            low, high = max(start, self._lower(run[at])), min(stop, self._upper(run[at]))
+            low, high = (
+                max(start, self._lower(run.references[at])),
+                min(stop, self._upper(run.references[at])),
+            )
             if low >= high:
                 return
-            yield self.tables[run[at] >> _INDEX_BITS], low, high
+            yield self.tables[run.references[at] >> _INDEX_BITS], low, high
 
     def _seek(self, run: _Run, key: bytes) -> int:
         """Return the position of the first extent that ends after ``key``."""
-        step = len(run) // _FENCES_MAX + 1
+        step = len(run.references) // _FENCES_MAX + 1
         if run.fences is None:
             run.seeks += 1
             if run.seeks < _SEEKS_BEFORE_FENCES:
-                return bisect_right(run, key, key=self._upper)
-            run.fences = list(map(self._upper, run[step - 1 :: step]))
+                return bisect_right(run.references, key, key=self._upper)
+            run.fences = list(map(self._upper, run.references[step - 1 :: step]))
         low = step * bisect_right(run.fences, key)
-        return bisect_right(run, key, low, min(len(run), low + step - 1), key=self._upper)
+        return bisect_right(
+            run.references, key, low, min(len(run.references), low + step - 1), key=self._upper
+        )
 
     def _lower(self, reference: int) -> bytes:
         return self._extents[reference >> _INDEX_BITS].lower(reference & INDEX_MAX)
@@ -203,6 +250,7 @@ class Sublevels:
             self.tables[table.number] = table
             self._extents[table.number] = table.key_ranges
             self._levels[table.number] = level
+        self._capacity = sum(map(len, self._extents.values()))
 
     def _derive(
         self, before: Sublevels, removed: set[int], added: Collection[tuple[int, TableMeta]]
@@ -213,7 +261,8 @@ class Sublevels:
         for number in removed:
             del self.tables[number], self._extents[number], self._levels[number]
         self._register(added)
-        self._runs = [before._without(before._runs[0], removed - before.heights.keys())]
+        self._runs = [self._new_run()]
+        before._copy_without(before._runs[0], removed - before.heights.keys(), self._runs[0])
         pending = (before.heights.keys() - removed) | {table.number for _, table in added}
         if len(added) > _INSERTS_MAX or not all(
             map(self._insert, sorted(pending, key=self.recency))
@@ -226,18 +275,19 @@ class Sublevels:
         count = sum(len(each) for number, each in self._extents.items() if number not in upper)
         if count != len(order.lowest) or not upper <= self.tables.keys():
             return False
-        self._runs = [_Run("Q", order.lowest)]
+        self._runs = [self._new_run()]
+        self._runs[0].extend(order.lowest)
         return all(map(self._insert, sorted(upper, key=self.recency)))
 
     def _build(self) -> None:
         """Build the index from scratch, placing each table above the older tables it overlaps."""
-        run = _Run("Q")
+        run = self._new_run()
         upper_tables: set[int] = set()
         max_upper = b""  # the largest upper bound of the preceding extents
         open_extents: list[tuple[bytes, int]] = []  # the ends and references of earlier extents
         for references, lowers, uppers in _windows(self._extents):
             order = sorted(range(len(lowers)), key=lowers.__getitem__)
-            run.fromlist([references[at] for at in order])
+            run.extend(array("Q", [references[at] for at in order]))
             ends = [max_upper] + [uppers[at] for at in order]
             if all(map(le, ends, [lowers[at] for at in order])):
                 del order[:-1]  # nothing overlaps, so only the last extent matters
@@ -251,26 +301,27 @@ class Sublevels:
                 open_extents.append((uppers[at], references[at]))
                 numbers = [reference >> _INDEX_BITS for _, reference in open_extents]
                 upper_tables.update(sorted(numbers, key=self.recency)[1:])
-        self._runs, self.heights = [self._without(run, upper_tables)], {}
+        self._runs, self.heights = [self._new_run()], {}
+        self._copy_without(run, upper_tables, self._runs[0])
         for number in sorted(upper_tables, key=self.recency):
             self._insert(number)
 
-    def _without(self, run: _Run, numbers: set[int]) -> _Run:
-        """Return ``run`` without the extents of some tables. Only their key range is examined."""
-        if not numbers:
-            return run
-        removed = [self._extents[number] for number in numbers]
-        first = bisect_left(run, min(each.lower(0) for each in removed), key=self._lower)
-        stop = bisect_left(run, max(each.upper(len(each) - 1) for each in removed), key=self._lower)
-        kept = _new_run(len(run) - sum(map(len, removed)))
-        with memoryview(run) as source, memoryview(kept) as target:
-            target[:first], at = source[:first], first
-            for reference in source[first:stop]:
-                if reference >> _INDEX_BITS not in numbers:
-                    target[at] = reference
-                    at += 1
-            target[at:] = source[stop:]
-        return kept
+    def _copy_without(self, run: _Run, numbers: set[int], target: _Run) -> None:
+        """Copy ``run``, except the extents of some tables. Only their key range is examined."""
+        source, first, stop = run.references, 0, 0
+        if removed := [self._extents[number] for number in numbers]:
+            first = bisect_left(source, min(each.lower(0) for each in removed), key=self._lower)
+            end = max(each.upper(len(each) - 1) for each in removed)
+            stop = bisect_left(source, end, key=self._lower)
+        target.extend(source[:first])
+        for at in range(first, stop, _FILTER_STEP):
+            part = source[at : min(stop, at + _FILTER_STEP)]
+            target.extend(array("Q", [each for each in part if each >> _INDEX_BITS not in numbers]))
+        target.extend(source[stop:])
+
+    def _new_run(self, placed: int = 0) -> _Run:
+        """Return an empty run with room for all extents but ``placed``."""
+        return _Run(self._capacity - placed)
 
     def _insert(self, number: int) -> bool:
         """Place a table above all tables it overlaps; return False if any of those is newer."""
@@ -284,16 +335,8 @@ class Sublevels:
                 return False
             self.heights[number] = height
         if height == len(self._runs):
-            self._runs.append(_Run("Q"))
-        old, begin = self._runs[height], 0
-        run = _new_run(len(old) + len(positions))
-        with memoryview(old) as source, memoryview(run) as target:
-            for index, at in enumerate(positions):
-                target[begin + index : at + index] = source[begin:at]
-                target[at + index] = number << _INDEX_BITS | index
-                begin = at
-            target[begin + len(positions) :] = source[begin:]
-        self._runs[height] = run
+            self._runs.append(self._new_run(self.extent_count))
+        self._runs[height].insert(number, positions)
         return True
 
     def _insert_positions(self, run: _Run, ranges: list[tuple[bytes, bytes]]) -> list[int] | None:
@@ -301,7 +344,7 @@ class Sublevels:
         positions = []
         for start, stop in ranges:
             at = self._seek(run, start)
-            if at < len(run) and self._lower(run[at]) < stop:
+            if at < len(run.references) and self._lower(run.references[at]) < stop:
                 return None
             positions.append(at)
         return positions
@@ -326,10 +369,3 @@ def _windows(tables: dict[int, Extents]) -> Iterator[tuple[list[int], list[bytes
                 bounds += extents.bounds(first, stop)
                 done[number] = stop
         yield references, bounds[::2], bounds[1::2]
-
-
-def _new_run(length: int) -> _Run:
-    """Allocate a run at once. Growing megabytes in steps would fragment the heap."""
-    run = _Run("Q", [0])
-    run *= length
-    return run

@@ -35,8 +35,8 @@ if TYPE_CHECKING:
     from streambus_storage._options import Options
     from streambus_storage._value_log import ValueLogMeta
 
-RAW_BYTES_PER_BLOCK = 1 << 20
-"""Approximate limit on the raw value bytes per block, which preserves read locality."""
+RAW_BYTES_PER_BLOCK = 1 << 19
+"""Approximate limit on the raw value bytes per block. A merge decodes a block of each input."""
 
 WRITE_BYTES = 1 << 20
 """Blocks are buffered up to this size, which takes a few hundred microseconds to write.
