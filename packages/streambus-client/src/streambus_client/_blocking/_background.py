@@ -227,7 +227,7 @@ class BackgroundSender:
             needs_sequencer = sender.needs_sequencer(now)
             for node in sender.ready_nodes(now):
                 self._spawn(node, f"streambus-producer-{node}")
-            waiter.acquire(blocking=False)
+            waiter.acquire(False)
             pause_s = sender.pause_s(now)
         self._notify_completed(callbacks or [])
         if self._stopping or not (callbacks is not None or topics or needs_sequencer):
@@ -273,7 +273,7 @@ class BackgroundSender:
             now = clock()
             call = None if self._stopping else sender.take(node, now)
             if call is None:
-                waiter.acquire(blocking=False)
+                waiter.acquire(False)
                 pause_s = sender.pause_s(now, node)
         if call is None:
             return self._wait_idle(waiter, pause_s)
@@ -305,7 +305,7 @@ class BackgroundSender:
         _pacer.enter(waiter)
         try:
             while True:
-                waiter.acquire(blocking=False)
+                waiter.acquire(False)
                 until = _pacer.ready_at(waiter)
                 if until > now:
                     with self._lock:
@@ -332,7 +332,7 @@ class BackgroundSender:
         sender, lock = self._core.sender, self._lock
         is_late = yield None
         while not (is_late or self._stopping or self._stop_requested):
-            if not lock.acquire(timeout=_LOCK_WAIT_S):
+            if not lock.acquire(True, _LOCK_WAIT_S):
                 break
             try:
                 now = time.monotonic()
@@ -355,9 +355,7 @@ class BackgroundSender:
         if not exchange.is_done or (yield None):
             return exchange
         # Reporting a failure may log, and log handlers are user code.
-        if not (
-            is_acknowledged(call, exchange.result) and self._lock.acquire(timeout=_LOCK_WAIT_S)
-        ):
+        if not (is_acknowledged(call, exchange.result) and self._lock.acquire(True, _LOCK_WAIT_S)):
             return exchange
         try:
             callbacks = self._core.sender.complete_call(call, exchange.result, time.monotonic())
@@ -383,9 +381,10 @@ class BackgroundSender:
 
     def _encode(self, call: ProduceCall) -> bool:
         """Encode the call's batches, failing unencodable ones; return whether any is left."""
-        for batch in list(call.batches):
+        codec = self._core.options.codec
+        for batch in call.batches.copy():
             try:
-                encode_pending(batch, self._core.options.codec)
+                encode_pending(batch, codec)
             except ClientError as error:
                 with self._lock:
                     callbacks = self._core.sender.fail_unencodable(call, batch, error)

@@ -6,7 +6,7 @@ import _thread
 import contextlib
 import math
 import time
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from streambus_client._arguments import (
     check_topic,
@@ -327,8 +327,15 @@ class SendingClient(Client):
             has_queued = self._core.accumulator.has_batches(where)
             self._submitted = not self._core.accumulator.empty
         if has_queued and stamp is None:
-            future = self._enqueue(
-                where.topic, value, key, where.partition, headers, timestamp_ms, size_bytes
+            pairs: Any = headers and list(zip(headers[::2], headers[1::2], strict=True))
+            future = self._submit(
+                where.topic,
+                value,
+                key,
+                where.partition,
+                pairs,
+                timestamp_ms,
+                has_trace_context=True,
             )
             return future.result().offset
         self._check_open()
@@ -362,33 +369,15 @@ class SendingClient(Client):
         partition: int | None,
         headers: Headers | None,
         timestamp_ms: int | None,
+        has_trace_context: bool = False,
     ) -> SendFuture:
-        if self._tracing is not None:
+        """Validate a record and append it to its batch, waiting for buffer space."""
+        if self._tracing is not None and not has_trace_context:
             headers = self._tracing.inject_context(headers)
-        may_burst = timestamp_ms is None and partition is None and self._may_burst
-        timestamp_ms = self._now_ms() if timestamp_ms is None else validate_timestamp(timestamp_ms)
+        time_ms = self._now_ms() if timestamp_ms is None else validate_timestamp(timestamp_ms)
         if partition is not None:
             partition = validate_partition(partition)
         size_bytes, flat_headers = validate_record(topic, value, key, headers)
-        return self._enqueue(
-            topic, value, key, partition, flat_headers, timestamp_ms, size_bytes, may_burst
-        )
-
-    def _enqueue(
-        self,
-        topic: str,
-        value: bytes | None,
-        key: bytes | None,
-        partition: int | None,
-        headers: FlatHeaders | None,
-        timestamp_ms: int,
-        size_bytes: int,
-        may_burst: bool = False,
-    ) -> SendFuture:
-        """Append a validated record to its batch, waiting for buffer space.
-
-        With ``may_burst``, the next records may use the fast path.
-        """
         core, background = self._core, self._background
         count = 0
         try:
@@ -398,7 +387,7 @@ class SendingClient(Client):
                         self._check_open()
                     self._submitted = True
                     added = core.submit(
-                        topic, value, key, partition, headers, timestamp_ms, size_bytes, count
+                        topic, value, key, partition, flat_headers, time_ms, size_bytes, count
                     )
                     if added is not None:
                         batch, index = added
@@ -407,10 +396,15 @@ class SendingClient(Client):
                         future._origin = (
                             batch.outcome,
                             batch.where,
-                            timestamp_ms,
+                            time_ms,
                             background.batch_completed,
                         )
-                        if index >= BURST_AFTER and may_burst:
+                        if (
+                            index >= BURST_AFTER
+                            and self._may_burst
+                            and timestamp_ms is None
+                            and partition is None
+                        ):
                             core.open_burst(
                                 batch, future, key, end_of_millisecond, time.monotonic, self._lock
                             )

@@ -442,14 +442,14 @@ def validate_record(
     if type(topic) is not str or not topic:
         check_topic(topic)  # hot path: call only if the topic is invalid
     size_bytes = RECORD_OVERHEAD_BYTES
-    if value is not None:
-        if type(value) is not bytes:
-            check_bytes("value", value)
+    if type(value) is bytes:
         size_bytes += len(value)
-    if key is not None:
-        if type(key) is not bytes:
-            check_bytes("key", key)
+    elif value is not None:
+        check_bytes("value", value)
+    if type(key) is bytes:
         size_bytes += len(key)
+    elif key is not None:
+        check_bytes("key", key)
     flat = None
     if headers:
         flat, headers_bytes = plain_headers(headers)

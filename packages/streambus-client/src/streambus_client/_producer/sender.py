@@ -199,8 +199,9 @@ class Sender:
         A batch that is already overdue is blocked on another loop, so it is rechecked after a short
         delay.
         """
-        waiting = self._accumulator.next_batches()
-        times = [batch.due_at for batch in waiting if self._loop_of(batch.where) == loop]
+        times = []
+        if waiting := self._accumulator.next_batches():
+            times = [batch.due_at for batch in waiting if self._loop_of(batch.where) == loop]
         if loop is None:
             times.append(self._accumulator.next_expiry())
         elif times:
@@ -228,14 +229,15 @@ class Sender:
 
     def take(self, node_id: int, now: float) -> ProduceCall | None:
         """Return a broker's next request; None if nothing is due or a request is in flight."""
-        if node_id in self._in_flight or not self._can_assign_sequence:
+        waiting = self._accumulator.next_batches()
+        if not waiting or node_id in self._in_flight or not self._can_assign_sequence:
             return None
         if self._backoff_until.get(node_id, 0.0) > now:
             return None
         accumulator, size_bytes_max = self._accumulator, self._options.batch_bytes_max
         batches: list[PendingBatch] = []
         oversized: list[PendingBatch] = []
-        for batch in accumulator.next_batches():
+        for batch in waiting:
             if batch.due_at <= now and self._cluster.leader(batch.where) == node_id:
                 (batches if batch.size_bytes <= size_bytes_max else oversized).append(batch)
         if len(batches) > 1:
@@ -246,6 +248,7 @@ class Sender:
             return None
         call = ProduceCall(node_id, [], 0, now, self._cluster.changes)
         room = self._request_bytes_max
+        room_min = max(size_bytes_max, room - _REQUEST_BYTES + 1)
         for batch in batches:
             if batch.size_bytes > room and call.batches:
                 continue
@@ -258,7 +261,7 @@ class Sender:
             self._assign_sequence(batch)
             call.size_bytes += batch.size_bytes
             room -= batch.size_bytes + _PER_PARTITION_BYTES
-            if room < size_bytes_max or self._request_bytes_max - room >= _REQUEST_BYTES:
+            if room < room_min:
                 break
         self._in_flight.add(node_id)
         return call
