@@ -84,6 +84,7 @@ class BackgroundSender:
         self._stopping = False
         self._stop_requested = False
         self._threads: dict[LoopId, threading.Thread] = {}
+        self._topics_to_refresh: set[str] = set()
 
     # --- Called by the producer -------------------------------------------------------------------
 
@@ -97,6 +98,11 @@ class BackgroundSender:
     def start_or_wake(self) -> None:
         """Start the threads, or wake them all, so that due batches are sent."""
         self.start()
+        self._wakeups.wake_all()
+
+    def refresh(self, topic: str) -> None:
+        """Refresh a topic's metadata while its batches are still sent. Call under the lock."""
+        self._topics_to_refresh.add(topic)
         self._wakeups.wake_all()
 
     def flush(self, timeout_s: float | None) -> bool:
@@ -223,7 +229,8 @@ class BackgroundSender:
         with self._lock:
             now = clock()
             callbacks = sender.expire(now)
-            topics = sender.topics_without_leader(now)
+            topics = sorted({*sender.topics_without_leader(now), *self._topics_to_refresh})
+            self._topics_to_refresh.clear()
             needs_sequencer = sender.needs_sequencer(now)
             for node in sender.ready_nodes(now):
                 self._spawn(node, f"streambus-producer-{node}")

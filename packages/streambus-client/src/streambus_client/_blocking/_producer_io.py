@@ -6,6 +6,7 @@ import _thread
 import contextlib
 import math
 import time
+from random import SystemRandom
 from typing import TYPE_CHECKING, Any
 
 from streambus_client._arguments import (
@@ -72,6 +73,8 @@ if TYPE_CHECKING:
     from streambus_protocol import ProducerStamp
 
 _new_tuple = tuple.__new__
+_REFRESH_SHARES = 0.55, 0.95
+"""The range of ages, as fractions of the maximum, at which metadata in use is refreshed."""
 
 
 class SendingClient(Client):
@@ -98,7 +101,9 @@ class SendingClient(Client):
         )
         checks_leader = self._options.retries_max != 0
         self._overdue_s = min(OVERDUE_S if checks_leader else math.inf, self._response_timeout_s)
-        self._core = ProducerCore(self._session, self._options)
+        # Producers that start together must not all refresh their metadata at the same moment.
+        refresh_share = SystemRandom().uniform(*_REFRESH_SHARES)
+        self._core = ProducerCore(self._session, self._options, refresh_share)
         self._background = BackgroundSender(self._core, self._runner)
         self._fast_paths = FastPaths(self._runner, self._core)
         self._sequencers: list[Sequencer] = []  # idle sequencers
@@ -476,13 +481,18 @@ class SendingClient(Client):
     def _cached_partition_count(self, topic: str, partition: int | None) -> int:
         """Return the partition count, from cached metadata if it includes the partition.
 
-        Stale metadata is refreshed in the background, so an outage does not block the caller.
+        Metadata is refreshed in the background, so an outage does not block the caller. Batches
+        wait for the refresh only if the metadata has expired.
         """
         cluster = self._session.cluster
         route = cluster.topics.get(topic)
-        if route and not route.stale and time.monotonic() > self._core.fresh_until(topic):
+        if route and not route.stale and (now := time.monotonic()) > self._core.refresh_at(topic):
             with self._lock:
-                cluster.mark_stale(topic)
+                if now > self._core.fresh_until(topic):
+                    cluster.mark_stale(topic)
+                elif not route.is_refreshing:
+                    route.is_refreshing = True
+                    self._background.refresh(topic)
         count = cluster.partition_count(topic) or 0
         if (partition or 0) < count:
             return count

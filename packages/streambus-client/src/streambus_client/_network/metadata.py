@@ -34,12 +34,14 @@ class TopicRoute:
         fetched_at: when the metadata arrived, in seconds.
         stale: whether a response has shown this entry to be outdated, so that it must be refreshed
             before use.
+        is_refreshing: whether a refresh ahead of this entry's expiry has been requested.
     """
 
     topic_id: bytes
     partitions: tuple[WirePartition, ...]
     fetched_at: float
     stale: bool = False
+    is_refreshing: bool = False
 
 
 SMALL_CLUSTER_BROKERS = 3

@@ -99,7 +99,7 @@ class Run(NamedTuple):
 
 
 _Route = tuple[int, float, dict[int, TopicPartition]]
-"""A topic's partition count, the expiry of its metadata, and the partitions used so far."""
+"""A topic's partition count, the time to refresh its metadata, and the partitions used so far."""
 
 
 class ProducerCore:
@@ -108,6 +108,7 @@ class ProducerCore:
     Args:
         session: the client's session.
         options: the producer's options.
+        refresh_share: the fraction of its maximum age at which metadata is due for a refresh.
 
     Attributes:
         bursts: the lock-free buffers for appending to open batches, by topic; see
@@ -115,7 +116,10 @@ class ProducerCore:
         new_sequencer: obtains a sequencer for submitted batches, within a deadline.
     """
 
-    def __init__(self, session: Session, options: ProducerOptions) -> None:
+    def __init__(
+        self, session: Session, options: ProducerOptions, refresh_share: float = 1.0
+    ) -> None:
+        self._refresh_share = refresh_share
         self.session = session
         session.auto_create_topics = True
         self.options = options
@@ -156,14 +160,21 @@ class ProducerCore:
         route = cluster.topics.get(topic)
         return math.inf if route is None else route.fetched_at + cluster.age_s_max(self._age_s_max)
 
+    def refresh_at(self, topic: str) -> float:
+        """When to refresh a topic's metadata, in seconds; infinite if none is cached."""
+        cluster = self.session.cluster
+        route = cluster.topics.get(topic)
+        age_s = cluster.age_s_max(self._age_s_max) * self._refresh_share
+        return math.inf if route is None else route.fetched_at + age_s
+
     def cached_partition_count(self, topic: str, partition: int | None) -> int:
         """A topic's partition count; 0 if its metadata has expired or lacks the named partition."""
-        count, fresh_until, _ = self._routes.get(topic) or self._route(topic)
-        return count if (partition or 0) < count and self.session.clock() <= fresh_until else 0
+        count, refresh_at, _ = self._routes.get(topic) or self._route(topic)
+        return count if (partition or 0) < count and self.session.clock() <= refresh_at else 0
 
     def _route(self, topic: str) -> _Route:
         count = self.session.cluster.partition_count(topic) or 0
-        route: _Route = count, self.fresh_until(topic), {}
+        route: _Route = count, self.refresh_at(topic), {}
         if count:
             self._routes[topic] = route
         return route
@@ -192,10 +203,10 @@ class ProducerCore:
         """
         clock, accumulator = self.session.clock, self.accumulator
         now = clock()
-        cached_count, fresh_until, partitions = self._routes.get(topic) or self._route(topic)
+        cached_count, refresh_at, partitions = self._routes.get(topic) or self._route(topic)
         if not count:
             count = cached_count
-            if now > fresh_until or (partition or 0) >= count:
+            if now > refresh_at or (partition or 0) >= count:
                 return None
         if not accumulator.has_room(size_bytes):
             return None

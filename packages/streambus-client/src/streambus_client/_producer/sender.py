@@ -224,7 +224,8 @@ class Sender:
         The retry deadline is short, because other batches may be ready to send. The per-attempt
         timeout is long enough for a high-latency broker, unless a batch expires first.
         """
-        attempt_s = min(self._session.attempt_s, self._accumulator.next_expiry() - now)
+        expiry_s = min(self._accumulator.next_expiry() - now, self._options.delivery_timeout_s)
+        attempt_s = min(self._session.attempt_s, expiry_s)
         return now + _LEADER_REFRESH_S, max(attempt_s, _LEADER_REFRESH_S)
 
     def take(self, node_id: int, now: float) -> ProduceCall | None:
