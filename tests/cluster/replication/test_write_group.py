@@ -5,6 +5,7 @@ from random import Random
 
 import pytest
 
+from streambus_broker.http.local_connection import LocalConnection
 from streambus_broker.network.connection import Connection
 from streambus_broker.testing import SimulatedCluster
 from streambus_client import AsyncAdmin
@@ -46,6 +47,9 @@ class Client(asyncio.Transport):
 
     def is_closing(self):
         return False
+
+    def abort(self):
+        pass
 
     def pause_reading(self):
         pass
@@ -150,5 +154,23 @@ def test_a_failed_write_appends_nothing_and_can_be_retried():
             client.send([ProducePartition("t", 0, batch_of(number, 0))])
         offsets = [(await client.results())[1].base_offset for client in clients]
         assert sorted(offsets) == list(range(0, 2 * PRODUCERS, 2))
+
+    cluster.run(program)
+
+
+def test_an_internal_error_in_a_console_request_does_not_stop_syncs():
+    cluster = SimulatedCluster(1, brokers=1)
+
+    async def program():
+        _, clients = await start(cluster)
+        for number, client in enumerate(clients):
+            client.send([ProducePartition("t", 0, batch_of(number, 0))])
+        console = LocalConnection(cluster.machines[1].broker, None, "127.0.0.1")
+        # A batch that is not bytes raises TypeError in the group, which aborts its connections.
+        request = ProduceRequest(ACKS_ALL, 30_000, (ProducePartition("t", 0, [0] * 100),))
+        with pytest.raises(TimeoutError):
+            async with asyncio.timeout(1):
+                await console.request(request, ProduceResponse)
+        assert not clients[0].responses[1].partitions[0].error
 
     cluster.run(program)

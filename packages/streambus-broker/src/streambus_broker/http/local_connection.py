@@ -42,6 +42,9 @@ class _NullTransport(asyncio.Transport):
         """Return False: a local connection never closes."""
         return False
 
+    def abort(self) -> None:
+        """Do nothing: there is no socket to close."""
+
 
 class _LocalCall(Call):
     """A request whose response stays in this process."""
@@ -57,7 +60,7 @@ class _LocalCall(Call):
 
     @property
     def size_bytes(self) -> int:
-        """The request's encoded size; needed only if the caller has a quota."""
+        """The request's encoded size; computed only when it is needed."""
         return len(encode_message(self._request, self.version))
 
     def finish(self, message: Any) -> bytes:
