@@ -138,7 +138,7 @@ and assignments. Only these differences are allowed:
 - `__consumer_offsets` is a read-only view of [`__coordination`](../formats/coordination.md).
   Reading it needs an ACL or the grant `read __coordination`. It shows offset commits and deletions
   for all groups, but no group membership and no tombstones for deleted topics. Groups map to
-  different partitions than in Kafka.
+  different partitions than in Kafka. Every user can list and describe it.
 - There is no `__transaction_state`.
 - Some requests that Kafka refuses are served: OffsetCommit before version 9 from a KIP-848 member,
   a write without AddPartitionsToTxn in a producer's first transaction, and a change of both SCRAM
