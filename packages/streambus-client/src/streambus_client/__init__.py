@@ -54,7 +54,8 @@ if TYPE_CHECKING:
     from streambus_client._blocking._transactions import Transaction
     from streambus_client._cli._json_records import record_as_json
     from streambus_client._cli._positions import parse_time
-    from streambus_client._group.options import ConsumerHealth, Retry
+    from streambus_client._group.options import ConsumerHealth
+    from streambus_client._group.retries import GiveUp, Retry, RetryAfter, current_attempt
     from streambus_client._health.assessment import assess_cluster
     from streambus_client._health.report import ClusterFacts, ClusterHealth, HealthProblem
     from streambus_client._security import Security
@@ -108,6 +109,7 @@ __all__ = [
     "ConsumerHealth",
     "CopyProgress",
     "Election",
+    "GiveUp",
     "GroupInfo",
     "GroupListing",
     "GroupPartitionInfo",
@@ -131,6 +133,7 @@ __all__ = [
     "ReplicaDifference",
     "ReplicaMove",
     "Retry",
+    "RetryAfter",
     "Security",
     "SendFuture",
     "SendManyFuture",
@@ -144,12 +147,16 @@ __all__ = [
     "Waiting",
     "__version__",
     "assess_cluster",
+    "current_attempt",
     "parse_time",
     "record_as_json",
 ]
 
 _HOMES = {
-    "Retry": "streambus_client._group.options",
+    "GiveUp": "streambus_client._group.retries",
+    "Retry": "streambus_client._group.retries",
+    "RetryAfter": "streambus_client._group.retries",
+    "current_attempt": "streambus_client._group.retries",
     "MemberInfo": "streambus_client._admin.groups",
     "GroupPartitionInfo": "streambus_client._admin.groups",
     "GroupListing": "streambus_client._admin.groups",

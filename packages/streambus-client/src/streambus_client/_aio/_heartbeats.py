@@ -29,7 +29,8 @@ if TYPE_CHECKING:
     from contextlib import AbstractAsyncContextManager
 
     from streambus_client._aio._consumer_io import AsyncFetchingClient
-    from streambus_client._group.options import GroupOptions, OnPartitions, Order, Retry
+    from streambus_client._group.options import GroupOptions, OnPartitions, Order
+    from streambus_client._group.retries import Retry
     from streambus_client._group.workers import Task
     from streambus_client._types import Record, TopicPartition
 

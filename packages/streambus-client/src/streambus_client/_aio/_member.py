@@ -24,7 +24,8 @@ if TYPE_CHECKING:
     from contextlib import AbstractAsyncContextManager
 
     from streambus_client._aio._heartbeats import AsyncDeadLetterSink
-    from streambus_client._group.options import ConsumerHealth, GroupOptions, Order, Retry
+    from streambus_client._group.options import ConsumerHealth, GroupOptions, Order
+    from streambus_client._group.retries import Retry
     from streambus_client._options import ClientOptions, ConsumerOptions, Start
     from streambus_client._types import Record, RecordColumns
 

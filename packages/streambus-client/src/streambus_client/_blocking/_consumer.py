@@ -31,8 +31,8 @@ if TYPE_CHECKING:
         ConsumerHealth,
         OnPartitions,
         Order,
-        Retry,
     )
+    from streambus_client._group.retries import Retry
     from streambus_client._security import Security
     from streambus_client._types import Record, RecordColumns, TopicPartition
 

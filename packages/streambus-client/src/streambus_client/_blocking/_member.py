@@ -36,8 +36,8 @@ if TYPE_CHECKING:
         GroupOptions,
         OnPartitions,
         Order,
-        Retry,
     )
+    from streambus_client._group.retries import Retry
     from streambus_client._group.workers import Task
     from streambus_client._options import ClientOptions, ConsumerOptions, Start
     from streambus_client._types import Record, RecordColumns

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Literal, TypeAlias
 
 from streambus_client._arguments import check_function, validate_duration
+from streambus_client._group.retries import Retry
 from streambus_client._types import TopicPartition
 from streambus_client.errors import InvalidArgumentError
 
@@ -92,33 +93,6 @@ def _check_name(argument: str, value: object, characters_max: int) -> None:
         raise InvalidArgumentError(
             argument, f"has {len(value)} characters; use 1 to {characters_max}"
         )
-
-
-@dataclass(frozen=True, slots=True)
-class Retry:
-    """The retry policy of ``run`` for a handler that raises.
-
-    Attributes:
-        attempts: the total number of attempts, including the first.
-        wait_ms: the delay before the second attempt, doubled after each failure.
-        wait_ms_max: the maximum delay.
-    """
-
-    attempts: int = 5
-    wait_ms: float = 100
-    wait_ms_max: float = 30_000
-
-    def __post_init__(self) -> None:
-        if type(self.attempts) is not int or self.attempts < 1:
-            raise InvalidArgumentError("attempts", f"is {self.attempts!r}; use 1 or more")
-        wait_ms = validate_duration("wait_ms", self.wait_ms)
-        if not validate_duration("wait_ms_max", self.wait_ms_max) >= wait_ms:
-            raise InvalidArgumentError("wait_ms_max", "is below wait_ms")
-
-    def wait_s(self, failures: int) -> float:
-        """How long to wait after this many failures, in seconds."""
-        nominal_ms: float = self.wait_ms * 2.0 ** min(failures - 1, 60)
-        return min(nominal_ms, self.wait_ms_max) / 1000
 
 
 def check_run(handler: object, order: object, retry: object, dead_letters: object) -> None:

@@ -24,7 +24,8 @@ if TYPE_CHECKING:
     from collections.abc import Hashable, Iterable
 
     from streambus_client._consumer.membership import Claim
-    from streambus_client._group.options import Order, Retry
+    from streambus_client._group.options import Order
+    from streambus_client._group.retries import Retry
     from streambus_client._types import Record, TopicPartition
 
 WINDOW_PER_WORKER = 100
