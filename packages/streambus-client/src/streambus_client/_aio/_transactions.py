@@ -18,8 +18,8 @@ from streambus_client._group.dead_letters import (
     DeadLetterInput,
     dead_letter_options,
 )
+from streambus_client._group.letter_format import letter_forms
 from streambus_client._group.transaction_input import TransactionInput
-from streambus_client._group.workers import dead_letter_headers
 from streambus_client._producer.transactions import (
     NO_OFFSETS,
     TransactionCore,
@@ -31,6 +31,7 @@ from streambus_client.errors import (
     ClientClosedError,
     ClientError,
     InvalidArgumentError,
+    RecordTooLargeError,
     TransactionAbortedError,
     TransactionStateError,
 )
@@ -275,16 +276,22 @@ class AsyncDeadLetterProducer(AsyncSendingClient):
         Raises:
             ClientError: the write failed; the record will be redelivered.
         """
-        consumer, headers = self._consumer, dead_letter_headers(task, error)
+        consumer = self._consumer
+        forms = letter_forms(task.record, self._group.options.group, task.failures, error)
         consume = partial(DeadLetterInput, task=task)
         async with self._transaction_lock:
             while self._group.membership.owns(task.claim):
                 try:
                     async with new_transaction(self, consumer, consume) as transaction:
-                        value, key = task.record.value, task.record.key
+                        key, value, headers = forms[0]
                         await transaction.send(self._topic, value, key=key, headers=headers)
                 except TransactionAbortedError:
                     continue
+                except RecordTooLargeError:
+                    del forms[0]
+                    if forms:
+                        continue
+                    raise
                 except REASSIGNMENT_ERRORS:
                     return
                 return

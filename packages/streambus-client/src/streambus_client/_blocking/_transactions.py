@@ -19,8 +19,8 @@ from streambus_client._group.dead_letters import (
     DeadLetterInput,
     dead_letter_options,
 )
+from streambus_client._group.letter_format import letter_forms
 from streambus_client._group.transaction_input import TransactionInput
-from streambus_client._group.workers import dead_letter_headers
 from streambus_client._producer.transactions import (
     NO_OFFSETS,
     TransactionCore,
@@ -32,6 +32,7 @@ from streambus_client.errors import (
     ClientClosedError,
     InvalidArgumentError,
     OtherProcessError,
+    RecordTooLargeError,
     TransactionAbortedError,
     TransactionStateError,
 )
@@ -328,7 +329,8 @@ class DeadLetterProducer(SendingClient):
             ClientError: the write failed; the record will be redelivered.
         """
         consumer = self._consumer
-        member, headers = consumer._require_member(), dead_letter_headers(task, error)
+        member = consumer._require_member()
+        forms = letter_forms(task.record, member.group.options.group, task.failures, error)
         consume = partial(DeadLetterInput, task=task)
         with self._transaction_lock:
             while True:
@@ -337,10 +339,15 @@ class DeadLetterProducer(SendingClient):
                         return
                 try:
                     with new_transaction(self, consumer, consume) as transaction:
-                        value, key = task.record.value, task.record.key
+                        key, value, headers = forms[0]
                         transaction.send(self._topic, value, key=key, headers=headers)
                 except TransactionAbortedError:
                     continue
+                except RecordTooLargeError:
+                    del forms[0]
+                    if forms:
+                        continue
+                    raise
                 except REASSIGNMENT_ERRORS:
                     return
                 return

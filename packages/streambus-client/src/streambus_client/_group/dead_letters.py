@@ -52,7 +52,7 @@ def dead_letter_options() -> ProducerOptions:
     """The producer options for dead letters."""
     return ProducerOptions.make(
         acks="all",
-        compression="none",
+        compression="zstd",
         partitioner="xxhash",
         linger_ms=0,
         batch_bytes_max=512 * 1024,

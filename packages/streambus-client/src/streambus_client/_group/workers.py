@@ -168,19 +168,3 @@ def check_start(topics: Iterable[str], dead_letters: str | None, *, running: boo
             f"is {dead_letters!r}, which this consumer reads: a failing record would loop for"
             "ever; use another topic",
         )
-
-
-def dead_letter_headers(task: Task, error: BaseException) -> list[tuple[str, bytes | None]]:
-    """A dead letter's headers: the original headers, its source position, and the error."""
-    record = task.record
-    details = {
-        "streambus.topic": record.topic,
-        "streambus.partition": str(record.partition),
-        "streambus.offset": str(record.offset),
-        "streambus.attempts": str(task.failures),
-        "streambus.error": f"{type(error).__name__}: {error}"[:1000],
-    }
-    return [
-        *record.headers,
-        *((name, text.encode(errors="backslashreplace")) for name, text in details.items()),
-    ]

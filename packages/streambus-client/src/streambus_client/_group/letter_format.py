@@ -1,0 +1,113 @@
+"""The format of a dead letter, for the workers that write it and for replay. Pure.
+
+A dead letter has the failed record's key, value and headers, followed by headers that begin with
+``streambus.topic`` and describe the failure. A *pointer* replaces a letter that is too large: it
+has only the key and those headers, and replay reads the record from its topic.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, NamedTuple
+
+from xxhash import xxh3_128_digest
+
+from streambus_client._types import TopicPartition
+from streambus_protocol import HEADERS_MAX
+
+if TYPE_CHECKING:
+    from streambus_client._types import Record
+
+_TOPIC = "streambus.topic"
+_PARTITION = "streambus.partition"
+_OFFSET = "streambus.offset"
+_GROUP = "streambus.group"
+_TIMESTAMP = "streambus.timestamp"
+_POINTER = "streambus.pointer"
+_REPLAY_GROUP = "streambus.replay.group"
+_REPLAY_TIMESTAMP = "streambus.replay.timestamp"
+_ERROR_CHARACTERS_MAX = 1000
+_POINTER_KEY_BYTES_MAX = 1024
+
+
+class Content(NamedTuple):
+    """The parts of a record that its producer supplies."""
+
+    key: bytes | None
+    value: bytes | None
+    headers: tuple[tuple[str, bytes | None], ...]
+
+
+class DeadLetter(NamedTuple):
+    """A parsed dead letter.
+
+    Attributes:
+        source: The failed record's partition.
+        offset: The failed record's offset.
+        group: The group whose handler failed; None in letters of older releases.
+        timestamp_ms: The failed record's timestamp; None in letters of older releases.
+        content: The failed record, unless the letter is a pointer.
+        digest: In a pointer, the `value_digest` of the failed record; otherwise None.
+    """
+
+    source: TopicPartition
+    offset: int
+    group: str | None
+    timestamp_ms: int | None
+    content: Content
+    digest: bytes | None
+
+
+def letter_forms(record: Record, group: str, attempts: int, error: BaseException) -> list[Content]:
+    """The forms of a record's dead letter, to be tried in order until one is small enough."""
+    texts = {
+        _TOPIC: record.topic,
+        _PARTITION: str(record.partition),
+        _OFFSET: str(record.offset),
+        "streambus.attempts": str(attempts),
+        "streambus.error": f"{type(error).__name__}: {error}"[:_ERROR_CHARACTERS_MAX],
+        _GROUP: group,
+        _TIMESTAMP: str(record.timestamp_ms),
+    }
+    details = [(name, text.encode(errors="backslashreplace")) for name, text in texts.items()]
+    whole = Content(record.key, record.value, (*record.headers, *details))
+    key = record.key
+    if key is not None and len(key) > _POINTER_KEY_BYTES_MAX:
+        key = xxh3_128_digest(key)
+    # The value is not None, which a compacted topic would treat as a tombstone.
+    pointer = Content(key, b"", (*details, (_POINTER, value_digest(record))))
+    return [whole, pointer] if len(whole.headers) <= HEADERS_MAX else [pointer]
+
+
+def value_digest(record: Record) -> bytes:
+    """Hash a record's value, because a re-created topic has another record at the same offset."""
+    return xxh3_128_digest(record.value or b"").hex().encode()
+
+
+def parse_letter(record: Record) -> DeadLetter | None:
+    """Parse a record of a dead letter topic; None if it is not a dead letter."""
+    starts = [index for index, (name, _) in enumerate(record.headers) if name == _TOPIC]
+    if not starts:
+        return None
+    start = starts[-1]  # the failed record may have been a dead letter itself
+    details = {name: value for name, value in record.headers[start:] if value is not None}
+    try:
+        letter = DeadLetter(
+            source=TopicPartition(details[_TOPIC].decode(), int(details[_PARTITION])),
+            offset=int(details[_OFFSET]),
+            group=details[_GROUP].decode() if _GROUP in details else None,
+            timestamp_ms=int(details[_TIMESTAMP]) if _TIMESTAMP in details else None,
+            content=Content(record.key, record.value, record.headers[:start]),
+            digest=details.get(_POINTER),
+        )
+    except (KeyError, ValueError):
+        return None
+    return letter if 0 <= letter.offset < 2**63 else None
+
+
+def replay_forms(original: Content, group: str, timestamp_ms: int | None) -> list[Content]:
+    """The forms of a replayed record: with the replay headers and, if they do not fit, without."""
+    headers = [each for each in original.headers if each[0] != _REPLAY_GROUP]
+    if timestamp_ms is not None and all(name != _REPLAY_TIMESTAMP for name, _ in headers):
+        headers.append((_REPLAY_TIMESTAMP, b"%d" % timestamp_ms))
+    marked = original._replace(headers=(*headers, (_REPLAY_GROUP, group.encode())))
+    return [form for form in (marked, original) if len(form.headers) <= HEADERS_MAX]
