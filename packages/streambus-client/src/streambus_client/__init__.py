@@ -54,6 +54,10 @@ if TYPE_CHECKING:
     from streambus_client._blocking._transactions import Transaction
     from streambus_client._cli._json_records import record_as_json
     from streambus_client._cli._positions import parse_time
+    from streambus_client._codecs.avro import Avro
+    from streambus_client._codecs.base import Codec
+    from streambus_client._codecs.json import Json
+    from streambus_client._codecs.topic import Nullable, Topic
     from streambus_client._group.options import ConsumerHealth
     from streambus_client._group.retries import GiveUp, Retry, RetryAfter, current_attempt
     from streambus_client._health.assessment import assess_cluster
@@ -92,6 +96,7 @@ __all__ = [
     "AsyncSendManyFuture",
     "AsyncTransaction",
     "AuditCheck",
+    "Avro",
     "BackupStatus",
     "BrokerCircuit",
     "BrokerHealth",
@@ -104,6 +109,7 @@ __all__ = [
     "ClusterInfo",
     "ClusterMember",
     "ClusterSetting",
+    "Codec",
     "ComponentStatus",
     "Consumer",
     "ConsumerHealth",
@@ -117,10 +123,12 @@ __all__ = [
     "HealthProblem",
     "ImportPosition",
     "Importer",
+    "Json",
     "LinkStatus",
     "LinkTopic",
     "LogSlice",
     "MemberInfo",
+    "Nullable",
     "PartitionInfo",
     "PartitionOffsets",
     "PartitionTrouble",
@@ -138,6 +146,7 @@ __all__ = [
     "SendFuture",
     "SendManyFuture",
     "Timestamp",
+    "Topic",
     "TopicDescription",
     "TopicListing",
     "TopicPartition",
@@ -153,6 +162,11 @@ __all__ = [
 ]
 
 _HOMES = {
+    "Avro": "streambus_client._codecs.avro",
+    "Codec": "streambus_client._codecs.base",
+    "Json": "streambus_client._codecs.json",
+    "Nullable": "streambus_client._codecs.topic",
+    "Topic": "streambus_client._codecs.topic",
     "GiveUp": "streambus_client._group.retries",
     "Retry": "streambus_client._group.retries",
     "RetryAfter": "streambus_client._group.retries",

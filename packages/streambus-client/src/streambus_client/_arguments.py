@@ -11,13 +11,13 @@ import operator
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, TypeAlias
 
-from streambus_client._types import TopicPartition
+from streambus_client._types import ReadableTopic, TopicPartition
 from streambus_client.errors import InvalidArgumentError
 from streambus_protocol import flatten_headers
 from streambus_protocol.errors import InvalidRecordError
 
 if TYPE_CHECKING:
-    from streambus_client._types import Headers
+    from streambus_client._types import HeadersLike, TopicLike
 
 FlatHeaders: TypeAlias = Sequence[str | bytes | None]
 """Headers as they are stored: name, value, name, value."""
@@ -109,6 +109,30 @@ def check_topic(topic: Any) -> None:
         raise InvalidArgumentError("topic", f"is {topic!r}, not a name")
 
 
+def topic_name(topic: TopicLike) -> str:
+    """Return the name of a ``Topic``; return any other value unchanged, to be validated later."""
+    return topic.name if isinstance(topic, ReadableTopic) else topic
+
+
+def topic_names(topics: Any) -> Any:
+    """Apply `topic_name` to one topic, or to each of several."""
+    if isinstance(topics, str | bytes) or not isinstance(topics, Iterable):
+        return topic_name(topics)
+    return list(map(topic_name, topics))
+
+
+def encode_str(argument: str, value: Any) -> Any:
+    """Encode a string as UTF-8; return any other value unchanged, to be validated later.
+
+    Raises:
+        InvalidArgumentError: the string has a lone surrogate.
+    """
+    try:
+        return value.encode() if isinstance(value, str) else value
+    except UnicodeEncodeError as error:
+        raise InvalidArgumentError(argument, f"cannot be encoded as UTF-8: {error}") from error
+
+
 def _is_encodable(value: str) -> bool:
     """Whether a string can be encoded, which rules out lone surrogates."""
     try:
@@ -193,33 +217,52 @@ def check_bytes(argument: str, value: Any) -> None:
     raise InvalidArgumentError(argument, f"is {type(value).__name__}, not bytes{advice}")
 
 
-def validate_column(argument: str, column: Any) -> Sequence[bytes | None]:
-    """Validate and copy a column of keys or values.
+def check_column(argument: str, column: Any) -> None:
+    """Reject a value that cannot be a column of keys or values.
 
     Raises:
-        InvalidArgumentError: the value is not a collection of bytes or None.
+        InvalidArgumentError: the value is not a collection.
     """
     if isinstance(column, str | bytes) or not isinstance(column, Iterable):
         raise InvalidArgumentError(
             argument, f"is {type(column).__name__}; use a list with one entry for each record"
         )
+
+
+def validate_column(
+    argument: str, column: Any, *, takes_str: bool = False
+) -> Sequence[bytes | None]:
+    """Validate and copy a column of keys or values; with ``takes_str``, encode its strings.
+
+    Raises:
+        InvalidArgumentError: the value is not a collection of bytes or None.
+    """
+    check_column(argument, column)
     validated = tuple(column)
     if not set(map(type, validated)) <= _BYTES_OR_NONE:
+        if takes_str:
+            validated = tuple(encode_str(argument, each) for each in validated)
         for index, value in enumerate(validated):
             check_bytes(f"{argument}[{index}]", value)
     return validated
 
 
-def validate_headers(headers: Headers) -> FlatHeaders:
+def validate_headers(headers: HeadersLike) -> FlatHeaders:
     """Validate and flatten headers, given as pairs or as a mapping.
 
     Raises:
-        InvalidArgumentError: a name is not a str, or a value neither bytes nor None.
+        InvalidArgumentError: a name is not a str, or a value is not str, bytes or None.
     """
     try:
-        if type(headers) is tuple or type(headers) is list or not isinstance(headers, Mapping):
-            return flatten_headers(headers)
-        return flatten_headers(headers.items())
+        pairs: Any = headers
+        if type(pairs) is not tuple and type(pairs) is not list:
+            pairs = pairs.items() if isinstance(pairs, Mapping) else list(pairs)
+        try:
+            return flatten_headers(pairs)
+        except InvalidRecordError:  # strings are the second choice, so that bytes pay nothing
+            if any(isinstance(pair, str) for pair in pairs):  # "id" would unpack as a pair
+                raise
+            return flatten_headers([(name, encode_str("headers", each)) for name, each in pairs])
     except InvalidRecordError as error:
         raise InvalidArgumentError("headers", f"cannot be used: {error}") from error
     except (TypeError, ValueError) as error:
@@ -266,8 +309,8 @@ def validate_partitions(partitions: Any) -> tuple[TopicPartition, ...]:
     for each in partitions:
         if not isinstance(each, tuple | list) or len(each) != 2:
             raise InvalidArgumentError("partitions", f"has {each!r}; use pairs, as {_PAIR}")
-        check_topic(each[0])
-        validated.append(TopicPartition(each[0], validate_partition(each[1])))
+        check_topic(name := topic_name(each[0]))
+        validated.append(TopicPartition(name, validate_partition(each[1])))
     return tuple(validated)
 
 

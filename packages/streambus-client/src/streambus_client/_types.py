@@ -4,13 +4,46 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Literal, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Any, Generic, Literal, NamedTuple, TypeAlias
 
 if TYPE_CHECKING:
+    from typing_extensions import TypeVar
+
     from streambus_client._waits import Waiting
+
+    K = TypeVar("K", default=bytes | None)
+    V = TypeVar("V", default=bytes | None)
+    K_co = TypeVar("K_co", covariant=True, default=bytes | None)
+    V_co = TypeVar("V_co", covariant=True, default=bytes | None)
+else:  # only type checkers need the defaults, which `typing` lacks before Python 3.13
+    from typing import TypeVar
+
+    K, V = TypeVar("K"), TypeVar("V")
+    K_co, V_co = TypeVar("K_co", covariant=True), TypeVar("V_co", covariant=True)
 
 Headers = Sequence[tuple[str, bytes | None]] | Mapping[str, bytes | None]
 """Record headers: ordered (name, value) pairs, in which names may repeat; or a dict."""
+HeadersLike = Sequence[tuple[str, str | bytes | None]] | Mapping[str, str | bytes | None]
+"""Headers as producers accept them: a ``str`` value is sent as UTF-8."""
+
+
+class ReadableTopic(Generic[K_co, V_co]):
+    """The base class of ``Topic``. It is covariant, so a consumer can read several types."""
+
+    __slots__ = ("_name",)
+    _name: str
+
+    @property
+    def name(self) -> str:
+        """The topic's name."""
+        return self._name
+
+    def __str__(self) -> str:
+        return self._name
+
+
+TopicLike: TypeAlias = str | ReadableTopic[Any, Any]
+"""A topic's name, or a ``Topic``."""
 
 
 class TopicPartition(NamedTuple):
@@ -56,8 +89,8 @@ class RecordRange(NamedTuple):
     record_count: int
 
 
-class Record(NamedTuple):
-    """One consumed record.
+class Record(NamedTuple, Generic[K_co, V_co]):
+    """One consumed record. Key and value are bytes or None, unless a ``Topic`` declares types.
 
     Attributes:
         topic: the topic that it was read from.
@@ -73,12 +106,21 @@ class Record(NamedTuple):
     partition: int
     offset: int
     timestamp_ms: int
-    key: bytes | None
-    value: bytes | None
+    key: K_co
+    value: V_co
     headers: tuple[tuple[str, bytes | None], ...]
 
+    def header(self, name: str) -> str | None:
+        """Return the last header of this name as text; None if it is missing or has no value.
 
-class RecordColumns(NamedTuple):
+        Raises:
+            UnicodeDecodeError: the value is not UTF-8; read binary values from ``headers``.
+        """
+        value = dict(self.headers).get(name)
+        return None if value is None else value.decode()
+
+
+class RecordColumns(NamedTuple, Generic[K_co, V_co]):
     """A batch of consumed records, stored as columns; all columns have the same length.
 
     Attributes:
@@ -95,17 +137,32 @@ class RecordColumns(NamedTuple):
     partition: int
     offsets: Sequence[int]
     timestamps_ms: Sequence[int]
-    keys: Sequence[bytes | None]
-    values: Sequence[bytes | None]
+    keys: Sequence[K_co]
+    values: Sequence[V_co]
     headers: Sequence[tuple[tuple[str, bytes | None], ...]] | None
 
-    def records(self) -> Iterator[Record]:
+    def records(self) -> Iterator[Record[K_co, V_co]]:
         """Iterate over the batch's records."""
         headers = self.headers or [()] * len(self.values)
         for offset, timestamp_ms, key, value, pairs in zip(
             self.offsets, self.timestamps_ms, self.keys, self.values, headers, strict=True
         ):
             yield Record(self.topic, self.partition, offset, timestamp_ms, key, value, pairs)
+
+
+def columns_of(records: Sequence[Record[K, V]]) -> RecordColumns[K, V]:
+    """Convert one or more records of a partition to columns."""
+    topics, partitions, offsets, times_ms, keys, values, pairs = zip(*records, strict=True)
+    span = range(offsets[0], offsets[-1] + 1)
+    return RecordColumns(
+        topics[0],
+        partitions[0],
+        span if len(span) == len(offsets) else offsets,
+        times_ms,
+        keys,
+        values,
+        pairs if any(pairs) else None,
+    )
 
 
 class Timestamp(NamedTuple):

@@ -15,7 +15,7 @@ from streambus_protocol import ErrorCode
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from streambus_client._types import TopicPartition
+    from streambus_client._types import Record, TopicPartition
 
 
 class ClientError(Exception):
@@ -57,6 +57,30 @@ class InputError(InvalidArgumentError):
     def __init__(self, argument: str, problem: str) -> None:
         super().__init__(argument, problem)
         self.problem = problem
+
+
+class EncodeError(InvalidArgumentError):
+    """A key or value does not fit the type that its ``Topic`` declares; nothing was sent."""
+
+
+class DecodeError(ClientError):
+    """A record does not fit the types that its ``Topic`` declares.
+
+    The error is delivered in place of that one record: reading again continues after it. The
+    codec's error is the ``__cause__``.
+
+    Attributes:
+        topic: the record's topic.
+        partition: the record's partition.
+        offset: the record's offset.
+        record: the record, with key and value as bytes.
+    """
+
+    def __init__(self, record: Record, part: str, problem: str) -> None:
+        self.record = record
+        self.topic, self.partition, self.offset = record[:3]
+        where = f"{self.topic}[{self.partition}] at offset {self.offset}"
+        super().__init__(f"cannot decode the {part} of {where}: {problem}")
 
 
 class ClientClosedError(ClientError):

@@ -8,9 +8,9 @@ from __future__ import annotations
 import datetime as dt
 import math
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
-from streambus_client._arguments import check_topic, validate_partitions
+from streambus_client._arguments import check_topic, topic_names, validate_partitions
 from streambus_client._consumer.fetcher import Fetcher
 from streambus_client._consumer.offsets import list_offsets
 from streambus_client._network.operations import (
@@ -289,13 +289,13 @@ class ConsumerCore:
                 reader.seek(found[where])
 
 
-def validate_topics(topics: str | Sequence[str]) -> tuple[str, ...]:
+def validate_topics(topics: object) -> tuple[str, ...]:
     """Validate and deduplicate topic names.
 
     Raises:
         InvalidArgumentError: no topic is named.
     """
-    given: Any = topics  # callers without a type checker can pass anything
+    given = topic_names(topics)
     single = isinstance(given, str) or not isinstance(given, Iterable)
     names = (given,) if single else tuple(given)
     if not names or not all(type(name) is str and name for name in names):

@@ -1,0 +1,86 @@
+"""The async consumer's decoding of typed topics.
+
+The fetcher and the group handle only bytes. Records are decoded just before they are returned.
+Records that cannot be returned yet are *unread*: put back as if they had never been taken.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from streambus_client._aio._driver import AsyncClient
+from streambus_client._types import ReadableTopic, columns_of
+from streambus_client.errors import DecodeError
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from streambus_client._typed.decoder import Decoder
+    from streambus_client._types import Record, RecordColumns
+
+
+class AsyncDecodingClient(AsyncClient):
+    """Decodes records, and fetches the schemas that they need."""
+
+    _decoder: Decoder | None = None  # None until the consumer is given a `Topic`
+
+    def _declare_types(self, topics: Iterable[Any]) -> None:
+        """Remember the types of the `Topic` objects among these; plain names change nothing."""
+        typed: list[Any] = [each for each in topics if isinstance(each, ReadableTopic)]
+        if typed:
+            from streambus_client._typed.decoder import Decoder  # only typed consumers need it
+
+            self._decoder = self._decoder or Decoder()
+            self._decoder.add(typed)
+
+    def _unread(self, records: list[Record]) -> None:
+        """Put back the last of the records that the current call has taken."""
+        raise NotImplementedError
+
+    async def _decode_record(self, record: Record) -> Record[Any, Any]:
+        """Decode a record for a handler; may be called concurrently.
+
+        Raises:
+            DecodeError: the record is invalid, and a retry cannot help.
+            ClientError: its schema cannot be read. The record must not become a dead letter.
+        """
+        if self._decoder is None:
+            return record
+        while isinstance(decoded := self._decoder.decode(record), int):
+            await self._fetch_schema(decoded, record)
+        return decoded
+
+    async def _decode_taken(self, records: list[Record]) -> list[Any]:
+        """Decode records in place up to the first obstacle, unread the rest, and return the list.
+
+        If the first record needs a schema, that is fetched and the result is empty. No record is
+        held during the request, so neither a cancellation nor a concurrent commit can lose one.
+
+        Raises:
+            DecodeError: the first record is invalid. It alone counts as delivered.
+        """
+        assert self._decoder is not None
+        raw = records[:]
+        try:
+            decoded = self._decoder.decode_prefix(raw)
+        except BaseException as error:
+            del records[1 if isinstance(error, DecodeError) else 0 :]
+            self._unread(raw[len(records) :])
+            raise
+        records[:] = [] if isinstance(decoded, int) else decoded
+        if len(records) < len(raw):
+            self._unread(raw[len(records) :])
+        if isinstance(decoded, int):
+            await self._fetch_schema(decoded, raw[0])
+        return records
+
+    async def _decode_columns(self, columns: RecordColumns) -> RecordColumns[Any, Any] | None:
+        """Like `_decode_taken`, for a batch; None takes the place of an empty list."""
+        records = await self._decode_taken(list(columns.records()))
+        return columns_of(records) if records else None
+
+    async def _fetch_schema(self, schema_id: int, record: Record) -> None:
+        assert self._decoder is not None
+        fetch = partial(self._decoder.fetch, self._session, schema_id, record)
+        await self._run_shared(("schema", schema_id), lambda: self._run(fetch()))

@@ -1,0 +1,59 @@
+"""The async producer's encoding of typed topics and of ``str`` keys."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from streambus_client._aio._driver import AsyncClient
+from streambus_client._arguments import check_column, encode_str
+from streambus_client._types import ReadableTopic
+
+if TYPE_CHECKING:
+    from streambus_client._codecs.base import Schema
+    from streambus_client._options import ClientOptions, ProducerOptions
+    from streambus_client._typed.encoder import Encoder
+
+
+class AsyncEncodingClient(AsyncClient):
+    """Converts keys and values to bytes, and registers a topic's schemas on its first use."""
+
+    _options: ProducerOptions
+
+    def __init__(self, options: ClientOptions) -> None:
+        self._encoders: dict[str, Encoder] = {}
+        self._frames: dict[tuple[str, Schema], bytes] = {}
+        super().__init__(options)
+
+    async def _encode(self, topic: Any, value: Any, key: Any) -> tuple[str, Any, Any]:
+        """Return a record's topic name, value and key as they are sent."""
+        if not isinstance(topic, ReadableTopic):
+            return topic, value, encode_str("key", key)
+        encoder = await self._encoder(topic)
+        return topic.name, encoder.value.encode(value), encoder.key.encode(key)
+
+    async def _encode_many(self, topic: Any, values: Any, keys: Any) -> tuple[str, Any, Any]:
+        """Like `_encode`, for the columns of a typed topic."""
+        check_column("values", values)
+        encoder = await self._encoder(topic)
+        if keys is None:
+            encoder.key.encode(None)  # raises if the topic requires keys
+        else:
+            check_column("keys", keys)
+            keys = list(map(encoder.key.encode, keys))
+        return topic.name, list(map(encoder.value.encode, values)), keys
+
+    async def _encoder(self, topic: Any) -> Encoder:
+        encoder = self._encoders.get(topic.name)
+        if encoder is None or encoder.topic is not topic:
+            register = partial(self._register, topic)
+            encoder = await self._run_shared(topic, register)
+        return encoder
+
+    async def _register(self, topic: Any) -> Encoder:
+        from streambus_client._typed.encoder import Encoder  # only typed producers need it
+
+        encoder, deadline = Encoder(topic), self._deadline(self._options.delivery_timeout_s)
+        await self._run(encoder.register(self._session, self._frames, deadline))
+        self._encoders[topic.name] = encoder
+        return encoder

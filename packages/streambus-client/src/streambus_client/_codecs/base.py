@@ -1,0 +1,105 @@
+"""The codec interface, and the codecs that need no library."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from importlib import import_module
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
+
+from streambus_client.errors import InvalidArgumentError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+T = TypeVar("T")
+
+
+class Schema(NamedTuple):
+    """A schema as the registry stores it.
+
+    Attributes:
+        kind: ``AVRO``, ``JSON`` or ``PROTOBUF``.
+        text: the schema's text; for Protobuf, a file descriptor in base64.
+        references: the name and the schema of each import.
+    """
+
+    kind: str
+    text: str
+    references: tuple[tuple[str, Schema], ...] = ()
+
+
+class Codec(ABC, Generic[T]):
+    """Converts a topic's keys or values to bytes and back; subclass it for your own format.
+
+    Both methods may be called from several threads, and more than once for a record. They never
+    receive None: see ``Nullable``.
+    """
+
+    @abstractmethod
+    def encode(self, value: T, /) -> bytes:
+        """Serialize a value. The producer reports any exception as an ``EncodeError``."""
+
+    @abstractmethod
+    def decode(self, data: bytes, /) -> T:
+        """Deserialize a value. The consumer reports any exception as a ``DecodeError``."""
+
+
+class SchemaCodec(Codec[T]):
+    """A codec for a format that the registry knows. Its public methods handle no framing.
+
+    Attributes:
+        _schema: the schema to register; None to write without framing.
+        _preamble: the bytes between the schema id and the encoded value.
+        _needs_writer_schema: whether framed data can be decoded only with its writer's schema.
+        _reads_unframed: whether unframed data is accepted; it must never start with a zero byte.
+    """
+
+    _schema: Schema | None
+    _preamble = b""
+    _needs_writer_schema = True
+    _reads_unframed = True
+
+    def _reader(self, writer: Schema) -> Callable[[bytes], T]:  # noqa: ARG002 - for subclasses
+        """Return a function that decodes the bytes after the id of this writer's schema."""
+        return self.decode
+
+
+class BytesCodec(Codec[bytes]):
+    """Passes bytes through."""
+
+    def encode(self, value: bytes, /) -> bytes:
+        check_instance(value, bytes)
+        return value
+
+    def decode(self, data: bytes, /) -> bytes:
+        return data
+
+
+class StrCodec(Codec[str]):
+    """UTF-8, like Kafka's ``StringSerializer``."""
+
+    def encode(self, value: str, /) -> bytes:
+        check_instance(value, str)
+        return value.encode()
+
+    def decode(self, data: bytes, /) -> str:
+        return data.decode()
+
+
+def check_instance(value: object, expected: type) -> None:
+    """Raise TypeError unless the value has the expected type."""
+    if not isinstance(value, expected):
+        raise TypeError(f"expected {expected.__name__}, got {type(value).__name__}")
+
+
+def import_extra(module: str, extra: str, user: str) -> Any:
+    """Import an optional library.
+
+    Raises:
+        InvalidArgumentError: it is not installed.
+    """
+    try:
+        return import_module(module)
+    except ImportError as error:
+        problem = f"needs {module}: install it, or the extra streambus-client[{extra}]"
+        raise InvalidArgumentError(user, problem) from error

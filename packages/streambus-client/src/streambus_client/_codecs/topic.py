@@ -1,0 +1,101 @@
+"""A topic's name together with the types of its keys and values."""
+
+from __future__ import annotations
+
+from types import NoneType, UnionType
+from typing import Any, Union, get_args, get_origin
+
+from streambus_client._arguments import check_topic
+from streambus_client._codecs.base import BytesCodec, Codec, StrCodec, T
+from streambus_client._types import K, ReadableTopic, V
+from streambus_client.errors import InvalidArgumentError
+
+
+def _codec_for(argument: str, declared: Any) -> Codec[Any]:
+    """Choose the codec for a declared type."""
+    if isinstance(declared, Codec):
+        return declared
+    if declared is bytes:
+        return BytesCodec()
+    if declared is str:
+        return StrCodec()
+    from streambus_client._codecs import json, models, protobuf
+
+    if isinstance(declared, type) and issubclass(declared, Codec):
+        advice = f"pass an instance, as {declared.__name__}(...)"
+    elif protobuf.is_message(declared):
+        return protobuf.Protobuf(declared)
+    elif models.is_model(declared):
+        return json.Json(declared)
+    elif get_origin(declared) in (Union, UnionType) and NoneType in get_args(declared):
+        advice = "write Nullable(X) for X | None"
+    else:
+        advice = (
+            "use str, bytes, a dataclass, a pydantic, msgspec or Protobuf class, Json(...),"
+            " Avro(...) or a Codec"
+        )
+    raise InvalidArgumentError(argument, f"is {declared!r:.80}; {advice}")
+
+
+class Nullable(Codec[T | None]):
+    """Allows None in addition to a type: for tombstones, or for records without a key.
+
+    Args:
+        of: a type or codec, as for ``Topic``.
+    """
+
+    def __init__(self, of: type[T] | Codec[T], /) -> None:
+        codec = _codec_for("the argument of Nullable", of)
+        self._codec: Codec[Any] = codec._codec if isinstance(codec, Nullable) else codec
+
+    def encode(self, value: T | None, /) -> bytes:
+        """Serialize a value other than None."""
+        return self._codec.encode(value)
+
+    def decode(self, data: bytes, /) -> T:
+        """Deserialize a value other than None."""
+        value: T = self._codec.decode(data)
+        return value
+
+
+RAW = Nullable(bytes)
+"""The codec of a key or value whose type is not declared."""
+
+
+class Topic(ReadableTopic[K, V]):
+    """A topic with typed keys and values; clients accept it wherever they accept a topic's name.
+
+    It holds no connection, so it can be a module constant that all clients share.
+
+    Args:
+        name: the topic's name.
+        key: the type of the keys; by default, bytes or None. Takes the same forms as ``value``.
+        value: the type of the values; by default, bytes or None. Use ``str``, ``bytes``, a
+            generated Protobuf class, or a ``Codec`` such as ``Avro(Order)``. A dataclass, pydantic
+            model or msgspec struct means ``Json(...)`` of it. Only ``Nullable(...)`` allows None.
+
+    Raises:
+        InvalidArgumentError: the name or a type is invalid, or a needed library is not installed.
+    """
+
+    __slots__ = ("_key", "_value")
+
+    def __init__(
+        self,
+        name: str,
+        *,
+        key: type[K] | Codec[K] = RAW,  # type: ignore[assignment]  # K defaults to RAW's type
+        value: type[V] | Codec[V] = RAW,  # type: ignore[assignment]  # V defaults to RAW's type
+    ) -> None:
+        check_topic(name)
+        self._name = name
+        self._key: Codec[K] = _codec_for("key", key)
+        self._value: Codec[V] = _codec_for("value", value)
+
+    def __repr__(self) -> str:
+        return f"Topic({self._name!r})"
+
+
+def unwrap(codec: Codec[Any]) -> tuple[Codec[Any], bool]:
+    """Return the codec for values other than None, and whether None is allowed."""
+    return (codec._codec, True) if isinstance(codec, Nullable) else (codec, False)

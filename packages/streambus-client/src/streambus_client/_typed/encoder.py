@@ -1,0 +1,70 @@
+"""Converts a producer's keys and values to bytes."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from streambus_client._arguments import encode_str
+from streambus_client._codecs.base import SchemaCodec
+from streambus_client._codecs.topic import RAW, unwrap
+from streambus_client._typed.registry import register
+from streambus_client.errors import EncodeError, SchemaRegistryError
+
+if TYPE_CHECKING:
+    from streambus_client._codecs.base import Codec, Schema
+    from streambus_client._codecs.topic import Topic
+    from streambus_client._network.operations import Operation, Session
+
+
+class Encoder:
+    """Encodes the records of one typed topic for one producer; call `register` first."""
+
+    def __init__(self, topic: Topic[Any, Any]) -> None:
+        self.topic = topic
+        self.key = _PartEncoder(topic.name, "key", topic._key)
+        self.value = _PartEncoder(topic.name, "value", topic._value)
+
+    def register(
+        self, session: Session, frames: dict[tuple[str, Schema], bytes], deadline: float
+    ) -> Operation[None]:
+        """Register the topic's schemas; ``frames`` caches the results by subject and schema."""
+        for part in (self.key, self.value):
+            codec, subject = part.codec, f"{self.topic.name}-{part.name}"
+            if not isinstance(codec, SchemaCodec) or (schema := codec._schema) is None:
+                continue
+            if (subject, schema) not in frames:
+                try:
+                    frames[subject, schema] = yield from register(
+                        session, subject, schema, deadline
+                    )
+                except SchemaRegistryError as error:
+                    error.add_note(f"while registering the schema of subject {subject!r}")
+                    raise
+            part.prefix = frames[subject, schema] + codec._preamble
+
+
+class _PartEncoder:
+    """Encodes either the keys or the values."""
+
+    def __init__(self, topic: str, name: str, codec: Codec[Any]) -> None:
+        self.name = name
+        self.codec, self._nullable = unwrap(codec)
+        self.prefix = b""
+        self._topic = topic
+        self._takes_str = name == "key" and codec is RAW  # as with a plain topic name
+
+    def encode(self, value: Any) -> bytes | None:
+        try:
+            if value is None:
+                if self._nullable:
+                    return None
+                raise TypeError(
+                    f"got None; pass a {self.name}, or declare {self.name}=Nullable(...)"
+                )
+            data = self.codec.encode(encode_str("key", value) if self._takes_str else value)
+            if not isinstance(data, bytes):
+                raise TypeError(f"the codec returned {type(data).__name__}, not bytes")
+        except Exception as error:
+            problem = f"cannot be encoded for topic {self._topic!r}: {error}"
+            raise EncodeError(self.name, problem) from error
+        return self.prefix + data
