@@ -11,15 +11,17 @@ from typing import TYPE_CHECKING, Self
 
 import anyio
 
+from streambus_client._aio._callers import counted
 from streambus_client._aio._member import AsyncMemberClient
 from streambus_client._aio._producer_io import AsyncSendingClient
+from streambus_client._aio._signal import Signal
 from streambus_client._group.dead_letters import (
     REASSIGNMENT_ERRORS,
     DeadLetterInput,
     dead_letter_options,
 )
 from streambus_client._group.letter_format import letter_forms
-from streambus_client._group.transaction_input import TransactionInput
+from streambus_client._group.transaction_input import TransactionInput, check_may_wait
 from streambus_client._producer.transactions import (
     NO_OFFSETS,
     TransactionCore,
@@ -69,6 +71,23 @@ class AsyncTransactionClient(AsyncSendingClient):
             self._core.accumulator.close_all()  # the buffer is full: send the held batches
         await super()._wait_for_space(size_bytes)
 
+    async def take_turn(self, ticket: Signal, *, nested: bool) -> None:
+        """Wait until the earlier transactions have ended; ``pass_turn`` must follow."""
+        turns = self.transactions.turns
+        turns.join(ticket, nested=nested)
+        if turns.first() is not ticket and not await ticket.wait(turns.timeout_s):
+            raise turns.timeout_error()
+        self._check_open()
+
+    def pass_turn(self, ticket: Signal) -> None:
+        """End a transaction or its wait, and wake the next transaction."""
+        turns = self.transactions.turns
+        if turns.first() is ticket and self.transactions.is_open:
+            self.transactions.reset()
+        turns.leave(ticket)
+        if isinstance(following := turns.first(), Signal):
+            following.notify()
+
     async def commit(
         self, consumer: AsyncMemberClient | None, consumption: TransactionInput | None
     ) -> None:
@@ -82,7 +101,7 @@ class AsyncTransactionClient(AsyncSendingClient):
         consumed = NO_OFFSETS
         if consumer is not None and consumption is not None:
             await consumer._run(consumption.block_commits())
-            consumed = consumption.offsets()
+            consumed = consumption.offsets(has_output=self.transactions.has_written)
         self._check_open()
         try:
             await self._run(self.transactions.commit(consumed, deadline))
@@ -113,7 +132,12 @@ class AsyncTransactionClient(AsyncSendingClient):
                 with contextlib.suppress(ClientError), anyio.CancelScope(shield=True):
                     await self.abort()
         finally:
-            await super()._shutdown()
+            try:
+                await super()._shutdown()
+            finally:
+                for ticket in self.transactions.turns.tickets():
+                    assert isinstance(ticket, Signal)
+                    ticket.notify()
 
 
 class AsyncTransaction:
@@ -142,7 +166,9 @@ class AsyncTransaction:
         self._consume = consume
         self._consumption: TransactionInput | None = None
         self._state = _NOT_BEGUN
-        self._sending = 0  # calls of `send` that have not returned
+        self._ticket = Signal()
+        self._calls = 0  # of `send`, awaited or not
+        self._returns = 0  # calls of `send` that have returned or raised
 
     async def __aenter__(self) -> Self:
         client, consumer = self._client, self._consumer
@@ -151,18 +177,24 @@ class AsyncTransaction:
         if self._state != _NOT_BEGUN:
             raise TransactionStateError("a transaction can only be used once: begin a new one")
         group = None if consumer is None else consumer._require_member().group
-        client.transactions.begin("" if group is None else group.options.group)
         if group is not None:
-            try:
+            check_may_wait(group, self._consume)
+        self._state = "is waiting for its turn"
+        try:
+            await client.take_turn(self._ticket, nested=self._producer._plain_sends.in_block())
+            client.transactions.begin("" if group is None else group.options.group)
+            if group is not None:
                 self._consumption = self._consume(group)
                 self._consumption.begin()
-            except BaseException:
-                client.transactions.reset()
-                raise
+        except BaseException:
+            self._state = _NOT_BEGUN
+            client.pass_turn(self._ticket)
+            raise
         self._state = ""
         self._producer._plain_sends.enter()
         return self
 
+    @counted
     async def send(
         self,
         topic: str,
@@ -182,15 +214,14 @@ class AsyncTransaction:
             InvalidArgumentError, RecordTooLargeError: the record is invalid, and was not added.
             TopicNotFoundError, PartitionNotFoundError: the record was not added.
         """
-        self._check()
-        self._sending += 1
         try:
+            self._check()
             # Checked again after every wait: a late record would join the next transaction.
             await self._client._submit(
                 topic, value, key, partition, headers, timestamp_ms, self._check
             )
         finally:
-            self._sending -= 1
+            self._returns += 1
 
     def _check(self) -> None:
         if self._state:
@@ -208,11 +239,11 @@ class AsyncTransaction:
             if exc_type is not None:
                 await self._abort()
                 return
-            if self._sending:
+            if self._calls > self._returns:
                 await self._abort()
                 raise TransactionStateError(
-                    "the transaction is aborted, because another task was still sending: "
-                    "await each send within the block"
+                    "the transaction is aborted, because a `send` was not awaited, or another task "
+                    "was still sending: await each send within the block"
                 )
             try:
                 await self._client.commit(self._consumer, self._consumption)
@@ -227,9 +258,9 @@ class AsyncTransaction:
             else:
                 self.committed = True
                 if self._consumption is not None:
-                    self._consumption.on_committed(self._client._session.clock())
+                    self._consumption.end(True, self._client._session.clock())
         finally:
-            self._client.transactions.reset()
+            self._client.pass_turn(self._ticket)
 
     async def _abort(self, error: BaseException | None = None) -> None:
         """Try to abort the transaction; a commit that raised may already have taken effect."""

@@ -14,13 +14,14 @@ from streambus_client._blocking._background import BackgroundSender
 from streambus_client._blocking._member import MemberClient
 from streambus_client._blocking._produce_exchange import ProduceExchange
 from streambus_client._blocking._producer_io import SendingClient
+from streambus_client._blocking._signal import Signal
 from streambus_client._group.dead_letters import (
     REASSIGNMENT_ERRORS,
     DeadLetterInput,
     dead_letter_options,
 )
 from streambus_client._group.letter_format import letter_forms
-from streambus_client._group.transaction_input import TransactionInput
+from streambus_client._group.transaction_input import TransactionInput, check_may_wait
 from streambus_client._producer.transactions import (
     NO_OFFSETS,
     TransactionCore,
@@ -102,9 +103,11 @@ class TransactionClient(SendingClient):
         super()._init_process_state()
         self.transactions = TransactionCore(self._session, self._core, self._delivery_timeout_s)
         self._background = _TransactionBackground(self._core, self._runner, self.transactions)
+        self.turn_passed = Signal(self._lock)
 
     def _force_close(self) -> None:
         self._closed = True
+        self.turn_passed.notify()
         try:
             self._background.finish(math.inf)
         finally:
@@ -114,6 +117,17 @@ class TransactionClient(SendingClient):
         with self._lock:
             self._core.accumulator.close_all()  # the buffer is full: send the held batches
         super()._wait_for_space(size_bytes)
+
+    def take_turn(self, ticket: object) -> None:
+        """Wait until the earlier transactions have ended."""
+        turns = self.transactions.turns
+        with self._lock:
+            turns.join(ticket, nested=self._plain_sends.in_block(), thread=threading.get_ident())
+        if not self.turn_passed.wait_for(
+            lambda: turns.first() is ticket or self._closed, turns.timeout_s
+        ):
+            raise turns.timeout_error()
+        self._check_open()
 
     def commit(self, member: Heartbeats | None, consumption: TransactionInput | None) -> None:
         """Wait until all records are acknowledged, then commit.
@@ -128,7 +142,7 @@ class TransactionClient(SendingClient):
         if member is not None and consumption is not None:
             member.run(consumption.block_commits())
             with member.lock:
-                consumed = consumption.offsets()
+                consumed = consumption.offsets(has_output=self.transactions.has_written)
         self._check_open()
         try:
             self._run(self.transactions.commit(consumed, deadline))
@@ -170,19 +184,23 @@ class Transaction:
         self._consumption: TransactionInput | None = None
         self._core = client.transactions
         self._thread: int | None = None
+        self._ticket = object()
         self._is_active = False  # whether the client's open transaction is this one
         self._decided = False  # whether its commit or abort has finished
 
     def __enter__(self) -> Self:
         client = self._client
         client._check_open()
-        if self._thread is not None:
+        if self._thread is not None or self._ticket in self._core.turns.tickets():
             raise TransactionStateError("a transaction can only be used once: begin a new one")
         member = None if self._consumer is None else self._consumer._require_member()
         self._member = member
+        if member is not None:
+            check_may_wait(member.group, self._consume)
         try:
+            client.take_turn(self._ticket)
             with client._lock:
-                self._is_active = not self._core.is_open
+                self._is_active = True
                 self._core.begin("" if member is None else member.group.options.group)
             if member is not None:
                 with member.lock:
@@ -282,15 +300,18 @@ class Transaction:
 
     def _release(self) -> None:
         """Release producer and consumer, even if a signal handler interrupted a step."""
-        if not self._is_active:
-            return
-        self._client._plain_sends.leave()
-        self._notify_consumer(None)
-        if not self._decided:
-            self._client.abort()
-        with self._client._lock:
-            self._core.reset()
-            self._is_active = False
+        client = self._client
+        if self._is_active:
+            client._plain_sends.leave()
+            self._notify_consumer(None)
+            if not self._decided:
+                client.abort()
+        with client._lock:
+            if self._is_active:
+                self._core.reset()
+                self._is_active = False
+            self._core.turns.leave(self._ticket)
+        client.turn_passed.notify()
 
 
 def new_transaction(

@@ -1,7 +1,8 @@
 """The list that a group member's ``poll`` returns. Pure.
 
-A transaction that begins inside a loop over this list must not commit the records that the loop
-has not reached. So the list knows the position of its outermost running loop.
+A transaction or a commit inside a loop over this list must not commit the records that the loop
+has not reached. So the list knows the position of its outermost running loop, and where the last
+loop was left.
 """
 
 from __future__ import annotations
@@ -50,6 +51,16 @@ class PolledRecords(list[Record]):
     """
 
     loop: PollIteration | None = None
+    _skipped_count: int | None = None  # None unless the last loop was left early
+    _was_exhausted = False
+
+    def skipped(self, *, with_current: bool) -> list[Record]:
+        """The records that the last loop did not reach, optionally with the one that it was at."""
+        count = self._skipped_count if self.loop is None else length_hint(self.loop.cursor)
+        if count is None:
+            return []
+        count += with_current and not self._was_exhausted  # `zip` stops at the last record
+        return self[-count:] if count else []
 
     def __iter__(self) -> Iterator[Record]:
         return super().__iter__() if self.loop is not None else self._tracked()
@@ -58,6 +69,10 @@ class PolledRecords(list[Record]):
         self.loop = loop = PollIteration(self)
         try:
             yield from loop.cursor
+            self._skipped_count, self._was_exhausted = None, True
+        except GeneratorExit:
+            self._skipped_count = length_hint(loop.cursor)
+            raise
         finally:
             self.loop = None
 

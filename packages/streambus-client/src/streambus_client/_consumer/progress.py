@@ -141,6 +141,11 @@ class Progress:
         """Whether an upcoming record is already finished, by this member or another."""
         return offset < self.done_to or bisect_right(self._bounds, offset) % 2 == 1
 
+    def covers(self, start: int, stop: int) -> bool:
+        """Whether all records from ``start`` to ``stop`` (exclusive) are finished."""
+        index = bisect_right(self._bounds, start)
+        return stop <= self.done_to or (index % 2 == 1 and stop <= self._bounds[index])
+
     def mark_done(self, start: int, stop: int) -> None:
         """Mark the records from ``start`` to ``stop`` (exclusive) as finished."""
         self._on_change()

@@ -12,6 +12,7 @@ records is in progress.
 from __future__ import annotations
 
 import contextlib
+import sys
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
@@ -19,6 +20,7 @@ from streambus_client._backoff import FAILOVER_S
 from streambus_client._consumer.membership import READ, ClaimState, Membership
 from streambus_client._consumer.polled import PolledRecords
 from streambus_client._consumer.progress import UNKNOWN
+from streambus_client._group.hazards import Hazard, Hazards
 from streambus_client._group.requests import (
     LEAVE_TIMEOUT_S,
     commit,
@@ -43,6 +45,7 @@ if TYPE_CHECKING:
     from streambus_client._consumer.core import ConsumerCore
     from streambus_client._consumer.membership import Claim
     from streambus_client._consumer.polled import PollIteration
+    from streambus_client._group.hazards import Caller
     from streambus_client._group.options import GroupOptions
     from streambus_client._group.workers import Task, Workers
     from streambus_client._network.operations import Operation
@@ -81,6 +84,9 @@ class GroupCore:
         membership: the member's state, as the coordinator reported it.
         failure: an error to report to the program, once.
         session: the client's session.
+        hazards: warns about calls that may lose or repeat records.
+        has_passed_records: whether the program has read past unfinished records since its last
+            transaction or commit.
         transaction_input: the records read in the open transaction; None outside a transaction.
         is_delivering: whether records have been dequeued but the I/O layer has not yet confirmed
             their delivery to the application.
@@ -102,7 +108,8 @@ class GroupCore:
         self._in_progress: list[Span] = []
         self._polled: PolledRecords | None = None
         self._aborted: set[Claim] = set()  # to be rewound before the next record is delivered
-        self._warned_of_implicit_input = False
+        self.hazards = Hazards(core.session.warn, manual=options.manual)
+        self.has_passed_records = False
         self._expects_done = True  # until `mark_done` or `commit` is called, or a warning is logged
         self.is_delivering = False
         self._lost_uncommitted: list[TopicPartition] = []  # lost while records were unfinished
@@ -357,6 +364,10 @@ class GroupCore:
             self.transaction_input.on_poll()
         elif self._aborted:
             self.rewind_aborted(now)
+        elif self._polled is not None and not self.options.manual:
+            self.check_loop(with_current=True)
+        if not self.has_passed_records and self._in_progress:
+            self.has_passed_records = self.has_unfinished()
         for claim, start, stop in self._in_progress:
             claim.end_processing(now)
             if not self.options.manual:
@@ -396,16 +407,23 @@ class GroupCore:
             )
         return claim
 
-    def warn_of_implicit_input(self) -> None:
-        """Warn once that a transaction commits several records that were read before its block."""
-        if not self._warned_of_implicit_input:
-            self._warned_of_implicit_input = True
-            self.session.warn(
-                "this transaction commits the offsets of several records that were polled before"
-                " its `with` block. Records that the block does not process can be lost."
-                " Specify the records with"
-                " `transaction(consumer, records=[...])`, or poll inside the block"
-            )
+    def has_unfinished(self) -> bool:
+        """Whether any record in progress is not marked as done."""
+        return any(not each.progress.covers(start, stop) for each, start, stop in self._in_progress)
+
+    def on_loop_start(self) -> None:
+        """Warn if a new iteration is about to finish the record at which the last one was left."""
+        finishes = self.transaction_input is None and not (self.options.manual or self._aborted)
+        if finishes and self._polled is None and not self.is_delivering and self.has_unfinished():
+            self.hazards.report(Hazard.LOOP_LEFT)
+
+    def check_loop(self, *, with_current: bool = False) -> None:
+        """Before the last poll is finished as a whole, warn if its loop skipped any records."""
+        for record in self._polled.skipped(with_current=with_current) if self._polled else ():
+            claim = self.claim_in_progress(record)
+            if claim is not None and not claim.progress.is_finished(record.offset):
+                self.hazards.report(Hazard.LOOP_LEFT)
+                return
 
     def mark_aborted(self, claims: Iterable[Claim]) -> None:
         """Handle the abort of a transaction that covered only some of the delivered records.
@@ -530,7 +548,12 @@ class GroupCore:
 
         Records that earlier workers left unfinished, after a failure or a stop, are redelivered. If
         an interruption leaves worker mode on, the next call resets it.
+
+        Raises:
+            TransactionStateError: workers would commit records outside the open transaction.
         """
+        if parallel and self.transaction_input is not None:
+            raise TransactionStateError("cannot start workers in a transaction: use `transform`")
         if self.membership.parallel:
             self._core.fetcher.release(lambda _: True)
             for claim in self.membership.claims.values():
@@ -627,6 +650,8 @@ class GroupCore:
             raise InvalidArgumentError("record", f"is {record!r}; pass a consumed record")
         self._refuse_within_transaction()
         claim = self.claim_of(record)
+        if claim.progress.is_finished(record.offset):
+            self.hazards.report(Hazard.LATE_DONE)
         self.membership.on_poll(now)
         self._expects_done = False
         claim.last_progress_s = now
@@ -642,8 +667,30 @@ class GroupCore:
                 claim.progress.mark_done(offset, offset + 1)
             claim.handled.clear()
 
+    def check_commit(self, caller: Caller | None) -> None:
+        """Before `commit_all`, warn if it covers records that may not have been processed."""
+        if self.transaction_input is not None or self._aborted or self.membership.parallel:
+            return
+        if self.hazards.has_other_reader(caller) and _unfinished(self.membership.active_claims()):
+            self.hazards.report(Hazard.FOREIGN_COMMIT)
+        elif sys.exception() is not None and self.has_unfinished():
+            self.hazards.report(Hazard.COMMIT_IN_ERROR)
+        elif self.loop is None:
+            self.check_loop()
+
+    def _unreached(self) -> dict[Claim, int]:
+        """Each partition's first offset that the running loop over a poll has yet to yield."""
+        stops: dict[Claim, int] = {}
+        if self._polled is not None and self.loop is not None:
+            claims: dict[tuple[str, int], Claim]
+            claims = {span.claim.where: span.claim for span in self._in_progress}
+            for record in self._polled.skipped(with_current=False):
+                if (claim := claims.get(_partition(record))) is not None:
+                    stops[claim] = min(record.offset, stops.get(claim, record.offset))
+        return stops
+
     def commit_all(self, deadline: float, *, in_call: bool = False) -> Operation[None]:
-        """Mark all delivered records as done, and commit.
+        """Mark all delivered records as done, up to the position of a running loop, and commit.
 
         Args:
             deadline: when to give up, in seconds.
@@ -656,7 +703,7 @@ class GroupCore:
         """
         self._refuse_within_transaction()
         claims = self.membership.claims
-        self._expects_done = False
+        self._expects_done = self.has_passed_records = False
         self.rewind_aborted(self.session.clock())
         self._finish_handled()
         uncommitted, self._lost_uncommitted = self._lost_uncommitted, []
@@ -666,7 +713,7 @@ class GroupCore:
         if self.membership.parallel:
             uncommitted = []  # records queued for workers were never delivered to the caller
         else:
-            stops = self._undelivered() if in_call or self.is_delivering else {}
+            stops = self._undelivered() if in_call or self.is_delivering else self._unreached()
             for claim in self.membership.active_claims():
                 progress = claim.progress
                 stop = min(stops.get(claim, progress.delivered_to), progress.delivered_to)

@@ -12,7 +12,9 @@ from typing import TYPE_CHECKING
 
 from streambus_client._consumer.membership import claim_offset
 from streambus_client._group.core import Span
+from streambus_client._group.hazards import Hazard
 from streambus_client._network.operations import Operation, Pause
+from streambus_client._producer.plain_sends import in_any_block
 from streambus_client._producer.transactions import ConsumedOffsets
 from streambus_client._types import Record
 from streambus_client.errors import InvalidArgumentError, PartitionLostError, TransactionStateError
@@ -45,10 +47,11 @@ class TransactionInput:
     """Whether records of an aborted transaction are redelivered, so no error is needed."""
 
     def __init__(self, group: GroupCore) -> None:
-        if group.transaction_input is not None:
-            raise TransactionStateError("this consumer is already part of another transaction")
+        _check_free(group)
         if group.membership.parallel:
-            raise TransactionStateError("cannot use a transaction while `run` has workers")
+            raise TransactionStateError(
+                "cannot use a transaction while `run` has workers: use `transform`"
+            )
         self._init_state(group, [])
 
     def begin(self) -> None:
@@ -56,25 +59,36 @@ class TransactionInput:
         group = self._group
         group.rewind_aborted(group.session.clock())
         if group.count_in_progress() > 1:
-            group.warn_of_implicit_input()
+            group.hazards.report(Hazard.SEVERAL_INPUTS)
         group.transaction_input = self
 
     def on_poll(self) -> None:
         """Handle a poll that the application makes inside the transaction block."""
+        if not in_any_block():
+            self._group.hazards.report(Hazard.FOREIGN_POLL)
+        self._group.check_loop()
+        self._has_polled = True
         self.take()
+
+    def _is_inferred(self) -> bool:
+        """Whether the records were neither named nor polled inside the block."""
+        return self._group.transaction_input is self and not self._has_polled
 
     def _init_state(self, group: GroupCore, spans: list[Span]) -> None:
         self._group = group
         self._spans = spans
         self._stored: dict[Claim, Committable] = {}
-        self._blocks_commits = False
+        self._blocks_commits = self._has_polled = False
 
     def take(self) -> None:
         """Add the records in progress to the transaction."""
         self._group.transfer_in_progress(self._spans)
 
-    def offsets(self) -> ConsumedOffsets:
+    def offsets(self, *, has_output: bool) -> ConsumedOffsets:
         """The offsets to commit, covering all delivered records.
+
+        Args:
+            has_output: whether the transaction has written records.
 
         Raises:
             PartitionLostError: one of the partitions was reassigned.
@@ -83,7 +97,15 @@ class TransactionInput:
         membership = group.membership
         if group.is_delivering:  # the block has caught the exception of an interrupted call
             group.recover(group.session.clock())
+        if self._has_polled:
+            group.check_loop()
         self.take()
+        if (
+            has_output
+            and self._is_inferred()
+            and all(claim.progress.covers(start, stop) for claim, start, stop in self._spans)
+        ):
+            group.hazards.report(Hazard.NO_INPUT)
         spans: dict[Claim, list[tuple[int, int]]] = {}
         for claim, start, stop in self._spans:
             spans.setdefault(claim, []).append((start, stop))
@@ -113,6 +135,10 @@ class TransactionInput:
 
     def end(self, committed: bool | None, now: float) -> None:
         """Apply the transaction's outcome; ``committed`` is None if the outcome is unknown."""
+        group = self._group
+        if group.has_passed_records and self._is_inferred():
+            group.hazards.report(Hazard.EARLIER_INPUTS)
+        group.has_passed_records = False
         if committed is None:
             self.on_unknown_outcome(now)
         elif committed:
@@ -202,6 +228,9 @@ class _ExplicitInput(_PartialInput):
         for claim, offset in self._named:
             self._add_record(claim, offset)
 
+    def _is_inferred(self) -> bool:
+        return False
+
     def on_poll(self) -> None:
         raise TransactionStateError(
             "the open transaction has an explicit list of records: read more after its block ends"
@@ -215,21 +244,15 @@ class _LoopInput(_PartialInput):
         super().__init__(group)
         self._loop = loop
         self._covered = 0
-        self._has_polled = False
 
     def begin(self) -> None:
         super().begin()
         self._loop.begin_transaction()
         self.take()
 
-    def on_poll(self) -> None:
-        """Handle another poll inside the block: the transaction then covers both polls."""
-        self._has_polled = True
-        self.take()
-
     def take(self) -> None:
         group = self._group
-        if self._has_polled:
+        if self._has_polled:  # the transaction then covers both polls
             group.transfer_in_progress(self._spans)
             return
         reached = self._loop.yielded_records()
@@ -238,7 +261,7 @@ class _LoopInput(_PartialInput):
                 self._add_record(claim, record.offset)
         self._covered = len(reached)
         if self._covered > 1:
-            group.warn_of_implicit_input()
+            group.hazards.report(Hazard.SEVERAL_INPUTS)
 
     def on_aborted(self, now: float) -> None:
         self.take()
@@ -263,6 +286,24 @@ def select_input(
     if named is None or not all(isinstance(each, Record) for each in named):
         raise InvalidArgumentError("records", "must be a list of records that were read")
     return partial(_ExplicitInput, records=named)
+
+
+def check_may_wait(group: GroupCore, consume: Callable[[GroupCore], TransactionInput]) -> None:
+    """Before a transaction waits for its turn, check that the open one cannot take its input.
+
+    Raises:
+        TransactionStateError: both use the same consumer, and this one names no records.
+    """
+    if consume is _implicit_input:
+        _check_free(group)
+
+
+def _check_free(group: GroupCore) -> None:
+    if group.transaction_input is not None:
+        raise TransactionStateError(
+            "this consumer is already part of another transaction; concurrent transactions must"
+            " share a producer, and name their input with `records=[...]`"
+        )
 
 
 def _implicit_input(group: GroupCore) -> TransactionInput:

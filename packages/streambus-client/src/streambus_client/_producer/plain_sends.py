@@ -14,6 +14,11 @@ _ENTERED: ContextVar[tuple[tuple[PlainSendGuard, object], ...]] = ContextVar("bl
 """The transaction blocks that enclose the running code; tasks started inside inherit them."""
 
 
+def in_any_block() -> bool:
+    """Whether the caller runs inside an open transaction block of any producer."""
+    return any(sends.block is block for sends, block in _ENTERED.get())
+
+
 class PlainSendGuard:
     """Tracks the transaction block of one producer.
 
@@ -37,9 +42,13 @@ class PlainSendGuard:
         """Record that the transaction block has ended."""
         self.block = None
 
+    def in_block(self) -> bool:
+        """Whether the caller runs inside this producer's open transaction block."""
+        return (self, self.block) in _ENTERED.get()
+
     def check(self, topic: str) -> None:
         """Warn, once per producer, about a non-transactional send inside a transaction block."""
-        if not self._warned and (self, self.block) in _ENTERED.get():
+        if not self._warned and self.in_block():
             self._warned = True
             _log.warning(
                 "a record for %r was sent with the producer inside its transaction block: it is not"

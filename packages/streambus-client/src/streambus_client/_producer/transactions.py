@@ -28,6 +28,7 @@ from streambus_client._network.operations import (
 )
 from streambus_client._producer.core import new_sequencer
 from streambus_client._producer.idempotence import Sequencer
+from streambus_client._producer.turns import Turns
 from streambus_client._types import TopicPartition
 from streambus_client.errors import (
     BrokerError,
@@ -36,7 +37,6 @@ from streambus_client.errors import (
     ClientError,
     PartitionLostError,
     TransactionAbortedError,
-    TransactionStateError,
     TransactionUncertainError,
 )
 from streambus_protocol import (
@@ -115,10 +115,12 @@ class TransactionCore:
 
     Attributes:
         is_open: whether a transaction is open.
+        turns: the open transaction, and those that wait for it.
     """
 
     def __init__(self, session: Session, core: ProducerCore, delivery_timeout_s: float) -> None:
         self.is_open = False
+        self.turns = Turns(delivery_timeout_s)
         self._session = session
         self._core = core
         self._now_ms = core.options.now_ms
@@ -134,18 +136,11 @@ class TransactionCore:
         core.new_sequencer = self._new_sequencer
 
     def begin(self, group: str) -> None:
-        """Begin a transaction.
+        """Begin the transaction that has the turn.
 
         Args:
             group: the consumer group whose offsets the transaction commits; empty for none.
-
-        Raises:
-            TransactionStateError: a transaction is already open.
         """
-        if self.is_open:
-            raise TransactionStateError(
-                "this producer has an open transaction: end it first, or open another producer"
-            )
         self.is_open, self._commit_sent = True, False
         self._coordinator = coordination_partition(group) if group else self._default_coordinator
         self._began = self._now()
@@ -208,9 +203,9 @@ class TransactionCore:
             ClientError: the commit was rejected. ``TransactionUncertainError`` is the only error
                 after which the commit may have succeeded.
         """
-        if not self._has_written and not consumed.claims:
+        if not self.has_written and not consumed.claims:
             return
-        if self._has_written and self._since_s(self._began) > AGE_S_MAX:
+        if self.has_written and self._since_s(self._began) > AGE_S_MAX:
             detail = "the transaction was open for too long; begin a new one"
             raise TransactionAbortedError(ErrorCode.TRANSACTION_ENDED, "the transaction", detail)
         if self._sequencer is None:
@@ -245,7 +240,7 @@ class TransactionCore:
 
     def abort(self) -> Operation[None]:
         """Abort; if the coordinator is unreachable, it aborts the transaction later by itself."""
-        if self._has_written:
+        if self.has_written:
             with suppress(ClientError):
                 yield from self._end(
                     NO_OFFSETS, self._session.clock() + ABORT_TIMEOUT_S, commit=False
@@ -254,18 +249,19 @@ class TransactionCore:
     def reset(self) -> None:
         """Reset the state after the transaction, whatever its outcome."""
         self.is_open = False
-        if self._has_written:
+        if self.has_written:
             self._ended_s = self._session.clock()
         self._core.pop_unobserved()
 
     @property
-    def _has_written(self) -> bool:
+    def has_written(self) -> bool:
+        """Whether the open transaction has sent a batch."""
         return self._sequencer is not None and self._sequencer.is_used
 
     def _end(self, consumed: ConsumedOffsets, deadline: float, *, commit: bool) -> Operation[None]:
         assert self._sequencer is not None
         request = EndTransactionRequest(
-            self._sequencer.producer_id, commit, self._has_written, *consumed
+            self._sequencer.producer_id, commit, self.has_written, *consumed
         )
         where = TopicPartition(COORDINATION_TOPIC, self._coordinator)
         yield from request_leader(

@@ -1,0 +1,107 @@
+"""Warnings about calls that may lose or repeat records. Pure.
+
+Each of these calls is correct in some programs, so it is not refused. The consumer logs each
+warning once, and names an explicit form that causes none.
+"""
+
+from __future__ import annotations
+
+from enum import Enum
+from typing import TYPE_CHECKING, Protocol
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+_USE_MANUAL = 'commit="manual" and call `done(record)` for each processed record'
+_USE_RECORDS = (
+    "Specify the records with `transaction(consumer, records=[...])`, poll inside the block, or use"
+    " `transform`"
+)
+
+
+class Hazard(Enum):
+    """An ambiguous use of a group member; the value is the warning."""
+
+    LOOP_LEFT = (
+        "a loop over records was left early, and the records that it did not finish now count as"
+        f" processed. If it was interrupted, they are lost. Use `run`, or {_USE_MANUAL}"
+    )
+    SEVERAL_READERS = (
+        "several threads or tasks read from this consumer. Each read marks the records of the"
+        f" others as processed, so a crash can lose them. Use `run(workers=...)`, or {_USE_MANUAL}"
+    )
+    LATE_DONE = (
+        "`done` was called for a record that already counted as processed, after a later read or a"
+        f" `commit`, so a crash could have lost it. Use `run(workers=...)`, or {_USE_MANUAL},"
+        " instead of `commit`"
+    )
+    FOREIGN_COMMIT = (
+        "`commit` was called by a thread or task that did not read the records. It commits all"
+        " delivered records, also those still being processed. Call `done(record)` instead"
+    )
+    COMMIT_IN_ERROR = (
+        "`commit` was called while an exception was being handled, so it also commits the records"
+        " that failed. Closing commits the processed records; to skip one, call `done(record)`"
+    )
+    FUTURE_RETURNED = (
+        "the handler returned a future. Its record counts as processed although that work may"
+        f" still fail. Wait for the result in the handler, or use {_USE_MANUAL}"
+    )
+    SEVERAL_INPUTS = (
+        "this transaction commits the offsets of several records that were polled before its"
+        f" `with` block. Records that the block does not process can be lost. {_USE_RECORDS}"
+    )
+    EARLIER_INPUTS = (
+        "this transaction does not cover the records that were delivered before the last read. If"
+        f" its block processes them, they can be lost or processed twice. {_USE_RECORDS}"
+    )
+    NO_INPUT = (
+        "this transaction commits no record of its consumer: an earlier transaction has committed"
+        f" or aborted them. Its output can be lost or written twice. {_USE_RECORDS}"
+    )
+    FOREIGN_POLL = (
+        "records were read outside the block of this consumer's open transaction, by another thread"
+        f" or task. That transaction commits them, so they can be lost. {_USE_RECORDS}"
+    )
+
+
+class Caller(Protocol):
+    """A thread or task that calls the consumer."""
+
+    def is_alive(self) -> bool:
+        """Whether it has not ended yet."""
+
+
+class Hazards:
+    """Logs the warnings of one consumer, and tracks which thread or task reads from it.
+
+    Args:
+        warn: logs a warning.
+        manual: whether commits are manual, which makes several readers safe.
+    """
+
+    def __init__(self, warn: Callable[[str], None], *, manual: bool) -> None:
+        self._warn = warn
+        self._manual = manual
+        self._reported: set[Hazard] = set()
+        self._reader: Caller | None = None
+        self._handovers = 0
+
+    def report(self, hazard: Hazard) -> None:
+        """Log a warning, unless it was logged before."""
+        if hazard not in self._reported:
+            self._reported.add(hazard)
+            self._warn(hazard.value)
+
+    def on_read(self, caller: Caller | None) -> None:
+        """Note who reads. One handover, such as from start-up code to a thread, is normal."""
+        if self.has_other_reader(caller) and not self._manual:
+            self._handovers += 1
+            if self._handovers > 1:
+                self.report(Hazard.SEVERAL_READERS)
+        self._reader = caller
+
+    def has_other_reader(self, caller: Caller | None) -> bool:
+        """Whether the last read came from another thread or task, which is still running."""
+        reader = self._reader
+        return reader != caller and reader is not None and caller is not None and reader.is_alive()
