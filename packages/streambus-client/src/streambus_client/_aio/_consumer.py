@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from random import Random
 
     from streambus_client._aio._transactions import AsyncDeadLetterProducer
+    from streambus_client._consumer.bounded_read import Until
     from streambus_client._group.options import (
         CommitMode,
         ConsumerHealth,
@@ -273,15 +274,26 @@ class AsyncConsumer(AsyncMemberClient, AsyncConsumerAliases):
         )
         return await self._poll(records_max, validate_duration("timeout", timeout, zero=True))
 
-    def batches(self, timeout: float | None = None) -> AsyncIterator[RecordColumns]:
+    def batches(
+        self, timeout: float | None = None, *, until: Until | None = None
+    ) -> AsyncIterator[RecordColumns]:
         """Iterate over batches of records as columns, the fastest way to consume.
 
         Args:
             timeout: end after this many seconds without a record; None never ends.
+            until: where to stop. "end" is each partition's end when the iteration begins. A
+                ``Timestamp`` or an aware ``datetime`` stops each partition before its first record
+                at or after that time, or else at its end. A mapping gives exclusive end offsets.
+                Paused partitions are skipped. A group member also waits until the other members
+                have committed their partitions that far. Later calls return the later records.
 
         Raises:
+            InvalidArgumentError: ``until`` is invalid, or the subscription has a pattern.
+            RequestTimedOutError: ``timeout`` expired before ``until`` was reached.
             ClientError: as for ``poll``, while iterating.
         """
+        if until is not None:
+            return self._batches_until(until, validate_timeout(timeout))
         return self._batches(validate_timeout(timeout))
 
     # --- The group --------------------------------------------------------------------------------

@@ -23,7 +23,7 @@ from streambus_client.errors import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+    from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 
     from streambus_client._aio._connection import AsyncConnection, ResponseFuture
     from streambus_client._aio._tasks import Job
@@ -141,7 +141,7 @@ class AsyncFetchingClient(AsyncClient):
             self._core.fetcher.recover()
 
     def _batches(self, timeout: float | None) -> AsyncIterator[RecordColumns]:
-        return _Batches(self, timeout)
+        return AsyncBatches(partial(self._next_columns, timeout))
 
     def __aiter__(self) -> Self:
         """Iterate over records indefinitely. No record is lost by ``break``."""
@@ -363,20 +363,19 @@ class AsyncFetchingClient(AsyncClient):
                 self._handle_response(fetch.call, response, now)
 
 
-class _Batches:
+class AsyncBatches:
     """The iterator that ``batches`` returns; it needs no clean-up after an early exit."""
 
-    __slots__ = ("_consumer", "_timeout")
+    __slots__ = ("_next",)
 
-    def __init__(self, consumer: AsyncFetchingClient, timeout: float | None) -> None:
-        self._consumer = consumer
-        self._timeout = timeout
+    def __init__(self, next_batch: Callable[[], Awaitable[RecordColumns | None]]) -> None:
+        self._next = next_batch
 
     def __aiter__(self) -> Self:
         return self
 
     async def __anext__(self) -> RecordColumns:
-        columns = await self._consumer._next_columns(self._timeout)
+        columns = await self._next()
         if columns is None:
             raise StopAsyncIteration
         return columns

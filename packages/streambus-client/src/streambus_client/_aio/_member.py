@@ -12,15 +12,16 @@ from typing import TYPE_CHECKING, Any
 import anyio
 
 from streambus_client._admin.groups import committed_offsets
-from streambus_client._aio._consumer_io import AsyncFetchingClient
+from streambus_client._aio._consumer_io import AsyncBatches, AsyncFetchingClient
 from streambus_client._aio._heartbeats import AsyncHeartbeats
+from streambus_client._consumer.bounded_read import BoundedRead, Until
 from streambus_client._consumer.core import validate_topics
 from streambus_client._group.health import member_health, standalone_health
 from streambus_client._types import TopicPartition
 from streambus_client.errors import ClientClosedError, InvalidArgumentError, OtherProcessError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Sequence
+    from collections.abc import AsyncIterator, Callable, Iterable, Sequence
     from contextlib import AbstractAsyncContextManager
 
     from streambus_client._aio._heartbeats import AsyncDeadLetterSink
@@ -120,6 +121,24 @@ class AsyncMemberClient(AsyncFetchingClient):
         self._check_open()
         self._member.check_not_running()
         return await self._member.poll(self._member.group.take_columns, timeout)
+
+    def _batches_until(self, until: Until, timeout: float | None) -> AsyncIterator[RecordColumns]:
+        return AsyncBatches(partial(self._next_bounded, BoundedRead(self._core, until, timeout)))
+
+    async def _next_bounded(self, read: BoundedRead) -> RecordColumns | None:
+        """Return the next batch of a bounded read, or None at its end."""
+        if not read.is_resolved:
+            await self._run(read.resolve(self._deadline()))
+        while True:
+            with read:
+                columns = await self._next_columns(read.wait_s())
+            if columns is not None:
+                read.on_batch()
+                return columns
+            if read.needs_commits():
+                read.committed = await self._committed()
+            if read.has_ended():
+                return None
 
     # --- The group --------------------------------------------------------------------------------
 

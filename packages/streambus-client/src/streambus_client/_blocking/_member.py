@@ -20,6 +20,7 @@ from streambus_client._blocking._heartbeats import Heartbeats
 from streambus_client._blocking._pending_fetch import Wakeup
 from streambus_client._blocking._worker_pool import WorkerThreads
 from streambus_client._callbacks import renotify_if_interrupted
+from streambus_client._consumer.bounded_read import BoundedRead, Until
 from streambus_client._consumer.core import validate_topics
 from streambus_client._group.health import member_health, standalone_health
 from streambus_client._group.workers import Workers, already_running_error, check_start
@@ -175,6 +176,24 @@ class MemberClient(FetchingClient):
             if columns is None:
                 return
             yield columns
+
+    def _batches_until(self, until: Until, timeout: float | None) -> Iterator[RecordColumns]:
+        return iter(partial(self._next_bounded, BoundedRead(self._core, until, timeout)), None)
+
+    def _next_bounded(self, read: BoundedRead) -> RecordColumns | None:
+        """Return the next batch of a bounded read, or None at its end."""
+        if not read.is_resolved:
+            self._run(read.resolve(self._deadline()))
+        while True:
+            with read:
+                columns = next(self._batches(read.wait_s()), None)
+            if columns is not None:
+                read.on_batch()
+                return columns
+            if read.needs_commits():
+                read.committed = self._committed()
+            if read.has_ended():
+                return None
 
     def __iter__(self) -> Iterator[Record]:
         """Iterate over records indefinitely.

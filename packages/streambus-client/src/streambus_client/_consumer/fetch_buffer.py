@@ -17,7 +17,7 @@ from streambus_protocol import decode_columns, decode_rows
 from streambus_protocol.errors import BatchError
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
 
     from streambus_client._consumer.partition_reader import PartitionReader
     from streambus_client._types import RecordColumns, TopicPartition
@@ -50,6 +50,7 @@ class FetchBuffer:
         undo: readers with their positions before the present call. If an exception interrupts the
             call, these positions are restored, so that the records are redelivered.
         run: records that are being delivered one by one, if any.
+        end_of: during a bounded read, the offset at which fetching and `take_columns` stop.
     """
 
     def __init__(self) -> None:
@@ -58,6 +59,7 @@ class FetchBuffer:
         self._failure: ClientError | None = None
         self.run: _Run | None = None
         self.undo: list[tuple[PartitionReader, int]] = []
+        self.end_of: Callable[[PartitionReader], int] | None = None
 
     @property
     def readers(self) -> dict[TopicPartition, PartitionReader]:
@@ -80,14 +82,17 @@ class FetchBuffer:
         Raises:
             ProtocolViolationError: a batch is corrupt; the position does not advance.
         """
-        opened = self._next_open()
-        if opened is None:
-            return None
-        reader, batch = opened
-        self.undo.append((reader, reader.position))
-        columns = batch.take_remaining(reader.where)
-        reader.finish_batch(batch.next_offset)
-        return columns
+        while opened := self._next_open():
+            reader, batch = opened
+            end = batch.next_offset if self.end_of is None else self.end_of(reader)
+            if batch.offsets[batch.index] >= end:
+                reader.rewind(max(reader.position, end))  # frees the buffer for other partitions
+                continue
+            self.undo.append((reader, reader.position))
+            columns = batch.take_remaining(reader.where, end)
+            self._update_position(reader, batch)
+            return columns
+        return None
 
     def take_one(self) -> Record | None:
         """Return the next buffered record, or None. Each batch is decoded only once.

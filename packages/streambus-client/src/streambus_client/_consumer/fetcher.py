@@ -112,6 +112,7 @@ class Fetcher(FetchBuffer):
         self._sessions: dict[int, list[FetchSession[PartitionReader]]] = {}  # the last used first
         self._routed_changes = -1  # `ClusterView.changes` when all routes were last checked
         self._routed_until = math.inf
+        self._routed_end_of = self.end_of
         self._suspended: dict[PartitionReader, None] = {}
         self._node_blocked_until: dict[int, float] = {}
         self._node_backoffs: dict[int, Backoff] = {}
@@ -250,8 +251,13 @@ class Fetcher(FetchBuffer):
             return calls
         try:
             changes = self._session.cluster.changes
-            if changes != self._routed_changes or now >= self._routed_until:
+            if (
+                changes != self._routed_changes
+                or now >= self._routed_until
+                or self.end_of != self._routed_end_of
+            ):
                 lists.unrouted = dict.fromkeys(self._readers.values())
+                self._routed_end_of = self.end_of
                 self._routed_changes, self._routed_until = changes, math.inf
             if lists.unrouted:
                 for reader in list(lists.unrouted):
@@ -274,6 +280,8 @@ class Fetcher(FetchBuffer):
         if reader.start is not None or not reader.active:
             if reader.session is not None and reader.session.node_id in self._in_flight:
                 return  # a paused partition keeps the result that is in flight
+            reader.leave_session()
+        elif self.end_of is not None and reader.fetch_offset >= self.end_of(reader):
             reader.leave_session()
         elif reader.blocked_until > now:
             self._routed_until = min(self._routed_until, reader.blocked_until)
@@ -341,6 +349,7 @@ class Fetcher(FetchBuffer):
             or not self._no_backoff
             or self._in_flight
             or self.worklists.ready
+            or self.end_of is not None
         ):
             return None
         [reader] = self._readers.values()

@@ -28,8 +28,12 @@ def list_offsets(
     queries: Mapping[TopicPartition, int],
     deadline: float,
     stalled: Collection[TopicPartition] = (),
+    *,
+    uncommitted: bool = False,
 ) -> Operation[dict[TopicPartition, int]]:
     """Find offsets by time, EARLIEST or LATEST; partitions of one leader share a request.
+
+    With ``uncommitted``, open transactions count whatever the session's isolation is.
 
     Returns:
         For each partition its offset; -1 if no record is at or after that time. If a new leader
@@ -51,7 +55,14 @@ def list_offsets(
             failure: ClientError | None = None
             for address, partitions in by_address.items():
                 error = yield from _request_offsets(
-                    session, address, partitions, open_queries, found, wait_limit_s, stalled
+                    session,
+                    address,
+                    partitions,
+                    open_queries,
+                    found,
+                    wait_limit_s,
+                    stalled,
+                    committed=session.committed and not uncommitted,
                 )
                 failure = error or failure
             for where in found:
@@ -70,11 +81,13 @@ def _request_offsets(
     found: dict[TopicPartition, int],
     wait_limit_s: float,
     stalled: Collection[TopicPartition],
+    *,
+    committed: bool,
 ) -> Operation[ClientError | None]:
     """Send one request and fill ``found``; return a retriable error, and raise any other."""
     request = ListOffsetsRequest(
         tuple(OffsetQuery(where.topic, where.partition, queries[where]) for where in partitions),
-        session.committed,
+        committed,
     )
     failure: ClientError | None = None
     try:

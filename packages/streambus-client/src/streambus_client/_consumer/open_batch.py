@@ -81,8 +81,8 @@ class OpenBatch:
         self.next_offset = columns.header.next_offset
         self.index = bisect_left(offsets, position) if position > offsets[0] else 0
 
-    def take_remaining(self, where: TopicPartition) -> RecordColumns:
-        """Take all undelivered records."""
+    def take_remaining(self, where: TopicPartition, end: int) -> RecordColumns:
+        """Take all undelivered records below the offset ``end``."""
         _, values, keys, _, flat_headers, _ = self._columns
         columns: list[Any] = [
             self.offsets,
@@ -91,9 +91,10 @@ class OpenBatch:
             values,
             flat_headers and _pair_headers(flat_headers),
         ]
-        if self.index:
-            columns = [column and column[self.index :] for column in columns]
-        self.index = len(values)
+        stop = len(values) if end >= self.next_offset else bisect_left(self.offsets, end)
+        if self.index or stop < len(values):
+            columns = [column and column[self.index : stop] for column in columns]
+        self.index = stop
         return RecordColumns(*where, *columns)
 
     def take_one(self, where: TopicPartition) -> Record:
