@@ -19,7 +19,7 @@ from streambus_protocol import TRACEPARENT_HEADER, TraceContext
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from streambus_client._types import Headers
+    from streambus_client._types import HeadersLike
 
 frame_context: ContextVar[bytes] = ContextVar("streambus_frame_context", default=b"")
 """The trace context that precedes the body of current requests; may be empty."""
@@ -44,7 +44,7 @@ class Tracing:
         self._tracer = trace.get_tracer("streambus_client", __version__)
 
     @contextlib.contextmanager
-    def send_span(self, topic: str, headers: Headers | None) -> Iterator[Headers | None]:
+    def send_span(self, topic: str, headers: HeadersLike | None) -> Iterator[HeadersLike | None]:
         """Open a span around a send; yield the headers with the span's context."""
         with self._tracer.start_as_current_span(
             f"send {topic}",
@@ -64,7 +64,7 @@ class Tracing:
             finally:
                 frame_context.reset(token)
 
-    def inject_context(self, headers: Headers | None) -> Headers | None:
+    def inject_context(self, headers: HeadersLike | None) -> HeadersLike | None:
         """Return the headers with the context of the caller's span, if it has one."""
         return _with_fields(headers, self._propagated_fields())
 
@@ -97,7 +97,7 @@ def _context(span: Any) -> TraceContext | None:
     )
 
 
-def _with_fields(headers: Headers | None, fields: dict[str, str]) -> Headers | None:
+def _with_fields(headers: HeadersLike | None, fields: dict[str, str]) -> HeadersLike | None:
     if not fields:
         return headers
     pairs = list(headers.items() if isinstance(headers, Mapping) else headers or ())

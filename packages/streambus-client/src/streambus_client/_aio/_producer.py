@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any, overload
 
 from streambus_client._aio._producer_io import AsyncSendingClient
-from streambus_client._arguments import validate_timeout
+from streambus_client._arguments import topic_name, validate_timeout
 from streambus_client._group.transaction_input import select_input
 from streambus_client._options import (
     Acks,
@@ -15,6 +15,7 @@ from streambus_client._options import (
     ProducerOptions,
     wall_clock_ms,
 )
+from streambus_client._types import ReadableTopic
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
@@ -23,8 +24,17 @@ if TYPE_CHECKING:
     from streambus_client._aio._consumer import AsyncConsumer
     from streambus_client._aio._futures import AsyncSendFuture, AsyncSendManyFuture
     from streambus_client._aio._transactions import AsyncTransaction
+    from streambus_client._codecs.topic import Topic
     from streambus_client._security import Security
-    from streambus_client._types import ClientHealth, Headers, Record, RecordMetadata
+    from streambus_client._types import (
+        ClientHealth,
+        HeadersLike,
+        K,
+        Record,
+        RecordMetadata,
+        TopicLike,
+        V,
+    )
 
 
 class AsyncProducer(AsyncSendingClient):
@@ -134,25 +144,49 @@ class AsyncProducer(AsyncSendingClient):
 
     # --- One record -------------------------------------------------------------------------------
 
+    @overload
     async def send(
         self,
         topic: str,
         value: bytes | None,
         *,
-        key: bytes | None = None,
+        key: str | bytes | None = None,
         partition: int | None = None,
-        headers: Headers | None = None,
+        headers: HeadersLike | None = None,
+        timestamp_ms: int | None = None,
+    ) -> RecordMetadata: ...
+    @overload
+    async def send(
+        self,
+        topic: Topic[K, V],
+        value: V,
+        *,
+        key: K | None = None,
+        partition: int | None = None,
+        headers: HeadersLike | None = None,
+        timestamp_ms: int | None = None,
+    ) -> RecordMetadata: ...
+    async def send(
+        self,
+        topic: Any,
+        value: Any,
+        *,
+        key: Any = None,
+        partition: int | None = None,
+        headers: HeadersLike | None = None,
         timestamp_ms: int | None = None,
     ) -> RecordMetadata:
         """Send one record and wait for its acknowledgement.
 
         Args:
-            topic: the topic to write to; it must exist.
-            value: None is a record without a value, which differs from an empty one.
+            topic: the topic to write to; it must exist. A ``Topic`` encodes value and key, and
+                registers their schemas on its first use.
+            value: bytes, or the type that the ``Topic`` declares. None is a record without a
+                value, which differs from an empty one.
             key: the record's key, which determines the partition; with None, the partitioner
-                chooses a partition.
+                chooses a partition. A ``str`` is sent as UTF-8.
             partition: overrides the partitioner.
-            headers: pairs of a name and bytes or None, in the order to be kept; or a dict.
+            headers: pairs of a name and str, bytes or None, in the order to be kept; or a dict.
             timestamp_ms: milliseconds since 1970-01-01 UTC; now by default.
 
         Returns:
@@ -160,6 +194,7 @@ class AsyncProducer(AsyncSendingClient):
 
         Raises:
             InvalidArgumentError: value, key, headers or timestamp are of a wrong type.
+            SchemaRegistryError: the registry refused the schema of a ``Topic``.
             TopicNotFoundError, PartitionNotFoundError, RecordTooLargeError: the topic or the
                 partition does not exist, or the record exceeds a size limit.
             ClientError: the record was not acknowledged before the delivery deadline, or the broker
@@ -171,18 +206,42 @@ class AsyncProducer(AsyncSendingClient):
         """
         if self._plain_sends.block is not None:
             self._plain_sends.check(topic)
+        if type(topic) is not str or (key is not None and isinstance(key, str)):
+            topic, value, key = await self._encode(topic, value, key)
         return await self._send(topic, value, key, partition, headers, timestamp_ms)
 
     # --- Many records -----------------------------------------------------------------------------
 
+    @overload
     async def submit(
         self,
         topic: str,
         value: bytes | None,
         *,
-        key: bytes | None = None,
+        key: str | bytes | None = None,
         partition: int | None = None,
-        headers: Headers | None = None,
+        headers: HeadersLike | None = None,
+        timestamp_ms: int | None = None,
+    ) -> AsyncSendFuture: ...
+    @overload
+    async def submit(
+        self,
+        topic: Topic[K, V],
+        value: V,
+        *,
+        key: K | None = None,
+        partition: int | None = None,
+        headers: HeadersLike | None = None,
+        timestamp_ms: int | None = None,
+    ) -> AsyncSendFuture: ...
+    async def submit(
+        self,
+        topic: Any,
+        value: Any,
+        *,
+        key: Any = None,
+        partition: int | None = None,
+        headers: HeadersLike | None = None,
         timestamp_ms: int | None = None,
     ) -> AsyncSendFuture:
         """Queue one record to be sent in a batch in the background.
@@ -204,13 +263,40 @@ class AsyncProducer(AsyncSendingClient):
                 future: AsyncSendFuture | None = burst.add(value, key, headers)
                 if future is not None:
                     return future
+        if type(topic) is not str or (key is not None and isinstance(key, str)):
+            topic, value, key = await self._encode(topic, value, key)
+            if partition is None and timestamp_ms is None and type(topic) is str:
+                burst = self._core.bursts.get(topic)  # tried twice, so that bytes skip all this
+                future = None if burst is None else burst.add(value, key, headers)
+                if future is not None:
+                    return future
         return await self._submit(topic, value, key, partition, headers, timestamp_ms)
 
+    @overload
     async def submit_many(
         self,
         topic: str,
         values: Sequence[bytes | None],
-        keys: Sequence[bytes | None] | None = None,
+        keys: Sequence[str | bytes | None] | None = None,
+        *,
+        partition: int | None = None,
+        timestamp_ms: int | None = None,
+    ) -> AsyncSendManyFuture: ...
+    @overload
+    async def submit_many(
+        self,
+        topic: Topic[K, V],
+        values: Sequence[V],
+        keys: Sequence[K] | None = None,
+        *,
+        partition: int | None = None,
+        timestamp_ms: int | None = None,
+    ) -> AsyncSendManyFuture: ...
+    async def submit_many(
+        self,
+        topic: Any,
+        values: Sequence[Any],
+        keys: Sequence[Any] | None = None,
         *,
         partition: int | None = None,
         timestamp_ms: int | None = None,
@@ -234,10 +320,15 @@ class AsyncProducer(AsyncSendingClient):
         """
         if self._plain_sends.block is not None:
             self._plain_sends.check(topic)
+        if isinstance(topic, ReadableTopic):
+            topic, values, keys = await self._encode_many(topic, values, keys)
         return await self._submit_many(topic, values, keys, partition, timestamp_ms)
 
     def transaction(
-        self, consumer: AsyncConsumer | None = None, *, records: Iterable[Record] | None = None
+        self,
+        consumer: AsyncConsumer[Any, Any] | None = None,
+        *,
+        records: Iterable[Record[Any, Any]] | None = None,
     ) -> AsyncTransaction:
         """Begin a transaction, for an ``async with`` block: its records are written atomically.
 
@@ -283,14 +374,14 @@ class AsyncProducer(AsyncSendingClient):
         """
         await self._flush(validate_timeout(timeout))
 
-    async def partition_count(self, topic: str) -> int:
+    async def partition_count(self, topic: TopicLike) -> int:
         """Return a topic's partition count, from metadata at most ``metadata_age_ms_max`` old.
 
         Raises:
             TopicNotFoundError: there is no such topic.
             BrokerUnreachableError: no broker responded before the delivery deadline.
         """
-        return await self._partition_count(topic)
+        return await self._partition_count(topic_name(topic))
 
     def health(self) -> ClientHealth:
         """Report this producer's broker problems and long waits, without sending a request."""

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 import anyio
 
 from streambus_client._aio._background import AsyncBackgroundSender
-from streambus_client._aio._driver import AsyncClient
+from streambus_client._aio._encoding import AsyncEncodingClient
 from streambus_client._aio._futures import AsyncSendFuture, AsyncSendManyFuture, wait_for
 from streambus_client._aio._pool import AsyncConnectionPool
 from streambus_client._arguments import check_topic, validate_partition, validate_timestamp
@@ -48,7 +48,7 @@ if TYPE_CHECKING:
     from streambus_client._options import ClientOptions, ProducerOptions
     from streambus_client._producer.idempotence import Sequencer
     from streambus_client._producer.outcome import Outcome
-    from streambus_client._types import ClientHealth, Headers
+    from streambus_client._types import ClientHealth, HeadersLike
     from streambus_protocol import ProducerStamp
 
 _CONCURRENT_SENDS_MAX = 64
@@ -59,7 +59,7 @@ _YIELD_INTERVAL_S = 0.005
 _NO_LOCK = nullcontext()
 
 
-class AsyncSendingClient(AsyncClient):
+class AsyncSendingClient(AsyncEncodingClient):
     """Sends ``send`` records in the caller's task, and ``submit`` records in the background.
 
     Args:
@@ -95,7 +95,7 @@ class AsyncSendingClient(AsyncClient):
         value: bytes | None,
         key: bytes | None,
         partition: int | None,
-        headers: Headers | None,
+        headers: HeadersLike | None,
         timestamp_ms: int | None,
     ) -> RecordMetadata:
         if self._tracing is None:
@@ -111,7 +111,7 @@ class AsyncSendingClient(AsyncClient):
         value: bytes | None,
         key: bytes | None,
         partition: int | None,
-        headers: Headers | None,
+        headers: HeadersLike | None,
         timestamp_ms: int | None,
     ) -> RecordMetadata:
         timestamp_ms = self._now_ms() if timestamp_ms is None else validate_timestamp(timestamp_ms)
@@ -199,7 +199,7 @@ class AsyncSendingClient(AsyncClient):
         value: bytes | None,
         key: bytes | None,
         partition: int | None,
-        headers: Headers | None,
+        headers: HeadersLike | None,
         timestamp_ms: int | None,
         check: Callable[[], None] | None = None,
     ) -> AsyncSendFuture:

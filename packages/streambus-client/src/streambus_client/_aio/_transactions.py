@@ -7,7 +7,7 @@ import contextlib
 import logging
 import weakref
 from functools import partial
-from typing import TYPE_CHECKING, Self
+from typing import TYPE_CHECKING, Any, Self, overload
 
 import anyio
 
@@ -42,9 +42,10 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from types import TracebackType
 
+    from streambus_client._codecs.topic import Topic
     from streambus_client._group.core import GroupCore
     from streambus_client._group.workers import Task
-    from streambus_client._types import Headers
+    from streambus_client._types import HeadersLike, K, V
 
 _log = logging.getLogger("streambus_client")
 _NOT_BEGUN = "has not begun: use it in an `async with` block"
@@ -195,14 +196,36 @@ class AsyncTransaction:
         return self
 
     @counted
+    @overload
     async def send(
         self,
         topic: str,
         value: bytes | None,
         *,
-        key: bytes | None = None,
+        key: str | bytes | None = None,
         partition: int | None = None,
-        headers: Headers | None = None,
+        headers: HeadersLike | None = None,
+        timestamp_ms: int | None = None,
+    ) -> None: ...
+    @overload
+    async def send(
+        self,
+        topic: Topic[K, V],
+        value: V,
+        *,
+        key: K | None = None,
+        partition: int | None = None,
+        headers: HeadersLike | None = None,
+        timestamp_ms: int | None = None,
+    ) -> None: ...
+    async def send(
+        self,
+        topic: Any,
+        value: Any,
+        *,
+        key: Any = None,
+        partition: int | None = None,
+        headers: HeadersLike | None = None,
         timestamp_ms: int | None = None,
     ) -> None:
         """Add a record; it is written by the end of the transaction.
@@ -216,6 +239,8 @@ class AsyncTransaction:
         """
         try:
             self._check()
+            if type(topic) is not str or (key is not None and isinstance(key, str)):
+                topic, value, key = await self._client._encode(topic, value, key)
             # Checked again after every wait: a late record would join the next transaction.
             await self._client._submit(
                 topic, value, key, partition, headers, timestamp_ms, self._check

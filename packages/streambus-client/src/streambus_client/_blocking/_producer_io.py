@@ -17,7 +17,7 @@ from streambus_client._arguments import (
     validate_timestamp,
 )
 from streambus_client._blocking._background import BackgroundSender
-from streambus_client._blocking._driver import Client
+from streambus_client._blocking._encoding import EncodingClient
 from streambus_client._blocking._fast_send import FastPath, FastPaths
 from streambus_client._blocking._futures import SendFuture, SendManyFuture
 from streambus_client._blocking._signal import is_lock_owned
@@ -69,7 +69,7 @@ if TYPE_CHECKING:
     from streambus_client._options import ClientOptions, ProducerOptions
     from streambus_client._producer.idempotence import Sequencer
     from streambus_client._producer.outcome import Outcome
-    from streambus_client._types import ClientHealth, Headers
+    from streambus_client._types import ClientHealth, HeadersLike
     from streambus_protocol import ProducerStamp
 
 _new_tuple = tuple.__new__
@@ -77,7 +77,7 @@ _REFRESH_SHARES = 0.55, 0.95
 """The range of ages, as fractions of the maximum, at which metadata in use is refreshed."""
 
 
-class SendingClient(Client):
+class SendingClient(EncodingClient):
     """Sends ``send`` records in the caller's thread, and ``submit`` records in the background.
 
     Args:
@@ -128,7 +128,7 @@ class SendingClient(Client):
         value: bytes | None,
         key: bytes | None,
         partition: int | None,
-        headers: Headers | None,
+        headers: HeadersLike | None,
         timestamp_ms: int | None,
     ) -> RecordMetadata:
         if self._tracing is None:
@@ -142,7 +142,7 @@ class SendingClient(Client):
         value: bytes | None,
         key: bytes | None,
         partition: int | None,
-        headers: Headers | None,
+        headers: HeadersLike | None,
         timestamp_ms: int | None,
     ) -> RecordMetadata:
         timestamp_ms = self._now_ms() if timestamp_ms is None else validate_timestamp(timestamp_ms)
@@ -372,7 +372,7 @@ class SendingClient(Client):
         value: bytes | None,
         key: bytes | None,
         partition: int | None,
-        headers: Headers | None,
+        headers: HeadersLike | None,
         timestamp_ms: int | None,
         has_trace_context: bool = False,
     ) -> SendFuture:

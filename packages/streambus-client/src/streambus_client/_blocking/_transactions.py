@@ -8,7 +8,7 @@ import math
 import threading
 import time
 from functools import partial
-from typing import TYPE_CHECKING, Self
+from typing import TYPE_CHECKING, Any, Self, overload
 
 from streambus_client._blocking._background import BackgroundSender
 from streambus_client._blocking._member import MemberClient
@@ -44,10 +44,11 @@ if TYPE_CHECKING:
 
     from streambus_client._blocking._driver import Runner
     from streambus_client._blocking._heartbeats import Heartbeats
+    from streambus_client._codecs.topic import Topic
     from streambus_client._group.core import GroupCore
     from streambus_client._group.workers import Task
     from streambus_client._producer.core import ProducerCore
-    from streambus_client._types import Headers
+    from streambus_client._types import HeadersLike, K, V
 
 _log = logging.getLogger("streambus_client")
 
@@ -213,14 +214,36 @@ class Transaction:
             self._release()
             raise
 
+    @overload
     def send(
         self,
         topic: str,
         value: bytes | None,
         *,
-        key: bytes | None = None,
+        key: str | bytes | None = None,
         partition: int | None = None,
-        headers: Headers | None = None,
+        headers: HeadersLike | None = None,
+        timestamp_ms: int | None = None,
+    ) -> None: ...
+    @overload
+    def send(
+        self,
+        topic: Topic[K, V],
+        value: V,
+        *,
+        key: K | None = None,
+        partition: int | None = None,
+        headers: HeadersLike | None = None,
+        timestamp_ms: int | None = None,
+    ) -> None: ...
+    def send(
+        self,
+        topic: Any,
+        value: Any,
+        *,
+        key: Any = None,
+        partition: int | None = None,
+        headers: HeadersLike | None = None,
         timestamp_ms: int | None = None,
     ) -> None:
         """Add a record; it is written by the end of the transaction.
@@ -234,6 +257,8 @@ class Transaction:
             TopicNotFoundError, PartitionNotFoundError: the record was not added.
         """
         self._check()
+        if type(topic) is not str or (key is not None and isinstance(key, str)):
+            topic, value, key = self._client._encode(topic, value, key)
         self._client._submit(topic, value, key, partition, headers, timestamp_ms)
 
     def _check(self) -> None:

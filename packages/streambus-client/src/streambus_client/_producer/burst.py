@@ -157,8 +157,12 @@ def plain_headers(headers: Any) -> tuple[FlatHeaders | None, int]:
         if type(pair) is not tuple or len(pair) != 2:
             return _SLOW_PATH
         name, value = pair
-        if type(name) is not str or type(value) is not bytes or not name.isprintable():
+        if type(name) is not str or not name.isprintable():
             return _SLOW_PATH
+        if type(value) is not bytes:
+            if type(value) is not str or not value.isascii():
+                return _SLOW_PATH
+            pair = name, value.encode()
         size_bytes += len(name) + len(value) + _HEADER_PAIR_BYTES
         flat += pair
     return flat, size_bytes

@@ -44,7 +44,7 @@ from streambus_client._producer.idempotence import (
 )
 from streambus_client._producer.partitioners import make_partitioner, supports_fast_path
 from streambus_client._producer.sender import Sender
-from streambus_client._types import Headers, TopicPartition
+from streambus_client._types import HeadersLike, TopicPartition
 from streambus_client.errors import (
     BrokerError,
     ClientClosedError,
@@ -439,7 +439,7 @@ def resolve_partition_count(
 
 
 def validate_record(
-    topic: str, value: bytes | None, key: bytes | None, headers: Headers | None
+    topic: str, value: bytes | None, key: bytes | None, headers: HeadersLike | None
 ) -> tuple[int, FlatHeaders | None]:
     """Validate one record, and copy its headers.
 
@@ -486,7 +486,7 @@ def validate_columns(
     taken_values = validate_column("values", values)
     if keys is None:
         return taken_values, None
-    taken_keys = validate_column("keys", keys)
+    taken_keys = validate_column("keys", keys, takes_str=True)
     if len(taken_keys) != len(taken_values):
         raise InvalidArgumentError(
             "keys", f"has {len(taken_keys)} entries for {len(taken_values)} values"
