@@ -9,6 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from streambus_client import partition_for_key
 from streambus_client._producer.partitioners import PARTITIONERS, make_partitioner, murmur2
 from streambus_client.errors import InvalidArgumentError
 
@@ -114,3 +115,18 @@ def test_custom_partitioner_is_called_and_validated() -> None:
 def test_unknown_partitioner_error_lists_known_names() -> None:
     with pytest.raises(InvalidArgumentError, match="xxhash, murmur2"):
         make_partitioner("md5", Random(1))
+
+
+def test_partition_for_key_agrees_with_the_published_vectors():
+    for key, hashed in MURMUR2_OF_JAVA.items():
+        assert partition_for_key(key, 17, "murmur2") == (hashed & 0x7FFFFFFF) % 17
+    for key, checksum in CRC32_OF_LIBRDKAFKA.items():
+        assert partition_for_key(key, 17, "crc32") == checksum % 17
+
+
+@pytest.mark.parametrize(
+    "arguments", [(None, 3), (b"k", 0), (b"k", 3, "sticky"), (b"", 3, "crc32")]
+)
+def test_partition_for_key_refuses_what_has_no_fixed_partition(arguments):
+    with pytest.raises(InvalidArgumentError):
+        partition_for_key(*arguments)

@@ -62,6 +62,7 @@ if TYPE_CHECKING:
     from streambus_client._group.retries import GiveUp, Retry, RetryAfter, current_attempt
     from streambus_client._health.assessment import assess_cluster
     from streambus_client._health.report import ClusterFacts, ClusterHealth, HealthProblem
+    from streambus_client._producer.partitioners import partition_for_key
     from streambus_client._security import Security
     from streambus_client._types import (
         BrokerCircuit,
@@ -158,6 +159,7 @@ __all__ = [
     "assess_cluster",
     "current_attempt",
     "parse_time",
+    "partition_for_key",
     "record_as_json",
 ]
 
@@ -234,6 +236,7 @@ _HOMES = {
     "TopicPartition": "streambus_client._types",
     "Waiting": "streambus_client._waits",
     "parse_time": "streambus_client._cli._positions",
+    "partition_for_key": "streambus_client._producer.partitioners",
 }
 
 

@@ -200,6 +200,31 @@ PARTITIONERS: dict[str, Callable[[Random], Partitioner]] = {
 }
 
 
+def partition_for_key(key: bytes, partition_count: int, partitioner: str = "xxhash") -> int:
+    """Return the partition to which a producer sends a key.
+
+    Args:
+        key: the key, as it is stored.
+        partition_count: the topic's number of partitions.
+        partitioner: ``xxhash``, ``murmur2`` or ``crc32``.
+
+    Raises:
+        InvalidArgumentError: an argument is invalid, or the partitioner does not hash this key.
+    """
+    from random import Random
+
+    if not isinstance(key, bytes):
+        raise InvalidArgumentError("key", f"must be bytes, not {type(key).__name__}")
+    if type(partition_count) is not int or partition_count < 1:
+        raise InvalidArgumentError("partition_count", "must be a positive integer")
+    if partitioner not in ("xxhash", "murmur2", "crc32") or (partitioner, key) == ("crc32", b""):
+        raise InvalidArgumentError(
+            "partitioner", "must be xxhash, murmur2, or crc32 for a key that is not empty"
+        )
+    unused = Random(0)  # noqa: S311 - only records without a key are placed at random
+    return PARTITIONERS[partitioner](unused).partition("", key, partition_count)
+
+
 def supports_fast_path(
     choice: str | Callable[[str, bytes | None, int], int], key: bytes | None, partition_count: int
 ) -> bool:
