@@ -8,6 +8,7 @@ id to two schemas, or two ids to one schema.
 from __future__ import annotations
 
 import asyncio
+import json
 from typing import TYPE_CHECKING, TypeVar
 
 from streambus_broker.errors import RefusedError, SchemaError, UncertainError
@@ -343,6 +344,29 @@ class Registry:
         ):
             found[index] = DecodedPayload(schema_id, sources[schema_id][0], text, problem)
         return found
+
+    async def encode(self, record: SchemaRecord, text: str, message: str = "") -> bytes:
+        """Encode a key or value, as serializers for this registry write it.
+
+        Args:
+            record: The schema.
+            text: The value as JSON text, in the form that `decode` returns.
+            message: The name of a Protobuf message; empty for the schema's first message.
+
+        Raises:
+            SchemaError: The text does not match the schema, or the schema has rules. A rule may
+                encrypt a field, which would be stored in the clear without it.
+        """
+        rule_set = json.loads(record.more or "{}").get("ruleSet")
+        if isinstance(rule_set, dict) and any(map(rule_set.get, ("domainRules", "encodingRules"))):
+            detail = f"schema {record.schema_id} has rules, which only a serializer can run"
+            raise SchemaError(422, detail)
+        data, problem = await self._worker_client.run_task(
+            [record.kind], "encode", record.kind, self.source(record), text, message
+        )
+        if problem:
+            raise SchemaError(422, f"{problem} (schema {record.schema_id})")
+        return b"%c%b%b" % (_MAGIC, record.schema_id.to_bytes(_HEADER_BYTES - 1, "big"), data)
 
     # --- changing --------------------------------------------------------------------------------
 

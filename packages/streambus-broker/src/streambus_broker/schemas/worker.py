@@ -189,6 +189,15 @@ def _decode(schemas: dict[int, Any], records: Any) -> list[tuple[str, str]]:
     return found
 
 
+def _encode(kind: str, source: Any, text: str, message: str) -> tuple[bytes, str]:
+    """Encode JSON text; return (the bytes after the schema id, error)."""
+    parsed = _parse(kind, Source(*source))
+    try:
+        return format_of(kind).encode(parsed, text, message), ""
+    except (ValueError, RecursionError) as error:
+        return b"", str(error)[:1000] or type(error).__name__
+
+
 _TASKS: dict[str, Callable[..., Any]] = {
     "load": _load,
     "read": _read,
@@ -196,4 +205,5 @@ _TASKS: dict[str, Callable[..., Any]] = {
     "compare": _compare,
     "serialize": _serialize,
     "decode": _decode,
+    "encode": _encode,
 }

@@ -77,6 +77,15 @@ class Format(Protocol):
             ValueError: The bytes do not match the schema.
         """
 
+    def encode(self, parsed: Any, text: str, message: str) -> bytes:
+        """Encode JSON text as the bytes after a record's schema id; the inverse of `decode`.
+
+        ``message`` names a Protobuf message; if it is empty, the schema's first message is used.
+
+        Raises:
+            ValueError: The text does not match the schema.
+        """
+
 
 @cache
 def format_of(kind: str) -> Format:

@@ -10,6 +10,7 @@ import io
 import json
 import re
 import warnings
+from decimal import Decimal
 from typing import TYPE_CHECKING, Any
 
 import avro.compatibility
@@ -20,7 +21,8 @@ import avro.schema
 from avro.errors import AvroException
 
 from streambus_broker.schemas.formats import InvalidSchemaError
-from streambus_broker.schemas.formats.plain import to_json
+from streambus_broker.schemas.formats.avro_encoding import encode_value
+from streambus_broker.schemas.formats.plain import from_json, to_json
 from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
@@ -323,3 +325,9 @@ def decode(parsed: AvroSchema, data: bytes) -> str:
     except (AvroException, ArithmeticError, AssertionError, LookupError, TypeError) as error:
         raise ValueError(f"the record does not match the schema: {error}") from error
     return to_json(value)
+
+
+def encode(parsed: AvroSchema, text: str, message: str) -> bytes:
+    """Encode JSON text as a record's payload; see `Format`."""
+    del message
+    return encode_value(parsed.schema, from_json(text, Decimal))

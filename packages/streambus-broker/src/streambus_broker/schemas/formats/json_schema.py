@@ -15,7 +15,7 @@ from referencing.jsonschema import specification_with
 from streambus_broker.schemas.formats import InvalidSchemaError
 from streambus_broker.schemas.formats.json_compatibility import find_incompatibilities
 from streambus_broker.schemas.formats.json_parts import Node, compile_pattern
-from streambus_broker.schemas.formats.plain import to_json
+from streambus_broker.schemas.formats.plain import from_json, to_json
 from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
@@ -25,6 +25,8 @@ if TYPE_CHECKING:
 
 _UNORDERED = frozenset({"required", "enum", "type"})
 """Keywords whose list order is irrelevant."""
+_BASE_URI = "json-schema:///"
+"""The validator resolves references against this URI if the schema has no id."""
 _DRAFT_7 = "http://json-schema.org/draft-07/schema"
 _DIALECTS = (
     "http://json-schema.org/draft-04/schema",
@@ -78,7 +80,7 @@ def _parse_resource(text: str) -> SchemaResource:
     if not isinstance(document, (dict, bool)):
         raise InvalidSchemaError("a JSON Schema must be an object, true or false")
     schema_uri = document.get("$schema") if isinstance(document, dict) else None
-    dialect = _DIALECT_BY_URI.get(str(schema_uri or _DRAFT_7).rstrip("#").partition("://")[2])
+    dialect = _dialect_of(schema_uri)
     if dialect is None:
         known = "only drafts 4, 6, 7, 2019-09 and 2020-12 are supported"
         raise InvalidSchemaError(f"$schema is {schema_uri!r:.200}; {known}")
@@ -208,3 +210,30 @@ def decode(parsed: JsonSchema, data: bytes) -> str:
     """Decode a JSON record, even if it violates the schema; see `Format`."""
     del parsed
     return to_json(json.loads(data))
+
+
+def encode(parsed: JsonSchema, text: str, message: str) -> bytes:
+    """Validate JSON text, which is its own encoding; see `Format`."""
+    del message
+
+    def registered(uri: str) -> Any:  # replaces the library's retriever, which would fetch
+        return _with_dialect(parsed.node.resolver.lookup(uri.removeprefix(_BASE_URI)).contents)
+
+    validator = jsonschema_rs.validator_for(_with_dialect(parsed.written), retriever=registered)
+    try:
+        validator.validate(from_json(text))
+    except jsonschema_rs.ValidationError as error:
+        where = ".".join(map(str, ("$", *error.instance_path)))
+        raise ValueError(f"{where}: {error.message}") from error
+    return text.encode()
+
+
+def _with_dialect(document: Any) -> Any:
+    """State a schema's dialect, because the library's default differs from the registry's."""
+    if not isinstance(document, dict):
+        return document
+    return document | {"$schema": _dialect_of(document.get("$schema"))}
+
+
+def _dialect_of(schema_uri: object) -> str | None:
+    return _DIALECT_BY_URI.get(str(schema_uri or _DRAFT_7).rstrip("#").partition("://")[2])

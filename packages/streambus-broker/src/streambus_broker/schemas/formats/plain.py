@@ -13,6 +13,22 @@ def to_json(value: Any) -> str:
     return json.dumps(_to_json_value(value), ensure_ascii=False)
 
 
+def from_json(text: str, fraction: type = float) -> Any:
+    """Parse JSON text, reading numbers with a fraction or exponent as the type ``fraction``.
+
+    Raises:
+        ValueError: The text is not JSON.
+    """
+    try:
+        return json.loads(text, parse_float=fraction, parse_constant=_reject_constant)
+    except ValueError as error:
+        raise ValueError(f"not valid JSON: {error}") from error
+
+
+def _reject_constant(name: str) -> None:
+    raise ValueError(f"{name} is not a JSON number")
+
+
 def _to_json_value(value: Any) -> Any:
     """Convert a value to JSON types; bytes become one character each, as in Avro's JSON."""
     if isinstance(value, dict):

@@ -20,15 +20,17 @@ from typing import TYPE_CHECKING
 from google.protobuf import json_format, message_factory
 from google.protobuf.descriptor_pb2 import FileDescriptorProto, FileDescriptorSet
 from google.protobuf.descriptor_pool import DescriptorPool
-from google.protobuf.message import DecodeError
+from google.protobuf.message import DecodeError, EncodeError
 
 from streambus_broker.schemas.formats import InvalidSchemaError
+from streambus_broker.schemas.formats.plain import from_json
 from streambus_broker.schemas.formats.protobuf_compatibility import find_incompatibilities
 from streambus_broker.schemas.formats.protobuf_text import to_text
 from streambus_broker.schemas.formats.protoc import MAIN, compile_schema
+from streambus_broker.schemas.formats.varints import zigzag_varint
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping, Sequence
+    from collections.abc import Iterable, Iterator, Mapping, Sequence
 
     from google.protobuf.descriptor import Descriptor
 
@@ -347,6 +349,40 @@ def decode(parsed: ProtobufSchema, data: bytes) -> str:
         always_print_fields_with_no_presence=True,  # 0 and false are values, too
     )
     return text
+
+
+def encode(parsed: ProtobufSchema, text: str, message: str) -> bytes:
+    """Encode JSON text as a payload that starts with its message's index; see `Format`."""
+    pool = _cached_pool(parsed)
+    file = pool.FindFileByName(parsed.file.name)
+    matches = [
+        (indexes, kind)
+        for indexes, kind in _walk_messages(file.message_types_by_name.values(), ())
+        if message in ("", kind.full_name, kind.full_name.removeprefix(f"{file.package}."))
+    ]
+    if not matches:
+        raise ValueError(f"the schema has no message {message}")
+    indexes, kind = matches[0]
+    if not isinstance(from_json(text), dict):  # the library takes [] for an empty message
+        raise ValueError("a message must be a JSON object")
+    try:
+        value = json_format.Parse(
+            text, message_factory.GetMessageClass(kind)(), descriptor_pool=pool
+        )
+        data: bytes = value.SerializeToString(deterministic=True)
+    except (json_format.ParseError, EncodeError) as error:
+        raise ValueError(str(error)) from error
+    prefix = indexes if indexes == (0,) else (len(indexes), *indexes)
+    return b"".join(map(zigzag_varint, prefix)) + data
+
+
+def _walk_messages(
+    kinds: Iterable[Descriptor], parent: tuple[int, ...]
+) -> Iterator[tuple[tuple[int, ...], Descriptor]]:
+    """Yield each message type, nested ones included, with its index path."""
+    for index, kind in enumerate(kinds):
+        yield (*parent, index), kind
+        yield from _walk_messages(kind.nested_types, (*parent, index))
 
 
 @lru_cache(maxsize=_POOLS_MAX)

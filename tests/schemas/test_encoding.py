@@ -1,0 +1,99 @@
+"""JSON is encoded so that the formats' own libraries read it back unchanged."""
+
+import json
+
+import pytest
+
+from streambus_broker.schemas.formats import Source, format_of
+
+MONEY = {"type": "bytes", "logicalType": "decimal", "precision": 22, "scale": 2}
+TIME = {"type": "long", "logicalType": "timestamp-millis"}
+ITEM = {
+    "type": "record",
+    "name": "Item",
+    "fields": [
+        {"name": "id", "type": "int"},
+        {"name": "price", "type": MONEY, "default": "\u0001"},
+        {"name": "next", "type": ["null", "Item"], "default": None},
+    ],
+}
+PROTO = """syntax = "proto3"; package shop;
+message A { int32 id = 1; }
+message B { message C { string name = 1; } }"""
+
+
+def round_trip(kind, schema, text, message="", others=()):
+    codec = format_of(kind)
+    parsed = codec.parse(Source(schema if kind == "PROTOBUF" else json.dumps(schema), others))
+    return json.loads(codec.decode(parsed, codec.encode(parsed, text, message)))
+
+
+@pytest.mark.parametrize(
+    ("schema", "values"),
+    [
+        ("long", [0, -1, 64, 2**63 - 1, -(2**63)]),
+        ("double", [0.1, 3, "nan", "-inf"]),
+        ("bytes", ["", "\0ÿ"]),
+        (["null", "int", "boolean", "long", "float", "string"], [None, 1, True, 2**40, 0.5, "🙂"]),
+        ({"type": "map", "values": {"type": "array", "items": "int"}}, [{}, {"a": [], "ä": [1]}]),
+        ({"type": "enum", "name": "E", "symbols": ["A", "B"]}, ["B"]),
+        ({"type": "fixed", "name": "F", "size": 2}, ["aÿ"]),
+        (MONEY, ["0.00", "1.28", "-1.28", "-1.29", "12345678901234567890.12"]),
+        (MONEY | {"type": "fixed", "name": "F", "size": 10}, ["-0.01"]),
+        (TIME, ["2026-01-02T03:04:05.678000+00:00", "1969-12-31T23:59:59+00:00", 2**62]),
+        ({"type": "int", "logicalType": "date"}, ["2026-01-02"]),
+        ({"type": "long", "logicalType": "time-micros"}, ["03:04:05.000006"]),
+        ({"type": "string", "logicalType": "uuid"}, ["12345678-1234-4234-8234-123456789abc"]),
+    ],
+)
+def test_avro_encodes_the_form_that_it_decodes_to(schema, values):
+    for value in values:
+        assert repr(round_trip("AVRO", schema, json.dumps(value))) in (repr(value), f"{value}.0")
+
+
+def test_avro_fills_in_defaults_and_keeps_every_digit():
+    text = '{"id": 1, "price": 12345678901234567890.1, "next": {"id": 2}}'
+    assert round_trip("AVRO", ITEM, text) == {
+        "id": 1,
+        "price": "12345678901234567890.10",
+        "next": {"id": 2, "price": "0.01", "next": None},
+    }
+
+
+def test_protobuf_encodes_the_first_or_the_named_message():
+    assert round_trip("PROTOBUF", PROTO, '{"id": 7}') == {"id": 7}
+    for name in ("B.C", "shop.B.C"):
+        assert round_trip("PROTOBUF", PROTO, '{"name": "x"}', name) == {"name": "x"}
+    with pytest.raises(ValueError, match="no message D"):
+        round_trip("PROTOBUF", PROTO, "{}", "D")
+
+
+@pytest.mark.parametrize("name", ["id.json", "types/id.json", "urn:shop:id"])
+def test_json_is_validated_with_registered_references(name):
+    schema, others = {"items": [{"$ref": name}]}, ((name, '{"type": "integer"}'),)
+    assert round_trip("JSON", schema, "[1]", others=others) == [1]
+    with pytest.raises(ValueError, match=r"\$\.0: .*integer"):
+        round_trip("JSON", schema, '["1"]', others=others)
+
+
+@pytest.mark.parametrize(
+    ("kind", "schema", "text", "problem"),
+    [
+        ("AVRO", ITEM, "{}", "id is missing"),
+        ("AVRO", ITEM, '{"id": 1, "di": 1}', "di is not a field"),
+        ("AVRO", ITEM, '{"id": 1, "next": {"id": 1.5}}', "next.id: 1.5 is not a valid int"),
+        ("AVRO", "int", "2147483648", "not a valid int"),
+        ("AVRO", "double", "1e999", "not a valid double"),
+        ("AVRO", MONEY, "0.001", "not a valid decimal"),
+        ("AVRO", MONEY, "1e20", "not a valid decimal"),
+        ("AVRO", MONEY, "null", "not a valid decimal"),
+        ("AVRO", TIME, '"2026-01-02T03:04:05.0001"', "not a valid timestamp"),
+        ("AVRO", "string", "bare", "not valid JSON"),
+        ("JSON", {}, "NaN", "not valid JSON"),
+        ("PROTOBUF", PROTO, '{"di": 1}', "no field named"),
+        ("PROTOBUF", PROTO, "[]", "must be a JSON object"),
+    ],
+)
+def test_mismatch_is_refused_with_its_place(kind, schema, text, problem):
+    with pytest.raises(ValueError, match=problem):
+        round_trip(kind, schema, text)
