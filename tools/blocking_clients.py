@@ -23,6 +23,7 @@ NOTE = f"{TITLE}\n\n{GENERATED}"
 RULES = (
     (r"\basync (def|with|for)\b", r"\1"),
     (r"\bawait ", ""),
+    (r"\bAbstractAsync", "Abstract"),
     (r"\bAsync([A-Z])", r"\1"),
     (r"streambus_client\._aio\b", "streambus_client._blocking"),
 )
@@ -68,6 +69,7 @@ SENTENCES = {
         "called with each record, in several tasks; may be async.": (
             "called with each record, from several threads."
         ),
+        "Late handlers are cancelled,": "Late handlers are abandoned,",
         "workers: how many tasks.": "workers: how many threads.",
         "Use it in an ``async with`` block, or ``await close()`` at the end, in whatever task.": (
             "Use it in a ``with`` block, or ``close`` it at the end."

@@ -64,10 +64,10 @@ def test_late_response_to_an_earlier_membership_changes_nothing() -> None:
     request = member.request(world.now)
     answer = world.coordinator.heartbeat(request, world.now)
     assert isinstance(answer, GroupHeartbeatResponse)
-    member.on_evicted(request)
+    member.on_evicted(request, world.now)
     anew = member.request(world.now)
     member.on_response(request, answer, world.now)
-    member.on_evicted(request)
+    member.on_evicted(request, world.now)
     assert (member.joined, member.claims, member.member_id) == (False, {}, anew.member_id)
 
 

@@ -207,7 +207,7 @@ class World:
         sent, self.sent[number] = self.sent[number], None
         assert sent is not None
         if sent.answer is ErrorCode.UNKNOWN_MEMBER:
-            self.members[number].on_evicted(sent.request)
+            self.members[number].on_evicted(sent.request, self.now)
         elif isinstance(sent.answer, GroupHeartbeatResponse):
             self.members[number].on_response(sent.request, sent.answer, sent.at)
 

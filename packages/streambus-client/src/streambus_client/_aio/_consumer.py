@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Unpack, overload
 
 from streambus_client._aio._member import AsyncMemberClient
 from streambus_client._arguments import (
@@ -15,12 +15,13 @@ from streambus_client._arguments import (
 )
 from streambus_client._compat import AsyncConsumerAliases
 from streambus_client._consumer.core import time_query
-from streambus_client._group.options import WORKERS_MAX, GroupOptions, check_run
+from streambus_client._group.options import GroupOptions, RunOptions
 from streambus_client._options import ClientOptions, ConsumerOptions, Isolation, OutOfRange, Start
 from streambus_protocol import EARLIEST, LATEST
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+    from contextlib import AbstractAsyncContextManager
     from random import Random
 
     from streambus_client._aio._transactions import AsyncDeadLetterProducer
@@ -28,8 +29,10 @@ if TYPE_CHECKING:
     from streambus_client._group.options import (
         CommitMode,
         ConsumerHealth,
+        OnError,
         OnPartitions,
         Order,
+        WorkerArguments,
     )
     from streambus_client._group.retries import Retry
     from streambus_client._security import Security
@@ -62,6 +65,9 @@ class AsyncConsumer(AsyncMemberClient, AsyncConsumerAliases):
             when it calls ``done`` or ``commit``. Offsets are committed each second, and on closing.
         handler_timeout_ms: a program that spends longer on one record loses its partitions; it gets
             partitions again when it next asks for records.
+        session_timeout_ms: a member that sends no heartbeat for this long loses its partitions;
+            6,000 to 1,800,000. It is a setting of the whole group, which the consumer changes if
+            it differs. None keeps the group's value, 10 seconds by default.
         on_assigned: called with a list of partitions before their first record comes. The callback
             runs again if a cancellation or Ctrl-C interrupted it.
         on_revoked: called with a list of partitions before they go to another member, or as soon
@@ -105,6 +111,7 @@ class AsyncConsumer(AsyncMemberClient, AsyncConsumerAliases):
         member_name: str | None = None,
         commit: CommitMode = "done",
         handler_timeout_ms: float = 600_000,
+        session_timeout_ms: int | None = None,
         on_assigned: OnPartitions | None = None,
         on_revoked: OnPartitions | None = None,
         start: Start = "latest",
@@ -154,6 +161,7 @@ class AsyncConsumer(AsyncMemberClient, AsyncConsumerAliases):
                 member_name=member_name,
                 commit=commit,
                 handler_timeout_ms=handler_timeout_ms,
+                session_timeout_ms=session_timeout_ms,
                 on_assigned=on_assigned,
                 on_revoked=on_revoked,
             ),
@@ -298,14 +306,33 @@ class AsyncConsumer(AsyncMemberClient, AsyncConsumerAliases):
 
     # --- The group --------------------------------------------------------------------------------
 
+    @overload
+    async def run(
+        self, handler: Callable[[Record], Any], **options: Unpack[WorkerArguments]
+    ) -> None: ...
+
+    @overload
     async def run(
         self,
-        handler: Callable[[Record], Any],
+        handler: Callable[[list[Record]], Any],
+        *,
+        batch_size: int,
+        batch_wait_ms: float = 0,
+        **options: Unpack[WorkerArguments],
+    ) -> None: ...
+
+    async def run(
+        self,
+        handler: Callable[[Any], Any],
         *,
         workers: int = 1,
         order: Order = "key",
         retry: Retry | None = None,
         dead_letters: str | None = None,
+        on_error: OnError | None = None,
+        stop_timeout: float | None = None,
+        batch_size: int | None = None,
+        batch_wait_ms: float = 0,
     ) -> None:
         """Handle the records in worker tasks, until ``stop`` or a failure.
 
@@ -321,22 +348,79 @@ class AsyncConsumer(AsyncMemberClient, AsyncConsumerAliases):
             workers: how many tasks.
             order: the ordering guarantee. "key" handles records with the same key and partition
                 sequentially, "partition" handles each partition sequentially, and "none" guarantees
-                no order.
-            retry: how often a handler that raised is called again; None for never.
+                no order. With "key", records without a key have no order.
+            retry: which errors of the handler are retried, and how often; None for never. A handler
+                overrides it by raising ``GiveUp`` or ``RetryAfter``.
             dead_letters: the topic that receives records whose handler failed on every attempt;
                 their headers give the reason. With None, ``run`` raises the handler's error
                 instead. The write and the offset commit are one transaction, so a killed worker
                 cannot duplicate a dead letter.
+            on_error: called after each failed attempt with the handler's argument, the error and
+                the attempt's number. Failures are logged with or without it.
+            stop_timeout: the seconds that handlers get to finish when the run ends; None for no
+                limit. Late handlers are cancelled, and their records are redelivered.
+            batch_size: call the handler with lists of up to this many records of one partition.
+                Unless ``order`` is "none", a partition has one batch in progress at a time. With
+                ``dead_letters``, a batch that keeps failing is bisected to find the bad records.
+            batch_wait_ms: how long a batch that is not full waits for more records.
 
         Raises:
             Exception: the handler's error from its last attempt. The failed record is not marked as
                 done.
             InvalidArgumentError: an argument is invalid, or this consumer is not in a group.
+            TopicNotFoundError: the dead letter topic does not exist.
             ClientError: as for ``poll``.
         """
-        count = validate_int("workers", workers, 1, WORKERS_MAX)
-        check_run(handler, order, retry, dead_letters)
-        await self._run_workers(handler, count, order, retry, dead_letters, self._open_dead_letters)
+        options = RunOptions(
+            handler, workers, order, retry, dead_letters, on_error, stop_timeout, batch_size,
+            batch_wait_ms,
+        )  # fmt: skip
+        await self._run_workers(self._new_workers(options), self._open_dead_letters)
+
+    @overload
+    def running(
+        self, handler: Callable[[Record], Any], **options: Unpack[WorkerArguments]
+    ) -> AbstractAsyncContextManager[None]: ...
+
+    @overload
+    def running(
+        self,
+        handler: Callable[[list[Record]], Any],
+        *,
+        batch_size: int,
+        batch_wait_ms: float = 0,
+        **options: Unpack[WorkerArguments],
+    ) -> AbstractAsyncContextManager[None]: ...
+
+    def running(
+        self,
+        handler: Callable[[Any], Any],
+        *,
+        workers: int = 1,
+        order: Order = "key",
+        retry: Retry | None = None,
+        dead_letters: str | None = None,
+        on_error: OnError | None = None,
+        stop_timeout: float | None = 20,
+        batch_size: int | None = None,
+        batch_wait_ms: float = 0,
+    ) -> AbstractAsyncContextManager[None]:
+        """Like ``run``, but in the background, for the duration of a block.
+
+        Leaving the block stops the workers. A failure of the workers does not interrupt the block:
+        it is logged, ``health`` reports it, and the end of the block raises it. The arguments are
+        those of ``run``; the default ``stop_timeout`` fits Kubernetes' grace period of 30 seconds.
+
+        Raises:
+            InvalidArgumentError: an argument is invalid, or this consumer is not in a group.
+            TopicNotFoundError: on entry, if the dead letter topic does not exist.
+            Exception: on exit, the error that ``run`` would have raised, unless the block raised.
+        """
+        options = RunOptions(
+            handler, workers, order, retry, dead_letters, on_error, stop_timeout, batch_size,
+            batch_wait_ms,
+        )  # fmt: skip
+        return self._running(self._new_workers(options), self._open_dead_letters)
 
     def _open_dead_letters(self, topic: str) -> AsyncDeadLetterProducer:
         from streambus_client._aio._transactions import AsyncDeadLetterProducer  # slow to import
@@ -389,4 +473,7 @@ class AsyncConsumer(AsyncMemberClient, AsyncConsumerAliases):
     def health(self) -> ConsumerHealth:
         """Report whether this consumer is reading, and if not, why. Sends no request."""
         known = self._session.health()
-        return replace(self._health(), brokers=known.brokers, waiting=known.waiting)
+        health = replace(self._health(), brokers=known.brokers, waiting=known.waiting)
+        if self._closed and health.state != "failed":
+            return replace(health, state="stopped", reason="the consumer is closed", partitions=())
+        return health

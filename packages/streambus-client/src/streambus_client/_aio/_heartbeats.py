@@ -7,32 +7,35 @@ callbacks run in the application's task, during its calls to the consumer.
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import inspect
 import logging
 import math
 import weakref
 from functools import partial
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+from typing import TYPE_CHECKING, Protocol, TypeVar
 
 import anyio
 
 from streambus_client._aio._signal import Signal
+from streambus_client._aio._worker_pool import WorkerTasks
 from streambus_client._callbacks import renotify_if_interrupted
-from streambus_client._group.core import HANDLING, GroupCore
+from streambus_client._group.core import GroupCore
+from streambus_client._group.dead_letter_topic import check_dead_letter_topic
+from streambus_client._group.failure_log import log_failed_run
 from streambus_client._group.workers import Workers, already_running_error, check_start
-from streambus_client.errors import ClientClosedError, ClientError
+from streambus_client.errors import ClientClosedError
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
     from contextlib import AbstractAsyncContextManager
 
     from streambus_client._aio._consumer_io import AsyncFetchingClient
-    from streambus_client._group.options import GroupOptions, OnPartitions, Order
-    from streambus_client._group.retries import Retry
+    from streambus_client._group.options import GroupOptions, OnPartitions
     from streambus_client._group.workers import Task
     from streambus_client._types import Record, TopicPartition
+
+    OpenSink = Callable[[str], AbstractAsyncContextManager["AsyncDeadLetterSink"]]
 
 T = TypeVar("T")
 
@@ -75,6 +78,7 @@ class AsyncHeartbeats:
         self._run, self._session = client._run, client._session
         self._running: set[int] = set()  # the ids of the tasks of `work`
         self._feeder = 0  # the id of the task that called `work`
+        self._workers: Workers | None = None  # during `work`
         self._yield_at = 0.0
         self._changed = Signal()
         self._started = self._closing = self._stopped = False
@@ -90,9 +94,10 @@ class AsyncHeartbeats:
 
     async def part(self) -> None:
         """Commit the offsets of processed records, and leave the group."""
-        if self._running:
+        if self._workers is not None:
             self.stop()
-            with anyio.move_on_after(self._session.options.request_timeout_s):
+            stop_timeout_s = self._workers.options.stop_timeout or 0.0
+            with anyio.move_on_after(stop_timeout_s + self._session.options.request_timeout_s):
                 while self._running:
                     await self._changed.wait()
         if self._started and not self._closing:
@@ -206,6 +211,8 @@ class AsyncHeartbeats:
     def stop(self) -> None:
         """Make ``work`` return once the records in progress are finished."""
         self._stopped = True
+        if (workers := self._workers) is not None:
+            workers.stopping = True
 
     def check_not_running(self) -> None:
         """Reject polling while ``work`` is running."""
@@ -222,140 +229,60 @@ class AsyncHeartbeats:
         return bool(self._running) and anyio.get_current_task().id in self._running
 
     async def work(
-        self,
-        handle: Callable[[Record], Any],
-        count: int,
-        order: Order,
-        retry: Retry | None,
-        dead_letters: str | None,
-        open_sink: Callable[[str], AbstractAsyncContextManager[AsyncDeadLetterSink]],
+        self, workers: Workers, open_sink: OpenSink, on_started: Callable[[], None]
     ) -> None:
         """Handle the records in tasks, until ``stop`` or a failure."""
-        group, workers = self.group, Workers(count, order, retry)
-        check_start(group.membership.topics, dead_letters, running=bool(self._running))
-        feed, can_feed = partial(group.dispatch, workers), partial(group.can_dispatch, workers)
-        group.work(parallel=True)
+        group, topic = self.group, workers.options.dead_letters
+        check_start(group.membership.topics, topic, running=bool(self._running))
+        group.begin_run(self._session.clock())
         try:
-            self._feeder = anyio.get_current_task().id
+            self._feeder, self._workers = anyio.get_current_task().id, workers
             self._running.add(self._feeder)
+            if self._stopped:
+                workers.stopping = True
+            checked = False
+            while not (checked or workers.stopping):
+                checked = await self._run(check_dead_letter_topic(self._session, topic))
+                on_started()
             async with contextlib.AsyncExitStack() as stack:
                 dead_letter = None
-                if dead_letters is not None:
-                    sink = await stack.enter_async_context(open_sink(dead_letters))
-                    dead_letter = sink.dead_letter
-                pool = _WorkerTasks(
-                    group, workers, handle, dead_letter, self._session.clock, self._client._arrived
-                )
-                async with anyio.create_task_group() as tasks:
-                    for _ in range(count):
-                        tasks.start_soon(self._worker, pool)
-                    try:
-                        while pool.failure is None and not self._stopped:
-                            await self.poll(feed, WORK_CHECK_S, can_feed)
-                            pool.wake()
-                    except Exception as error:  # noqa: BLE001 - raised below, not in an exception group
-                        pool.failure = pool.failure or error
-                    finally:
-                        pool.end()
+                if topic is not None:
+                    dead_letter = (await stack.enter_async_context(open_sink(topic))).dead_letter
+                pool = WorkerTasks(group, workers, dead_letter, self._client._arrived)
+                await self._feed(workers, pool)
+        except BaseException as error:
+            workers.fail(error)
+            raise
         finally:
-            self._stopped = False
+            self._stopped, self._workers = False, None
             self._running.clear()
             self._changed.notify()
-            group.work(parallel=False)
-        if pool.failure is not None:
-            raise pool.failure
+            group.end_run(workers.failure, self._session.clock())
+            log_failed_run(group.options.group, workers.failure)
+        if workers.failure is not None:
+            raise workers.failure
 
-    async def _worker(self, pool: _WorkerTasks) -> None:
+    async def _feed(self, workers: Workers, pool: WorkerTasks) -> None:
+        """Start the workers and give them records; cancel those that exceed the stop timeout."""
+        group = self.group
+        feed, can_feed = partial(group.dispatch, workers), partial(group.can_dispatch, workers)
+        async with anyio.create_task_group() as tasks:
+            for _ in range(workers.count):
+                tasks.start_soon(self._worker, pool)
+            try:
+                while not workers.stopping:
+                    await self.poll(feed, WORK_CHECK_S, can_feed)
+                    pool.wake()
+            except Exception as error:  # noqa: BLE001 - raised by `work`, not in an exception group
+                workers.fail(error)
+            finally:
+                pool.end()
+            if workers.options.stop_timeout is not None:
+                tasks.cancel_scope.deadline = self._session.clock() + workers.options.stop_timeout
+
+    async def _worker(self, pool: WorkerTasks) -> None:
         self._running.add(anyio.get_current_task().id)
         await pool.work(self._maybe_yield)
-
-
-class _WorkerTasks:
-    """The worker tasks of one ``run`` call.
-
-    ``feeder`` wakes the task that supplies the workers with records.
-    """
-
-    def __init__(
-        self,
-        group: GroupCore,
-        workers: Workers,
-        handle: Callable[[Record], Any],
-        dead_letter: Callable[[Task, BaseException], Awaitable[Any]] | None,
-        clock: Callable[[], float],
-        feeder: Signal,
-    ) -> None:
-        self.failure: Exception | None = None
-        self.clock = clock
-        self._group = group
-        self._workers = workers
-        self._handle = handle
-        self._dead_letter = dead_letter
-        self._feeder = feeder
-        self._work_available = Signal()
-        self._stopping = False
-
-    def wake(self) -> None:
-        """Wake the idle workers if a record is ready."""
-        if self._workers.ready:
-            self._work_available.notify()
-
-    def end(self) -> None:
-        """Stop the workers from starting further records."""
-        self._stopping = True
-        self._work_available.notify()
-
-    async def work(self, maybe_yield: Callable[[], Awaitable[None]]) -> None:
-        """Run one worker's loop."""
-        group, workers, clock = self._group, self._workers, self.clock
-        while not self._stopping:
-            task = group.begin_task(workers, clock())
-            if task is None:
-                if workers.has_backlog and not workers.ready:
-                    self._feeder.notify()
-                await self._work_available.wait()
-                continue
-            handled = False
-            try:
-                handled = await self._run_handler(task)
-            finally:
-                group.end_task(workers, task, clock(), handled=handled)
-            await maybe_yield()
-
-    async def _run_handler(self, task: Task) -> bool:
-        """Run the handler on a record; return whether the record is finished."""
-        HANDLING.set((task.claim, task.record.offset))
-        try:
-            result = self._handle(task.record)
-            if result is not None and inspect.isawaitable(result):
-                await _await_handler(result)
-        except Exception as error:  # noqa: BLE001 - raised by `work`, or tried again
-            if self._workers.on_failure(task, self.clock()):
-                return False
-            return await self._dead_letter_or_fail(task, error)
-        return True
-
-    async def _dead_letter_or_fail(self, task: Task, error: Exception) -> bool:
-        if self._dead_letter is not None:
-            try:
-                await self._dead_letter(task, error)
-            except ClientError as write_error:
-                error = write_error
-            else:
-                return True
-        self.failure = self.failure or error
-        return False
-
-
-async def _await_handler(handling: Awaitable[object]) -> None:
-    """Await a handler; treat the cancellation of a task that it awaits as a handler failure."""
-    try:
-        await handling
-    except asyncio.CancelledError as error:
-        worker = asyncio.current_task()
-        if worker is None or worker.cancelling():
-            raise
-        raise RuntimeError("the handler awaited something that was cancelled") from error
 
 
 async def _run_callback(call: OnPartitions | None, unreported: list[TopicPartition]) -> None:

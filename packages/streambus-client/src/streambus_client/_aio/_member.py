@@ -5,28 +5,28 @@ Without a group, all calls pass through to the fetching client.
 
 from __future__ import annotations
 
-from contextlib import suppress
+from contextlib import asynccontextmanager, suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import anyio
 
 from streambus_client._admin.groups import committed_offsets
 from streambus_client._aio._consumer_io import AsyncBatches, AsyncFetchingClient
 from streambus_client._aio._heartbeats import AsyncHeartbeats
+from streambus_client._aio._tasks import BackgroundTasks
 from streambus_client._consumer.bounded_read import BoundedRead, Until
 from streambus_client._consumer.core import validate_topics
 from streambus_client._group.health import member_health, standalone_health
+from streambus_client._group.workers import Workers
 from streambus_client._types import TopicPartition
 from streambus_client.errors import ClientClosedError, InvalidArgumentError, OtherProcessError
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Iterable, Sequence
-    from contextlib import AbstractAsyncContextManager
 
-    from streambus_client._aio._heartbeats import AsyncDeadLetterSink
-    from streambus_client._group.options import ConsumerHealth, GroupOptions, Order
-    from streambus_client._group.retries import Retry
+    from streambus_client._aio._heartbeats import OpenSink
+    from streambus_client._group.options import ConsumerHealth, GroupOptions, RunOptions
     from streambus_client._options import ClientOptions, ConsumerOptions, Start
     from streambus_client._types import Record, RecordColumns
 
@@ -64,9 +64,9 @@ class AsyncMemberClient(AsyncFetchingClient):
         """Commit processed offsets, leave the group, and close the connections. Idempotent.
 
         During ``run`` the workers first finish the records in progress; then ``run`` returns.
-        If called from another task, ``close`` waits up to the request timeout for ``run`` to
-        return. If called from a record handler, ``close`` returns immediately, and ``run`` closes
-        the consumer.
+        If called from another task, ``close`` waits for ``run`` to return, up to its stop timeout
+        plus the request timeout. If called from a record handler, ``close`` returns immediately,
+        and ``run`` closes the consumer.
         """
         if self._member is not None and self._member.called_from_run():
             self._closes_after_run = True
@@ -148,20 +148,43 @@ class AsyncMemberClient(AsyncFetchingClient):
             raise InvalidArgumentError("group", "is missing: open the consumer with group=")
         return self._member
 
+    def _new_workers(self, options: RunOptions) -> Workers:
+        return Workers(options, self._require_member().group.status)
+
     async def _run_workers(
-        self,
-        handle: Callable[[Record], Any],
-        count: int,
-        order: Order,
-        retry: Retry | None,
-        dead_letters: str | None,
-        open_sink: Callable[[str], AbstractAsyncContextManager[AsyncDeadLetterSink]],
+        self, workers: Workers, open_sink: OpenSink, on_started: Callable[[], None] = lambda: None
     ) -> None:
         try:
-            await self._require_member().work(handle, count, order, retry, dead_letters, open_sink)
+            await self._require_member().work(workers, open_sink, on_started)
         finally:
             if self._closes_after_run:
                 await self.close()
+
+    @asynccontextmanager
+    async def _running(self, workers: Workers, open_sink: OpenSink) -> AsyncIterator[None]:
+        """Run the workers in a background task, so that any task may leave the block."""
+        started, errors = anyio.Event(), list[Exception]()
+
+        async def run() -> None:
+            try:
+                await self._run_workers(workers, open_sink, started.set)
+            except Exception as error:  # noqa: BLE001 - raised by the block
+                errors.append(error)
+            finally:
+                started.set()
+
+        tasks = BackgroundTasks()  # not the client's: `close` waits for those, and `run` may close
+        job = tasks.start(run)
+        try:
+            await started.wait()
+            if not errors:
+                yield
+        finally:
+            workers.stopping = True
+            with anyio.CancelScope(shield=True):
+                await job.finished.wait()
+        if errors:
+            raise errors.pop()
 
     def _stop(self) -> None:
         if self._member is not None:
@@ -180,4 +203,5 @@ class AsyncMemberClient(AsyncFetchingClient):
     def _health(self) -> ConsumerHealth:
         if self._member is None:
             return standalone_health(self._core, self._unreachable)
-        return member_health(self._member.group.membership, self._session.clock())
+        group = self._member.group
+        return member_health(group.membership, group.status, self._session.clock())

@@ -11,7 +11,8 @@ import math
 import threading
 import time
 from functools import partial
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+from queue import SimpleQueue
+from typing import TYPE_CHECKING, Protocol, TypeVar
 
 from streambus_client._admin.groups import committed_offsets
 from streambus_client._arguments import check_function
@@ -22,6 +23,8 @@ from streambus_client._blocking._worker_pool import WorkerThreads
 from streambus_client._callbacks import renotify_if_interrupted
 from streambus_client._consumer.bounded_read import BoundedRead, Until
 from streambus_client._consumer.core import validate_topics
+from streambus_client._group.dead_letter_topic import check_dead_letter_topic
+from streambus_client._group.failure_log import log_failed_run
 from streambus_client._group.health import member_health, standalone_health
 from streambus_client._group.workers import Workers, already_running_error, check_start
 from streambus_client._types import TopicPartition
@@ -36,12 +39,13 @@ if TYPE_CHECKING:
         ConsumerHealth,
         GroupOptions,
         OnPartitions,
-        Order,
+        RunOptions,
     )
-    from streambus_client._group.retries import Retry
     from streambus_client._group.workers import Task
     from streambus_client._options import ClientOptions, ConsumerOptions, Start
     from streambus_client._types import Record, RecordColumns
+
+    OpenSink = Callable[[str], AbstractContextManager["DeadLetterSink"]]
 
 T = TypeVar("T")
 
@@ -107,16 +111,17 @@ class MemberClient(FetchingClient):
         """Commit processed offsets, leave the group, and close the connections. Idempotent.
 
         During ``run`` the workers first finish the records in progress; then ``run`` returns.
-        If called from another thread, ``close`` waits up to the request timeout for ``run`` to
-        return. If called from a record handler or a signal handler, ``close`` returns immediately,
-        and ``run`` closes the consumer.
+        If called from another thread, ``close`` waits for ``run`` to return, up to its stop timeout
+        plus the request timeout. If called from a record handler or a signal handler, ``close``
+        returns immediately, and ``run`` closes the consumer.
         """
         self._closing = True
         running = self._worker_threads
         if running is not None:
+            running.workers.stopping = True
             if running.called_from_run():
                 return
-            deadline = self._deadline()
+            deadline = self._deadline() + (running.workers.options.stop_timeout or 0.0)
             while not self._closed and time.monotonic() < deadline:
                 time.sleep(WORK_CHECK_S)
         member = self._member
@@ -329,47 +334,79 @@ class MemberClient(FetchingClient):
 
     def _stop(self) -> None:
         self._stopped = True
+        if (running := self._worker_threads) is not None:
+            running.workers.stopping = True
 
     # --- Workers ----------------------------------------------------------------------------------
 
+    def _new_workers(self, options: RunOptions) -> Workers:
+        check_function("handler", options.handler)
+        if options.on_error is not None:
+            check_function("on_error", options.on_error)
+        return Workers(options, self._require_member().group.status)
+
     def _run_workers(
-        self,
-        handle: Callable[[Record], Any],
-        count: int,
-        order: Order,
-        retry: Retry | None,
-        dead_letters: str | None,
-        open_sink: Callable[[str], AbstractContextManager[DeadLetterSink]],
+        self, workers: Workers, open_sink: OpenSink, on_started: Callable[[], None] = lambda: None
     ) -> None:
-        member = self._require_member()
-        check_function("handler", handle)
-        check_start(
-            member.group.membership.topics, dead_letters, running=self._worker_threads is not None
-        )
+        member, topic = self._require_member(), workers.options.dead_letters
+        group = member.group
+        check_start(group.membership.topics, topic, running=self._worker_threads is not None)
         try:
             with contextlib.ExitStack() as stack:
                 with self._lock:
-                    member.group.work(parallel=True)
+                    group.begin_run(time.monotonic())
                 dead_letter = None
-                if dead_letters is not None:
-                    dead_letter = stack.enter_context(open_sink(dead_letters)).dead_letter
-                workers = Workers(count, order, retry)
+                if topic is not None:
+                    dead_letter = stack.enter_context(open_sink(topic)).dead_letter
                 wakeup = stack.enter_context(contextlib.closing(Wakeup()))
-                threads = WorkerThreads(
-                    count, workers, member.group, self._lock, handle, dead_letter, wakeup.set
-                )
+                threads = WorkerThreads(workers, group, self._lock, dead_letter, wakeup.set)
                 stack.callback(threads.end)
                 self._worker_threads = threads
+                if self._stopped or self._closing:
+                    workers.stopping = True
+                checked = False
+                while not (checked or workers.stopping):
+                    checked = self._run(check_dead_letter_topic(self._session, topic))
+                    on_started()
                 threads.start()
                 self._feed(member, workers, threads, wakeup)
+        except BaseException as error:
+            workers.fail(error)
+            raise
         finally:
             self._worker_threads, self._stopped = None, False
             with self._lock:
-                member.group.work(parallel=False)
+                group.end_run(workers.failure, time.monotonic())
+            log_failed_run(group.options.group, workers.failure)
             if self._closing:
                 self.close()
-        if threads.failure is not None:
-            raise threads.failure
+        if workers.failure is not None:
+            raise workers.failure
+
+    @contextlib.contextmanager
+    def _running(self, workers: Workers, open_sink: OpenSink) -> Iterator[None]:
+        """Run the workers from a background thread."""
+        starts, errors = SimpleQueue[bool](), list[BaseException]()
+
+        def run() -> None:
+            try:
+                self._run_workers(workers, open_sink, partial(starts.put, True))
+            except BaseException as error:  # noqa: BLE001 - raised by the block
+                errors.append(error)
+            finally:
+                starts.put(not errors)
+
+        thread = threading.Thread(target=run, name="streambus-run", daemon=True)
+        try:
+            thread.start()
+            if starts.get():
+                yield
+        finally:
+            workers.stopping = True
+            if thread.ident is not None:
+                thread.join()
+        if errors:
+            raise errors.pop()
 
     def _feed(
         self, member: Heartbeats, workers: Workers, threads: WorkerThreads, wakeup: Wakeup
@@ -378,7 +415,7 @@ class MemberClient(FetchingClient):
         feed = partial(
             self._poll_group, member, partial(member.group.dispatch, workers), WORK_CHECK_S, wakeup
         )
-        while threads.failure is None and not self._stopped and not self._closing:
+        while not workers.stopping:
             self._run_guarded(feed)
             with self._lock:
                 threads.wake()
@@ -388,4 +425,4 @@ class MemberClient(FetchingClient):
         if member is None:
             return standalone_health(self._core, self._unreachable)
         with self._lock:
-            return member_health(member.group.membership, time.monotonic())
+            return member_health(member.group.membership, member.group.status, time.monotonic())

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import threading
 import time
 from queue import SimpleQueue
@@ -10,13 +11,15 @@ from typing import TYPE_CHECKING, Any
 
 from streambus_client._arguments import not_awaited_error
 from streambus_client._group.core import HANDLING
+from streambus_client._group.failure_log import log_unfinished, log_verdict, logging_callback_errors
+from streambus_client._group.retries import ATTEMPT
+from streambus_client._group.workers import Action
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from streambus_client._group.core import GroupCore
     from streambus_client._group.workers import Task, Workers
-    from streambus_client._types import Record
 
 _LOCK_RETRY_S = 0.0002
 
@@ -25,45 +28,44 @@ class WorkerThreads:
     """The threads that run a handler on the records.
 
     Args:
-        count: how many threads.
         workers: the scheduler that assigns fetched records to the threads.
         group: the member, to which workers report finished records.
         lock: guards ``workers`` and ``group``.
-        handle: the application's record handler.
-        dead_letter: stores a record whose retries are exhausted; None stops the run instead.
+        dead_letter: stores a record whose retries are exhausted; None without such a topic.
         wake_feeder: makes the thread that called ``run`` take more records.
 
     Attributes:
         caller: the thread that called ``run``.
-        failure: the error that prevents further records from starting.
+        workers: the scheduler.
     """
 
     def __init__(
         self,
-        count: int,
         workers: Workers,
         group: GroupCore,
         lock: threading.RLock,
-        handle: Callable[[Record], Any],
         dead_letter: Callable[[Task, BaseException], Any] | None,
         wake_feeder: Callable[[], None],
     ) -> None:
-        self.failure: BaseException | None = None
-        self._workers = workers
+        self.workers = workers
         self._group = group
         self._lock = lock
-        self._handle = handle
+        self._handle = workers.options.handler
         self._dead_letter = dead_letter
-        self._stopping = False
+        self._tasks: list[Task | None] = [None] * workers.count  # in progress, by thread
+        self._has_ended = False
         self.caller = threading.current_thread()
         self._wake_feeder = wake_feeder
         self._idle_count = 0
         self._wakeups: SimpleQueue[None] = SimpleQueue()
         self._threads = [
             threading.Thread(
-                target=self._run_worker, name=f"streambus-worker-{number}", daemon=True
+                target=self._run_worker,
+                args=(number,),
+                name=f"streambus-worker-{number}",
+                daemon=True,
             )
-            for number in range(count)
+            for number in range(workers.count)
         ]
 
     def start(self) -> None:
@@ -73,26 +75,38 @@ class WorkerThreads:
 
     def wake(self) -> None:
         """Wake an idle worker if a record is ready; it wakes the next one. Call under the lock."""
-        if self._idle_count and self._workers.ready:
+        if self._idle_count and self.workers.ready:
             self._idle_count -= 1
             self._wakeups.put(None)
 
     def end(self) -> None:
-        """Start no further records, and wait for those in progress."""
-        self._stopping = True
+        """Start no further records, and wait up to the stop timeout for those in progress.
+
+        A thread cannot be cancelled. A late handler keeps running, and its outcome is ignored.
+        """
+        self.workers.stopping = True
+        timeout_s = self.workers.options.stop_timeout
+        deadline = math.inf if timeout_s is None else time.monotonic() + timeout_s
         for _ in self._threads:
             self._wakeups.put(None)
         for thread in self._threads:
             if thread.ident is not None:
-                thread.join()
+                thread.join(min(deadline - time.monotonic(), threading.TIMEOUT_MAX))
+        with self._lock:
+            self._has_ended = True
+            for number, task in enumerate(self._tasks):
+                if task is not None:
+                    self._tasks[number] = None
+                    self._group.end_task(self.workers, task, time.monotonic(), handled=False)
+                    log_unfinished(task)
 
     def called_from_run(self) -> bool:
         """Whether the calling thread is a worker, or the thread that called ``run``."""
         return threading.current_thread() in (self.caller, *self._threads)
 
-    def _run_worker(self) -> None:
-        group, workers, lock = self._group, self._workers, self._lock
-        task, handled = None, False
+    def _run_worker(self, number: int) -> None:
+        group, workers, lock = self._group, self.workers, self._lock
+        tasks, handled = self._tasks, False
         while True:
             # A thread that blocks on the lock gets it without the GIL. That starts a lock convoy,
             # with a thread switch for each record.
@@ -100,11 +114,12 @@ class WorkerThreads:
                 time.sleep(_LOCK_RETRY_S)
             try:
                 now = time.monotonic()
-                if task is not None:
+                if (task := tasks[number]) is not None:
                     group.end_task(workers, task, now, handled=handled)
-                if self._stopping:
+                if workers.stopping:
+                    tasks[number] = None
                     return
-                task = group.begin_task(workers, now)
+                task = tasks[number] = group.begin_task(workers, now)
                 if task is None:
                     self._idle_count += 1
                 elif self._idle_count:
@@ -119,30 +134,47 @@ class WorkerThreads:
             self._wakeups.get()
 
     def _run_handler(self, task: Task) -> bool:
-        """Run the handler on a record; return whether the record is finished."""
-        HANDLING.set((task.claim, task.record.offset))
+        """Run the handler on a task; return whether the task is finished."""
+        HANDLING.set(task)
+        if ATTEMPT.get() != task.failures + 1:
+            ATTEMPT.set(task.failures + 1)
+        argument = task.record if task.batch is None else task.batch.copy()
         try:
-            result = self._handle(task.record)
-        except BaseException as error:  # noqa: BLE001 - raised by `run`, or tried again
+            try:
+                result = self._handle(argument)
+            except Exception as error:  # noqa: BLE001 - user code may raise anything
+                return self._on_failure(task, argument, error)
+            if result is not None:
+                _reject_coroutine("handler", result)
+        except BaseException as error:  # noqa: BLE001 - raised by `run`
             with self._lock:
-                if isinstance(error, Exception) and self._workers.on_failure(
-                    task, time.monotonic()
-                ):
-                    return False
-            return self._dead_letter_or_fail(task, error)
-        if type(result) is CoroutineType:  # such as from a lambda around an async function
-            result.close()
-            self.failure = self.failure or not_awaited_error("handler")
+                if not self._has_ended:
+                    self.workers.fail(error)
             return False
         return True
 
-    def _dead_letter_or_fail(self, task: Task, error: BaseException) -> bool:
-        if self._dead_letter is not None and isinstance(error, Exception):
-            try:
-                self._dead_letter(task, error)
-            except BaseException as write_error:  # noqa: BLE001 - raised by `run`
-                error = write_error
-            else:
-                return True
-        self.failure = self.failure or error
-        return False
+    def _on_failure(self, task: Task, argument: object, error: Exception) -> bool:
+        """Report a failed attempt; return whether a dead letter has finished the task."""
+        HANDLING.set(None)  # a commit in `on_error` must not cover the failed record
+        with self._lock:
+            if self._has_ended:
+                return False
+            verdict = self.workers.on_failure(task, error)
+        log_verdict(verdict, error)
+        if (on_error := self.workers.options.on_error) is not None:
+            with logging_callback_errors():
+                _reject_coroutine("on_error", on_error(argument, error, verdict.attempt))
+        if verdict.action is not Action.DEAD_LETTER:
+            return False
+        assert self._dead_letter is not None
+        self._dead_letter(task, error)
+        with self._lock:
+            self.workers.on_dead_letter(task)
+        return True
+
+
+def _reject_coroutine(argument: str, result: object) -> None:
+    """Reject a result that nothing would await, as from a lambda around an async function."""
+    if type(result) is CoroutineType:
+        result.close()
+        raise not_awaited_error(argument)

@@ -154,6 +154,7 @@ class Membership:
         handler_timeout_s: How long the program may spend on one record.
         leader_epoch_of: Returns the leader epoch in which a partition was read, for inclusion in
             commits.
+        warn: Logs a warning.
 
     Attributes:
         topics: The subscription: names, and patterns with ``*``.
@@ -167,6 +168,10 @@ class Membership:
         matched: Topics and patterns that have matched a topic at some time.
         committing: Whether a commit is in progress.
         parallel: Whether several records of a partition are processed independently.
+        wanted_session_ms: A session timeout that must be in effect before the member reads; None
+            once the coordinator has confirmed it.
+        release_at: When to release all partitions because the workers have failed; otherwise
+            infinite.
     """
 
     def __init__(
@@ -179,7 +184,12 @@ class Membership:
         draw_id: Callable[[], str],
         handler_timeout_s: float,
         leader_epoch_of: Callable[[TopicPartition], int] = lambda _: -1,
+        warn: Callable[[str], None] = lambda _: None,
     ) -> None:
+        self._warn = warn
+        self.wanted_session_ms: int | None = None
+        self.release_at = math.inf
+        self._acknowledged_s = 0.0  # the send time of the last acknowledged heartbeat
         self.leader_epoch_of = leader_epoch_of
         self.group = group
         self.topics: tuple[str, ...] = ()
@@ -271,7 +281,12 @@ class Membership:
         self._is_urgent = False
         self._interval_ms = response.interval_ms
         self.session_s = response.session_ms / 1000
-        self._session_deadline = sent + self.session_s
+        self._acknowledged_s = sent
+        if self.wanted_session_ms in (None, response.session_ms):
+            self.wanted_session_ms = None
+            self._session_deadline = sent + self.session_s
+        else:
+            self.problem, self._is_urgent = "setting the group's session timeout", True
         self._released.difference_update(request.returned)
         self._note_unmatched(response.unmatched, sent)
         self.matched.update(topic for topic in request.topics if topic not in response.unmatched)
@@ -313,10 +328,15 @@ class Membership:
             self.unmatched = unmatched
             self.changes += 1
 
-    def on_evicted(self, request: GroupHeartbeatRequest) -> None:
+    def on_evicted(self, request: GroupHeartbeatRequest, now: float) -> None:
         """Handle eviction from the group: drop all assigned partitions, and rejoin."""
         if request.member_id != self.member_id:
             return
+        if self.claims and not self._is_leaving:
+            self._warn(
+                f"this member was removed from group {self.group!r}, and its uncommitted records"
+                f" will be delivered again: {self._eviction_cause(now)}"
+            )
         for claim in list(self.claims.values()):
             self._mark_lost(claim)
         self._released.clear()
@@ -324,6 +344,17 @@ class Membership:
         self._is_urgent = True
         self.problem = "the member's session expired; rejoining"
         self._reset_member_id()
+
+    def _eviction_cause(self, now: float) -> str:
+        silent_s = now - self._acknowledged_s
+        if silent_s < self.session_s:
+            return self.problem or "the coordinator ended its session"
+        last_error = f" ({self.problem})" if self.problem else ""
+        return (
+            f"no heartbeat was acknowledged for {silent_s:.0f} s{last_error}, and the session"
+            f" timeout is {self.session_s:g} s. If a handler blocks the event loop or holds the"
+            " GIL, move that work to a thread or process, or raise session_timeout_ms"
+        )
 
     def mark_leaving(self) -> None:
         """Release all assigned partitions and stop delivering, regardless of late responses."""
@@ -432,18 +463,24 @@ class Membership:
         return min(oldest, default=None)
 
     def stalled(self, now: float) -> bool:
-        """Whether the program has not polled for longer than the handler timeout."""
-        return now - self._last_poll_s >= self._handler_timeout_s
+        """Whether the program has not polled within the handler timeout, or by ``release_at``."""
+        return now - self._last_poll_s >= self._handler_timeout_s or now >= self.release_at
 
     def _abandon_stalled(self, now: float) -> None:
         stalled, timeout_s = self.stalled(now), self._handler_timeout_s
         if stalled:
             self._stalled_at = self._busy_ranges()
+        count = len(self.claims)
         for claim in list(self.claims.values()) if stalled else self.active_claims():
             stuck = self.parallel and claim.in_progress and now - claim.last_progress_s >= timeout_s
             if stuck or stalled:
                 self._mark_lost(claim)
                 self._released.add(claim.epoch)
+        if count := count - len(self.claims):
+            cause = f"no record was finished within handler_timeout_ms ({timeout_s:g} s)"
+            if now >= self.release_at:
+                cause = "the workers have failed"
+            self._warn(f"releasing {count} partition(s) of group {self.group!r}: {cause}")
 
     # --- Commits ----------------------------------------------------------------------------------
 

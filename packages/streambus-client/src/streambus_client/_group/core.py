@@ -12,6 +12,7 @@ records is in progress.
 from __future__ import annotations
 
 import contextlib
+import math
 import sys
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, NamedTuple, Protocol
@@ -21,12 +22,14 @@ from streambus_client._consumer.membership import READ, ClaimState, Membership
 from streambus_client._consumer.polled import PolledRecords
 from streambus_client._consumer.progress import UNKNOWN
 from streambus_client._group.hazards import Hazard, Hazards
+from streambus_client._group.health import HandlerStatus, describe_error
 from streambus_client._group.requests import (
     LEAVE_TIMEOUT_S,
     commit,
     find_truncated,
     leave,
     send_heartbeat,
+    set_session_timeout,
 )
 from streambus_client._types import Record, RecordColumns, TopicPartition
 from streambus_client.errors import (
@@ -52,8 +55,10 @@ if TYPE_CHECKING:
 
 _new_tuple = tuple.__new__
 _UNFINISHED_WARNED = 10_000
-HANDLING: ContextVar[tuple[Claim, int] | None] = ContextVar("handling", default=None)
-"""The assigned partition and offset of the record that the current handler is processing."""
+_SETTING_WAIT_S = 0.1
+"""The time for a changed group setting to reach the coordinator."""
+HANDLING: ContextVar[Task | None] = ContextVar("handling", default=None)
+"""The task that the current handler is processing."""
 
 
 class Span(NamedTuple):
@@ -84,6 +89,7 @@ class GroupCore:
         membership: the member's state, as the coordinator reported it.
         failure: an error to report to the program, once.
         session: the client's session.
+        status: the outcomes of the handlers, for ``health``.
         hazards: warns about calls that may lose or repeat records.
         has_passed_records: whether the program has read past unfinished records since its last
             transaction or commit.
@@ -132,7 +138,11 @@ class GroupCore:
             draw_id=draw_id,
             handler_timeout_s=options.handler_timeout_s,
             leader_epoch_of=core.fetcher.leader_epoch,
+            warn=core.session.warn,
         )
+        self.membership.wanted_session_ms = options.session_timeout_ms
+        self.status = HandlerStatus()
+        self._dispatched_changes = -1
         core.membership, core.fetcher.in_group = self.membership, True
 
     # --- Background -------------------------------------------------------------------------------
@@ -144,6 +154,9 @@ class GroupCore:
         """
         try:
             responded = yield from send_heartbeat(self.session, self.membership, self._failures)
+            if responded and self.membership.wanted_session_ms is not None:
+                yield from set_session_timeout(self.session, self.membership)
+                return _SETTING_WAIT_S
         except ClientError as error:
             self.failure, responded = error, False
         if not responded:
@@ -360,6 +373,8 @@ class GroupCore:
     def on_poll(self, now: float) -> None:
         """On a poll, finish the records in progress, unless commits are manual."""
         self.membership.on_poll(now)
+        if self.status.ended is not None and not self.membership.parallel:
+            self.status.ended, self.membership.release_at = None, math.inf
         if self.transaction_input is not None:
             self.transaction_input.on_poll()
         elif self._aborted:
@@ -563,6 +578,29 @@ class GroupCore:
                     claim.progress.undo_delivery(unhandled)
         self.membership.parallel = parallel
 
+    def begin_run(self, now: float) -> None:
+        """Start delivering records to workers."""
+        self.work(parallel=True)
+        self.membership.on_poll(now)
+        self.status.ended, self.membership.release_at = None, math.inf
+
+    def end_run(self, failure: BaseException | None, now: float) -> None:
+        """Stop delivering records to workers, and record why for ``health``.
+
+        After a failure the program has one session timeout to commit, seek or read again. Then the
+        partitions go to other members, as they would if the process had hung.
+        """
+        self.work(parallel=False)
+        self.status.retrying = 0
+        if failure is None:
+            self.status.ended = "stopped", "the workers were stopped"
+        else:
+            self.status.ended = "failed", describe_error(failure)
+            self.membership.release_at = now + self.membership.session_s
+
+    def _is_read(self, claim: Claim) -> bool:
+        return self.membership.readable_claim(claim.where) is claim
+
     def begin_task(self, workers: Workers, now: float) -> Task | None:
         """The next record for a worker, if any; records of revoked partitions are skipped."""
         membership, ready = self.membership, workers.ready
@@ -583,14 +621,18 @@ class GroupCore:
         claim, offset = task.claim, task.record.offset
         claim.on_worker_end(offset, now)
         if not handled:
+            workers.reschedule(task, now, is_read=self._is_read(claim))
             return
         workers.finished(task)
         if not self.options.manual:
-            claim.progress.mark_done(offset, offset + 1)
-        elif not claim.progress.is_finished(offset):
-            claim.handled.add(offset)
-            if len(claim.handled) == _UNFINISHED_WARNED:
-                self._warn_of_unfinished()
+            last = offset if task.batch is None else task.batch[-1].offset
+            claim.progress.mark_done(offset, last + 1)
+            return
+        for record in task.records:
+            if not claim.progress.is_finished(record.offset):
+                claim.handled.add(record.offset)
+                if len(claim.handled) == _UNFINISHED_WARNED:
+                    self._warn_of_unfinished()
 
     def _warn_of_unfinished(self) -> None:
         """Warn once if commits are manual and no handled record was ever marked as done."""
@@ -610,7 +652,10 @@ class GroupCore:
         """Queue due retries and new records for the workers; return whether any were queued."""
         fetcher = self._core.fetcher
         ready = fetcher.worklists.ready
-        has_suspended, dispatched = fetcher.release(workers.capacity), workers.retry_due(now)
+        if self._dispatched_changes != self.membership.changes:
+            self._dispatched_changes = self.membership.changes
+            workers.drop_revoked(self._is_read)
+        has_suspended, dispatched = fetcher.release(workers.capacity), False
         while ready and workers.needs_refill() and self.membership.may_read(now):
             reader = next(iter(ready))
             room = workers.capacity(reader.where)
@@ -626,11 +671,11 @@ class GroupCore:
                 run = [record for record in run if not claim.progress.is_finished(record.offset)]
             if run:
                 claim.progress.deliver(_offsets(run))
-                workers.add(claim, run)
+                workers.add(claim, run, now)
                 dispatched = True
         fetcher.undo.clear()  # `work` redelivers the records that workers leave unfinished
         workers.has_backlog = has_suspended or bool(ready)
-        return dispatched
+        return workers.queue_due(now) or dispatched
 
     # --- Finishing --------------------------------------------------------------------------------
 
@@ -660,8 +705,8 @@ class GroupCore:
 
     def _finish_handled(self) -> None:
         """Mark records as done if their handler has returned, or is calling ``commit`` now."""
-        if self.options.manual and (current := HANDLING.get()) and self.membership.owns(current[0]):
-            current[0].handled.add(current[1])
+        if self.options.manual and (task := HANDLING.get()) and self.membership.owns(task.claim):
+            task.claim.handled.update(record.offset for record in task.records)
         for claim in self.membership.active_claims():
             for offset in sorted(claim.handled):
                 claim.progress.mark_done(offset, offset + 1)

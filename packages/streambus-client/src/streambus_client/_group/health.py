@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import math
+import traceback
+from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from streambus_client._group.options import ConsumerHealth
@@ -16,12 +18,38 @@ STALLED_S = 60.0
 """A consumer that spends this long on one record is reported as stalled."""
 
 
-def member_health(membership: Membership, now: float) -> ConsumerHealth:
+@dataclass(slots=True)
+class HandlerStatus:
+    """The outcomes of a consumer's handlers. It holds no exception, which would pin its frames.
+
+    Attributes:
+        retrying: how many records, or batches, await a retry.
+        failures: how often a handler has failed.
+        dead_letters: how many dead letters were written.
+        last_error: the position and error of the latest failure.
+        ended: the health state and its reason, from the end of a run until the next read.
+    """
+
+    retrying: int = 0
+    failures: int = 0
+    dead_letters: int = 0
+    last_error: str | None = None
+    ended: tuple[str, str] | None = None
+
+
+def describe_error(error: BaseException) -> str:
+    """An exception's type and message, even if its ``__str__`` raises."""
+    return "".join(traceback.format_exception_only(error)).strip()[:1000]
+
+
+def member_health(membership: Membership, status: HandlerStatus, now: float) -> ConsumerHealth:
     """The health of a group member."""
     busy_s = membership.busy_s(now)
     partitions = [where for where in membership.claims if membership.readable_claim(where)]
     state, reason = "reading", ""
-    if not membership.topics:
+    if status.ended is not None:
+        state, reason = status.ended
+    elif not membership.topics:
         state, reason = "joining", "no topics are subscribed: call subscribe()"
     elif membership.problem is not None:
         state = "cut off" if membership.joined else "joining"
@@ -29,11 +57,24 @@ def member_health(membership: Membership, now: float) -> ConsumerHealth:
     elif busy_s >= STALLED_S:
         state = "stalled"
         reason = f"the application has been processing one record for {busy_s:.0f} s"
+    elif membership.stalled(now):
+        state, reason = "stalled", "the application has not read within handler_timeout_ms"
+    elif not membership.may_read(now):
+        state, reason = "cut off", "no heartbeat was acknowledged within the session timeout"
     elif not partitions and membership.unmatched:
         state, reason = "waiting", f"no topic matches {', '.join(membership.unmatched)}"
     elif not partitions:
         state, reason = "waiting", "all partitions are assigned to other members"
-    return ConsumerHealth(state, reason, tuple(partitions), busy_s)
+    return ConsumerHealth(
+        state,
+        reason,
+        tuple(partitions),
+        busy_s,
+        retrying=status.retrying,
+        failures=status.failures,
+        dead_letters=status.dead_letters,
+        last_error=status.last_error,
+    )
 
 
 def standalone_health(core: ConsumerCore, unreachable: ClientError | None) -> ConsumerHealth:

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Literal, TypeAlias
+from typing import TYPE_CHECKING, Any, Literal, TypeAlias, TypedDict
 
-from streambus_client._arguments import check_function, validate_duration
+from streambus_client._arguments import check_function, validate_duration, validate_int
 from streambus_client._group.retries import Retry
 from streambus_client._types import TopicPartition
 from streambus_client.errors import InvalidArgumentError
@@ -24,9 +24,14 @@ Order: TypeAlias = Literal["key", "partition", "none"]
 OnPartitions: TypeAlias = Callable[[list[TopicPartition]], Any]
 """A callback for assigned or revoked partitions."""
 
+OnError: TypeAlias = Callable[[Any, Exception, int], Any]
+"""A callback for a failed attempt: the handler's argument, the error, and the attempt's number."""
+
 NAME_CHARACTERS_MAX = 249
 _GROUP_CHARACTERS_MAX = 32_767
 WORKERS_MAX = 1000
+_BATCH_SIZE_MAX = 1_000_000
+_SESSION_MS_MIN, _SESSION_MS_MAX = 6_000, 1_800_000  # the range of the group setting
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,6 +46,7 @@ class GroupOptions:
         on_assigned: called before the first record of new partitions.
         on_revoked: called before partitions are revoked, or as soon as the member detects that it
             has lost them.
+        session_timeout_ms: the session timeout to set for the group; None leaves it unchanged.
     """
 
     group: str
@@ -49,6 +55,7 @@ class GroupOptions:
     handler_timeout_s: float
     on_assigned: OnPartitions | None
     on_revoked: OnPartitions | None
+    session_timeout_ms: int | None = None
 
     @classmethod
     def make(
@@ -60,6 +67,7 @@ class GroupOptions:
         handler_timeout_ms: float,
         on_assigned: OnPartitions | None,
         on_revoked: OnPartitions | None,
+        session_timeout_ms: int | None = None,
     ) -> GroupOptions | None:
         """Validate the arguments and build the options; return None if no group is given.
 
@@ -72,7 +80,13 @@ class GroupOptions:
         for name, value in (("on_assigned", on_assigned), ("on_revoked", on_revoked)):
             if value is not None:
                 check_function(name, value, awaited=True)
+        if session_timeout_ms is not None:
+            session_timeout_ms = validate_int(
+                "session_timeout_ms", session_timeout_ms, _SESSION_MS_MIN, _SESSION_MS_MAX
+            )
         if group is None:
+            if session_timeout_ms is not None:
+                raise InvalidArgumentError("group", "is missing: session_timeout_ms requires it")
             if member_name is not None or on_assigned is not None or on_revoked is not None:
                 raise InvalidArgumentError(
                     "group", "is missing: member_name, on_assigned and on_revoked require a group"
@@ -82,7 +96,13 @@ class GroupOptions:
         if member_name is not None:
             _check_name("member_name", member_name, NAME_CHARACTERS_MAX)
         return cls(
-            group, member_name, commit == "manual", handler_timeout_s, on_assigned, on_revoked
+            group,
+            member_name,
+            commit == "manual",
+            handler_timeout_s,
+            on_assigned,
+            on_revoked,
+            session_timeout_ms,
         )
 
 
@@ -93,6 +113,49 @@ def _check_name(argument: str, value: object, characters_max: int) -> None:
         raise InvalidArgumentError(
             argument, f"has {len(value)} characters; use 1 to {characters_max}"
         )
+
+
+class WorkerArguments(TypedDict, total=False):
+    """The arguments that the overloads of ``run`` and ``running`` have in common."""
+
+    workers: int
+    order: Order
+    retry: Retry | None
+    dead_letters: str | None
+    on_error: OnError | None
+    stop_timeout: float | None
+
+
+@dataclass(slots=True)
+class RunOptions:
+    """The validated arguments of ``Consumer.run``, which documents them.
+
+    Raises:
+        InvalidArgumentError: an argument is invalid.
+    """
+
+    handler: Callable[[Any], Any]
+    workers: int = 1
+    order: Order = "key"
+    retry: Retry | None = None
+    dead_letters: str | None = None
+    on_error: OnError | None = None
+    stop_timeout: float | None = None
+    batch_size: int | None = None
+    batch_wait_ms: float = 0
+
+    def __post_init__(self) -> None:
+        check_run(self.handler, self.order, self.retry, self.dead_letters)
+        self.workers = validate_int("workers", self.workers, 1, WORKERS_MAX)
+        if self.on_error is not None:
+            check_function("on_error", self.on_error, awaited=True)
+        if self.stop_timeout is not None:
+            self.stop_timeout = validate_duration("stop_timeout", self.stop_timeout, zero=True)
+        self.batch_wait_ms = validate_duration("batch_wait_ms", self.batch_wait_ms, zero=True)
+        if self.batch_size is not None:
+            self.batch_size = validate_int("batch_size", self.batch_size, 1, _BATCH_SIZE_MAX)
+        elif self.batch_wait_ms:
+            raise InvalidArgumentError("batch_size", "is missing: batch_wait_ms requires it")
 
 
 def check_run(handler: object, order: object, retry: object, dead_letters: object) -> None:
@@ -116,14 +179,20 @@ class ConsumerHealth:
 
     Attributes:
         state: ``reading``; ``waiting`` (all partitions are assigned to other members); ``joining``;
-            ``stalled`` (the program has been processing one record for longer than a minute); or
-            ``cut off`` (the brokers do not respond, or reject the consumer's requests).
+            ``stalled`` (the program has been processing one record for longer than a minute);
+            ``cut off`` (the brokers do not respond, or reject the consumer's requests);
+            ``failed`` (an error ended ``run``); or ``stopped`` (``run`` has returned, or the
+            consumer is closed).
         reason: a human-readable explanation; empty while reading.
         partitions: the partitions that the consumer reads.
         busy_s: how long the program has been processing one record, in seconds.
         brokers: the failing brokers, with the state of each circuit breaker.
         waiting: what the client is still waiting for after a failed attempt or a late response, and
             why. The longest wait comes first.
+        retrying: how many records, or batches, await a retry now.
+        failures: how often a handler has failed since the consumer was opened.
+        dead_letters: how many dead letters the consumer has written.
+        last_error: the position and error of the latest failure; None if there was none.
     """
 
     state: str
@@ -132,6 +201,10 @@ class ConsumerHealth:
     busy_s: float
     brokers: tuple[BrokerCircuit, ...] = ()
     waiting: tuple[Waiting, ...] = ()
+    retrying: int = 0
+    failures: int = 0
+    dead_letters: int = 0
+    last_error: str | None = None
 
     @property
     def ok(self) -> bool:

@@ -84,7 +84,7 @@ def send_heartbeat(session: Session, membership: Membership, failures: int) -> O
             holds_s=holds_s,
         )  # fmt: skip
     except PartitionLostError:
-        membership.on_evicted(request)
+        membership.on_evicted(request, session.clock())
         return True
     except ClientError as error:
         session.cluster.mark_stale(COORDINATION_TOPIC)
@@ -94,6 +94,29 @@ def send_heartbeat(session: Session, membership: Membership, failures: int) -> O
         return False
     membership.on_response(request, response, sent)
     return True
+
+
+def set_session_timeout(session: Session, membership: Membership) -> Operation[None]:
+    """Try once to store the member's wanted session timeout in its group's settings.
+
+    Raises:
+        ClientError: the change was refused; the member continues with the group's timeout.
+    """
+    from streambus_client._admin.reassignments import alter_group_settings  # slow to import
+
+    settings = {"session_timeout_ms": membership.wanted_session_ms}
+    try:
+        yield from alter_group_settings(
+            session, membership.group, settings, session.clock() + FAILOVER_S
+        )
+    except ClientError as error:
+        if not error.retriable:
+            membership.wanted_session_ms = None
+            error.add_note(
+                "session_timeout_ms changes a setting of the group: omit the argument, or have an"
+                " administrator set the same value with `streambus group settings`"
+            )
+            raise
 
 
 def find_truncated(

@@ -1,0 +1,120 @@
+"""The worker tasks behind ``AsyncConsumer.run``; ``_group.workers`` schedules their records."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+from typing import TYPE_CHECKING, Any
+
+import anyio
+
+from streambus_client._aio._signal import Signal
+from streambus_client._group.core import HANDLING
+from streambus_client._group.failure_log import log_unfinished, log_verdict, logging_callback_errors
+from streambus_client._group.retries import ATTEMPT
+from streambus_client._group.workers import Action
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
+    from streambus_client._group.core import GroupCore
+    from streambus_client._group.workers import Task, Workers
+
+
+class WorkerTasks:
+    """The worker tasks of one run.
+
+    Args:
+        group: the member, to which workers report finished records.
+        workers: the scheduler that assigns fetched records to the tasks.
+        dead_letter: stores a record whose retries are exhausted; None without such a topic.
+        feeder: wakes the task that supplies the workers with records.
+    """
+
+    def __init__(
+        self,
+        group: GroupCore,
+        workers: Workers,
+        dead_letter: Callable[[Task, BaseException], Awaitable[Any]] | None,
+        feeder: Signal,
+    ) -> None:
+        self._group = group
+        self._workers = workers
+        self._handle = workers.options.handler
+        self._dead_letter = dead_letter
+        self._feeder = feeder
+        self._work_available = Signal()
+
+    def wake(self) -> None:
+        """Wake the idle workers if a record is ready."""
+        if self._workers.ready:
+            self._work_available.notify()
+
+    def end(self) -> None:
+        """Stop the workers from starting further records."""
+        self._workers.stopping = True
+        self._work_available.notify()
+
+    async def work(self, maybe_yield: Callable[[], Awaitable[None]]) -> None:
+        """Run one worker's loop."""
+        group, workers, clock = self._group, self._workers, self._group.session.clock
+        while not workers.stopping:
+            task = group.begin_task(workers, clock())
+            if task is None:
+                if workers.has_backlog and not workers.ready:
+                    self._feeder.notify()
+                await self._work_available.wait()
+                continue
+            handled = False
+            try:
+                handled = await self._run_handler(task)
+            except Exception as error:  # noqa: BLE001 - raised by `run`
+                workers.fail(error)
+            except BaseException:
+                log_unfinished(task)
+                raise
+            finally:
+                group.end_task(workers, task, clock(), handled=handled)
+            await maybe_yield()
+
+    async def _run_handler(self, task: Task) -> bool:
+        """Run the handler on a task; return whether the task is finished."""
+        HANDLING.set(task)
+        if ATTEMPT.get() != task.failures + 1:
+            ATTEMPT.set(task.failures + 1)
+        argument = task.record if task.batch is None else task.batch.copy()
+        try:
+            result = self._handle(argument)
+            if result is not None and inspect.isawaitable(result):
+                await await_handler(result)
+        except Exception as error:  # noqa: BLE001 - user code may raise anything
+            return await self._on_failure(task, argument, error)
+        return True
+
+    async def _on_failure(self, task: Task, argument: object, error: Exception) -> bool:
+        """Report a failed attempt; return whether a dead letter has finished the task."""
+        HANDLING.set(None)  # a commit in `on_error` must not cover the failed record
+        await anyio.lowlevel.checkpoint_if_cancelled()  # a cancelled handler has not failed
+        verdict = self._workers.on_failure(task, error)
+        log_verdict(verdict, error)
+        if (on_error := self._workers.options.on_error) is not None:
+            with logging_callback_errors():
+                if inspect.isawaitable(result := on_error(argument, error, verdict.attempt)):
+                    await await_handler(result)
+        if verdict.action is not Action.DEAD_LETTER:
+            return False
+        assert self._dead_letter is not None
+        await self._dead_letter(task, error)
+        self._workers.on_dead_letter(task)
+        return True
+
+
+async def await_handler(handling: Awaitable[object]) -> None:
+    """Await a handler; treat the cancellation of a task that it awaits as a handler failure."""
+    try:
+        await handling
+    except asyncio.CancelledError as error:
+        worker = asyncio.current_task()
+        if worker is None or worker.cancelling():
+            raise
+        raise RuntimeError("the handler awaited something that was cancelled") from error
