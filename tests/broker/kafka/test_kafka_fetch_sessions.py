@@ -120,6 +120,27 @@ def test_sessions_agree_with_full_reads(running, writer, version):
         assert len(running.broker.node.consumer_sessions.sessions) == 1 + (version >= 7)
 
 
+@pytest.mark.parametrize("session_epoch", [-1, 0])
+def test_last_fetched_epoch_ends_the_session_only_on_divergence(running, writer, session_epoch):
+    writer.produce("t", b"a", partition=0)
+    writer.produce("t", b"b", partition=0)
+    node = running.broker.node
+    epoch = node.state.topics["t"].partitions[0].leader_epoch
+    assert epoch > 0
+    with Reader(running, session_epoch) as reader:
+
+        def fetch(offset):
+            position = FetchPartition(0, epoch, offset, epoch, -1, 9999)
+            topic = FetchTopic("t", reader.ids["t"], (position,))
+            reader.send(reader.request({})._replace(topics=(topic,)), reader.version)
+            return reader.results()
+
+        assert values(fetch(1)[T0]) == [b"b"]
+        assert len(node.consumer_sessions.sessions) == 1
+        beyond = fetch(5) or fetch(5)  # an incremental request is first told to start over
+        assert beyond[T0].diverging_epoch == (epoch, 2)
+
+
 def test_incremental_response_has_only_the_changed_partition(running, writer):
     with Reader(running, 0) as reader:
         assert list(reader.poll(dict.fromkeys(PLACES, 0))) == PLACES

@@ -36,7 +36,9 @@ from streambus_protocol.kafka.messages.fetch import (
 )
 
 if TYPE_CHECKING:
+    from streambus_broker.log.partition import PartitionLog
     from streambus_broker.partitions.consumer_sessions import FetchResult
+    from streambus_broker.partitions.epochs import EpochEnd
     from streambus_broker.partitions.node import Node
 
 TRANSLATED_BYTES_MAX = 16 * 1024 * 1024
@@ -140,10 +142,9 @@ class FetchTranslation(Translation):
     def _check_divergence(self, topic: str, wanted: Any, reply: PartitionData) -> PartitionData:
         """Replace the records if the client's last record is not in this log (KIP-595)."""
         log = self.node.logs.get((topic, wanted.partition))
-        if log is None or wanted.fetch_offset <= log.earliest_offset:
+        if log is None:
             return reply
-        epochs = self.node.replicas[log.partition_id].stored.epochs
-        end = epochs.divergence(wanted.fetch_offset, wanted.last_fetched_epoch, log.next_offset)
+        end = find_divergence(self.node, log, wanted.fetch_offset, wanted.last_fetched_epoch)
         if end is None:
             return reply
         if end.end_offset < 0:
@@ -154,6 +155,14 @@ class FetchTranslation(Translation):
     def rejection_response(self, code: ErrorCode, detail: str) -> Any:
         """Refuse every partition."""
         return [(code, detail, -1, -1, b"", -1, -1)] * len(self.native.partitions)
+
+
+def find_divergence(node: Node, log: PartitionLog, offset: int, last_epoch: int) -> EpochEnd | None:
+    """Find where a client's records diverge from the log; None if they do not."""
+    if offset <= log.earliest_offset:
+        return None
+    epochs = node.replicas[log.partition_id].stored.epochs
+    return epochs.divergence(offset, last_epoch, log.next_offset)
 
 
 class ResultConverter:

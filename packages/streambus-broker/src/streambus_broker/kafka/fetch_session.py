@@ -8,7 +8,8 @@ responses. Such a fetch still costs both sides time for each idle partition, so 
 are rate-limited.
 
 An unusual request ends the session, and is served by `kafka.fetch`. This applies to an unknown,
-unauthorized or repeated partition, the offsets topic, or a request that the cache has no room for.
+unauthorized, repeated or diverged partition, the offsets topic, or a request that the cache has no
+room for.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from time import perf_counter
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.errors import RefusedError
-from streambus_broker.kafka.fetch import ResultConverter
+from streambus_broker.kafka.fetch import ResultConverter, find_divergence
 from streambus_broker.kafka.fetch_wire import NO_SESSION, UnusualRequestError, fetch_wire
 from streambus_broker.kafka.offsets_topic import map_topic_name
 from streambus_broker.kafka.ordered_call import OrderedCall
@@ -248,8 +249,10 @@ class KafkaSession(ConsumerSession):
         return topic
 
     def _apply_positions(self, topic: _Topic, positions: Iterable[Position]) -> None:
-        for number, leader_epoch, offset, bytes_max in positions:
+        for number, leader_epoch, offset, last_epoch, bytes_max in positions:
             wanted = (topic.name, number, offset, leader_epoch, bytes_max if bytes_max > 0 else 0)
+            if last_epoch > 0 and self._may_diverge(wanted, last_epoch):
+                raise UnusualRequestError
             entry = topic.entries.get(number)
             if entry is not None:
                 self.update_position(entry, wanted)
@@ -259,6 +262,20 @@ class KafkaSession(ConsumerSession):
                 raise UnusualRequestError
             entry = topic.entries[number] = _Entry(wanted, topic)
             self.add(entry)
+
+    def _may_diverge(self, wanted: FetchPosition, last_epoch: int) -> bool:
+        """Whether the client's last record may be missing from this log (KIP-595).
+
+        One check per position is enough: the log is truncated only in a later leader epoch, which
+        fences the position.
+        """
+        topic, number, offset, leader_epoch, _ = wanted
+        log = self._node.logs.get((topic, number))
+        return (
+            log is None
+            or self._node.replicas[log.partition_id].record.leader_epoch != leader_epoch
+            or find_divergence(self._node, log, offset, last_epoch) is not None
+        )
 
     def _apply_trailer(self, trailer: bytes, entries_max: int) -> None:
         """Apply the request fields after the topics: the rack id and the forgotten topics."""

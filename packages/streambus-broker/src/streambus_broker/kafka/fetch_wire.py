@@ -27,13 +27,12 @@ _FLEXIBLE, _TOPIC_IDS, _REPLICA_STATE = 12, 13, 15
 _CONSUMER_REPLICA_ID = (-1).to_bytes(4, signed=True)
 NO_SESSION = -1
 """The session epoch of a request that wants no session."""
-Position = tuple[int, int, int, int]
-"""A partition's number, leader epoch, fetch offset and size limit."""
+Position = tuple[int, int, int, int, int]
+"""A partition's number, leader epoch, fetch offset, last fetched epoch and size limit."""
 _number = itemgetter(0)
 _NUMBER_BYTES = 4
 _RUN_COUNT = 16  # partitions that are compared at once
 _ID_BYTES = 16
-_LAST_EPOCH_AT = 16
 _LENGTH_BYTES = 4
 _TWO_BYTES = struct.Struct("BB")
 _CURRENT_LEADER = struct.Struct(">3siix")
@@ -65,8 +64,8 @@ class FetchWire:
         tag = since(_FLEXIBLE, "x")
         replica_id = "4x" * (version < _REPLICA_STATE)
         self._limits = struct.Struct(f">{replica_id}iiib{since(_SESSIONS, 'ii')}")
-        unused = since(_FLEXIBLE, "4x") + since(_LOG_START, "8x")
-        self._position = struct.Struct(f">i{since(_LEADER_EPOCH, 'i')}q{unused}i{tag}")
+        optional = since(_FLEXIBLE, "i") + since(_LOG_START, "8x")
+        self._position = struct.Struct(f">i{since(_LEADER_EPOCH, 'i')}q{optional}i{tag}")
         self.position_bytes = self._position.size
         aborted = "b" if self._is_flexible else "i"
         self._partition = struct.Struct(
@@ -124,20 +123,17 @@ class FetchWire:
         """Decode a topic's partitions.
 
         Raises:
-            UnusualRequestError: A partition has tagged fields or a last fetched epoch, which
-                consumers do not send.
+            UnusualRequestError: A partition has tagged fields, which consumers do not send.
         """
         size = self.position_bytes
         if self._is_flexible and block[size - 1 :: size].strip(b"\0"):
             raise UnusualRequestError
-        if self._is_flexible and block[_LAST_EPOCH_AT::size].strip(b"\xff"):  # not negative
-            starts = range(_LAST_EPOCH_AT, len(block), size)
-            if any(int.from_bytes(block[at : at + 4], signed=True) > 0 for at in starts):
-                raise UnusualRequestError
         found = self._position.iter_unpack(block)
-        if self.version >= _LEADER_EPOCH:
+        if self._is_flexible:
             return found
-        return [(number, -1, offset, bytes_max) for number, offset, bytes_max in found]
+        if self.version >= _LEADER_EPOCH:
+            return [(number, epoch, offset, -1, limit) for number, epoch, offset, limit in found]
+        return [(number, -1, offset, -1, limit) for number, offset, limit in found]
 
     def diff_positions(self, old: bytes, new: bytes) -> tuple[Iterable[Position], Collection[int]]:
         """Compare a topic's partitions in two full requests.
