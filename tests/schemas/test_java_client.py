@@ -38,7 +38,7 @@ ANSWERS = {
     "mode": "READWRITE",
     "referring": "true",
     "referred to": "[3]",
-    "tagged": "1",
+    "tagged": "2",  # version 2 inherits the tag, and version 3 replaces it
     "JSON": "JSON",
     "PROTOBUF": "PROTOBUF",
     "delete version": "2",

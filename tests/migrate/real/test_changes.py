@@ -161,7 +161,7 @@ def test_full_target_pauses_copy_until_space_is_free(
             with ballast.open("wb") as file:
                 os.posix_fallocate(file.fileno(), 0, shutil.disk_usage(ballast).free - 20_000_000)
             with move.running("copy") as said:
-                wait_until(lambda: "No space left" in said())
+                wait_until(lambda: "or enlarge the disk" in said())
                 ballast.unlink()
                 wait_until(lambda: end_of(move, topic) == 200)
             assert move.verify()["records"] == 200

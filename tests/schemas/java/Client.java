@@ -78,6 +78,7 @@ public class Client {
         var tag = Map.of("major", "1");
         client().register("tagged", first.copy(new Metadata(null, tag, null), null));
         client().register("tagged", second);
+        client().register("tagged", second.copy(new Metadata(null, Map.of("major", "2"), null), null));
         say("tagged", () -> client().getLatestWithMetadata("tagged", tag, false).getVersion());
 
         var others = Map.of("JSON", "{\"type\":\"object\"}", "PROTOBUF", "syntax = \"proto3\"; message M {}");
