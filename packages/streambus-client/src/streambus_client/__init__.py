@@ -41,6 +41,7 @@ if TYPE_CHECKING:
     from streambus_client._admin.users import User
     from streambus_client._aio._admin import AsyncAdmin
     from streambus_client._aio._consumer import AsyncConsumer
+    from streambus_client._aio._delegated_admin import AsyncDelegatedAdmin
     from streambus_client._aio._futures import AsyncSendFuture, AsyncSendManyFuture
     from streambus_client._aio._importer import AsyncImporter
     from streambus_client._aio._link_client import AsyncLinkClient
@@ -63,6 +64,7 @@ if TYPE_CHECKING:
     from streambus_client._health.assessment import assess_cluster
     from streambus_client._health.report import ClusterFacts, ClusterHealth, HealthProblem
     from streambus_client._producer.partitioners import partition_for_key
+    from streambus_client._replay.result import ReplayResult
     from streambus_client._security import Security
     from streambus_client._types import (
         BrokerCircuit,
@@ -90,6 +92,7 @@ __all__ = [
     "Admin",
     "AsyncAdmin",
     "AsyncConsumer",
+    "AsyncDelegatedAdmin",
     "AsyncImporter",
     "AsyncLinkClient",
     "AsyncProducer",
@@ -138,6 +141,7 @@ __all__ = [
     "RecordColumns",
     "RecordMetadata",
     "RecordRange",
+    "ReplayResult",
     "ReplicaCopy",
     "ReplicaDifference",
     "ReplicaMove",
@@ -204,6 +208,8 @@ _HOMES = {
     "ClusterSetting": "streambus_client._admin.reassignments",
     "AuditCheck": "streambus_client._admin.audit",
     "CopyProgress": "streambus_client._admin.reassignments",
+    "ReplayResult": "streambus_client._replay.result",
+    "AsyncDelegatedAdmin": "streambus_client._aio._delegated_admin",
     "ReplicaCopy": "streambus_client._admin.reassignments",
     "ReplicaDifference": "streambus_client._admin.replica_check",
     "ReplicaMove": "streambus_client._admin.reassignments",

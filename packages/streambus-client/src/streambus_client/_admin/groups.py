@@ -236,7 +236,7 @@ def describe_group(
         GroupNotFoundError: the group does not exist.
         ClientError: the responsible coordinator could not be reached before the deadline.
     """
-    group = yield from _fetch_description(session, name, deadline)
+    group = yield from fetch_description(session, name, deadline)
     queries = {TopicPartition(each.topic, each.partition): LATEST for each in group.partitions}
     try:
         end_offsets = yield from list_offsets(session, queries, deadline)
@@ -289,7 +289,7 @@ def committed_offsets(
 ) -> Operation[dict[TopicPartition, int]]:
     """The committed offsets of a group; empty if it has none, or does not exist yet."""
     try:
-        group = yield from _fetch_description(session, name, deadline)
+        group = yield from fetch_description(session, name, deadline)
     except GroupNotFoundError:
         return {}
     return {
@@ -410,7 +410,8 @@ def _fetch_error_of(response: FetchResponse) -> tuple[int, str | None]:
     return partition.error, partition.detail
 
 
-def _fetch_description(session: Session, name: str, deadline: float) -> Operation[GroupDescription]:
+def fetch_description(session: Session, name: str, deadline: float) -> Operation[GroupDescription]:
+    """Request a group's members and offsets from its coordinator."""
     name = validate_str("name", name)
     request = DescribeGroupsRequest((name,), details=True)
     response = yield from request_coordinator(session, name, request, deadline)

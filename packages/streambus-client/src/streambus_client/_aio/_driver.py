@@ -221,6 +221,11 @@ class AsyncClient:
     async def _close_resources(self) -> None:
         await self._pool.close()
 
+    async def _run_cleanup(self, operation: Operation[None]) -> None:
+        """Execute an operation even if the caller is cancelled, unless the client is closed."""
+        with contextlib.suppress(ClientClosedError), anyio.CancelScope(shield=True):
+            await self._run(operation)
+
     async def _run_shared(self, key: Hashable, function: Callable[[], Awaitable[T]]) -> T:
         """Run a job in a task shared by concurrent callers; see ``BackgroundTasks.run_shared``."""
         self._check_open()

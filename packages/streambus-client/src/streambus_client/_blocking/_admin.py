@@ -86,6 +86,7 @@ if TYPE_CHECKING:
     from streambus_client._admin.transactions import TransactionInfo
     from streambus_client._admin.users import User
     from streambus_client._health.report import ClusterHealth
+    from streambus_client._replay.result import ReplayResult
     from streambus_client._security import Security
     from streambus_client._types import (
         BrokerHealth,
@@ -534,6 +535,56 @@ class Admin(Client):
             ClientError: the responsible coordinator could not be reached.
         """
         self._run(delete_group(self._session, name, self._deadline(), dry_run=validate_only))
+
+    def replay_dead_letters(
+        self,
+        group: str,
+        topic: str,
+        *,
+        letter: tuple[int, int] | None = None,
+        limit: int | None = None,
+        include_unlabeled: bool = False,
+        validate_only: bool = False,
+    ) -> ReplayResult:
+        """Write a group's failed records back to their partitions, for all consumers to read.
+
+        Each letter is replayed once, even if calls are interrupted, repeated or concurrent: the
+        records are committed together with the offsets of the group ``GROUP.streambus-replay``.
+        Letters that arrive during the call wait for the next one. ``request_timeout_ms`` applies to
+        each request.
+
+        Args:
+            group: the group whose handlers failed. It may be running.
+            topic: its dead letter topic. Letters of other groups are ignored.
+            letter: replay only the letter at this (partition, offset) of ``topic``.
+            limit: the most letters to replay; the next call continues after them.
+            include_unlabeled: also replay the letters of older releases, which name no group.
+                ``letter`` implies it.
+            validate_only: only count the letters; this does not check that they can be written.
+
+        Raises:
+            GroupNotFoundError, TopicNotFoundError: the group or the topic does not exist.
+            InvalidArgumentError: an argument is invalid, or ``letter`` is not one of the group's.
+            MemberExistsError: another replay for this group did not end in time.
+            OffsetOutOfRangeError: the progress of earlier replays has expired.
+            ClientError: a request failed. Some letters may be replayed; call again for the rest.
+        """
+        from streambus_client._replay.scan import Replay  # slow to import
+
+        replay = Replay(
+            self._session,
+            wall_clock_ms,
+            group,
+            topic,
+            letter=letter,
+            limit=limit,
+            include_unlabeled=include_unlabeled,
+            validate_only=validate_only,
+        )
+        try:
+            return self._run(replay.run())
+        finally:
+            self._run_cleanup(replay.close())
 
     # --- Users, grants, quotas and the audit log --------------------------------------------------
 

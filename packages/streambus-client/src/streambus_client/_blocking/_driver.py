@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import logging
 import threading
 import time
@@ -168,6 +169,11 @@ class Client:
         """Execute an operation in the calling thread."""
         self._check_open()
         return self._runner.run(operation)
+
+    def _run_cleanup(self, operation: Operation[None]) -> None:
+        """Execute an operation, unless the client is closed."""
+        with contextlib.suppress(ClientClosedError):
+            self._run(operation)
 
     def _check_open(self) -> None:
         if self._closed:

@@ -1,8 +1,9 @@
-"""``streambus group``: list, describe, offsets, reset, settings, delete."""
+"""``streambus group``: list, describe, offsets, reset, replay, settings, delete."""
 
 import datetime as dt
 from collections.abc import Iterable
 from dataclasses import asdict
+from functools import partial
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -26,7 +27,7 @@ from streambus_client._cli._options import (
 )
 from streambus_client._cli._output import format_duration, write_object, write_rows, write_settings
 from streambus_client._cli._positions import LastRecords
-from streambus_client._cli._runner import print_message
+from streambus_client._cli._runner import ExitCode, print_message
 from streambus_client._types import Timestamp
 from streambus_client.errors import GroupNotFoundError
 from streambus_client.inputs import options
@@ -310,6 +311,68 @@ def _read(path: Path, topics: list[str] | None) -> dict[TopicPartition, int | No
         for where, offset in found.items()
         if not topics or where.topic in topics or f"{where.topic}:{where.partition}" in topics
     }
+
+
+@app.command()
+def replay(
+    name: Name,
+    topic: Annotated[str, typer.Option("--from", metavar="TOPIC", help="The dead letter topic.")],
+    letter: Annotated[
+        str | None,
+        typer.Option(metavar="PARTITION:OFFSET", help="Replay only this letter of the topic."),
+    ] = None,
+    limit: Annotated[
+        int | None, typer.Option(min=1, metavar="N", help="Replay at most N letters.")
+    ] = None,
+    include_unlabeled: Annotated[
+        bool,
+        typer.Option(
+            "--include-unlabeled", help="Also replay older releases' letters, which name no group."
+        ),
+    ] = False,
+    output: OutputOption = Output.table,
+    yes: Yes = False,
+    dry_run: DryRun = False,
+    brokers: Brokers = DEFAULT_BROKERS,
+    timeout_s: TimeoutS = 10.0,
+) -> None:
+    """Write a group's dead letters back to their topics, once each.
+
+    Every consumer of those topics receives the records, not only this group.
+    """
+    with open_admin(brokers, timeout_s) as admin:
+        run = partial(
+            admin.replay_dead_letters,
+            name,
+            topic,
+            letter=None if letter is None else _parse_letter(letter),
+            include_unlabeled=include_unlabeled,
+        )
+        result = run(limit=limit, validate_only=dry_run or not yes)
+        for warning in result.warnings:
+            print_message(warning)
+        if result.replayed and not (dry_run or yes):
+            count = sum(result.replayed.values())
+            confirm(f"Replay {count} dead letter(s) of group {name}?", yes=False)
+            result = run(limit=count)
+    if output is Output.table:
+        write_rows([{"topic": t, "records": n} for t, n in sorted(result.replayed.items())], output)
+    else:
+        write_object({**asdict(result), "dry_run": dry_run}, output)
+    verb = "could be replayed" if dry_run else "replayed"
+    more = "; more remain" if result.has_more else ""
+    print_message(f"{sum(result.replayed.values())} dead letter(s) {verb}{more}")
+    for reason, count in result.skipped.items():
+        print_message(f"{count} skipped: {reason}")
+    if result.skipped:
+        raise typer.Exit(ExitCode.PARTLY_DONE)
+
+
+def _parse_letter(text: str) -> tuple[int, int]:
+    partition, _, offset = text.partition(":")
+    if not (partition.isdecimal() and offset.isdecimal()):
+        raise typer.BadParameter(f"{text!r} is not PARTITION:OFFSET", param_hint="--letter")
+    return int(partition), int(offset)
 
 
 @app.command()

@@ -1,0 +1,1 @@
+"""Replay of dead letters: the scan, its transactions, and the result."""
