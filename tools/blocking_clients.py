@@ -60,7 +60,8 @@ SENTENCES = {
     },
     "_consumer": {
         "from streambus_client._compat import AsyncConsumerAliases\n": "",
-        ", AsyncConsumerAliases)": ")",
+        ", AsyncConsumerAliases,": ",",
+        "__anext__(self) -> Record[K, V]": "__iter__(self) -> Iterator[Record[K, V]]",
         "For one task at a time.": "For one thread at a time.",
         "Both may be async, and run within calls of this consumer.": (
             "Both run within calls of this consumer."
@@ -76,6 +77,13 @@ SENTENCES = {
         ),
     },
     "_decoding": {
+        "    def __aiter__": '''    def close(self) -> None:
+        """End the iteration, as a generator's ``close`` does."""
+        self._batches = iter(())
+
+    def __iter__''',
+        "__anext__": "__next__",
+        "await anext(": "next(",
         "had never been taken.\n": f"had never been taken.\n\n{GENERATED}",
         '_run_shared(("schema", schema_id), lambda: self._run(fetch()))': "_run(fetch())",
     },

@@ -283,7 +283,7 @@ class ConsumerOptions:
         Raises:
             InvalidArgumentError: an argument is invalid.
         """
-        check_start(start)
+        start = check_start(start)
         if out_of_range not in ("error", "earliest", "latest"):
             raise InvalidArgumentError(
                 "out_of_range", f'is {out_of_range!r}; use "error", "earliest" or "latest"'
@@ -329,8 +329,8 @@ def end_of_millisecond(timestamp_ms: int) -> float:
     return seen_at + (1_000_000 - begun_ns) / 1e9 if now_ms == timestamp_ms else 0.0
 
 
-def check_start(start: Start) -> None:
-    """Reject an invalid start position.
+def check_start(start: Start) -> Start:
+    """Validate a start position, and return it; an offset of any integer type becomes an ``int``.
 
     Raises:
         InvalidArgumentError: the value is not "earliest", "latest", an offset of 0 or more, a
@@ -341,12 +341,13 @@ def check_start(start: Start) -> None:
             raise InvalidArgumentError("start", f"{start!r} has no time zone; give it one")
     elif isinstance(start, Timestamp):
         validate_int("start", start.ms, 0, INT_64_MAX, "use int(time.time() * 1000), for example")
-    elif isinstance(start, int) and not isinstance(start, bool):
+    elif hasattr(start, "__index__") and not isinstance(start, bool):
+        start = validate_int("start", start, -INT_64_MAX, INT_64_MAX)
         if start < 0:
             raise InvalidArgumentError("start", f"is offset {start}; offsets are 0 or more")
-        validate_int("start", start, 0, INT_64_MAX)
     elif start not in ("earliest", "latest"):
         raise InvalidArgumentError(
             "start",
             f'is {start!r}; use "earliest", "latest", an offset, a Timestamp or an aware datetime',
         )
+    return start

@@ -44,6 +44,8 @@ class ReadableTopic(Generic[K_co, V_co]):
 
 TopicLike: TypeAlias = str | ReadableTopic[Any, Any]
 """A topic's name, or a ``Topic``."""
+Topics: TypeAlias = str | Sequence[str] | ReadableTopic[K, V] | Sequence[ReadableTopic[K, V]]
+"""A consumer's subscription."""
 
 
 class TopicPartition(NamedTuple):

@@ -61,7 +61,13 @@ from streambus_client._admin.transactions import (
 )
 from streambus_client._admin.users import alter_user, new_join_token
 from streambus_client._aio._driver import AsyncClient
-from streambus_client._arguments import INT_64_MAX, validate_bool, validate_int
+from streambus_client._arguments import (
+    INT_64_MAX,
+    topic_name,
+    topic_names,
+    validate_bool,
+    validate_int,
+)
 from streambus_client._health.survey import cluster_health
 from streambus_client._options import ClientOptions, wall_clock_ms
 
@@ -91,6 +97,7 @@ if TYPE_CHECKING:
         PartitionOffsets,
         Timestamp,
         TopicDescription,
+        TopicLike,
         TopicListing,
         TopicPartition,
     )
@@ -147,7 +154,7 @@ class AsyncAdmin(AsyncClient):
 
     async def create_topic(
         self,
-        name: str,
+        name: TopicLike,
         *,
         partitions: int = -1,
         replication_factor: int = -1,
@@ -177,7 +184,7 @@ class AsyncAdmin(AsyncClient):
         return await self._run(
             create_topic(
                 self._session,
-                name,
+                topic_name(name),
                 partitions,
                 replication_factor,
                 format_config(config),
@@ -195,18 +202,18 @@ class AsyncAdmin(AsyncClient):
         """
         return await self._run(list_topics(self._session, self._deadline()))
 
-    async def describe_topic(self, name: str) -> TopicDescription:
+    async def describe_topic(self, name: TopicLike) -> TopicDescription:
         """Describe a topic's partitions, replicas, offsets and settings.
 
         Raises:
             TopicNotFoundError: there is no such topic.
             BrokerUnreachableError: no broker responded in time.
         """
-        return await self._run(describe_topic(self._session, name, self._deadline()))
+        return await self._run(describe_topic(self._session, topic_name(name), self._deadline()))
 
     async def alter_topic(
         self,
-        name: str,
+        name: TopicLike,
         *,
         partitions: int | None = None,
         config: Mapping[str, object | None] | None = None,
@@ -230,7 +237,7 @@ class AsyncAdmin(AsyncClient):
         await self._run(
             alter_topic(
                 self._session,
-                name,
+                topic_name(name),
                 partitions,
                 format_config_changes(config),
                 validate_only,
@@ -238,7 +245,7 @@ class AsyncAdmin(AsyncClient):
             )
         )
 
-    async def delete_topic(self, name: str, *, validate_only: bool = False) -> None:
+    async def delete_topic(self, name: TopicLike, *, validate_only: bool = False) -> None:
         """Delete a topic with all its records.
 
         Args:
@@ -249,16 +256,22 @@ class AsyncAdmin(AsyncClient):
             TopicNotFoundError: there is no such topic.
             BrokerUnreachableError: no broker responded in time.
         """
-        await self._run(delete_topic(self._session, name, validate_only, self._deadline()))
+        await self._run(
+            delete_topic(self._session, topic_name(name), validate_only, self._deadline())
+        )
 
-    async def offsets(self, name: str, *, time: Timestamp | None = None) -> list[PartitionOffsets]:
+    async def offsets(
+        self, name: TopicLike, *, time: Timestamp | None = None
+    ) -> list[PartitionOffsets]:
         """Return each partition's start and end offsets, and optionally its offset for a time.
 
         Raises:
             TopicNotFoundError: there is no such topic.
             BrokerUnreachableError: no broker responded in time.
         """
-        return await self._run(topic_offsets(self._session, name, time, self._deadline()))
+        return await self._run(
+            topic_offsets(self._session, topic_name(name), time, self._deadline())
+        )
 
     async def cluster(self) -> ClusterInfo:
         """Return one broker's view of the cluster.
@@ -276,7 +289,7 @@ class AsyncAdmin(AsyncClient):
         """
         return await self._run(broker_health(self._session, self._deadline()))
 
-    async def cluster_health(self, topics: Sequence[str] | None = None) -> ClusterHealth:
+    async def cluster_health(self, topics: Sequence[TopicLike] | None = None) -> ClusterHealth:
         """Check whether clients can write and read now, and still could if one broker failed.
 
         One responding broker is enough. A broker that is silent for three seconds counts as down.
@@ -289,7 +302,7 @@ class AsyncAdmin(AsyncClient):
             BrokerUnreachableError: no broker at all responded in time.
             TopicNotFoundError: one of ``topics`` does not exist.
         """
-        return await self._run(cluster_health(self._session, topics, self._deadline()))
+        return await self._run(cluster_health(self._session, topic_names(topics), self._deadline()))
 
     async def describe_cluster(self) -> ClusterDescription:
         """Return the controller's view of the members and of partitions that need attention.
@@ -330,7 +343,7 @@ class AsyncAdmin(AsyncClient):
         """
         await self._run(reassign(self._session, moves, self._deadline()))
 
-    async def set_replication_factor(self, topic: str, factor: int) -> None:
+    async def set_replication_factor(self, topic: TopicLike, factor: int) -> None:
         """Set the number of replicas of a topic's partitions; the cluster places them.
 
         Raises:
@@ -338,7 +351,9 @@ class AsyncAdmin(AsyncClient):
             BrokerError: there are not enough brokers.
             BrokerUnreachableError: no broker responded in time.
         """
-        await self._run(set_replication_factor(self._session, topic, factor, self._deadline()))
+        await self._run(
+            set_replication_factor(self._session, topic_name(topic), factor, self._deadline())
+        )
 
     async def elect_leaders(
         self, partitions: Iterable[TopicPartition] | None = None, *, unclean: bool = False
@@ -546,7 +561,7 @@ class AsyncAdmin(AsyncClient):
     async def replay_dead_letters(
         self,
         group: str,
-        topic: str,
+        topic: TopicLike,
         *,
         letter: tuple[int, int] | None = None,
         limit: int | None = None,
@@ -582,7 +597,7 @@ class AsyncAdmin(AsyncClient):
             self._session,
             wall_clock_ms,
             group,
-            topic,
+            topic_name(topic),
             letter=letter,
             limit=limit,
             include_unlabeled=include_unlabeled,
@@ -910,7 +925,7 @@ class AsyncAdmin(AsyncClient):
         name: str,
         source: str | Sequence[str],
         *,
-        topics: str | Sequence[str] = "*",
+        topics: TopicLike | Sequence[TopicLike] = "*",
         groups: str | Sequence[str] = "*",
         profile: str = "",
         atomic: bool = False,
@@ -933,7 +948,7 @@ class AsyncAdmin(AsyncClient):
             NotAllowedError: the caller is not an administrator.
             BrokerUnreachableError: no controller responded in time.
         """
-        settings = source, topics, groups, profile, atomic
+        settings = source, topic_names(topics), groups, profile, atomic
         await self._run(alter_link(self._session, self._deadline(), "create", name, *settings))
 
     async def list_links(self) -> list[LinkStatus]:
@@ -975,7 +990,7 @@ class AsyncAdmin(AsyncClient):
         name: str,
         *,
         source: str | Sequence[str] | None = None,
-        topics: str | Sequence[str] | None = None,
+        topics: TopicLike | Sequence[TopicLike] | None = None,
         groups: str | Sequence[str] | None = None,
         profile: str | None = None,
         atomic: bool | None = None,
@@ -995,7 +1010,7 @@ class AsyncAdmin(AsyncClient):
             LinkNotFoundError: there is no such link.
             BrokerError, NotAllowedError, BrokerUnreachableError: as for ``create_link``.
         """
-        settings = source, topics, groups, profile, atomic
+        settings = source, topic_names(topics), groups, profile, atomic
         await self._run(alter_link(self._session, self._deadline(), "alter", name, *settings))
 
     async def promote_link(
@@ -1038,7 +1053,7 @@ class AsyncAdmin(AsyncClient):
         name: str,
         source: str | Sequence[str],
         *,
-        topics: str | Sequence[str] | None = None,
+        topics: TopicLike | Sequence[TopicLike] | None = None,
         groups: str | Sequence[str] | None = None,
         profile: str = "",
         atomic: bool = False,
@@ -1065,7 +1080,7 @@ class AsyncAdmin(AsyncClient):
                 cannot be used. Nothing was changed.
             NotAllowedError, BrokerUnreachableError: as for ``create_link``.
         """
-        settings = source, topics, groups, profile, atomic
+        settings = source, topic_names(topics), groups, profile, atomic
         await self._run(alter_link(self._session, self._deadline(), "reverse", name, *settings))
 
     async def delete_link(self, name: str) -> None:

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, Unpack, overload
+from typing import TYPE_CHECKING, Any, Generic, Unpack, overload
 
+from streambus_client._aio._decoding import AsyncDecodedBatches
 from streambus_client._aio._member import AsyncMemberClient
 from streambus_client._arguments import (
     INT_64_MAX,
+    topic_name,
     validate_duration,
     validate_int,
     validate_partition,
@@ -17,6 +19,7 @@ from streambus_client._compat import AsyncConsumerAliases
 from streambus_client._consumer.core import time_query
 from streambus_client._group.options import GroupOptions, RunOptions
 from streambus_client._options import ClientOptions, ConsumerOptions, Isolation, OutOfRange, Start
+from streambus_client._types import K, V
 from streambus_protocol import EARLIEST, LATEST
 
 if TYPE_CHECKING:
@@ -36,10 +39,17 @@ if TYPE_CHECKING:
     )
     from streambus_client._group.retries import Retry
     from streambus_client._security import Security
-    from streambus_client._types import Record, RecordColumns, TopicPartition
+    from streambus_client._types import (
+        ReadableTopic,
+        Record,
+        RecordColumns,
+        TopicLike,
+        TopicPartition,
+        Topics,
+    )
 
 
-class AsyncConsumer(AsyncMemberClient, AsyncConsumerAliases):
+class AsyncConsumer(AsyncMemberClient, AsyncConsumerAliases, Generic[K, V]):
     """Reads records from topics. For one task at a time.
 
     Each partition's records are delivered in offset order, and partitions are served in rotation.
@@ -57,7 +67,8 @@ class AsyncConsumer(AsyncMemberClient, AsyncConsumerAliases):
     Args:
         brokers: bootstrap servers: ``"host:port,host:port"``, or a sequence of such strings.
         topics: one or more topics to subscribe to; None to ``subscribe`` or ``assign`` later. A
-            group member may also use patterns, in which ``*`` stands for any characters.
+            group member may also use patterns, in which ``*`` stands for any characters. The
+            records of a ``Topic`` are decoded to its types.
         group: share the partitions with the other members of this group.
         member_name: a static name, unique among live members. A member that restarts within 10
             seconds gets its partitions back, and no other partition moves.
@@ -105,7 +116,7 @@ class AsyncConsumer(AsyncMemberClient, AsyncConsumerAliases):
     def __init__(
         self,
         brokers: str | Sequence[str],
-        topics: str | Sequence[str] | None = None,
+        topics: Topics[K, V] | None = None,
         *,
         group: str | None = None,
         member_name: str | None = None,
@@ -155,7 +166,7 @@ class AsyncConsumer(AsyncMemberClient, AsyncConsumerAliases):
                 client_rack=client_rack,
                 isolation=isolation,
             ),
-            topics,
+            self._declare_types(topics),
             GroupOptions.make(
                 group=group,
                 member_name=member_name,
@@ -169,15 +180,15 @@ class AsyncConsumer(AsyncMemberClient, AsyncConsumerAliases):
 
     # --- What to read -----------------------------------------------------------------------------
 
-    def subscribe(self, topics: str | Sequence[str]) -> None:
+    def subscribe(self, topics: Topics[K, V]) -> None:
         """Subscribe to exactly these topics, including partitions that are added later.
 
         Raises:
             InvalidArgumentError: no topic is named.
         """
-        self._subscribe(topics)
+        self._subscribe(self._declare_types(topics))
 
-    def assign(self, partitions: Iterable[TopicPartition | tuple[str, int]]) -> None:
+    def assign(self, partitions: Iterable[tuple[str | ReadableTopic[K, V], int]]) -> None:
         """Read exactly these partitions; replaces a subscription.
 
         Partitions that were already assigned keep their positions.
@@ -185,13 +196,13 @@ class AsyncConsumer(AsyncMemberClient, AsyncConsumerAliases):
         Raises:
             InvalidArgumentError: this consumer is in a group, which assigns its partitions.
         """
-        self._assign(partitions)
+        self._assign(self._declare_types(partitions))
 
     def assignment(self) -> list[TopicPartition]:
         """The assigned partitions. Subscribed partitions appear after the first poll."""
         return list(self._core.fetcher.readers)
 
-    async def seek(self, topic: str, partition: int, to: Start) -> None:
+    async def seek(self, topic: TopicLike, partition: int, to: Start) -> None:
         """Move a partition's position; its prefetched records are dropped.
 
         Args:
@@ -203,7 +214,7 @@ class AsyncConsumer(AsyncMemberClient, AsyncConsumerAliases):
             InvalidArgumentError: ``to`` is not a valid position, or the partition is not assigned.
             TransactionStateError: an open transaction has read from the partition.
         """
-        await self._seek(topic, validate_partition(partition), to)
+        await self._seek(topic_name(topic), validate_partition(partition), to)
 
     async def positions(self) -> dict[TopicPartition, int]:
         """Return, for each partition, the offset of the next record to be delivered.
@@ -213,7 +224,7 @@ class AsyncConsumer(AsyncMemberClient, AsyncConsumerAliases):
         """
         return await self._positions()
 
-    async def pause(self, *partitions: TopicPartition | tuple[str, int]) -> None:
+    async def pause(self, *partitions: tuple[TopicLike, int]) -> None:
         """Stop reading these partitions, or all; their prefetched records are kept.
 
         Raises:
@@ -221,7 +232,7 @@ class AsyncConsumer(AsyncMemberClient, AsyncConsumerAliases):
         """
         await self._set_paused(partitions, paused=True)
 
-    async def resume(self, *partitions: TopicPartition | tuple[str, int]) -> None:
+    async def resume(self, *partitions: tuple[TopicLike, int]) -> None:
         """Resume reading these partitions, or all.
 
         Raises:
@@ -256,7 +267,7 @@ class AsyncConsumer(AsyncMemberClient, AsyncConsumerAliases):
 
     # --- Records ----------------------------------------------------------------------------------
 
-    async def poll(self, max_records: int = 500, timeout: float = 1.0) -> list[Record]:
+    async def poll(self, max_records: int = 500, timeout: float = 1.0) -> list[Record[K, V]]:
         """Return the records that are available, or wait for the first to arrive.
 
         Args:
@@ -268,6 +279,9 @@ class AsyncConsumer(AsyncMemberClient, AsyncConsumerAliases):
             Records of one or several partitions; an empty list on timeout.
 
         Raises:
+            DecodeError: the next record does not fit the types of its ``Topic``. The error takes
+                the place of that record, and the next call continues after it.
+            SchemaRegistryError: the next record's schema may not be read; the position stays.
             OffsetOutOfRangeError: see ``out_of_range``.
             TopicNotFoundError, PartitionNotFoundError: a topic or a partition to read does not
                 exist.
@@ -280,11 +294,17 @@ class AsyncConsumer(AsyncMemberClient, AsyncConsumerAliases):
         records_max = validate_int(
             "max_records", max_records, 1, INT_64_MAX, "to set a wait in seconds, pass timeout="
         )
-        return await self._poll(records_max, validate_duration("timeout", timeout, zero=True))
+        timeout = validate_duration("timeout", timeout, zero=True)
+        records: list[Any] = await self._poll(records_max, timeout)
+        return records if self._decoder is None else await self._decode_poll(records, records_max)
+
+    if TYPE_CHECKING:
+
+        async def __anext__(self) -> Record[K, V]: ...
 
     def batches(
         self, timeout: float | None = None, *, until: Until | None = None
-    ) -> AsyncIterator[RecordColumns]:
+    ) -> AsyncIterator[RecordColumns[K, V]]:
         """Iterate over batches of records as columns, the fastest way to consume.
 
         Args:
@@ -301,8 +321,8 @@ class AsyncConsumer(AsyncMemberClient, AsyncConsumerAliases):
             ClientError: as for ``poll``, while iterating.
         """
         if until is not None:
-            return self._batches_until(until, validate_timeout(timeout))
-        return self._batches(validate_timeout(timeout))
+            return AsyncDecodedBatches(self, self._batches_until(until, validate_timeout(timeout)))
+        return AsyncDecodedBatches(self, self._batches(validate_timeout(timeout)))
 
     # --- The group --------------------------------------------------------------------------------
 
@@ -450,7 +470,7 @@ class AsyncConsumer(AsyncMemberClient, AsyncConsumerAliases):
         """
         await self._commit(validate_timeout(timeout))
 
-    def done(self, record: Record) -> None:
+    def done(self, record: Record[Any, Any]) -> None:
         """Mark one record as processed, even if earlier records are still unprocessed.
 
         The consumer commits this progress within a second.

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Self
+from typing import TYPE_CHECKING, Any, Self
 
 import anyio
 
-from streambus_client._aio._driver import AsyncClient
+from streambus_client._aio._decoding import AsyncDecodingClient
 from streambus_client._aio._pool import AsyncConnectionPool
 from streambus_client._aio._signal import Signal
 from streambus_client._arguments import validate_partitions
@@ -53,7 +53,7 @@ class InFlightFetch:
         self.idle_timeout = idle_timeout
 
 
-class AsyncFetchingClient(AsyncClient):
+class AsyncFetchingClient(AsyncDecodingClient):
     """Sends fetch requests when the application polls, and receives responses in the background.
 
     Args:
@@ -96,9 +96,7 @@ class AsyncFetchingClient(AsyncClient):
         self._raise_unreachable()
         return self._core.fetcher.positions()
 
-    async def _set_paused(
-        self, partitions: Sequence[TopicPartition | tuple[str, int]], *, paused: bool
-    ) -> None:
+    async def _set_paused(self, partitions: Sequence[object], *, paused: bool) -> None:
         validated = validate_partitions(partitions)
         for where in validated:
             await self._ensure_assignment(*where)
@@ -147,7 +145,7 @@ class AsyncFetchingClient(AsyncClient):
         """Iterate over records indefinitely. No record is lost by ``break``."""
         return self
 
-    async def __anext__(self) -> Record:
+    async def __anext__(self) -> Record[Any, Any]:
         fetcher = self._core.fetcher
         while True:
             self._check_open()
@@ -156,10 +154,13 @@ class AsyncFetchingClient(AsyncClient):
             except BaseException as error:
                 self._rewind_if_interrupted(error)
                 raise
-            if record is not None:
+            if record is None:
+                await self._wait_for_records(self._session.options.request_timeout_s)
+                await self._send_prefetch()
+            elif self._decoder is None:
                 return record
-            await self._wait_for_records(self._session.options.request_timeout_s)
-            await self._send_prefetch()
+            elif decoded := await self._decode_taken([record]):
+                return decoded[0]
 
     async def _next_columns(self, timeout: float | None) -> RecordColumns | None:
         """Return the next batch, or None if no record arrives within ``timeout`` seconds."""

@@ -6,15 +6,16 @@ Records that cannot be returned yet are *unread*: put back as if they had never 
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Self
 
 from streambus_client._aio._driver import AsyncClient
 from streambus_client._types import ReadableTopic, columns_of
 from streambus_client.errors import DecodeError
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import AsyncIterator
 
     from streambus_client._typed.decoder import Decoder
     from streambus_client._types import Record, RecordColumns
@@ -25,14 +26,27 @@ class AsyncDecodingClient(AsyncClient):
 
     _decoder: Decoder | None = None  # None until the consumer is given a `Topic`
 
-    def _declare_types(self, topics: Iterable[Any]) -> None:
-        """Remember the types of the `Topic` objects among these; plain names change nothing."""
-        typed: list[Any] = [each for each in topics if isinstance(each, ReadableTopic)]
+    def _declare_types(self, topics: Any) -> Any:
+        """Remember the types of the `Topic` objects in an argument; plain names change nothing.
+
+        The argument is a topic, several topics, or (topic, partition) pairs. It is returned for
+        validation, as a list if it was iterable.
+        """
+        if isinstance(topics, Iterable) and not isinstance(topics, str | bytes):
+            topics = list(topics)
+        items = topics if isinstance(topics, list) else [topics]
+        named = [each[0] if isinstance(each, tuple | list) and each else each for each in items]
+        typed: list[Any] = [each for each in named if isinstance(each, ReadableTopic)]
         if typed:
             from streambus_client._typed.decoder import Decoder  # only typed consumers need it
 
             self._decoder = self._decoder or Decoder()
             self._decoder.add(typed)
+        return topics
+
+    async def _poll(self, records_max: int, timeout: float) -> list[Record]:
+        """Take records as bytes."""
+        raise NotImplementedError
 
     def _unread(self, records: list[Record]) -> None:
         """Put back the last of the records that the current call has taken."""
@@ -51,7 +65,7 @@ class AsyncDecodingClient(AsyncClient):
             await self._fetch_schema(decoded, record)
         return decoded
 
-    async def _decode_taken(self, records: list[Record]) -> list[Any]:
+    async def _decode_taken(self, records: list[Record]) -> list[Record[Any, Any]]:
         """Decode records in place up to the first obstacle, unread the rest, and return the list.
 
         If the first record needs a schema, that is fetched and the result is empty. No record is
@@ -75,12 +89,34 @@ class AsyncDecodingClient(AsyncClient):
             await self._fetch_schema(decoded, raw[0])
         return records
 
-    async def _decode_columns(self, columns: RecordColumns) -> RecordColumns[Any, Any] | None:
-        """Like `_decode_taken`, for a batch; None takes the place of an empty list."""
-        records = await self._decode_taken(list(columns.records()))
-        return columns_of(records) if records else None
+    async def _decode_poll(self, records: list[Record], records_max: int) -> list[Record[Any, Any]]:
+        """Decode the result of a poll; return no records if the registry stays unavailable."""
+        deadline = self._deadline()
+        while records and not await self._decode_taken(records):
+            if self._session.clock() < deadline:
+                records = await self._poll(records_max, 0.0)
+        return records
 
     async def _fetch_schema(self, schema_id: int, record: Record) -> None:
         assert self._decoder is not None
         fetch = partial(self._decoder.fetch, self._session, schema_id, record)
         await self._run_shared(("schema", schema_id), lambda: self._run(fetch()))
+
+
+class AsyncDecodedBatches:
+    """Decodes the batches of typed topics, and passes other batches through."""
+
+    def __init__(self, client: AsyncDecodingClient, batches: AsyncIterator[RecordColumns]) -> None:
+        self._client = client
+        self._batches = batches
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> RecordColumns[Any, Any]:
+        while True:
+            columns = await anext(self._batches)
+            if self._client._decoder is None:
+                return columns
+            if records := await self._client._decode_taken(list(columns.records())):
+                return columns_of(records)

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from contextlib import asynccontextmanager, suppress
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import anyio
 
@@ -100,6 +100,11 @@ class AsyncMemberClient(AsyncFetchingClient):
 
     # --- Records ----------------------------------------------------------------------------------
 
+    def _unread(self, records: list[Record]) -> None:
+        positions = self._core.fetcher.unread(records)
+        if self._member is not None:
+            self._member.group.on_unread(positions, self._session.clock())
+
     async def _poll(self, records_max: int, timeout: float) -> list[Record]:
         if self._member is None:
             return await super()._poll(records_max, timeout)
@@ -108,12 +113,17 @@ class AsyncMemberClient(AsyncFetchingClient):
         take = partial(self._member.group.take, records_max)
         return await self._member.poll(take, timeout) or []
 
-    async def __anext__(self) -> Record:
+    async def __anext__(self) -> Record[Any, Any]:
         if self._member is None:
             return await super().__anext__()
         self._check_open()
         self._member.check_not_running()
-        return await self._member.next_record()
+        while True:
+            record = await self._member.next_record()
+            if self._decoder is None:
+                return record
+            if decoded := await self._decode_taken([record]):
+                return decoded[0]
 
     async def _next_columns(self, timeout: float | None) -> RecordColumns | None:
         if self._member is None:

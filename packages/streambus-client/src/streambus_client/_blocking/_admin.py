@@ -63,7 +63,13 @@ from streambus_client._admin.transactions import (
     list_transactions,
 )
 from streambus_client._admin.users import alter_user, new_join_token
-from streambus_client._arguments import INT_64_MAX, validate_bool, validate_int
+from streambus_client._arguments import (
+    INT_64_MAX,
+    topic_name,
+    topic_names,
+    validate_bool,
+    validate_int,
+)
 from streambus_client._blocking._driver import Client
 from streambus_client._health.survey import cluster_health
 from streambus_client._options import ClientOptions, wall_clock_ms
@@ -94,6 +100,7 @@ if TYPE_CHECKING:
         PartitionOffsets,
         Timestamp,
         TopicDescription,
+        TopicLike,
         TopicListing,
         TopicPartition,
     )
@@ -150,7 +157,7 @@ class Admin(Client):
 
     def create_topic(
         self,
-        name: str,
+        name: TopicLike,
         *,
         partitions: int = -1,
         replication_factor: int = -1,
@@ -180,7 +187,7 @@ class Admin(Client):
         return self._run(
             create_topic(
                 self._session,
-                name,
+                topic_name(name),
                 partitions,
                 replication_factor,
                 format_config(config),
@@ -198,18 +205,18 @@ class Admin(Client):
         """
         return self._run(list_topics(self._session, self._deadline()))
 
-    def describe_topic(self, name: str) -> TopicDescription:
+    def describe_topic(self, name: TopicLike) -> TopicDescription:
         """Describe a topic's partitions, replicas, offsets and settings.
 
         Raises:
             TopicNotFoundError: there is no such topic.
             BrokerUnreachableError: no broker responded in time.
         """
-        return self._run(describe_topic(self._session, name, self._deadline()))
+        return self._run(describe_topic(self._session, topic_name(name), self._deadline()))
 
     def alter_topic(
         self,
-        name: str,
+        name: TopicLike,
         *,
         partitions: int | None = None,
         config: Mapping[str, object | None] | None = None,
@@ -233,7 +240,7 @@ class Admin(Client):
         self._run(
             alter_topic(
                 self._session,
-                name,
+                topic_name(name),
                 partitions,
                 format_config_changes(config),
                 validate_only,
@@ -241,7 +248,7 @@ class Admin(Client):
             )
         )
 
-    def delete_topic(self, name: str, *, validate_only: bool = False) -> None:
+    def delete_topic(self, name: TopicLike, *, validate_only: bool = False) -> None:
         """Delete a topic with all its records.
 
         Args:
@@ -252,16 +259,16 @@ class Admin(Client):
             TopicNotFoundError: there is no such topic.
             BrokerUnreachableError: no broker responded in time.
         """
-        self._run(delete_topic(self._session, name, validate_only, self._deadline()))
+        self._run(delete_topic(self._session, topic_name(name), validate_only, self._deadline()))
 
-    def offsets(self, name: str, *, time: Timestamp | None = None) -> list[PartitionOffsets]:
+    def offsets(self, name: TopicLike, *, time: Timestamp | None = None) -> list[PartitionOffsets]:
         """Return each partition's start and end offsets, and optionally its offset for a time.
 
         Raises:
             TopicNotFoundError: there is no such topic.
             BrokerUnreachableError: no broker responded in time.
         """
-        return self._run(topic_offsets(self._session, name, time, self._deadline()))
+        return self._run(topic_offsets(self._session, topic_name(name), time, self._deadline()))
 
     def cluster(self) -> ClusterInfo:
         """Return one broker's view of the cluster.
@@ -279,7 +286,7 @@ class Admin(Client):
         """
         return self._run(broker_health(self._session, self._deadline()))
 
-    def cluster_health(self, topics: Sequence[str] | None = None) -> ClusterHealth:
+    def cluster_health(self, topics: Sequence[TopicLike] | None = None) -> ClusterHealth:
         """Check whether clients can write and read now, and still could if one broker failed.
 
         One responding broker is enough. A broker that is silent for three seconds counts as down.
@@ -292,7 +299,7 @@ class Admin(Client):
             BrokerUnreachableError: no broker at all responded in time.
             TopicNotFoundError: one of ``topics`` does not exist.
         """
-        return self._run(cluster_health(self._session, topics, self._deadline()))
+        return self._run(cluster_health(self._session, topic_names(topics), self._deadline()))
 
     def describe_cluster(self) -> ClusterDescription:
         """Return the controller's view of the members and of partitions that need attention.
@@ -333,7 +340,7 @@ class Admin(Client):
         """
         self._run(reassign(self._session, moves, self._deadline()))
 
-    def set_replication_factor(self, topic: str, factor: int) -> None:
+    def set_replication_factor(self, topic: TopicLike, factor: int) -> None:
         """Set the number of replicas of a topic's partitions; the cluster places them.
 
         Raises:
@@ -341,7 +348,9 @@ class Admin(Client):
             BrokerError: there are not enough brokers.
             BrokerUnreachableError: no broker responded in time.
         """
-        self._run(set_replication_factor(self._session, topic, factor, self._deadline()))
+        self._run(
+            set_replication_factor(self._session, topic_name(topic), factor, self._deadline())
+        )
 
     def elect_leaders(
         self, partitions: Iterable[TopicPartition] | None = None, *, unclean: bool = False
@@ -539,7 +548,7 @@ class Admin(Client):
     def replay_dead_letters(
         self,
         group: str,
-        topic: str,
+        topic: TopicLike,
         *,
         letter: tuple[int, int] | None = None,
         limit: int | None = None,
@@ -575,7 +584,7 @@ class Admin(Client):
             self._session,
             wall_clock_ms,
             group,
-            topic,
+            topic_name(topic),
             letter=letter,
             limit=limit,
             include_unlabeled=include_unlabeled,
@@ -897,7 +906,7 @@ class Admin(Client):
         name: str,
         source: str | Sequence[str],
         *,
-        topics: str | Sequence[str] = "*",
+        topics: TopicLike | Sequence[TopicLike] = "*",
         groups: str | Sequence[str] = "*",
         profile: str = "",
         atomic: bool = False,
@@ -920,7 +929,7 @@ class Admin(Client):
             NotAllowedError: the caller is not an administrator.
             BrokerUnreachableError: no controller responded in time.
         """
-        settings = source, topics, groups, profile, atomic
+        settings = source, topic_names(topics), groups, profile, atomic
         self._run(alter_link(self._session, self._deadline(), "create", name, *settings))
 
     def list_links(self) -> list[LinkStatus]:
@@ -962,7 +971,7 @@ class Admin(Client):
         name: str,
         *,
         source: str | Sequence[str] | None = None,
-        topics: str | Sequence[str] | None = None,
+        topics: TopicLike | Sequence[TopicLike] | None = None,
         groups: str | Sequence[str] | None = None,
         profile: str | None = None,
         atomic: bool | None = None,
@@ -982,7 +991,7 @@ class Admin(Client):
             LinkNotFoundError: there is no such link.
             BrokerError, NotAllowedError, BrokerUnreachableError: as for ``create_link``.
         """
-        settings = source, topics, groups, profile, atomic
+        settings = source, topic_names(topics), groups, profile, atomic
         self._run(alter_link(self._session, self._deadline(), "alter", name, *settings))
 
     def promote_link(
@@ -1025,7 +1034,7 @@ class Admin(Client):
         name: str,
         source: str | Sequence[str],
         *,
-        topics: str | Sequence[str] | None = None,
+        topics: TopicLike | Sequence[TopicLike] | None = None,
         groups: str | Sequence[str] | None = None,
         profile: str = "",
         atomic: bool = False,
@@ -1052,7 +1061,7 @@ class Admin(Client):
                 cannot be used. Nothing was changed.
             NotAllowedError, BrokerUnreachableError: as for ``create_link``.
         """
-        settings = source, topics, groups, profile, atomic
+        settings = source, topic_names(topics), groups, profile, atomic
         self._run(alter_link(self._session, self._deadline(), "reverse", name, *settings))
 
     def delete_link(self, name: str) -> None:

@@ -10,10 +10,10 @@ from __future__ import annotations
 import math
 import time
 from functools import partial
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from streambus_client._arguments import validate_partitions
-from streambus_client._blocking._driver import Client
+from streambus_client._blocking._decoding import DecodingClient
 from streambus_client._blocking._pending_fetch import FastFetch, InFlightFetch, Wakeup, select_ready
 from streambus_client._consumer.core import ConsumerCore, all_offsets
 from streambus_client._consumer.fast_fetch import FetchTemplate
@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 
-class FetchingClient(Client):
+class FetchingClient(DecodingClient):
     """Sends fetch requests and receives responses in the application's thread, when it polls.
 
     Args:
@@ -94,9 +94,7 @@ class FetchingClient(Client):
 
         return self._run_guarded(positions)
 
-    def _set_paused(
-        self, partitions: Sequence[TopicPartition | tuple[str, int]], *, paused: bool
-    ) -> None:
+    def _set_paused(self, partitions: Sequence[object], *, paused: bool) -> None:
         validated = validate_partitions(partitions)
 
         def set_paused() -> None:
@@ -151,7 +149,7 @@ class FetchingClient(Client):
             if columns is not None:
                 yield columns
 
-    def __iter__(self) -> Iterator[Record]:
+    def __iter__(self) -> Iterator[Record[Any, Any]]:
         """Iterate over records indefinitely. No record is lost by ``break``."""
         wait_limit_s = self._session.options.request_timeout_s
         while True:
@@ -164,7 +162,11 @@ class FetchingClient(Client):
                 self._in_call = False
                 if run is None:
                     break
-                yield from run
+                yield from run if self._decoder is None else self._decode_run(run)
+
+    def _decode_run(self, run: Iterator[Record]) -> Iterator[Record[Any, Any]]:
+        for record in run:
+            yield from self._decode_taken([record])
 
     def _wait_and_prefetch(self, wait_limit_s: float) -> bool:
         """Wait until records are available, and prefetch the following records."""

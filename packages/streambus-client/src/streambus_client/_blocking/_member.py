@@ -12,7 +12,7 @@ import threading
 import time
 from functools import partial
 from queue import SimpleQueue
-from typing import TYPE_CHECKING, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from streambus_client._admin.groups import committed_offsets
 from streambus_client._arguments import check_function
@@ -161,6 +161,12 @@ class MemberClient(FetchingClient):
 
     # --- Records ----------------------------------------------------------------------------------
 
+    def _unread(self, records: list[Record]) -> None:
+        with self._lock:
+            positions = self._core.fetcher.unread(records)
+            if self._member is not None:
+                self._member.group.on_unread(positions, self._session.clock())
+
     def _poll(self, records_max: int, timeout: float) -> list[Record]:
         member = self._member
         if member is None:
@@ -200,7 +206,7 @@ class MemberClient(FetchingClient):
             if read.has_ended():
                 return None
 
-    def __iter__(self) -> Iterator[Record]:
+    def __iter__(self) -> Iterator[Record[Any, Any]]:
         """Iterate over records indefinitely.
 
         In a group, a record counts as processed when the next record is requested. After ``break``
@@ -216,7 +222,10 @@ class MemberClient(FetchingClient):
             fetcher = self._core.fetcher
             record = self._run_guarded(partial(self._poll_group, member, group.take_one, None))
             while record is not None:
-                yield record
+                if self._decoder is None:
+                    yield record
+                else:
+                    yield from self._decode_taken([record])
                 if self._closed or self._member is not member:  # a forked child is another member
                     break
                 fetcher.undo.clear()  # the previous record was delivered

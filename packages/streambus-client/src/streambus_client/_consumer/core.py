@@ -88,7 +88,7 @@ class ConsumerCore:
 
     def seek(self, topic: str, partition: int, to: Start) -> None:
         """Move a partition's position."""
-        check_start(to)
+        to = check_start(to)
         reader = self.reader(topic, partition)
         if isinstance(to, int) and not isinstance(to, Timestamp):
             reader.seek(to)

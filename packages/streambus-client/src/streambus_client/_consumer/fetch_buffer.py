@@ -6,12 +6,13 @@ batches hold no records: the position advances past them, so that it reaches the
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from operator import length_hint
 from typing import TYPE_CHECKING, NamedTuple
 
 from streambus_client._consumer.open_batch import OpenBatch, make_records
 from streambus_client._consumer.partition_reader import Worklists
-from streambus_client._types import Record
+from streambus_client._types import Record, TopicPartition
 from streambus_client.errors import ClientError, ProtocolViolationError
 from streambus_protocol import decode_columns, decode_rows
 from streambus_protocol.errors import BatchError
@@ -20,7 +21,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
     from streambus_client._consumer.partition_reader import PartitionReader
-    from streambus_client._types import RecordColumns, TopicPartition
+    from streambus_client._types import RecordColumns
     from streambus_protocol import Columns
 
 
@@ -210,6 +211,28 @@ class FetchBuffer:
                 raise
             self._failure = error
         return taken
+
+    def unread(self, records: list[Record]) -> dict[TopicPartition, int]:
+        """Put back the last records taken, without a new fetch; return the new positions."""
+        self.end_run()
+        runs: dict[tuple[str, int], list[Record]] = {}
+        for record in records:
+            runs.setdefault(record[:2], []).append(record)
+        positions = {}
+        for where, run in runs.items():
+            reader = self._readers[TopicPartition(*where)]
+            batch, offset = reader.open, run[0].offset
+            if batch is None:
+                reader.open = OpenBatch.of_records(run, reader.position)
+            elif offset >= batch.offsets[0]:
+                batch.index = bisect_left(batch.offsets, offset)
+            else:
+                rest = batch.records(reader.where, len(batch.offsets))
+                reader.open = OpenBatch.of_records([*run, *rest], batch.next_offset)
+            positions[reader.where] = reader.position = offset
+            if reader.active:
+                self.worklists.ready[reader] = None
+        return positions
 
     def _next_open(self) -> tuple[PartitionReader, OpenBatch] | None:
         ready = self.worklists.ready

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_left
-from itertools import repeat
+from itertools import chain, repeat
 from typing import TYPE_CHECKING, Any
 
 from streambus_client._types import Record, RecordColumns
@@ -73,7 +73,7 @@ class OpenBatch:
     )
 
     def __init__(self, columns: Columns, position: int) -> None:
-        self._columns = columns
+        self._columns = columns.values, columns.keys, columns.flat_headers
         self._timestamps_ms = columns.timestamps_ms
         self._cached: list[Record] = []
         self._cached_from = 0
@@ -81,9 +81,21 @@ class OpenBatch:
         self.next_offset = columns.header.next_offset
         self.index = bisect_left(offsets, position) if position > offsets[0] else 0
 
+    @classmethod
+    def of_records(cls, records: list[Record], next_offset: int) -> OpenBatch:
+        """Build a batch from records that are put back; ``next_offset`` follows them."""
+        batch = cls.__new__(cls)
+        columns: Any = list(zip(*records, strict=True))
+        _, _, batch.offsets, batch._timestamps_ms, keys, values, headers = columns
+        flat: Any = [tuple(chain(*pairs)) for pairs in headers] if any(headers) else None
+        batch._columns = values, keys, flat
+        batch._cached, batch._cached_from = [], 0
+        batch.index, batch.next_offset = 0, next_offset
+        return batch
+
     def take_remaining(self, where: TopicPartition, end: int) -> RecordColumns:
         """Take all undelivered records below the offset ``end``."""
-        _, values, keys, _, flat_headers, _ = self._columns
+        values, keys, flat_headers = self._columns
         columns: list[Any] = [
             self.offsets,
             self._timestamps_ms,
@@ -123,7 +135,7 @@ class OpenBatch:
 
     def records(self, where: TopicPartition, records_max: int) -> Iterator[Record]:
         """Take up to ``records_max`` records."""
-        _, values, keys, _, flat_headers, _ = self._columns
+        values, keys, flat_headers = self._columns
         part = slice(self.index, min(self.index + records_max, len(values)))
         self.index = part.stop
         return make_records(

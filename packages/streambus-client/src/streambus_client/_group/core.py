@@ -31,7 +31,7 @@ from streambus_client._group.requests import (
     send_heartbeat,
     set_session_timeout,
 )
-from streambus_client._types import Record, RecordColumns, TopicPartition
+from streambus_client._types import Record, RecordColumns, TopicPartition, columns_of
 from streambus_client.errors import (
     ClientError,
     InvalidArgumentError,
@@ -470,6 +470,19 @@ class GroupCore:
         if self.membership.readable_claim(claim.where) is claim and reader is not None:
             self._core.fetcher.rewind(reader, offset)
 
+    def on_unread(self, positions: dict[TopicPartition, int], now: float) -> None:
+        """Undo the delivery of the records from these offsets on, which the fetcher took back."""
+        kept = []
+        for claim, start, stop in self._in_progress:
+            if claim.where in positions:
+                claim.progress.undo_delivery(positions[claim.where])
+                stop = min(stop, positions[claim.where])
+            if start < stop:
+                kept.append(Span(claim, start, stop))
+            else:
+                claim.end_processing(now)
+        self._in_progress = kept
+
     def recover(self, now: float) -> None:
         """Redeliver the records that an interrupted call had taken."""
         for claim, offset in self._undelivered().items():
@@ -530,7 +543,7 @@ class GroupCore:
             if claim.progress.has_ranges:
                 kept = self._deliver(claim.where, list(columns.records()), now)
                 if kept:
-                    return _columns(kept)
+                    return columns_of(kept)
                 continue
             self._mark_in_progress(claim, columns.offsets, now)
             return columns
@@ -788,13 +801,6 @@ def _offsets(run: list[Record]) -> Sequence[int]:
 
 def _partition(record: Record) -> tuple[str, int]:
     return record.topic, record.partition
-
-
-def _columns(records: Iterable[Record]) -> RecordColumns:
-    """Records of one partition as columns."""
-    topics, partitions, *columns, headers = zip(*records, strict=True)
-    offsets, timestamps_ms, keys, values = columns
-    return RecordColumns(topics[0], partitions[0], offsets, timestamps_ms, keys, values, headers)
 
 
 def _expired_error(group: str, where: TopicPartition) -> OffsetOutOfRangeError:
