@@ -3,6 +3,7 @@
 import asyncio
 import threading
 from contextlib import AsyncExitStack, asynccontextmanager
+from dataclasses import dataclass
 from random import Random
 
 import anyio
@@ -14,14 +15,17 @@ from streambus_client import (
     AsyncAdmin,
     AsyncConsumer,
     AsyncProducer,
+    Avro,
     Consumer,
     GiveUp,
+    Producer,
     Retry,
     RetryAfter,
+    Topic,
     current_attempt,
 )
-from streambus_client.errors import InvalidArgumentError, TopicNotFoundError
-from tests.client.both import maybe_await
+from streambus_client.errors import DecodeError, InvalidArgumentError, TopicNotFoundError
+from tests.client.both import maybe_await, run_on
 from tests.client.group.test_member_lifetime import Group
 from tests.client.stage import WAIT_S_MAX, both, take, until
 from tests.cluster.calm import ScriptedCluster
@@ -182,6 +186,46 @@ def test_only_the_bad_record_of_a_batch_is_a_dead_letter(shell, group, new_topic
     assert stored == [[0, 1], [2], [4], [5, 6, 7, 8, 9]]
     assert read(group.address, dead, 1)[0].value == b"3"
     assert group.committed() == 10
+
+
+@dataclass
+class Order:
+    id: int
+
+
+@both
+@pytest.mark.parametrize("batch_size", [None, 10])
+def test_typed_records_keep_their_bytes_as_dead_letters(shell, batch_size, address, new_topic):
+    orders, dead = Topic(new_topic(), value=Avro(Order)), Topic(new_topic(), value=Avro(Order))
+    unknown_schema, stored, undecodable = b"\0\x7f\0\0\0", [], []
+    with Producer(address) as producer:
+        for value in (Order(0), b"garbage", unknown_schema, Order(3), Order(4), Order(5)):
+            producer.send(orders if isinstance(value, Order) else orders.name, value)
+
+    def handle(argument):
+        values = [record.value for record in (argument if batch_size else [argument])]
+        if Order(4) in values:
+            raise ValueError
+        stored.extend(values)
+
+    def report(argument, error, attempt):
+        if isinstance(error, DecodeError):
+            undecodable.append(((argument[0] if batch_size else argument).value, attempt))
+
+    async def scenario(clients):
+        options = {"retry": Retry(2, 1), "dead_letters": dead, "on_error": report}
+        async with (
+            clients.consumer(address, orders, group=orders.name, start="earliest") as consumer,
+            running(consumer, handle, order="partition", batch_size=batch_size, **options),
+        ):
+            with anyio.fail_after(WAIT_S_MAX):
+                await until(lambda: len(stored) == 3)
+
+    run_on(shell, scenario)
+    assert stored == [Order(0), Order(3), Order(5)]
+    assert undecodable == [(b"garbage", 1), (unknown_schema, 1)]
+    sent = [record.value for record in read(address, orders.name, 6)]
+    assert [each.value for each in read(address, dead.name, 3)] == [sent[1], sent[2], sent[4]]
 
 
 def test_manual_commit_covers_the_callers_batch_but_not_a_failed_one(group):

@@ -248,7 +248,7 @@ class AsyncHeartbeats:
                 dead_letter = None
                 if topic is not None:
                     dead_letter = (await stack.enter_async_context(open_sink(topic))).dead_letter
-                pool = WorkerTasks(group, workers, dead_letter, self._client._arrived)
+                pool = WorkerTasks(self._client, group, workers, dead_letter, self._client._arrived)
                 await self._feed(workers, pool)
         except BaseException as error:
             workers.fail(error)

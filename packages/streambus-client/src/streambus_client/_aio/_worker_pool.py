@@ -13,18 +13,22 @@ from streambus_client._group.core import HANDLING
 from streambus_client._group.failure_log import log_unfinished, log_verdict, logging_callback_errors
 from streambus_client._group.retries import ATTEMPT
 from streambus_client._group.workers import Action
+from streambus_client.errors import DecodeError
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
+    from streambus_client._aio._decoding import AsyncDecodingClient
     from streambus_client._group.core import GroupCore
     from streambus_client._group.workers import Task, Workers
+    from streambus_client._typed.decoder import Decoder
 
 
 class WorkerTasks:
     """The worker tasks of one run.
 
     Args:
+        client: the consumer, which decodes typed topics.
         group: the member, to which workers report finished records.
         workers: the scheduler that assigns fetched records to the tasks.
         dead_letter: stores a record whose retries are exhausted; None without such a topic.
@@ -33,11 +37,13 @@ class WorkerTasks:
 
     def __init__(
         self,
+        client: AsyncDecodingClient,
         group: GroupCore,
         workers: Workers,
         dead_letter: Callable[[Task, BaseException], Awaitable[Any]] | None,
         feeder: Signal,
     ) -> None:
+        self._client = client
         self._group = group
         self._workers = workers
         self._handle = workers.options.handler
@@ -82,7 +88,14 @@ class WorkerTasks:
         HANDLING.set(task)
         if ATTEMPT.get() != task.failures + 1:
             ATTEMPT.set(task.failures + 1)
-        argument = task.record if task.batch is None else task.batch.copy()
+        argument: object = task.record if task.batch is None else task.batch.copy()
+        if (decoder := self._client._decoder) is not None:
+            try:
+                argument = await self._decode(task, decoder)
+            except DecodeError as error:
+                return await self._on_undecodable(task, error)
+            if argument is None:
+                return False
         try:
             result = self._handle(argument)
             if result is not None and inspect.isawaitable(result):
@@ -90,6 +103,24 @@ class WorkerTasks:
         except Exception as error:  # noqa: BLE001 - user code may raise anything
             return await self._on_failure(task, argument, error)
         return True
+
+    async def _decode(self, task: Task, decoder: Decoder) -> object:
+        """Return the handler's argument; None if the run ends while a schema is unavailable.
+
+        A batch is cut short before an undecodable record, so that the record fails alone.
+        """
+        client = self._client
+        while isinstance(decoded := decoder.decode_prefix(task.records), int):
+            if self._workers.stopping:
+                return None
+            await client._run(decoder.fetch(client._session, decoded, task.record))
+        if task.batch is not None:
+            self._workers.split(task, len(decoded))
+        return task.argument(decoded)
+
+    async def _on_undecodable(self, task: Task, error: DecodeError) -> bool:
+        self._workers.split(task, 1)
+        return await self._on_failure(task, task.argument(task.records), error)
 
     async def _on_failure(self, task: Task, argument: object, error: Exception) -> bool:
         """Report a failed attempt; return whether a dead letter has finished the task."""

@@ -19,7 +19,7 @@ from streambus_client._arguments import (
 from streambus_client._blocking._decoding import DecodedBatches
 from streambus_client._blocking._member import MemberClient
 from streambus_client._consumer.core import time_query
-from streambus_client._group.options import GroupOptions, RunOptions
+from streambus_client._group.options import GroupOptions, RunOptions, dead_letter_topic
 from streambus_client._options import ClientOptions, ConsumerOptions, Isolation, OutOfRange, Start
 from streambus_client._types import K, V
 from streambus_protocol import EARLIEST, LATEST
@@ -329,12 +329,14 @@ class Consumer(MemberClient, Generic[K, V]):
     # --- The group --------------------------------------------------------------------------------
 
     @overload
-    def run(self, handler: Callable[[Record], Any], **options: Unpack[WorkerArguments]) -> None: ...
+    def run(
+        self, handler: Callable[[Record[K, V]], Any], **options: Unpack[WorkerArguments]
+    ) -> None: ...
 
     @overload
     def run(
         self,
-        handler: Callable[[list[Record]], Any],
+        handler: Callable[[list[Record[K, V]]], Any],
         *,
         batch_size: int,
         batch_wait_ms: float = 0,
@@ -348,7 +350,7 @@ class Consumer(MemberClient, Generic[K, V]):
         workers: int = 1,
         order: Order = "key",
         retry: Retry | None = None,
-        dead_letters: str | None = None,
+        dead_letters: TopicLike | None = None,
         on_error: OnError | None = None,
         stop_timeout: float | None = None,
         batch_size: int | None = None,
@@ -359,6 +361,9 @@ class Consumer(MemberClient, Generic[K, V]):
         A record is done when its handler has returned. Other records are handled meanwhile.
         Finished records are not redelivered, even if an earlier record is still in progress. A
         topic that is deleted meanwhile causes a warning, and is read again when it is re-created.
+
+        The records of a ``Topic`` are decoded for each attempt. An undecodable record fails with a
+        ``DecodeError``, without retries. Dead letters always hold the original bytes.
 
         With ``commit="manual"`` a handled record counts as done only after a call to ``done`` or
         ``commit``.
@@ -392,20 +397,20 @@ class Consumer(MemberClient, Generic[K, V]):
             ClientError: as for ``poll``.
         """
         options = RunOptions(
-            handler, workers, order, retry, dead_letters, on_error, stop_timeout, batch_size,
-            batch_wait_ms,
+            handler, workers, order, retry, dead_letter_topic(dead_letters), on_error, stop_timeout,
+            batch_size, batch_wait_ms,
         )  # fmt: skip
         self._run_workers(self._new_workers(options), self._open_dead_letters)
 
     @overload
     def running(
-        self, handler: Callable[[Record], Any], **options: Unpack[WorkerArguments]
+        self, handler: Callable[[Record[K, V]], Any], **options: Unpack[WorkerArguments]
     ) -> AbstractContextManager[None]: ...
 
     @overload
     def running(
         self,
-        handler: Callable[[list[Record]], Any],
+        handler: Callable[[list[Record[K, V]]], Any],
         *,
         batch_size: int,
         batch_wait_ms: float = 0,
@@ -419,7 +424,7 @@ class Consumer(MemberClient, Generic[K, V]):
         workers: int = 1,
         order: Order = "key",
         retry: Retry | None = None,
-        dead_letters: str | None = None,
+        dead_letters: TopicLike | None = None,
         on_error: OnError | None = None,
         stop_timeout: float | None = 20,
         batch_size: int | None = None,
@@ -437,8 +442,8 @@ class Consumer(MemberClient, Generic[K, V]):
             Exception: on exit, the error that ``run`` would have raised, unless the block raised.
         """
         options = RunOptions(
-            handler, workers, order, retry, dead_letters, on_error, stop_timeout, batch_size,
-            batch_wait_ms,
+            handler, workers, order, retry, dead_letter_topic(dead_letters), on_error, stop_timeout,
+            batch_size, batch_wait_ms,
         )  # fmt: skip
         return self._running(self._new_workers(options), self._open_dead_letters)
 

@@ -368,7 +368,7 @@ class MemberClient(FetchingClient):
                 if topic is not None:
                     dead_letter = stack.enter_context(open_sink(topic)).dead_letter
                 wakeup = stack.enter_context(contextlib.closing(Wakeup()))
-                threads = WorkerThreads(workers, group, self._lock, dead_letter, wakeup.set)
+                threads = WorkerThreads(self, workers, group, self._lock, dead_letter, wakeup.set)
                 stack.callback(threads.end)
                 self._worker_threads = threads
                 if self._stopped or self._closing:

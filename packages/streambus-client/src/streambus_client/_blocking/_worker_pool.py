@@ -14,12 +14,15 @@ from streambus_client._group.core import HANDLING
 from streambus_client._group.failure_log import log_unfinished, log_verdict, logging_callback_errors
 from streambus_client._group.retries import ATTEMPT
 from streambus_client._group.workers import Action
+from streambus_client.errors import DecodeError
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from streambus_client._blocking._decoding import DecodingClient
     from streambus_client._group.core import GroupCore
     from streambus_client._group.workers import Task, Workers
+    from streambus_client._typed.decoder import Decoder
 
 _LOCK_RETRY_S = 0.0002
 
@@ -28,6 +31,7 @@ class WorkerThreads:
     """The threads that run a handler on the records.
 
     Args:
+        client: the consumer, which decodes typed topics.
         workers: the scheduler that assigns fetched records to the threads.
         group: the member, to which workers report finished records.
         lock: guards ``workers`` and ``group``.
@@ -41,6 +45,7 @@ class WorkerThreads:
 
     def __init__(
         self,
+        client: DecodingClient,
         workers: Workers,
         group: GroupCore,
         lock: threading.RLock,
@@ -48,6 +53,7 @@ class WorkerThreads:
         wake_feeder: Callable[[], None],
     ) -> None:
         self.workers = workers
+        self._client = client
         self._group = group
         self._lock = lock
         self._handle = workers.options.handler
@@ -127,31 +133,61 @@ class WorkerThreads:
             finally:
                 lock.release()
             if task is not None:
-                handled = self._run_handler(task)
+                try:
+                    handled = self._run_handler(task)
+                except BaseException as error:  # noqa: BLE001 - raised by `run`
+                    handled = False
+                    self._fail(error)
                 continue
             if workers.has_backlog and not workers.ready:
                 self._wake_feeder()
             self._wakeups.get()
+
+    def _fail(self, error: BaseException) -> None:
+        with self._lock:
+            if not self._has_ended:
+                self.workers.fail(error)
 
     def _run_handler(self, task: Task) -> bool:
         """Run the handler on a task; return whether the task is finished."""
         HANDLING.set(task)
         if ATTEMPT.get() != task.failures + 1:
             ATTEMPT.set(task.failures + 1)
-        argument = task.record if task.batch is None else task.batch.copy()
-        try:
+        argument: object = task.record if task.batch is None else task.batch.copy()
+        if (decoder := self._client._decoder) is not None:
             try:
-                result = self._handle(argument)
-            except Exception as error:  # noqa: BLE001 - user code may raise anything
-                return self._on_failure(task, argument, error)
-            if result is not None:
-                _reject_coroutine("handler", result)
-        except BaseException as error:  # noqa: BLE001 - raised by `run`
-            with self._lock:
-                if not self._has_ended:
-                    self.workers.fail(error)
-            return False
+                argument = self._decode(task, decoder)
+            except DecodeError as error:
+                return self._on_undecodable(task, error)
+            if argument is None:
+                return False
+        try:
+            result = self._handle(argument)
+        except Exception as error:  # noqa: BLE001 - user code may raise anything
+            return self._on_failure(task, argument, error)
+        if result is not None:
+            _reject_coroutine("handler", result)
         return True
+
+    def _decode(self, task: Task, decoder: Decoder) -> object:
+        """Return the handler's argument; None if the run ends while a schema is unavailable.
+
+        A batch is cut short before an undecodable record, so that the record fails alone.
+        """
+        client = self._client
+        while isinstance(decoded := decoder.decode_prefix(task.records), int):
+            if self.workers.stopping:
+                return None
+            client._run(decoder.fetch(client._session, decoded, task.record))
+        if task.batch is not None:
+            with self._lock:
+                self.workers.split(task, len(decoded))
+        return task.argument(decoded)
+
+    def _on_undecodable(self, task: Task, error: DecodeError) -> bool:
+        with self._lock:
+            self.workers.split(task, 1)
+        return self._on_failure(task, task.argument(task.records), error)
 
     def _on_failure(self, task: Task, argument: object, error: Exception) -> bool:
         """Report a failed attempt; return whether a dead letter has finished the task."""

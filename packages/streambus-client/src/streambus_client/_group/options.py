@@ -6,13 +6,13 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Literal, TypeAlias, TypedDict
 
-from streambus_client._arguments import check_function, validate_duration, validate_int
+from streambus_client._arguments import check_function, topic_name, validate_duration, validate_int
 from streambus_client._group.retries import Retry
 from streambus_client._types import TopicPartition
 from streambus_client.errors import InvalidArgumentError
 
 if TYPE_CHECKING:
-    from streambus_client._types import BrokerCircuit
+    from streambus_client._types import BrokerCircuit, TopicLike
     from streambus_client._waits import Waiting
 
 CommitMode: TypeAlias = Literal["done", "manual"]
@@ -121,7 +121,7 @@ class WorkerArguments(TypedDict, total=False):
     workers: int
     order: Order
     retry: Retry | None
-    dead_letters: str | None
+    dead_letters: TopicLike | None
     on_error: OnError | None
     stop_timeout: float | None
 
@@ -156,6 +156,11 @@ class RunOptions:
             self.batch_size = validate_int("batch_size", self.batch_size, 1, _BATCH_SIZE_MAX)
         elif self.batch_wait_ms:
             raise InvalidArgumentError("batch_size", "is missing: batch_wait_ms requires it")
+
+
+def dead_letter_topic(topic: TopicLike | None) -> str | None:
+    """The name of the dead letter topic, if there is one."""
+    return None if topic is None else topic_name(topic)
 
 
 def check_run(handler: object, order: object, retry: object, dead_letters: object) -> None:

@@ -7,7 +7,7 @@ from contextvars import ContextVar
 from dataclasses import dataclass
 
 from streambus_client._arguments import validate_duration
-from streambus_client.errors import InvalidArgumentError
+from streambus_client.errors import DecodeError, InvalidArgumentError
 
 ATTEMPT: ContextVar[int] = ContextVar("attempt", default=1)
 """The value of `current_attempt`; the caller of a handler sets it."""
@@ -86,7 +86,7 @@ _ONLY_ON_REQUEST = Retry(on=())
 def retry_delay_s(retry: Retry | None, error: BaseException, attempt: int) -> float | None:
     """The seconds to wait after the failure of an attempt (counted from 1); None to give up."""
     retry = retry or _ONLY_ON_REQUEST
-    if attempt >= retry.attempts or isinstance(error, GiveUp):
+    if attempt >= retry.attempts or isinstance(error, GiveUp | DecodeError):
         return None
     if isinstance(error, RetryAfter):
         return error.seconds

@@ -23,7 +23,7 @@ from collections import deque
 from dataclasses import dataclass
 from enum import Enum
 from fnmatch import fnmatchcase
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from streambus_client._group.health import describe_error
 from streambus_client._group.retries import retry_delay_s
@@ -75,6 +75,10 @@ class Task:
     def records(self) -> list[Record]:
         """All records of the task."""
         return self.batch or [self.record]
+
+    def argument(self, records: list[Record[Any, Any]]) -> object:
+        """The handler's argument, given this task's records in any form."""
+        return records[0] if self.batch is None else records.copy()
 
     def __str__(self) -> str:
         first, last = self.record.offset, self.records[-1].offset
@@ -256,13 +260,14 @@ class Workers:
         return Verdict(action, attempt, f"failed to handle {summary}; {action.value}{when}")
 
     def split(self, task: Task, count: int) -> None:
-        """Keep a batch's first ``count`` records for an immediate retry; the others follow it."""
+        """Keep a batch's first ``count`` records; any others become the next task."""
+        if len(task.records) <= count:
+            return
         task.batch, others = task.records[:count], task.records[count:]
         rest = Task(others[0], task.claim, task.ordering_key, others)
         rest.failures, rest.next_task, task.next_task = task.failures, task.next_task, rest
         if rest.next_task is None:
             self._last[task.ordering_key] = rest
-        self._delays_s[task] = 0.0
 
     def reschedule(self, task: Task, now: float, *, is_read: bool) -> None:
         """Take back an unfinished task from its worker; a revoked partition's does not wait."""
