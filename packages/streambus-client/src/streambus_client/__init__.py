@@ -59,6 +59,7 @@ if TYPE_CHECKING:
     from streambus_client._codecs.base import Codec
     from streambus_client._codecs.json import Json
     from streambus_client._codecs.topic import Nullable, Topic
+    from streambus_client._frames.api import TopicRows, read_topic, write_topic
     from streambus_client._group.options import ConsumerHealth
     from streambus_client._group.retries import GiveUp, Retry, RetryAfter, current_attempt
     from streambus_client._health.assessment import assess_cluster
@@ -155,6 +156,7 @@ __all__ = [
     "TopicDescription",
     "TopicListing",
     "TopicPartition",
+    "TopicRows",
     "Transaction",
     "TransactionInfo",
     "User",
@@ -164,10 +166,15 @@ __all__ = [
     "current_attempt",
     "parse_time",
     "partition_for_key",
+    "read_topic",
     "record_as_json",
+    "write_topic",
 ]
 
 _HOMES = {
+    "TopicRows": "streambus_client._frames.api",
+    "read_topic": "streambus_client._frames.api",
+    "write_topic": "streambus_client._frames.api",
     "Avro": "streambus_client._codecs.avro",
     "Codec": "streambus_client._codecs.base",
     "Json": "streambus_client._codecs.json",

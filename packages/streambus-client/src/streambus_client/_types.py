@@ -143,6 +143,29 @@ class RecordColumns(NamedTuple, Generic[K_co, V_co]):
     values: Sequence[V_co]
     headers: Sequence[tuple[tuple[str, bytes | None], ...]] | None
 
+    @property
+    def record_count(self) -> int:
+        """The number of records. ``len`` counts the attributes, as for every named tuple."""
+        return len(self.offsets)
+
+    def to_dict(self) -> dict[str, list[object]]:
+        """Return a list for each attribute of ``Record``, as data frames take them.
+
+        Each header is a dict with a ``name`` and a ``value``.
+        """
+        return {
+            "topic": [self.topic] * self.record_count,
+            "partition": [self.partition] * self.record_count,
+            "offset": list(self.offsets),
+            "timestamp_ms": list(self.timestamps_ms),
+            "key": list(self.keys),
+            "value": list(self.values),
+            "headers": [
+                [{"name": name, "value": value} for name, value in pairs]
+                for pairs in self.headers or [()] * self.record_count
+            ],
+        }
+
     def records(self) -> Iterator[Record[K_co, V_co]]:
         """Iterate over the batch's records."""
         headers = self.headers or [()] * len(self.values)

@@ -21,7 +21,12 @@ from streambus_client._consumer.core import all_offsets, offsets_for, time_query
 from streambus_client._consumer.offsets import list_offsets
 from streambus_client._network.operations import Pause, refresh_metadata
 from streambus_client._types import Timestamp, TopicPartition
-from streambus_client.errors import InvalidArgumentError, RequestTimedOutError, error_for
+from streambus_client.errors import (
+    ClientError,
+    InvalidArgumentError,
+    RequestTimedOutError,
+    error_for,
+)
 from streambus_protocol import LATEST, ErrorCode
 
 if TYPE_CHECKING:
@@ -57,6 +62,12 @@ def validate_until(until: object) -> int | dict[TopicPartition, int]:
     raise InvalidArgumentError(
         "until", f'is {until!r}; use "end", a Timestamp, an aware datetime or offsets by partition'
     )
+
+
+def deleted_error(topic: str) -> ClientError:
+    """The error for a topic that was re-created during a read."""
+    detail = "it was deleted before it was read to its end"
+    return error_for(ErrorCode.UNKNOWN_TOPIC, f"topic {topic!r}", detail)
 
 
 class BoundedRead:
@@ -202,8 +213,7 @@ class BoundedRead:
             RequestTimedOutError: no position has moved within the timeout.
         """
         for topic in filter(self._is_recreated, self.topic_ids):
-            detail = "it was deleted before it was read to its end"
-            raise error_for(ErrorCode.UNKNOWN_TOPIC, f"topic {topic!r}", detail)
+            raise deleted_error(topic)
         incomplete = self._incomplete()
         if not incomplete:
             return True

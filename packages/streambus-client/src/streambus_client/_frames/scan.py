@@ -1,0 +1,158 @@
+"""Reads a fixed range of a topic as Arrow record batches, any number of times.
+
+An Arrow stream announces its schema first, but the last record may still add a field. So a first
+pass infers the schema from every record. It keeps its first batches, up to `CACHE_BYTES_MAX`. Each
+stream replays those, and fetches the rest again. No connection stays open between streams.
+"""
+
+from __future__ import annotations
+
+import copy
+import time
+from collections import deque
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import closing
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+import pyarrow as pa
+
+from streambus_client._codecs.topic import Nullable, Topic
+from streambus_client._consumer.bounded_read import BoundedRead, deleted_error
+from streambus_client._frames.columns import adapt, chunks_of
+from streambus_client._frames.json_values import parse_many
+from streambus_client._frames.shapes import TEXT
+from streambus_client._typed.decoder import Decoder
+from streambus_client._types import TopicPartition
+from streambus_client.errors import RequestTimedOutError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Generator, Iterator
+
+    from streambus_client._blocking._consumer import Consumer
+    from streambus_client._consumer.bounded_read import Until
+    from streambus_client._frames.columns import Chunk
+    from streambus_client._frames.converter import Converter
+    from streambus_client._types import Record
+
+CACHE_BYTES_MAX = 128 * 1024 * 1024
+_PARSERS_MAX = 4
+"""One thread fetches about as fast as this many threads parse."""
+
+
+class Scan:
+    """Fixes the range and the schema when it is constructed.
+
+    Args:
+        connect: opens a consumer of the topic's bytes, at the start of the range.
+        topic: the topic.
+        until: the end of the range.
+        converter: the topic's converter.
+        timeout_s: how long to wait without progress.
+
+    Attributes:
+        schema: the Arrow schema of every batch.
+    """
+
+    def __init__(
+        self,
+        connect: Callable[[], Consumer],
+        topic: str | Topic[Any, Any],
+        until: Until,
+        converter: Converter,
+        timeout_s: float,
+    ) -> None:
+        self._connect = connect
+        self._converter = converter
+        self._timeout_s = timeout_s
+        self._decoder = Decoder()
+        if isinstance(topic, Topic):  # every column is nullable
+            key, value = Nullable(topic._key), Nullable(topic._value)
+            self._decoder.add([Topic(topic.name, key=key, value=value)])
+        with self._open() as consumer:
+            read = BoundedRead(consumer._core, until, timeout_s)
+            consumer._run(read.resolve(consumer._deadline()))
+            self._ends, self._topic_ids = read.ends, read.topic_ids
+            self._starts = self._positions(consumer)  # of the records that are not cached
+        self._cache: list[Any] = []
+        first = self._infer() if converter.needs_inference() else []
+        self.schema = converter.finish()
+        size_bytes = 0
+        for batch, next_offsets in first:
+            adapted = adapt(batch, self.schema)
+            if adapted is None or (size_bytes := size_bytes + adapted.nbytes) > CACHE_BYTES_MAX:
+                break
+            self._cache.append(adapted)
+            self._starts |= next_offsets
+
+    def _open(self) -> Consumer:
+        consumer = self._connect()
+        consumer._session.auto_create_topics = False
+        return consumer
+
+    def _positions(self, consumer: Consumer) -> dict[TopicPartition, int]:
+        positions = consumer.positions()
+        for topic, topic_id in self._topic_ids.items():
+            if consumer._session.cluster.topic_id(topic) != topic_id:
+                raise deleted_error(topic)
+        if unknown := self._ends.keys() - positions.keys():
+            raise RequestTimedOutError(f"the leader of {min(unknown)} did not report its offsets")
+        return positions
+
+    def _infer(self) -> list[tuple[Any, dict[TopicPartition, int]]]:
+        """Convert every record; return the first batches, each with the offsets that follow it."""
+        first, size_bytes = [], 0
+        with closing(self._convert(self._converter)) as converted:
+            for chunk, batch in converted:
+                size_bytes += batch.get_total_buffer_size()
+                if size_bytes <= CACHE_BYTES_MAX:
+                    after = {
+                        TopicPartition(*each[:2]): each.offsets[-1] + 1 for each in chunk.batches
+                    }
+                    first.append((batch, after))
+        if self._converter.value is TEXT:
+            return []  # earlier batches may still have a column for each field
+        if first and size_bytes <= CACHE_BYTES_MAX:
+            first[-1][1].update(self._ends)
+        return first
+
+    def batches(self) -> Iterator[Any]:
+        """Yield the whole range."""
+        yield from self._cache
+        with closing(self._convert(copy.copy(self._converter))) as converted:
+            for _, batch in converted:
+                yield batch
+
+    def _convert(self, converter: Converter) -> Generator[tuple[Chunk, Any], None, None]:
+        """Fetch and convert the records that are not cached. Threads parse JSON meanwhile."""
+        ends = {where: end for where, end in self._ends.items() if self._starts[where] < end}
+        if not ends:
+            return
+        threads = min(pa.cpu_count(), _PARSERS_MAX)
+        parsing: deque[tuple[Chunk, Future[Any] | None]] = deque()
+        with self._open() as consumer, ThreadPoolExecutor(threads, "streambus-json") as pool:
+            decode = partial(self._decode, consumer)
+
+            def drain(left: int) -> Iterator[tuple[Chunk, Any]]:
+                while len(parsing) > left:
+                    chunk, future = parsing.popleft()
+                    parsed = None if future is None else future.result()
+                    yield chunk, converter.convert(chunk, parsed, decode)
+
+            self._positions(consumer)
+            for where in ends:
+                consumer.seek(*where, self._starts[where])
+            for chunk in chunks_of(consumer.batches(self._timeout_s, until=ends)):
+                shape = converter.json_shape(chunk)
+                future = None if shape is None else pool.submit(parse_many, chunk.values, shape)
+                parsing.append((chunk, future))
+                yield from drain(threads + 1)
+            yield from drain(0)
+
+    def _decode(self, consumer: Consumer, record: Record) -> Record[Any, Any]:
+        deadline = time.monotonic() + self._timeout_s
+        while isinstance(decoded := self._decoder.decode(record), int):
+            if time.monotonic() >= deadline:
+                raise RequestTimedOutError(f"the registry did not return schema {decoded}")
+            consumer._run(self._decoder.fetch(consumer._session, decoded, record))
+        return decoded
