@@ -27,6 +27,7 @@ DEFAULT_PROFILE = "default"
 _OFF = "off"
 AUTHORITY, CERTIFICATE, KEY = "ca.crt", "client.crt", "client.key"
 USER, PASSWORD, TOKEN = "username", "password", "token"
+KEY_PASSWORD = "key_password"  # noqa: S105 - a file name
 _NONCE_BYTES = 24
 _log = logging.getLogger("streambus_client")
 
@@ -40,42 +41,69 @@ class Security:
     connects.
 
     Attributes:
-        authority: The PEM file with the cluster's CA certificate; broker certificates from other
-            CAs are rejected. None uses the system's trust store.
-        certificate: The file with the client's own certificate, in PEM.
-        key: The file with the client's private key.
+        authority: The cluster's CA certificates: a file, its content (PEM or DER), or a directory
+            prepared by ``openssl rehash``. Broker certificates from other CAs are rejected. None
+            uses the system's trust store.
+        certificate: The client's certificate and any intermediates: a file, or its content.
+        key: The client's private key in PEM: a file, or its content. None if ``certificate``
+            includes the key.
         user: The name to log in with.
         password: The user's password; a ``Path`` names a file that holds it, read again for each
             login.
         token: An OAuth token from an issuer that the brokers trust. A ``Path`` names a file as for
             ``password``, and a function is called for each login. If the function raises, the
             connection fails, and the client retries it.
+        key_password: The password of an encrypted key: text, bytes, a ``Path`` as for
+            ``password``, or a function that returns it.
+        ssl_context: A context to use unchanged, instead of ``authority``, ``certificate`` and
+            ``key``. Brokers require TLS 1.3.
     """
 
-    authority: str | os.PathLike[str] | None = None
-    certificate: str | os.PathLike[str] | None = None
-    key: str | os.PathLike[str] | None = None
+    authority: str | bytes | os.PathLike[str] | None = None
+    certificate: str | bytes | os.PathLike[str] | None = None
+    key: str | bytes | os.PathLike[str] | None = field(default=None, repr=False)
     user: str = ""
     password: str | os.PathLike[str] = field(default="", repr=False)
     token: str | os.PathLike[str] | Callable[[], str] = field(default="", repr=False)
+    key_password: str | bytes | os.PathLike[str] | Callable[[], str | bytes] | None = field(
+        default=None, repr=False, kw_only=True
+    )
+    ssl_context: ssl.SSLContext | None = field(default=None, kw_only=True)
 
     def __post_init__(self) -> None:
         validate_str("user", self.user)
-        for name in ("authority", "certificate", "key", "password", "token"):
-            value, is_secret = getattr(self, name), name in ("password", "token")
-            if isinstance(value, os.PathLike) or (isinstance(value, str) and not is_secret):
-                # Files are read again later, perhaps after the program has changed its directory.
-                object.__setattr__(self, name, Path(expand_path(value or ".")).absolute())
+        self._validate_tls()
+        for name in ("password", "token"):
+            value = getattr(self, name)
+            if isinstance(value, os.PathLike):
+                object.__setattr__(self, name, _absolute(value))
             elif name == "token" and callable(value):
                 check_function(name, value)
             elif value is not None and not isinstance(value, str):
                 raise InvalidArgumentError(name, f"is {type(value).__name__}; use a str or a Path")
-        if (self.certificate is None) != (self.key is None):
-            raise InvalidArgumentError("security", "needs both a certificate and its key")
         if bool(self.user) != bool(self.password):
             raise InvalidArgumentError("security", "needs both a user and a password")
         if self.user and self.token:
             raise InvalidArgumentError("security", "has both a user and a token; use only one")
+
+    def _validate_tls(self) -> None:
+        for name in ("authority", "certificate", "key"):
+            object.__setattr__(self, name, _path_or_content(name, getattr(self, name)))
+        password: object = self.key_password
+        if isinstance(password, os.PathLike):
+            object.__setattr__(self, "key_password", _absolute(password))
+        elif callable(password):
+            check_function("key_password", password)
+        elif not isinstance(password, str | bytes | bytearray | None):
+            problem = f"is {type(password).__name__}; use a str, bytes, a Path or a function"
+            raise InvalidArgumentError("key_password", problem)
+        if self.certificate is None and (self.key or password):
+            raise InvalidArgumentError("security", "needs both a certificate and its key")
+        if self.ssl_context is not None:
+            _check_context(self.ssl_context)
+            if self.authority or self.certificate:
+                problem = "replaces authority, certificate and key; load them into the context"
+                raise InvalidArgumentError("ssl_context", problem)
 
     @classmethod
     def from_profile(cls, name: str = "") -> Security:
@@ -84,6 +112,7 @@ class Security:
         Args:
             name: The profile's name, or the path of a folder with ``ca.crt`` and either
                 ``client.crt`` and ``client.key``, or ``username`` and ``password``, or ``token``.
+                An encrypted key's password is in ``key_password``.
                 Empty means STREAMBUS_PROFILE, or ``default`` if that variable is not set.
 
         Raises:
@@ -101,7 +130,8 @@ class Security:
             return cls(authority, user=_read(folder / USER), password=folder / PASSWORD)
         if (folder / TOKEN).exists():
             return cls(authority, token=folder / TOKEN)
-        return cls(authority, folder / CERTIFICATE, folder / KEY)
+        key_password = folder / KEY_PASSWORD if (folder / KEY_PASSWORD).exists() else None
+        return cls(authority, folder / CERTIFICATE, folder / KEY, key_password=key_password)
 
     @classmethod
     def chosen(cls) -> Security | None:
@@ -129,33 +159,26 @@ class Security:
         return Path(home) / "streambus" / name
 
     def context(self) -> ssl.SSLContext:
-        """Build a TLS context from the certificate and key files.
+        """Return ``ssl_context``, or build a TLS context from the certificates and the key.
 
         Raises:
-            InvalidArgumentError: A file is unreadable or invalid.
+            InvalidArgumentError: A certificate or the key is unreadable or invalid.
         """
-        import ssl  # only clients with TLS pay for this import
+        if self.ssl_context is not None:
+            return self.ssl_context
+        from streambus_client._tls_context import build_context  # ssl is slow to import
 
-        from streambus_client.inputs.pem import pem_file
+        password = None if self.key_password is None else self._resolve_key_password
+        return build_context(self.authority, self.certificate, self.key, password)
 
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        context.minimum_version = ssl.TLSVersion.TLSv1_3
-        context.set_ecdh_curve("prime256v1")  # the brokers' curve: it saves a round trip
+    def _resolve_key_password(self) -> str | bytes:
+        password = self.key_password
+        if isinstance(password, os.PathLike):
+            return _read(Path(password))
         try:
-            if self.authority is None:
-                context.load_default_certs()
-            else:
-                with pem_file(self.authority) as authority:
-                    context.load_verify_locations(authority)
-            if self.certificate is not None and self.key is not None:
-                with pem_file(self.certificate) as certificate, pem_file(self.key) as key:
-                    context.load_cert_chain(certificate, key)
-        except (ssl.SSLError, InputError) as error:
-            problem = f"has an invalid certificate, or a key that does not match: {error}"
-            raise InvalidArgumentError("security", problem) from error
-        except OSError as error:
-            raise InvalidArgumentError("security", f"cannot be read: {error}") from error
-        return context
+            return password() if callable(password) else password or ""
+        except Exception as error:
+            raise InvalidArgumentError("key_password", f"raised {error!r}") from error
 
     @property
     def logs_in(self) -> bool:
@@ -205,6 +228,44 @@ class Security:
         return response.session_ms
 
 
+class _Content(bytes):
+    """Certificates or a key in memory, kept out of logs and tracebacks."""
+
+    def __repr__(self) -> str:
+        return f"<{len(self)} bytes>"
+
+
+def _path_or_content(argument: str, value: object) -> Path | _Content | None:
+    """Distinguish the path of a certificate or key from its content."""
+    if value is None:
+        return None
+    if isinstance(value, os.PathLike):
+        return _absolute(value)
+    if not isinstance(value, str | bytes | bytearray | memoryview):
+        problem = f"is {type(value).__name__}; use a path or PEM text, or pass ssl_context="
+        raise InvalidArgumentError(argument, problem)
+    data = value.encode(errors="replace") if isinstance(value, str) else bytes(value)
+    if not data or b"-----BEGIN" in data or b"\n" in data.strip():
+        return _Content(data)
+    if isinstance(value, str):
+        return _absolute(value)
+    is_binary = any(byte < 0x20 for byte in data)  # DER and UTF-16 have control characters
+    return _Content(data) if is_binary else _absolute(os.fsdecode(data))
+
+
+def _absolute(path: str | os.PathLike[str]) -> Path:
+    """Resolve a path now: its file is read again later, perhaps from another directory."""
+    return Path(expand_path(path)).absolute()
+
+
+def _check_context(context: object) -> None:
+    import ssl
+
+    if not isinstance(context, ssl.SSLContext) or context.protocol == ssl.PROTOCOL_TLS_SERVER:
+        problem = "is not a client's SSLContext; use ssl.create_default_context()"
+        raise InvalidArgumentError("ssl_context", problem)
+
+
 class TlsFiles:
     """The TLS context of one client, rebuilt when its files are renewed.
 
@@ -232,7 +293,7 @@ class TlsFiles:
     def _file_versions(self) -> list[tuple[int, int, int]]:
         paths = (self._security.authority, self._security.certificate, self._security.key)
         try:
-            found = [os.stat(path) for path in paths if path is not None]
+            found = [os.stat(path) for path in paths if isinstance(path, Path)]
         except OSError:
             return []
         return [(each.st_ino, each.st_size, each.st_mtime_ns) for each in found]

@@ -145,7 +145,7 @@ def _deliver_credentials(user: str, password: str, folder: Path | None, *, made:
         return
     own = profile()
     files = {USER: user.encode(), PASSWORD: password.encode()}
-    if own is not None and own.authority is not None:
+    if own is not None and isinstance(own.authority, Path):
         files[AUTHORITY] = read_pem(own.authority)
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     for name, content in files.items():
