@@ -15,7 +15,8 @@ import os
 import shutil
 import tempfile
 import threading
-from typing import TYPE_CHECKING, Any, Self, TextIO
+import time
+from typing import TYPE_CHECKING, Any, Self, TextIO, TypeVar, overload
 
 from streambus_broker.broker import Broker
 from streambus_broker.config.addresses import OFF
@@ -27,7 +28,12 @@ from streambus_broker.system import require_supported_system
 if TYPE_CHECKING:
     from types import TracebackType
 
+    from streambus_client import Record, Security, Topic
+
 _TIMEOUT_S = 60.0
+_POLL_S = 0.02
+_K = TypeVar("_K")
+_V = TypeVar("_V")
 
 
 class EmbeddedBroker:
@@ -166,6 +172,86 @@ class EmbeddedBroker:
         assert self._loop is not None
         clearing = asyncio.run_coroutine_threadsafe(self.broker.clear(), self._loop)
         clearing.result(_TIMEOUT_S)
+
+    @property
+    def registry_url(self) -> str | None:
+        """The URL of the schema registry's REST API; None if the HTTP listener is disabled."""
+        if self.broker is None or self.http_address is None:
+            return None
+        from streambus_broker.http.view import allows_anonymous
+
+        scheme = "http" if allows_anonymous(self.broker) else "https"
+        return f"{scheme}://{self.http_address}"
+
+    @overload
+    def records(
+        self, topic: str, *, count: int = 0, timeout: float = 30.0, security: Security | None = None
+    ) -> list[Record]: ...
+
+    @overload
+    def records(
+        self,
+        topic: Topic[_K, _V],
+        *,
+        count: int = 0,
+        timeout: float = 30.0,
+        security: Security | None = None,
+    ) -> list[Record[_K, _V]]: ...
+
+    def records(
+        self,
+        topic: str | Topic[Any, Any],
+        *,
+        count: int = 0,
+        timeout: float = 30.0,
+        security: Security | None = None,
+    ) -> list[Record[Any, Any]]:
+        """Return all committed records of a topic, ordered by partition and offset.
+
+        The call blocks. If tasks of the caller's event loop write the records, run it in a thread.
+
+        Args:
+            topic: A topic's name, or a ``Topic``, whose keys and values are then decoded.
+            count: Wait until the topic exists and has at least this many records.
+            timeout: The longest wait, in seconds.
+            security: The client's credentials, if the broker has certificates.
+
+        Raises:
+            TimeoutError: Fewer than ``count`` records arrived in time.
+            ClientError: The topic does not exist, or a record cannot be decoded.
+        """
+        from streambus_client import Admin, Consumer
+        from streambus_client.errors import ClientClosedError, InvalidArgumentError
+
+        if self.broker is None:
+            raise ClientClosedError("the broker is stopped")
+        if type(count) is not int or count < 0:
+            raise InvalidArgumentError("count", f"is {count!r}; use 0 or more")
+        deadline = time.monotonic() + timeout
+        found: list[Record[Any, Any]] = []
+        with (
+            Admin(self.address, security=security) as admin,
+            Consumer(self.address, topic, start="earliest", security=security) as consumer,
+        ):
+            name, node = topic if isinstance(topic, str) else topic.name, self.broker.node
+            while count and name not in node.state.topics and time.monotonic() < deadline:
+                time.sleep(_POLL_S)
+            admin.offsets(name)  # raises for a missing topic, which the consumer might create
+            ends = None
+            while True:
+                has_expired = time.monotonic() >= deadline
+                if ends is None and (len(found) >= count or has_expired):
+                    ends = consumer.latest()
+                if ends and all(at >= ends.get(p, 0) for p, at in consumer.positions().items()):
+                    break
+                if time.monotonic() >= deadline + _TIMEOUT_S:
+                    raise TimeoutError(f"topic {name!r} could not be read to its end")
+                found += consumer.poll(timeout=_POLL_S)
+        if len(found) < count:
+            raise TimeoutError(
+                f"topic {name!r} has {len(found)} of {count} records after {timeout} s"
+            )
+        return sorted(found, key=lambda record: (record.partition, record.offset))
 
     def _run(self, config: BrokerConfig, started: threading.Event) -> None:
         try:

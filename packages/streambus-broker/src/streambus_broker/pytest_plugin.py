@@ -1,16 +1,21 @@
 """Pytest fixtures for users' own tests: ``def test_x(streambus_broker): ...``.
 
-All tests share one broker, which is emptied after each test. The first test waits for the broker to
-start, and later tests wait a few milliseconds. If a test creates anything other than topics, such
-as groups or schemas, the broker is replaced. To give a test its own broker with custom settings,
-mark it: ``@pytest.mark.streambus(auto_create_topics=True)``.
+Rules:
+    1. All fixtures of one test refer to one broker, with native, Kafka and HTTP listeners.
+    2. That is the session's broker if the test depends on ``streambus_session``. Otherwise it is an
+       empty broker, on the same ports in every test.
+    3. Deleting its topics empties a broker in milliseconds. It is replaced if a test has created
+       anything else, such as groups or schemas, or needs other settings.
 
 Registered under ``pytest11``; nothing of the broker is imported until a test asks for it.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+import socket
+import sys
+from contextlib import ExitStack, contextmanager
+from typing import TYPE_CHECKING, Any
 
 import pytest
 
@@ -30,55 +35,117 @@ def pytest_configure(config: pytest.Config) -> None:
     )
 
 
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    """Fail a test whose marker would have no effect."""
+    uses_session = "streambus_session" in getattr(item, "fixturenames", ())
+    if uses_session and item.get_closest_marker("streambus") is not None:
+        problem = "the streambus marker cannot change streambus_session, which all tests share"
+        pytest.fail(problem, pytrace=False)
+
+
 @pytest.fixture
 def streambus_broker(request: pytest.FixtureRequest) -> Iterator[EmbeddedBroker]:
-    """A running, empty broker; clients connect to ``streambus_broker.address``."""
-    yield from _broker_for(request, "_streambus_shared", kafka=False)
+    """An empty broker, with ``address``, ``kafka_address``, ``registry_url`` and ``records()``."""
+    with _broker_for(request, kafka="streambus_kafka" in request.fixturenames) as broker:
+        yield broker
 
 
 @pytest.fixture
 def streambus_kafka(request: pytest.FixtureRequest) -> Iterator[str]:
-    """The address of an empty broker for Kafka's clients; topics are created on first use."""
-    for broker in _broker_for(request, "_streambus_shared_kafka", kafka=True):
-        assert broker.kafka_address is not None
+    """The Kafka address of ``streambus_broker``, which then creates topics on first use."""
+    with _broker_for(request, kafka=True) as broker:
+        if broker.kafka_address is None:
+            pytest.fail("the streambus marker disables the Kafka listener", pytrace=False)
         yield broker.kafka_address
 
 
 @pytest.fixture(scope="session")
-def _streambus_shared() -> Iterator[EmbeddedBroker]:
-    from streambus_broker.embedded import EmbeddedBroker
-
-    with EmbeddedBroker() as broker:
+def streambus_session() -> Iterator[EmbeddedBroker]:
+    """A broker that keeps its data for the whole session, and creates topics on first use."""
+    with _reserved_listeners() as listeners, _new_broker(listeners, {"kafka": True}) as broker:
         yield broker
+
+
+class _ReusedBroker:
+    """The broker that successive tests use (rule 3)."""
+
+    def __init__(self, listeners: dict[str, str]) -> None:
+        self._listeners = listeners
+        self._broker: EmbeddedBroker | None = None
+        self._arguments: dict[str, Any] = {}
+        self._is_in_use = False
+
+    @contextmanager
+    def use(self, arguments: dict[str, Any], *, is_reusable: bool) -> Iterator[EmbeddedBroker]:
+        """Provide the broker to a fixture; a test's first fixture starts and empties it."""
+        if self._broker is not None and self._is_in_use:
+            yield self._broker
+            return
+        if self._broker is None or arguments != self._arguments or not is_reusable:
+            self.stop()
+            self._broker, self._arguments = _new_broker(self._listeners, arguments), arguments
+        broker = self._broker
+        broker.start()
+        self._is_in_use = True
+        try:
+            yield broker
+        finally:
+            self._is_in_use = False
+        if is_reusable and broker.broker is not None and broker.broker.node.state.has_only_topics:
+            broker.clear()
+        else:
+            broker.stop()
+
+    def stop(self) -> None:
+        """Stop the broker, if it runs."""
+        if self._broker is not None:
+            self._broker.stop()
 
 
 @pytest.fixture(scope="session")
-def _streambus_shared_kafka() -> Iterator[EmbeddedBroker]:
-    from streambus_broker.embedded import EmbeddedBroker
+def _streambus_reused() -> Iterator[_ReusedBroker]:
+    with _reserved_listeners() as listeners:
+        reused = _ReusedBroker(listeners)
+        yield reused
+        reused.stop()
 
-    with EmbeddedBroker(kafka=True) as broker:
+
+@contextmanager
+def _broker_for(request: pytest.FixtureRequest, *, kafka: bool) -> Iterator[EmbeddedBroker]:
+    """Choose a test's broker (rule 2)."""
+    marker = request.node.get_closest_marker("streambus")
+    if "streambus_session" in request.fixturenames:
+        yield request.getfixturevalue("streambus_session")
+        return
+    arguments = {"kafka": kafka, **(marker.kwargs if marker else {})}
+    reused: _ReusedBroker = request.getfixturevalue("_streambus_reused")
+    with reused.use(arguments, is_reusable=marker is None) as broker:
         yield broker
 
 
-def _broker_for(
-    request: pytest.FixtureRequest, shared: str, *, kafka: bool
-) -> Iterator[EmbeddedBroker]:
-    """Provide the shared broker, or a dedicated broker if the test's marker has settings."""
+def _new_broker(listeners: dict[str, str], arguments: dict[str, Any]) -> EmbeddedBroker:
     try:
         require_supported_system()
     except UnsupportedSystemError as exc:
         raise pytest.fail.Exception(str(exc), pytrace=False) from None
-    marker = request.node.get_closest_marker("streambus")
-    if marker is not None:
-        from streambus_broker.embedded import EmbeddedBroker
+    from streambus_broker.embedded import EmbeddedBroker
 
-        with EmbeddedBroker(kafka=kafka, **marker.kwargs) as own:
-            yield own
-        return
-    broker: EmbeddedBroker = request.getfixturevalue(shared)
-    broker.start()  # if it was stopped
-    yield broker
-    if broker.broker is not None and broker.broker.node.state.has_only_topics:
-        broker.clear()
-    else:
-        broker.stop()
+    if arguments.get("config") is not None:  # it defines its own listeners
+        return EmbeddedBroker(**arguments | {"kafka": False})
+    settings: dict[str, Any] = listeners | arguments
+    return EmbeddedBroker(**settings)
+
+
+@contextmanager
+def _reserved_listeners() -> Iterator[dict[str, str]]:
+    """Choose free ports, and keep other processes from getting them while the broker is stopped."""
+    with ExitStack() as sockets:
+        listeners = {}
+        for setting in ("listen", "kafka_listen", "http"):
+            reservation = sockets.enter_context(socket.socket())
+            reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            reservation.bind(("127.0.0.1", 0))
+            listeners[setting] = f"127.0.0.1:{reservation.getsockname()[1]}"
+        if sys.platform != "linux":  # only Linux lets a listener bind beside the reservation
+            sockets.close()
+        yield listeners
