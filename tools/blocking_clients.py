@@ -23,7 +23,7 @@ NOTE = f"{TITLE}\n\n{GENERATED}"
 RULES = (
     (r"\basync (def|with|for)\b", r"\1"),
     (r"\bawait ", ""),
-    (r"\bAbstractAsync", "Abstract"),
+    (r"\b(Abstract|Stop)Async", r"\1"),
     (r"\bAsync([A-Z])", r"\1"),
     (r"streambus_client\._aio\b", "streambus_client._blocking"),
 )

@@ -195,6 +195,21 @@ def check_function(argument: str, value: object, *, awaited: bool = False) -> No
         raise not_awaited_error(argument)
 
 
+def check_result(argument: str, result: object) -> None:
+    """Reject a callback's result if it is work that nothing will run, as from a wrapper.
+
+    Raises:
+        InvalidArgumentError: the result is a coroutine or a generator.
+    """
+    if inspect.iscoroutine(result):
+        result.close()
+        raise InvalidArgumentError(
+            argument, "is returning a coroutine that nothing awaits; finish the work first"
+        )
+    if inspect.isgenerator(result) or inspect.isasyncgen(result):
+        raise InvalidArgumentError(argument, "is a generator; use a function without `yield`")
+
+
 def not_awaited_error(argument: str) -> InvalidArgumentError:
     """The error for an async callback passed in place of a plain function."""
     return InvalidArgumentError(argument, "is async, and nothing awaits it; use a plain function")

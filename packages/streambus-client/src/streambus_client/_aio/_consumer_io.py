@@ -141,13 +141,17 @@ class AsyncFetchingClient(AsyncDecodingClient):
     def _batches(self, timeout: float | None) -> AsyncIterator[RecordColumns]:
         return AsyncBatches(partial(self._next_columns, timeout))
 
+    def _on_loop_end(self) -> None:
+        self._core.stopped = False
+
     def __aiter__(self) -> Self:
-        """Iterate over records indefinitely. No record is lost by ``break``."""
+        """Iterate over records until ``stop``. No record is lost by ``break``."""
+        self._on_loop_start()
         return self
 
     async def __anext__(self) -> Record[Any, Any]:
         fetcher = self._core.fetcher
-        while True:
+        while not self._core.stopped:
             self._check_open()
             try:
                 record = fetcher.take_one()
@@ -155,20 +159,26 @@ class AsyncFetchingClient(AsyncDecodingClient):
                 self._rewind_if_interrupted(error)
                 raise
             if record is None:
-                await self._wait_for_records(self._session.options.request_timeout_s)
+                await self._wait_for_records(
+                    self._session.options.request_timeout_s, stoppable=True
+                )
                 await self._send_prefetch()
             elif self._decoder is None:
                 return record
             elif decoded := await self._decode_taken([record]):
                 return decoded[0]
+        self._on_loop_end()
+        raise StopAsyncIteration
 
     async def _next_columns(self, timeout: float | None) -> RecordColumns | None:
         """Return the next batch, or None if no record arrives within ``timeout`` seconds."""
         fetcher = self._core.fetcher
         wait_limit_s = self._session.options.request_timeout_s if timeout is None else timeout
-        while True:
+        while not self._core.stopped:
             self._check_open()
-            if not fetcher.has_records() and not await self._wait_for_records(wait_limit_s):
+            if not fetcher.has_records() and not await self._wait_for_records(
+                wait_limit_s, stoppable=True
+            ):
                 if timeout is None:
                     continue
                 return None
@@ -181,6 +191,7 @@ class AsyncFetchingClient(AsyncDecodingClient):
                 raise
             if columns is not None:
                 return columns
+        return None
 
     # --- Waiting ----------------------------------------------------------------------------------
 
@@ -189,7 +200,7 @@ class AsyncFetchingClient(AsyncDecodingClient):
         if self._options.prefetch_bytes_max:
             await self._send_fetches()
 
-    async def _wait_for_records(self, timeout_s: float) -> bool:
+    async def _wait_for_records(self, timeout_s: float, *, stoppable: bool = False) -> bool:
         """Fetch until a record is available or the timeout expires."""
         fetcher = self._core.fetcher
         deadline = self._session.clock() + timeout_s
@@ -198,6 +209,8 @@ class AsyncFetchingClient(AsyncDecodingClient):
             await self._fetch_once(deadline, fetcher.has_records)
             if fetcher.has_records():
                 return True
+            if stoppable and self._core.stopped:
+                return False
             if deadline <= self._session.clock():
                 fetcher.raise_failure()
                 self._raise_unreachable()

@@ -48,6 +48,14 @@ class AsyncDecodingClient(AsyncClient):
         """Take records as bytes."""
         raise NotImplementedError
 
+    def _on_loop_start(self) -> None:
+        """Note that an iteration begins."""
+        raise NotImplementedError
+
+    def _on_loop_end(self) -> None:
+        """Note that an iteration has reached its end, or was stopped."""
+        raise NotImplementedError
+
     def _unread(self, records: list[Record]) -> None:
         """Put back the last of the records that the current call has taken."""
         raise NotImplementedError
@@ -111,11 +119,16 @@ class AsyncDecodedBatches:
         self._batches = batches
 
     def __aiter__(self) -> Self:
+        self._client._on_loop_start()
         return self
 
     async def __anext__(self) -> RecordColumns[Any, Any]:
         while True:
-            columns = await anext(self._batches)
+            try:
+                columns = await anext(self._batches)
+            except StopAsyncIteration:
+                self._client._on_loop_end()
+                raise
             if self._client._decoder is None:
                 return columns
             if records := await self._client._decode_taken(list(columns.records())):

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Protocol, TypeVar
 
 import anyio
 
+from streambus_client._aio._callers import calling_task
 from streambus_client._aio._signal import Signal
 from streambus_client._aio._worker_pool import WorkerTasks
 from streambus_client._callbacks import renotify_if_interrupted
@@ -79,9 +80,10 @@ class AsyncHeartbeats:
         self._running: set[int] = set()  # the ids of the tasks of `work`
         self._feeder = 0  # the id of the task that called `work`
         self._workers: Workers | None = None  # during `work`
+        self._core = client._core
         self._yield_at = 0.0
         self._changed = Signal()
-        self._started = self._closing = self._stopped = False
+        self._started = self._closing = False
 
     # --- Background -------------------------------------------------------------------------------
 
@@ -131,6 +133,8 @@ class AsyncHeartbeats:
         take: Callable[[float], T | None],
         timeout: float | None,
         can_take: Callable[[], bool] | None = None,
+        *,
+        stoppable: bool = False,
     ) -> T | None:
         """Wait for the next records and return the result of ``take``; None on timeout.
 
@@ -143,11 +147,12 @@ class AsyncHeartbeats:
         client, group = self._client, self.group
         clock, fetcher = client._session.clock, client._core.fetcher
         deadline = math.inf if timeout is None else clock() + timeout
+        group.hazards.on_read(calling_task())
         group.on_poll(clock())
         self.start()
         await self._maybe_yield()
         polled = False  # send and receive once, even with a zero timeout
-        while True:
+        while not (stoppable and self._core.stopped):
             client._check_open()
             await self._apply_assignment()
             group.membership.on_poll(clock())  # a program that waits here is not stalled
@@ -170,20 +175,18 @@ class AsyncHeartbeats:
                 client._raise_unreachable()
             elif not group.has_updates():
                 await self._changed.wait(left_s)
+        return None
 
-    async def next_record(self) -> Record:
-        """Wait for the next record, and return it."""
+    async def next_record(self) -> Record | None:
+        """Wait for the next record, and return it; None after ``stop``."""
         group, now = self.group, self._session.clock()
-        if now < self._yield_at and not group.has_updates():  # the usual case: nothing is awaited
-            group.on_poll(now)
+        if now < self._yield_at and not (self._core.stopped or group.has_updates()):
+            group.on_poll(now)  # the usual case: nothing is awaited
             record = group.take_one(now)
             group.is_delivering = False
             if record is not None:
                 return record
-        while True:
-            record = await self.poll(group.take_one, None)
-            if record is not None:
-                return record
+        return await self.poll(group.take_one, None, stoppable=True)
 
     async def _maybe_yield(self) -> None:
         """Yield to the event loop periodically."""
@@ -210,7 +213,7 @@ class AsyncHeartbeats:
 
     def stop(self) -> None:
         """Make ``work`` return once the records in progress are finished."""
-        self._stopped = True
+        self._core.stopped = True
         if (workers := self._workers) is not None:
             workers.stopping = True
 
@@ -234,11 +237,11 @@ class AsyncHeartbeats:
         """Handle the records in tasks, until ``stop`` or a failure."""
         group, topic = self.group, workers.options.dead_letters
         check_start(group.membership.topics, topic, running=bool(self._running))
-        group.begin_run(self._session.clock())
+        group.begin_run(workers, self._session.clock())
         try:
             self._feeder, self._workers = anyio.get_current_task().id, workers
             self._running.add(self._feeder)
-            if self._stopped:
+            if self._core.stopped:
                 workers.stopping = True
             checked = False
             while not (checked or workers.stopping):
@@ -254,7 +257,7 @@ class AsyncHeartbeats:
             workers.fail(error)
             raise
         finally:
-            self._stopped, self._workers = False, None
+            self._core.stopped, self._workers = False, None
             self._running.clear()
             self._changed.notify()
             group.end_run(workers.failure, self._session.clock())

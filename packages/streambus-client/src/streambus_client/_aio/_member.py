@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 import anyio
 
 from streambus_client._admin.groups import committed_offsets
+from streambus_client._aio._callers import calling_task
 from streambus_client._aio._consumer_io import AsyncBatches, AsyncFetchingClient
 from streambus_client._aio._heartbeats import AsyncHeartbeats
 from streambus_client._aio._tasks import BackgroundTasks
@@ -113,6 +114,10 @@ class AsyncMemberClient(AsyncFetchingClient):
         take = partial(self._member.group.take, records_max)
         return await self._member.poll(take, timeout) or []
 
+    def _on_loop_start(self) -> None:
+        if self._member is not None:
+            self._member.group.on_loop_start()
+
     async def __anext__(self) -> Record[Any, Any]:
         if self._member is None:
             return await super().__anext__()
@@ -120,6 +125,9 @@ class AsyncMemberClient(AsyncFetchingClient):
         self._member.check_not_running()
         while True:
             record = await self._member.next_record()
+            if record is None:
+                self._on_loop_end()
+                raise StopAsyncIteration
             if self._decoder is None:
                 return record
             if decoded := await self._decode_taken([record]):
@@ -130,7 +138,7 @@ class AsyncMemberClient(AsyncFetchingClient):
             return await super()._next_columns(timeout)
         self._check_open()
         self._member.check_not_running()
-        return await self._member.poll(self._member.group.take_columns, timeout)
+        return await self._member.poll(self._member.group.take_columns, timeout, stoppable=True)
 
     def _batches_until(self, until: Until, timeout: float | None) -> AsyncIterator[RecordColumns]:
         return AsyncBatches(partial(self._next_bounded, BoundedRead(self._core, until, timeout)))
@@ -145,6 +153,8 @@ class AsyncMemberClient(AsyncFetchingClient):
             if columns is not None:
                 read.on_batch()
                 return columns
+            if self._core.stopped:
+                return None
             if read.needs_commits():
                 read.committed = await self._committed()
             if read.has_ended():
@@ -197,11 +207,14 @@ class AsyncMemberClient(AsyncFetchingClient):
             raise errors.pop()
 
     def _stop(self) -> None:
+        self._core.stopped = True
         if self._member is not None:
             self._member.stop()
 
     async def _commit(self, timeout: float | None) -> None:
-        await self._run(self._require_member().group.commit_all(self._deadline(timeout)))
+        group = self._require_member().group
+        group.check_commit(calling_task())
+        await self._run(group.commit_all(self._deadline(timeout)))
 
     def _done(self, record: Record) -> None:
         self._require_member().group.done(record, self._session.clock())

@@ -195,7 +195,6 @@ class AsyncTransaction:
         self._producer._plain_sends.enter()
         return self
 
-    @counted
     @overload
     async def send(
         self,
@@ -218,6 +217,7 @@ class AsyncTransaction:
         headers: HeadersLike | None = None,
         timestamp_ms: int | None = None,
     ) -> None: ...
+    @counted
     async def send(
         self,
         topic: Any,
@@ -248,6 +248,13 @@ class AsyncTransaction:
         finally:
             self._returns += 1
 
+    def _check_awaited(self) -> None:
+        if self._calls > self._returns:
+            raise TransactionStateError(
+                "the transaction is aborted, because a `send` was not awaited, or another task "
+                "was still sending: await each send within the block"
+            )
+
     def _check(self) -> None:
         if self._state:
             raise TransactionStateError(f"this transaction {self._state}")
@@ -264,13 +271,8 @@ class AsyncTransaction:
             if exc_type is not None:
                 await self._abort()
                 return
-            if self._calls > self._returns:
-                await self._abort()
-                raise TransactionStateError(
-                    "the transaction is aborted, because a `send` was not awaited, or another task "
-                    "was still sending: await each send within the block"
-                )
             try:
+                self._check_awaited()
                 await self._client.commit(self._consumer, self._consumption)
             except BaseException as error:
                 await self._abort(error)

@@ -96,12 +96,22 @@ class WorkerTasks:
                 return await self._on_undecodable(task, error)
             if argument is None:
                 return False
+        if (transform := self._workers.transform) is not None:
+            HANDLING.set(None)  # only the transaction may commit the record
+            outcome: bool | Exception = await transform(task, argument)
+            return (
+                outcome
+                if isinstance(outcome, bool)
+                else await self._on_failure(task, argument, outcome)
+            )
         try:
             result = self._handle(argument)
             if result is not None and inspect.isawaitable(result):
-                await await_handler(result)
+                result = await await_handler(result)
         except Exception as error:  # noqa: BLE001 - user code may raise anything
             return await self._on_failure(task, argument, error)
+        if result is not None:
+            self._group.hazards.on_result(result)
         return True
 
     async def _decode(self, task: Task, decoder: Decoder) -> object:
@@ -140,10 +150,10 @@ class WorkerTasks:
         return True
 
 
-async def await_handler(handling: Awaitable[object]) -> None:
+async def await_handler(handling: Awaitable[object]) -> object:
     """Await a handler; treat the cancellation of a task that it awaits as a handler failure."""
     try:
-        await handling
+        return await handling
     except asyncio.CancelledError as error:
         worker = asyncio.current_task()
         if worker is None or worker.cancelling():

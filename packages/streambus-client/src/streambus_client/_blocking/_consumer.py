@@ -29,7 +29,8 @@ if TYPE_CHECKING:
     from contextlib import AbstractContextManager
     from random import Random
 
-    from streambus_client._blocking._transactions import DeadLetterProducer
+    from streambus_client._blocking._producer_io import SendingClient
+    from streambus_client._blocking._transactions import DeadLetterProducer, Transaction
     from streambus_client._consumer.bounded_read import Until
     from streambus_client._group.options import (
         CommitMode,
@@ -447,21 +448,67 @@ class Consumer(MemberClient, Generic[K, V]):
         )  # fmt: skip
         return self._running(self._new_workers(options), self._open_dead_letters)
 
+    def transform(
+        self,
+        handler: Callable[[Record[K, V], Transaction], Any],
+        producer: SendingClient,
+        *,
+        retry: Retry | None = None,
+        dead_letters: TopicLike | None = None,
+        on_error: OnError | None = None,
+        stop_timeout: float | None = None,
+        max_records: int = 1000,
+    ) -> None:
+        """Like ``run``, but commit the handler's output and its record atomically: exactly once.
+
+        Records are handled one at a time, each partition in order, in either commit mode. A
+        transaction takes the available records for up to 100 ms. The output of a failed attempt is
+        discarded. The handler may be called again for a record whose transaction was aborted, so
+        its other side effects can repeat.
+
+        Args:
+            handler: called with each record and the open transaction. It writes with that
+                transaction's ``send``, and returns None.
+            producer: runs the transactions; other code may use it meanwhile.
+            retry: as for ``run``. Other partitions continue while a record awaits its retry.
+            dead_letters: as for ``run``; also receives records whose output a broker refuses.
+            on_error: as for ``run``; called outside the transaction.
+            stop_timeout: as for ``run``; a late handler's transaction is aborted.
+            max_records: the most input records in one transaction.
+
+        Raises:
+            Exception: as for ``run``.
+            InvalidArgumentError: also if the handler returns a value, or if this consumer has
+                ``isolation="uncommitted"``.
+            ClientError: a transaction failed in a way that repeating it cannot fix.
+        """
+        from streambus_client._blocking._transform import Transformer  # slow to import
+
+        options = RunOptions(
+            handler, 1, "partition", retry, dead_letter_topic(dead_letters), on_error, stop_timeout,
+            max_records=max_records,
+        )  # fmt: skip
+        workers = self._new_workers(options)
+        workers.transform = Transformer(self, producer, workers)
+        self._run_workers(workers, self._open_dead_letters)
+
     def _open_dead_letters(self, topic: str) -> DeadLetterProducer:
         from streambus_client._blocking._transactions import DeadLetterProducer  # slow to import
 
         return DeadLetterProducer(self, topic)
 
     def stop(self) -> None:
-        """Make ``run`` return after the current records. Safe from any thread or signal handler.
+        """End ``run``, ``transform``, iteration or ``batches`` after the current records.
 
-        If no ``run`` is in progress, the next one returns at once.
+        If none is in progress, the next one ends at once. ``poll`` is not affected. Without a
+        group, an idle loop ends within ``fetch_wait_ms``. Safe from any thread or signal handler.
         """
         self._stop()
 
     def commit(self, timeout: float | None = None) -> None:
         """Mark all records delivered so far as done, and wait for the offset commit.
 
+        Inside a loop over the result of ``poll``, it commits the records that the loop has reached.
         During ``run``, only records whose handlers have returned are committed. With
         ``commit="manual"``, a handler that calls this method also commits its current record.
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 import math
 import time
 from functools import partial
+from threading import get_ident
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from streambus_client._arguments import validate_partitions
@@ -68,6 +69,8 @@ class FetchingClient(DecodingClient):
         self._prepared_fetch: FastFetch | None = None
         self._unreachable: BrokerUnreachableError | None = None
         self._in_call = False
+        self._caller = 0  # the thread of the last call
+        self._warned_of_overlap = False
 
     def _reset_after_fork(self) -> None:
         """After a fork, both processes continue from this consumer's positions."""
@@ -136,7 +139,7 @@ class FetchingClient(DecodingClient):
 
     def _batches(self, timeout: float | None) -> Iterator[RecordColumns]:
         wait_limit_s = self._session.options.request_timeout_s if timeout is None else timeout
-        while True:
+        while not self._core.stopped:
             if not self._run_guarded(partial(self._wait_and_prefetch, wait_limit_s)):
                 if timeout is None:
                     continue
@@ -149,20 +152,27 @@ class FetchingClient(DecodingClient):
             if columns is not None:
                 yield columns
 
+    def _on_loop_end(self) -> None:
+        self._core.stopped = False
+
     def __iter__(self) -> Iterator[Record[Any, Any]]:
-        """Iterate over records indefinitely. No record is lost by ``break``."""
+        """Iterate over records until ``stop``. No record is lost by ``break``."""
         wait_limit_s = self._session.options.request_timeout_s
-        while True:
+        while not self._core.stopped:
             if not self._run_guarded(partial(self._wait_and_prefetch, wait_limit_s)):
                 continue
-            fetcher = self._core.fetcher
-            while True:
+            core, fetcher = self._core, self._core.fetcher
+            while not self._core.stopped:
                 self._in_call = True
                 run = fetcher.begin_run()
                 self._in_call = False
                 if run is None:
                     break
-                yield from run if self._decoder is None else self._decode_run(run)
+                for record in run if self._decoder is None else self._decode_run(run):
+                    yield record
+                    if core.stopped:
+                        break
+        self._on_loop_end()
 
     def _decode_run(self, run: Iterator[Record]) -> Iterator[Record[Any, Any]]:
         for record in run:
@@ -170,7 +180,7 @@ class FetchingClient(DecodingClient):
 
     def _wait_and_prefetch(self, wait_limit_s: float) -> bool:
         """Wait until records are available, and prefetch the following records."""
-        if self._core.fetcher.has_records() or self._wait_for_records(wait_limit_s):
+        if self._core.fetcher.has_records() or self._wait_for_records(wait_limit_s, stoppable=True):
             self._send_prefetch()
             return True
         return False
@@ -195,7 +205,14 @@ class FetchingClient(DecodingClient):
             self._check_open()
         if fetcher.run is not None:
             fetcher.end_run()
+        previous, self._caller = self._caller, get_ident()
         if self._in_call:
+            if previous != self._caller and not self._warned_of_overlap:
+                self._warned_of_overlap = True
+                self._session.warn(
+                    "another thread's call of this consumer has not returned. A consumer is for one"
+                    " thread at a time; overlapping calls can lose or repeat records"
+                )
             for fetch in list(self._in_flight.values()):
                 fetch.connection.close()
             self._in_flight.clear()
@@ -215,7 +232,7 @@ class FetchingClient(DecodingClient):
         if self._options.prefetch_bytes_max and not self._core.fetcher.is_caught_up():
             self._send_fetches()
 
-    def _wait_for_records(self, timeout: float) -> bool:
+    def _wait_for_records(self, timeout: float, *, stoppable: bool = False) -> bool:
         """Fetch until a record is available or the timeout expires."""
         fetcher, clock = self._core.fetcher, time.monotonic
         deadline = clock() + timeout
@@ -228,7 +245,7 @@ class FetchingClient(DecodingClient):
                 if fetcher.has_records():
                     return True
         now = clock()
-        while True:
+        while not (stoppable and self._core.stopped):
             self._check_open()
             self._fetch_once(now, deadline - now)
             if fetcher.has_records():
@@ -237,7 +254,8 @@ class FetchingClient(DecodingClient):
             if now >= deadline:
                 fetcher.raise_failure()
                 self._raise_unreachable()
-                return False
+                break
+        return False
 
     def _fetch_once(self, now: float, left_s: float, wakeup: Wakeup | None = None) -> None:
         """Send the fetches that are due, and wait for the first bytes of any response."""

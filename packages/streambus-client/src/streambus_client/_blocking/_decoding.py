@@ -50,6 +50,14 @@ class DecodingClient(Client):
         """Take records as bytes."""
         raise NotImplementedError
 
+    def _on_loop_start(self) -> None:
+        """Note that an iteration begins."""
+        raise NotImplementedError
+
+    def _on_loop_end(self) -> None:
+        """Note that an iteration has reached its end, or was stopped."""
+        raise NotImplementedError
+
     def _unread(self, records: list[Record]) -> None:
         """Put back the last of the records that the current call has taken."""
         raise NotImplementedError
@@ -117,11 +125,16 @@ class DecodedBatches:
         self._batches = iter(())
 
     def __iter__(self) -> Self:
+        self._client._on_loop_start()
         return self
 
     def __next__(self) -> RecordColumns[Any, Any]:
         while True:
-            columns = next(self._batches)
+            try:
+                columns = next(self._batches)
+            except StopIteration:
+                self._client._on_loop_end()
+                raise
             if self._client._decoder is None:
                 return columns
             if records := self._client._decode_taken(list(columns.records())):

@@ -15,7 +15,7 @@ from queue import SimpleQueue
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from streambus_client._admin.groups import committed_offsets
-from streambus_client._arguments import check_function
+from streambus_client._arguments import check_function, check_result
 from streambus_client._blocking._consumer_io import FetchingClient
 from streambus_client._blocking._heartbeats import Heartbeats
 from streambus_client._blocking._pending_fetch import Wakeup
@@ -90,7 +90,7 @@ class MemberClient(FetchingClient):
 
     def _init_process_state(self) -> None:
         super()._init_process_state()
-        self._stopped = self._closing = False
+        self._closing = False
         self._start_at = -math.inf
         self._worker_threads: WorkerThreads | None = None
         options = self._group_options
@@ -182,7 +182,9 @@ class MemberClient(FetchingClient):
         while True:
             member = self._require_member()
             columns = self._run_guarded(
-                partial(self._poll_group, member, member.group.take_columns, timeout)
+                partial(
+                    self._poll_group, member, member.group.take_columns, timeout, stoppable=True
+                )
             )
             if columns is None:
                 return
@@ -201,13 +203,15 @@ class MemberClient(FetchingClient):
             if columns is not None:
                 read.on_batch()
                 return columns
+            if self._core.stopped:
+                return None
             if read.needs_commits():
                 read.committed = self._committed()
             if read.has_ended():
                 return None
 
     def __iter__(self) -> Iterator[Record[Any, Any]]:
-        """Iterate over records indefinitely.
+        """Iterate over records until ``stop``.
 
         In a group, a record counts as processed when the next record is requested. After ``break``
         or an exception, the last record remains unprocessed. It is redelivered to the partition's
@@ -215,19 +219,30 @@ class MemberClient(FetchingClient):
         """
         return super().__iter__() if self._member is None else self._iter_records()
 
+    def _on_loop_start(self) -> None:
+        if self._member is not None:
+            with self._lock:
+                self._member.group.on_loop_start()
+
     def _iter_records(self) -> Iterator[Record]:
+        self._on_loop_start()
         while True:
             member = self._require_member()
             group, lock, clock = member.group, self._lock, time.monotonic
             fetcher = self._core.fetcher
-            record = self._run_guarded(partial(self._poll_group, member, group.take_one, None))
+            record = self._run_guarded(
+                partial(self._poll_group, member, group.take_one, None, stoppable=True)
+            )
+            if record is None:
+                self._on_loop_end()
+                return
             while record is not None:
                 if self._decoder is None:
                     yield record
                 else:
                     yield from self._decode_taken([record])
-                if self._closed or self._member is not member:  # a forked child is another member
-                    break
+                if self._closed or self._core.stopped or self._member is not member:
+                    break  # a forked child is another member
                 fetcher.undo.clear()  # the previous record was delivered
                 self._in_call = True
                 now = clock()
@@ -243,6 +258,8 @@ class MemberClient(FetchingClient):
         take: Callable[[float], T | None],
         timeout: float | None,
         wakeup: Wakeup | None = None,
+        *,
+        stoppable: bool = False,
     ) -> T | None:
         """Wait for the next records and return the result of ``take``; None on timeout.
 
@@ -253,12 +270,13 @@ class MemberClient(FetchingClient):
         now = clock()
         deadline = math.inf if timeout is None else now + timeout
         with self._lock:
+            group.hazards.on_read(threading.current_thread())
             group.on_poll(now)
         if now >= self._start_at and group.membership.topics:
             member.start()  # also replaces a thread that has died
             self._start_at = now + ASSIGNMENT_CHECK_S
         polled = False  # send and receive once, even with a zero timeout
-        while True:
+        while not (stoppable and self._core.stopped):
             self._check_open()
             self._apply_assignment(member)
             now = clock()
@@ -280,6 +298,7 @@ class MemberClient(FetchingClient):
                 self._raise_unreachable()
             else:
                 member.wait(left_s)
+        return None
 
     def _apply_assignment(self, member: Heartbeats) -> None:
         """Apply assignments and revocations, and run the callbacks."""
@@ -301,7 +320,7 @@ class MemberClient(FetchingClient):
             self._in_call = False
             with renotify_if_interrupted(unreported, partitions):
                 del unreported[:]
-                call(partitions)
+                check_result("on_assigned or on_revoked", call(partitions))
             self._in_call = True
         del unreported[:]
 
@@ -330,6 +349,8 @@ class MemberClient(FetchingClient):
 
     def _commit(self, timeout: float | None) -> None:
         group = self._require_member().group
+        with self._lock:
+            group.check_commit(threading.current_thread())
         self._run(group.commit_all(self._deadline(timeout), in_call=self._in_call))
 
     def _done(self, record: Record) -> None:
@@ -342,7 +363,7 @@ class MemberClient(FetchingClient):
         return self._run(committed_offsets(self._session, group.options.group, self._deadline()))
 
     def _stop(self) -> None:
-        self._stopped = True
+        self._core.stopped = True
         if (running := self._worker_threads) is not None:
             running.workers.stopping = True
 
@@ -363,7 +384,7 @@ class MemberClient(FetchingClient):
         try:
             with contextlib.ExitStack() as stack:
                 with self._lock:
-                    group.begin_run(time.monotonic())
+                    group.begin_run(workers, time.monotonic())
                 dead_letter = None
                 if topic is not None:
                     dead_letter = stack.enter_context(open_sink(topic)).dead_letter
@@ -371,7 +392,7 @@ class MemberClient(FetchingClient):
                 threads = WorkerThreads(self, workers, group, self._lock, dead_letter, wakeup.set)
                 stack.callback(threads.end)
                 self._worker_threads = threads
-                if self._stopped or self._closing:
+                if self._core.stopped or self._closing:
                     workers.stopping = True
                 checked = False
                 while not (checked or workers.stopping):
@@ -383,7 +404,7 @@ class MemberClient(FetchingClient):
             workers.fail(error)
             raise
         finally:
-            self._worker_threads, self._stopped = None, False
+            self._worker_threads, self._core.stopped = None, False
             with self._lock:
                 group.end_run(workers.failure, time.monotonic())
             log_failed_run(group.options.group, workers.failure)

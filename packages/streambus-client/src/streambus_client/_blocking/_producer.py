@@ -342,6 +342,9 @@ class Producer(SendingClient):
         see its records only after the commit, even if the program crashes. Only the transaction's
         own ``send`` adds records: calling the producer's ``send`` inside the block logs a warning.
 
+        A producer has one open transaction. Concurrent blocks wait their turn in order of arrival,
+        for up to ``delivery_timeout_ms``.
+
         Args:
             consumer: a member of a group. The records that it delivers within the block are
                 committed with the transaction, and delivered again if the transaction is aborted.
@@ -356,8 +359,9 @@ class Producer(SendingClient):
             InvalidArgumentError: the consumer is not in a group, or ``records`` are not records.
             PartitionLostError: on entering, if one of ``records`` is from an earlier poll, and its
                 partition belongs to another member by now.
-            TransactionStateError: on entering, while another transaction of this producer, or of
-                the consumer, is open, or if one of ``records`` is done already.
+            TransactionStateError: on entering, if the block is nested in another of this producer,
+                if its wait times out, if the consumer is in another transaction, or if one of
+                ``records`` is done already.
             ClientError: on leaving the block, if the commit failed. The transaction's records are
                 discarded. The exception is ``TransactionUncertainError``, after which the whole
                 transaction may have been committed.

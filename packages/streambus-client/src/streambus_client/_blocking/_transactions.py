@@ -186,6 +186,7 @@ class Transaction:
         self._core = client.transactions
         self._thread: int | None = None
         self._ticket = object()
+        self._calls = 0  # of `send`
         self._is_active = False  # whether the client's open transaction is this one
         self._decided = False  # whether its commit or abort has finished
 
@@ -257,6 +258,7 @@ class Transaction:
             TopicNotFoundError, PartitionNotFoundError: the record was not added.
         """
         self._check()
+        self._calls += 1
         if type(topic) is not str or (key is not None and isinstance(key, str)):
             topic, value, key = self._client._encode(topic, value, key)
         self._client._submit(topic, value, key, partition, headers, timestamp_ms)

@@ -6,10 +6,9 @@ import math
 import threading
 import time
 from queue import SimpleQueue
-from types import CoroutineType
 from typing import TYPE_CHECKING, Any
 
-from streambus_client._arguments import not_awaited_error
+from streambus_client._arguments import check_result
 from streambus_client._group.core import HANDLING
 from streambus_client._group.failure_log import log_unfinished, log_verdict, logging_callback_errors
 from streambus_client._group.retries import ATTEMPT
@@ -100,6 +99,8 @@ class WorkerThreads:
                 thread.join(min(deadline - time.monotonic(), threading.TIMEOUT_MAX))
         with self._lock:
             self._has_ended = True
+            if self.workers.transform is not None:
+                self._group.fence_workers()
             for number, task in enumerate(self._tasks):
                 if task is not None:
                     self._tasks[number] = None
@@ -161,12 +162,18 @@ class WorkerThreads:
                 return self._on_undecodable(task, error)
             if argument is None:
                 return False
+        if (transform := self.workers.transform) is not None:
+            HANDLING.set(None)  # only the transaction may commit the record
+            outcome: bool | Exception = transform(task, argument)
+            return (
+                outcome if isinstance(outcome, bool) else self._on_failure(task, argument, outcome)
+            )
         try:
             result = self._handle(argument)
         except Exception as error:  # noqa: BLE001 - user code may raise anything
             return self._on_failure(task, argument, error)
         if result is not None:
-            _reject_coroutine("handler", result)
+            self._group.hazards.on_result(result)
         return True
 
     def _decode(self, task: Task, decoder: Decoder) -> object:
@@ -199,7 +206,7 @@ class WorkerThreads:
         log_verdict(verdict, error)
         if (on_error := self.workers.options.on_error) is not None:
             with logging_callback_errors():
-                _reject_coroutine("on_error", on_error(argument, error, verdict.attempt))
+                check_result("on_error", on_error(argument, error, verdict.attempt))
         if verdict.action is not Action.DEAD_LETTER:
             return False
         assert self._dead_letter is not None
@@ -207,10 +214,3 @@ class WorkerThreads:
         with self._lock:
             self.workers.on_dead_letter(task)
         return True
-
-
-def _reject_coroutine(argument: str, result: object) -> None:
-    """Reject a result that nothing would await, as from a lambda around an async function."""
-    if type(result) is CoroutineType:
-        result.close()
-        raise not_awaited_error(argument)

@@ -43,6 +43,7 @@ class ConsumerCore:
 
     Attributes:
         membership: the consumer's membership in its group; None without a group.
+        stopped: whether ``stop`` was called; the run or iteration that it ends resets it.
     """
 
     def __init__(self, session: Session, options: ConsumerOptions) -> None:
@@ -54,6 +55,7 @@ class ConsumerCore:
         self.topics: tuple[str, ...] = ()
         self.membership: Membership | None = None
         self._known_counts: dict[str, int] = {}
+        self.stopped = False
         self._checked_state = (-1, -1)
         self._valid_until = 0.0
 

@@ -116,6 +116,7 @@ class GroupCore:
         self._aborted: set[Claim] = set()  # to be rewound before the next record is delivered
         self.hazards = Hazards(core.session.warn, manual=options.manual)
         self.has_passed_records = False
+        self._transforms = False  # whether the last run was a `transform`
         self._expects_done = True  # until `mark_done` or `commit` is called, or a warning is logged
         self.is_delivering = False
         self._lost_uncommitted: list[TopicPartition] = []  # lost while records were unfinished
@@ -591,9 +592,10 @@ class GroupCore:
                     claim.progress.undo_delivery(unhandled)
         self.membership.parallel = parallel
 
-    def begin_run(self, now: float) -> None:
+    def begin_run(self, workers: Workers, now: float) -> None:
         """Start delivering records to workers."""
         self.work(parallel=True)
+        self._transforms = workers.transform is not None
         self.membership.on_poll(now)
         self.status.ended, self.membership.release_at = None, math.inf
 
@@ -610,6 +612,11 @@ class GroupCore:
         else:
             self.status.ended = "failed", describe_error(failure)
             self.membership.release_at = now + self.membership.session_s
+
+    def fence_workers(self) -> None:
+        """Release the partitions of late workers, so that their transactions cannot commit."""
+        for claim in [each for each in self.membership.claims.values() if each.in_progress]:
+            self.membership.abandon(claim)
 
     def _is_read(self, claim: Claim) -> bool:
         return self.membership.readable_claim(claim.where) is claim
@@ -707,6 +714,8 @@ class GroupCore:
         if not isinstance(record, Record):
             raise InvalidArgumentError("record", f"is {record!r}; pass a consumed record")
         self._refuse_within_transaction()
+        if self._transforms and self.membership.parallel:
+            raise TransactionStateError("cannot call `done`: `transform` commits its records")
         claim = self.claim_of(record)
         if claim.progress.is_finished(record.offset):
             self.hazards.report(Hazard.LATE_DONE)

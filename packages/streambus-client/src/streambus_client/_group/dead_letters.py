@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from streambus_client._group.core import Span
-from streambus_client._group.transaction_input import TransactionInput
+from streambus_client._group.transaction_input import WorkerInput
 from streambus_client._options import ProducerOptions
 from streambus_client.errors import PartitionLostError, TransactionUncertainError
 
@@ -22,7 +22,7 @@ REASSIGNMENT_ERRORS = (PartitionLostError, TransactionUncertainError)
 """Errors after which the coordinator decides who owns the partition and what is redelivered."""
 
 
-class DeadLetterInput(TransactionInput):
+class DeadLetterInput(WorkerInput):
     """The failed record whose offset is committed in the transaction that writes its dead letter.
 
     Args:
@@ -30,22 +30,9 @@ class DeadLetterInput(TransactionInput):
         task: the record.
     """
 
-    redelivers = False
-
     def __init__(self, group: GroupCore, task: Task) -> None:
         offset = task.record.offset
-        self._init_state(group, [Span(task.claim, offset, offset + 1)])
-
-    def begin(self) -> None:
-        """Do nothing: the other workers continue during this transaction."""
-
-    def on_aborted(self, now: float) -> None:
-        """Handle an aborted transaction; the record stays in progress with its worker."""
-        self._end(now)
-
-    def _end(self, now: float) -> None:
-        del now  # the worker reports completion itself
-        self._unblock_commits()
+        super().__init__(group, [Span(task.claim, offset, offset + 1)])
 
 
 def dead_letter_options() -> ProducerOptions:

@@ -9,6 +9,8 @@ from __future__ import annotations
 from enum import Enum
 from typing import TYPE_CHECKING, Protocol
 
+from streambus_client._arguments import check_result
+
 if TYPE_CHECKING:
     from collections.abc import Callable
 
@@ -92,6 +94,17 @@ class Hazards:
         if hazard not in self._reported:
             self._reported.add(hazard)
             self._warn(hazard.value)
+
+    def on_result(self, result: object) -> None:
+        """Check that a handler's result is not unfinished work.
+
+        Raises:
+            InvalidArgumentError: the work has not begun, and never will.
+        """
+        check_result("handler", result)
+        kind = type(result)
+        if not self._manual and hasattr(kind, "done") and hasattr(kind, "result"):
+            self.report(Hazard.FUTURE_RETURNED)
 
     def on_read(self, caller: Caller | None) -> None:
         """Note who reads. One handover, such as from start-up code to a thread, is normal."""

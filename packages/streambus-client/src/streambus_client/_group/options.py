@@ -128,13 +128,13 @@ class WorkerArguments(TypedDict, total=False):
 
 @dataclass(slots=True)
 class RunOptions:
-    """The validated arguments of ``Consumer.run``, which documents them.
+    """The validated arguments of ``Consumer.run`` and ``transform``, which document them.
 
     Raises:
         InvalidArgumentError: an argument is invalid.
     """
 
-    handler: Callable[[Any], Any]
+    handler: Callable[..., Any]
     workers: int = 1
     order: Order = "key"
     retry: Retry | None = None
@@ -143,8 +143,10 @@ class RunOptions:
     stop_timeout: float | None = None
     batch_size: int | None = None
     batch_wait_ms: float = 0
+    max_records: int = 1
 
     def __post_init__(self) -> None:
+        self.max_records = validate_int("max_records", self.max_records, 1, _BATCH_SIZE_MAX)
         check_run(self.handler, self.order, self.retry, self.dead_letters)
         self.workers = validate_int("workers", self.workers, 1, WORKERS_MAX)
         if self.on_error is not None:

@@ -95,7 +95,8 @@ class TransactionInput:
         """
         group = self._group
         membership = group.membership
-        if group.is_delivering:  # the block has caught the exception of an interrupted call
+        if group.is_delivering and group.transaction_input is self:
+            # The block has caught the exception of an interrupted call.
             group.recover(group.session.clock())
         if self._has_polled:
             group.check_loop()
@@ -177,6 +178,29 @@ class TransactionInput:
         for claim, _, _ in self._spans:
             claim.end_processing(now)
         self._group.transaction_input = None
+        self._unblock_commits()
+
+
+class WorkerInput(TransactionInput):
+    """The records that a worker commits with a transaction; it may add to ``spans`` meanwhile."""
+
+    redelivers = False
+
+    def __init__(self, group: GroupCore, spans: list[Span]) -> None:
+        self._init_state(group, spans)
+
+    def begin(self) -> None:
+        """Do nothing: the run continues during this transaction."""
+
+    def take(self) -> None:
+        """Add nothing: a worker may outlast its run, after which the program can poll."""
+
+    def on_aborted(self, now: float) -> None:
+        """Handle an aborted transaction; the records stay in progress with their worker."""
+        self._end(now)
+
+    def _end(self, now: float) -> None:
+        del now  # the worker reports completion itself
         self._unblock_commits()
 
 

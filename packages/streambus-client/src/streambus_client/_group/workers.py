@@ -134,6 +134,7 @@ class Workers:
             wakes the loop that refills the queue.
         stopping: Whether workers must begin no further task. It may be set without the lock.
         failure: The error that ends the run.
+        transform: For ``transform``, runs a transaction that starts with a task and its record.
     """
 
     def __init__(self, options: RunOptions, status: HandlerStatus) -> None:
@@ -142,11 +143,14 @@ class Workers:
         self.ready: deque[Task] = deque()
         self.has_backlog = self.stopping = False
         self.failure: BaseException | None = None
+        self.transform: Callable[[Task, object], Any] | None = None
         self._status = status
         self._open_count = 0
         self._open_counts: dict[TopicPartition, int] = {}
         batch_size = options.batch_size or 1
-        self._window = max(count * max(WINDOW_PER_WORKER, 2 * batch_size), WINDOW_MIN)
+        self._window = max(
+            count * max(WINDOW_PER_WORKER, 2 * batch_size), 2 * options.max_records, WINDOW_MIN
+        )
         self._share_min = max(count, batch_size)
         self._last: dict[Hashable, Task] = {}  # by ordering key
         self._partial: dict[Claim, _PartialBatch] = {}
@@ -235,6 +239,15 @@ class Workers:
             del self._last[task.ordering_key]
         else:
             self.ready.append(following)
+
+    def drop_followers(self, task: Task, followers: list[Task]) -> None:
+        """Finish the record tasks that directly follow a task, which a worker still holds."""
+        self._open_count -= len(followers)
+        self._open_counts[task.claim.where] -= len(followers)
+        for follower in followers:
+            task.next_task, follower.next_task = follower.next_task, None
+        if task.next_task is None:
+            self._last[task.ordering_key] = task
 
     # --- Failures ---------------------------------------------------------------------------------
 
