@@ -25,7 +25,7 @@ from streambus_client import (
     Producer,
     Topic,
 )
-from streambus_client.errors import DecodeError, IncompatibleSchemaError, SchemaRegistryError
+from streambus_client.errors import DecodeError, IncompatibleSchemaError, NotAllowedError
 from tests.client.both import run_on
 from tests.client.typed.models import LIBRARIES, MODELS, Order, make_model
 from tests.client.typed.test_clients import read
@@ -204,7 +204,7 @@ def test_a_grant_on_the_topic_is_enough(world, kind):
     send(world.broker, topic, value, security=world.login)
     world.grant(f"read {kind}")
     assert values(world.broker, topic, security=world.login) == [value]
-    with pytest.raises(SchemaRegistryError, match="may not write"):
+    with pytest.raises(NotAllowedError, match="may not write"):
         send(world.broker, topic, value, security=world.login)
 
 
@@ -213,7 +213,7 @@ def test_protobuf_imports_need_a_grant_only_to_produce(world):
     topic = Topic("imports", value=order)
     world.admin.create_topic(topic)
     world.grant("write imports")
-    with pytest.raises(SchemaRegistryError, match=r"subject:acme/money\.proto"):
+    with pytest.raises(NotAllowedError, match=r"subject:acme/money\.proto"):
         send(world.broker, topic, order(), security=world.login)
     for permission in ("write", "read"):
         world.grant("write imports", f"{permission} subject:acme/money.proto")
@@ -230,7 +230,7 @@ def test_a_forbidden_schema_does_not_skip_its_record(world):
     send(world.broker, "foreign", b"\0" + found["id"].to_bytes(4) + b"\2", security=world.login)
     with Consumer(world.broker.address, topic, start=0, security=world.login) as consumer:
         for _ in range(2):
-            with pytest.raises(SchemaRegistryError, match=r"foreign\[0\] at offset 0"):
+            with pytest.raises(NotAllowedError, match=r"foreign\[0\] at offset 0"):
                 consumer.poll(timeout=30)
         world.grant("read foreign", "read subject:shared")
         assert [each.value for each in consumer.poll(timeout=30)] == [1]
