@@ -26,7 +26,7 @@ from streambus_client import (
     Topic,
 )
 from streambus_client.errors import DecodeError, IncompatibleSchemaError, NotAllowedError
-from tests.client.both import run_on
+from tests.client.both import maybe_await, run_on
 from tests.client.typed.models import LIBRARIES, MODELS, Order, make_model
 from tests.client.typed.test_clients import read
 from tests.schemas import test_permissions, test_serializers
@@ -234,3 +234,38 @@ def test_a_forbidden_schema_does_not_skip_its_record(world):
                 consumer.poll(timeout=30)
         world.grant("read foreign", "read subject:shared")
         assert [each.value for each in consumer.poll(timeout=30)] == [1]
+
+
+@pytest.mark.parametrize("shell_name", ["blocking", "asyncio"])
+@pytest.mark.parametrize("method", ["run", "transform"])
+def test_only_invalid_records_become_dead_letters(world, shell_name, method):
+    topic = Topic(f"work-{shell_name}-{method}", value=Avro(int))
+    dead, login = Topic(f"{topic}.dead"), {"security": world.login}
+    for each in (topic, dead):
+        world.admin.create_topic(each, partitions=1)
+    found = world.admin.schema_registry("POST", "/subjects/shared/versions", {"schema": '"int"'})
+    valid, invalid = b"\0" + found["id"].to_bytes(4) + b"\2", b"\0\0\1\0\0x"
+    grants = "read work-*", "write work-*", "read group:work-*"
+    world.grant(*grants)
+    send(world.broker, topic.name, valid, invalid, valid, **login)
+    seen, address = [], world.broker.address
+
+    async def scenario(shell):
+        def handle(record, *_):
+            seen.append(record.value)
+            if record.offset == 2:
+                consumer.stop()
+
+        async with (
+            shell.producer(address, **login) as producer,
+            shell.consumer(address, topic, group=topic.name, start=0, **login) as consumer,
+        ):
+            arguments = (handle,) if method == "run" else (handle, producer)
+            await maybe_await(getattr(consumer, method)(*arguments, dead_letters=dead))
+
+    with pytest.raises(NotAllowedError, match="may not read schema"):
+        run_on(shell_name, scenario)
+    world.grant(*grants, "read subject:shared")
+    run_on(shell_name, scenario)
+    assert seen == [1, 1]
+    assert values(world.broker, dead, **login) == [invalid]

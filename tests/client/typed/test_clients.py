@@ -3,9 +3,20 @@
 import random
 from contextlib import aclosing
 
+import anyio
 import pytest
 
-from streambus_client import Admin, Codec, Consumer, Json, Nullable, Producer, Topic
+from streambus_client import (
+    Admin,
+    AsyncConsumer,
+    Avro,
+    Codec,
+    Consumer,
+    Json,
+    Nullable,
+    Producer,
+    Topic,
+)
 from streambus_client.errors import DecodeError, EncodeError, InvalidArgumentError
 from tests.client.both import maybe_await, run_on
 from tests.client.typed.models import Order
@@ -242,3 +253,24 @@ def test_offsets_may_have_any_integer_type(address, new_topic):
         for _ in range(2):
             assert [each.value for each in consumer.poll(timeout=30)] == [1]
             consumer.seek(topic, 0, Int64())
+
+
+def test_an_outage_during_a_schema_fetch_only_delays_the_record(broker_process):
+    topic = Topic(broker_process.new_topic(), value=Nullable(Avro(Order)))
+    with Producer(broker_process.address) as producer:
+        producer.submit_many(topic, [None, Order(1)], partition=0)
+
+    async def scenario():
+        async with AsyncConsumer(
+            broker_process.address, topic, start=0, request_timeout_ms=3000
+        ) as consumer:
+            assert (await anext(consumer)).value is None
+            broker_process.kill()
+            with anyio.move_on_after(0.05) as scope:
+                await anext(consumer)
+            assert scope.cancelled_caught  # the event loop kept running
+            assert await consumer.poll() == []
+            broker_process.start()
+            assert (await anext(consumer)).value == Order(1)
+
+    anyio.run(scenario)

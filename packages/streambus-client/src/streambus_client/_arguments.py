@@ -116,9 +116,8 @@ def topic_name(topic: TopicLike) -> str:
 
 def topic_names(topics: Any) -> Any:
     """Apply `topic_name` to one topic, or to each of several."""
-    if isinstance(topics, str | bytes) or not isinstance(topics, Iterable):
-        return topic_name(topics)
-    return list(map(topic_name, topics))
+    is_single = isinstance(topics, str | bytes) or not isinstance(topics, Iterable)
+    return topic_name(topics) if is_single else list(map(topic_name, topics))
 
 
 def encode_str(argument: str, value: Any) -> Any:

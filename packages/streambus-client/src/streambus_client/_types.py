@@ -44,7 +44,7 @@ class ReadableTopic(Generic[K_co, V_co]):
 
 TopicLike: TypeAlias = str | ReadableTopic[Any, Any]
 """A topic's name, or a ``Topic``."""
-Topics: TypeAlias = str | Sequence[str] | ReadableTopic[K, V] | Sequence[ReadableTopic[K, V]]
+Topics: TypeAlias = str | ReadableTopic[K, V] | Sequence[str | ReadableTopic[K, V]]
 """A consumer's subscription."""
 
 

@@ -282,7 +282,7 @@ class AsyncConsumer(AsyncMemberClient, AsyncConsumerAliases, Generic[K, V]):
         Raises:
             DecodeError: the next record does not fit the types of its ``Topic``. The error takes
                 the place of that record, and the next call continues after it.
-            SchemaRegistryError: the next record's schema may not be read; the position stays.
+            NotAllowedError: the next record's schema may not be read; the position stays.
             OffsetOutOfRangeError: see ``out_of_range``.
             TopicNotFoundError, PartitionNotFoundError: a topic or a partition to read does not
                 exist.

@@ -60,19 +60,6 @@ class AsyncDecodingClient(AsyncClient):
         """Put back the last of the records that the current call has taken."""
         raise NotImplementedError
 
-    async def _decode_record(self, record: Record) -> Record[Any, Any]:
-        """Decode a record for a handler; may be called concurrently.
-
-        Raises:
-            DecodeError: the record is invalid, and a retry cannot help.
-            ClientError: its schema cannot be read. The record must not become a dead letter.
-        """
-        if self._decoder is None:
-            return record
-        while isinstance(decoded := self._decoder.decode(record), int):
-            await self._fetch_schema(decoded, record)
-        return decoded
-
     async def _decode_taken(self, records: list[Record]) -> list[Record[Any, Any]]:
         """Decode records in place up to the first obstacle, unread the rest, and return the list.
 

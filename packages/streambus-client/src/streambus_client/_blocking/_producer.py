@@ -273,9 +273,10 @@ class Producer(SendingClient):
             topic, value, key = self._encode(topic, value, key)
             if partition is None and timestamp_ms is None and type(topic) is str:
                 burst = self._core.bursts.get(topic)  # tried twice, so that bytes skip all this
-                future = None if burst is None else burst.add(value, key, headers)
-                if future is not None:
-                    return future
+                if burst is not None:
+                    added: SendFuture | None = burst.add(value, key, headers)
+                    if added is not None:
+                        return added
         return self._submit(topic, value, key, partition, headers, timestamp_ms)
 
     @overload

@@ -101,5 +101,6 @@ def import_extra(module: str, extra: str, user: str) -> Any:
     try:
         return import_module(module)
     except ImportError as error:
-        problem = f"needs {module}: install it, or the extra streambus-client[{extra}]"
+        library = module.removeprefix("google.").partition(".")[0]
+        problem = f"needs the extra streambus-client[{extra}]; run: pip install {library}"
         raise InvalidArgumentError(user, problem) from error
