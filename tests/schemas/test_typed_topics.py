@@ -186,9 +186,9 @@ def test_concurrent_and_cancelled_calls_lose_nothing(broker, name):
             for number in range(20):
                 tasks.start_soon(producer.send, topic, Order(number))
         async with AsyncConsumer(broker.address, topic, start=0) as consumer:
-            seen = []
+            seen, timeouts_s = [], itertools.count(0, 0.0001)
             while not seen or seen[-1].offset < 19:
-                with anyio.move_on_after(0.0005):
+                with anyio.move_on_after(next(timeouts_s)):
                     seen += await consumer.poll()
         assert sorted(each.value.id for each in seen) == list(range(20))
 
