@@ -168,6 +168,29 @@ def test_dead_letters_use_the_consumers_connection_settings(
         assert [record.value for record in reader.poll(timeout=20)] == [b"bad"]
 
 
+def test_worker_needs_manage_only_to_change_the_session_timeout(secure, alice, certificates):
+    options = {"group": "slow", "start": "earliest", "security": certificates.user("worker")}
+
+    def work():
+        with Consumer(secure.address, "jobs", session_timeout_ms=45_000, **options) as consumer:
+            consumer.run(lambda _: consumer.stop(), dead_letters="jobs.dead")
+
+    with Producer(secure.address, security=alice) as producer:
+        producer.send("jobs", b"x")
+    with Admin(secure.address, security=alice) as admin:
+        admin.create_topic("jobs.dead")
+        admin.alter_grants("worker", add=["read jobs", "write jobs.dead", "read group:slow"])
+        with pytest.raises(NotAllowedError, match="session_timeout_ms"):
+            work()
+        admin.alter_group_settings("slow", {"session_timeout_ms": 45_000})
+        work()
+        admin.alter_group_settings("slow", {"session_timeout_ms": None})
+        admin.alter_grants("worker", add=["manage group:slow"])
+        with Producer(secure.address, security=alice) as producer:
+            producer.send("jobs", b"x")
+        work()
+
+
 @pytest.mark.parametrize("backend", ["asyncio", "trio"])
 def test_an_async_client_sends_and_reads(
     secure: EmbeddedBroker, alice: Security, backend: str

@@ -24,7 +24,9 @@ from streambus_client import (
     Topic,
     current_attempt,
 )
+from streambus_client._consumer.membership import Membership
 from streambus_client.errors import DecodeError, InvalidArgumentError, TopicNotFoundError
+from streambus_protocol import GroupClaim, GroupHeartbeatResponse
 from tests.client.both import maybe_await, run_on
 from tests.client.group.test_member_lifetime import Group
 from tests.client.stage import WAIT_S_MAX, both, take, until
@@ -269,6 +271,21 @@ def test_session_timeout_is_in_effect_before_the_first_record(group):
         assert consumer._member.group.membership.session_s == 45
         settings = {each.key: each.source for each in admin.alter_group_settings(group.topic)}
     assert settings["session_timeout_ms"] == "group"
+
+
+@pytest.mark.parametrize(("now", "cause"), [(13, "blocks the event loop"), (2, "the coordinator")])
+def test_eviction_is_logged_with_its_cause(now, cause):
+    warnings = []
+    member = Membership(
+        "g", name=None, client_id="", rack=None, draw_id=str, handler_timeout_s=600,
+        warn=warnings.append,
+    )  # fmt: skip
+    claim = GroupClaim(topic="t", partition=0, epoch=1, offset=0, leader_epoch=0, finished=())
+    response = GroupHeartbeatResponse(0, None, 3000, 10_000, (claim,), (), (), ())
+    member.on_response(member.request(0), response, 0)
+    member.on_evicted(member.request(now), now)
+    [warning] = warnings
+    assert cause in warning
 
 
 def simulate(script):
