@@ -19,21 +19,26 @@ from playwright.sync_api import sync_playwright
 from streambus_broker import BrokerConfig, EmbeddedBroker
 from streambus_client import Admin, Consumer, Producer
 from tests.broker.console.chromium import CHROMIUM, FLAGS
+from tests.broker.console.conftest import ConsoleClient
 from tools import ROOT
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
+    from streambus_client import Record
+
 FOLDER = ROOT / "docs" / "pictures"
 SEED = 7
 WIDTH, HEIGHT = 1280, 720
 _PATIENCE_MS = 120_000
-_CURVES_S = 90.0
-"""By this time the group has been stalled for over a minute, and the graphs have enough data."""
+_CURVES_S = 600.0
+"""The time span of the charts."""
 PICTURES: Mapping[str, tuple[str, dict[str, str], str]] = {
     "console-topic": ("topic", {"name": "orders", "q": "value.status = failed"}, "light"),
     "console-group": ("group", {"name": "shipping"}, "light"),
     "console-overview": ("", {}, "dark"),
+    "console-schema": ("schema", {"subject": "payments-value"}, "light"),
+    "console-dead-letter": ("topic", {"name": "refunds.dead"}, "light"),
 }
 """File → page, its parameters, colour scheme."""
 
@@ -101,6 +106,32 @@ class Shop:
                         return
 
 
+def _register_schemas(http_address: str) -> None:
+    """Register two versions of a subject."""
+    fields = [{"name": "order", "type": "long"}, {"name": "cents", "type": "long"}]
+    for more in ([], [{"name": "currency", "type": "string", "default": "EUR"}]):
+        schema = {"type": "record", "name": "Payment", "fields": fields + more}
+        ConsoleClient(http_address).register_schema("payments-value", schema)
+
+
+def _fail_refunds(admin: Admin, address: str) -> None:
+    """Run a worker whose records all become dead letters."""
+    orders = range(19_000, 19_600, 97)
+    for name in ("refunds", "refunds.dead"):
+        admin.create_topic(name, partitions=1)
+    with Producer(address) as producer:
+        for number in orders:
+            producer.send("refunds", b'{"order": %d}' % number, key=b"order-%d" % number)
+
+    def refund(record: Record) -> None:
+        if record.offset == len(orders) - 1:
+            consumer.stop()
+        raise TimeoutError("the payment provider did not respond")
+
+    with Consumer(address, "refunds", group="payouts", start="earliest") as consumer:
+        consumer.run(refund, dead_letters="refunds.dead")
+
+
 def main() -> int:
     """Write the screenshots; return an exit code."""
     if not CHROMIUM:
@@ -109,11 +140,17 @@ def main() -> int:
     FOLDER.mkdir(exist_ok=True)
     with tempfile.TemporaryDirectory(prefix="streambus-pictures-") as folder:
         config = BrokerConfig(
-            data_dir=folder, listen="127.0.0.1:0", http="127.0.0.1:0", console_name="shop"
+            data_dir=folder,
+            listen="127.0.0.1:0",
+            http="127.0.0.1:0",
+            console_name="shop",
+            console_writes=True,
         )
         with EmbeddedBroker(config) as broker, Admin(broker.address) as admin:
             for name, partitions in (("orders", 6), ("payments", 3), ("customers", 3)):
                 admin.create_topic(name, partitions=partitions)
+            _register_schemas(str(broker.http_address))
+            _fail_refunds(admin, broker.address)
             with Shop(broker.address):
                 time.sleep(_CURVES_S)
                 _capture(f"http://{broker.http_address}/console/")

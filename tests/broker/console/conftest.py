@@ -74,6 +74,15 @@ class ConsoleClient:
     def url(self, path: str, **query: object) -> str:
         return self.root + path + ("?" + urllib.parse.urlencode(query) if query else "")
 
+    def register_schema(self, subject: str, schema: object, **more: object) -> int:
+        """Register a schema through the REST API; return its id."""
+        path = f"subjects/{urllib.parse.quote(subject, safe='')}/versions"
+        body = json.dumps({"schema": json.dumps(schema), **more}).encode()
+        headers = {"Content-Type": "application/vnd.schemaregistry.v1+json", **self._headers}
+        request = urllib.request.Request(self.root.removesuffix("console/") + path, body, headers)
+        with urllib.request.urlopen(request, timeout=60, context=self._context) as answer:
+            return int(json.load(answer)["id"])
+
     def get(self, path: str, **query: object) -> Page:
         request = urllib.request.Request(self.url(path, **query), headers=self._headers)
         try:

@@ -46,6 +46,8 @@ PAGES: tuple[tuple[str, dict[str, object]], ...] = (
     ("broker", {"id": 1}),
     ("access", {}),
     ("audit", {}),
+    ("settings", {"name": "orders"}),
+    ("schemas", {}),
 )
 
 
@@ -265,8 +267,14 @@ def test_everything_works_behind_a_proxy_under_another_path(
 def test_the_curves_are_drawn(page: Page, site: ConsoleClient, shop: EmbeddedBroker) -> None:
     assert shop.broker is not None
     shop.broker.history.take()
+    page.add_init_script(
+        "window.labels = []; CanvasRenderingContext2D.prototype.fillText = (t) => labels.push(t)"
+    )
     page.goto(site.url(""))
     expect(page.locator(".curve canvas")).to_have_count(4)
+    labels = page.evaluate("labels")
+    assert {"0 B/s", "0 ms", "0"} <= set(labels)
+    assert any(re.fullmatch(r"\d\d:\d\d", each) for each in labels)
     expect(page.locator("figcaption").first).to_contain_text("B/s")
 
 
@@ -290,7 +298,7 @@ def test_back_keeps_a_value_as_it_was_typed(browser: Browser, tmp_path: Path) ->
         admin.create_topic("t")
         page = context.new_page()
         page.goto(ConsoleClient(str(broker.http_address)).url("change", do="write", name="t"))
-        page.get_by_label("Value").fill("\nsecond line\n")
+        page.locator("#field-value").fill("\nsecond line\n")
         page.get_by_role("button", name="Preview").press("Enter")
         page.get_by_role("button", name="Back").press("Enter")
-        assert page.get_by_label("Value").input_value() == "\nsecond line\n"
+        assert page.locator("#field-value").input_value() == "\nsecond line\n"

@@ -58,14 +58,18 @@ def test_remote_partitions_are_read_or_reported_unavailable(tmp_path: Path) -> N
             assert "up for" in site.get("broker", id=2).text
             since = site.get("topic", name="orders", q=f"since {10**12 + 38}")
             assert since.source.count("data-at=") == 2
+            assert site.get("export", name="orders", format="jsonl").source.count("\n") == 40
         finally:
             second.stop()
         wait_until(lambda: "have no leader; the election waits for broker 2" in site.get("").text)
         wait_until(lambda: re.search(r"Broker 2 at \S+ is down", site.get("").text))
         page = site.get("topic", name="orders")
         assert "2 partitions are missing here" in page.text
-        assert not re.search(r"4 partitions · \d", page.text), "the sums are unknown"
+        assert not re.search(r"4 partitions · (up to )?\d", page.text), "the sums are unknown"
         assert page.source.count("data-at=") == 20
+        export = site.get("export", name="orders", format="jsonl")
+        assert (export.status, "cannot be read" in export.text) == (409, True)
+        assert site.get("export", name="orders", format="jsonl", partial=1).source.count("\n") == 20
         assert site.get("broker", id=2).status == 200
         assert "is empty" not in site.get("topic", name="orders", **{"from": "1.0.0"}).text
 
@@ -109,8 +113,8 @@ def test_the_marker_of_a_transaction_is_no_record(tmp_path: Path) -> None:
         page = site.get("topic", name="t", at="0-1")
         assert re.findall(r'data-at="(.*?)"', page.source) == ["0-0"]
         assert "No record has this offset" in page.text
-        assert "1 partition · 2 offsets" in page.text, "only one of them is a record"
-        assert "Replicas Offsets Size" in site.get("").text
+        assert "1 partition · 1 record " in page.text
+        assert "Replicas Records Size" in site.get("").text
 
 
 def test_a_broker_stops_while_somebody_follows_a_topic(tmp_path: Path) -> None:

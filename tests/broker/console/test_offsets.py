@@ -54,7 +54,7 @@ def test_markers_and_aborted_records_do_not_count_as_lag(broker: EmbeddedBroker)
         producer.flush()
         end()
     site = ConsoleClient(str(broker.http_address))
-    wait_until(lambda: "4 offsets" in site.get("topic", name="t").text)
+    wait_until(lambda: "up to 2 records" in site.get("topic", name="t").text)
     with Admin(broker.address) as admin:
         admin.reset_group("g", {TopicPartition("t", 0): 1})
     assert "no members and no lag" in site.get("group", name="g").text
@@ -66,7 +66,7 @@ def test_a_backlog_of_transactions_counts_only_their_records(broker: EmbeddedBro
             with producer.transaction() as transaction:
                 transaction.send("t", b"record")
     site = ConsoleClient(str(broker.http_address))
-    wait_until(lambda: "6 offsets" in site.get("topic", name="t").text)
+    wait_until(lambda: "markers take 3 offsets" in site.get("topic", name="t").text)
     assert "3 records wait" in site.get("group", name="g").text
 
 

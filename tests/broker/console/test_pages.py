@@ -26,6 +26,8 @@ PAGES = [
     ("broker", {"id": 1}),
     ("access", {}),
     ("audit", {}),
+    ("settings", {"name": "orders"}),
+    ("schemas", {"find": HOSTILE}),
     ("topic", {"name": HOSTILE}),
     ("topic", {"name": "orders", "q": HOSTILE}),
     ("group", {"name": HOSTILE}),
@@ -48,7 +50,7 @@ def test_untrusted_text_is_escaped(
     assert page.headers["x-content-type-options"] == "nosniff"
 
 
-@pytest.mark.parametrize(("path", "query"), PAGES[:10], ids=lambda each: str(each)[:40])
+@pytest.mark.parametrize(("path", "query"), PAGES[:12], ids=lambda each: str(each)[:40])
 def test_every_url_is_relative(site: ConsoleClient, path: str, query: dict[str, object]) -> None:
     page = site.get(path, **query)
     assert page.status == 200

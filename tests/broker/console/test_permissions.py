@@ -144,3 +144,22 @@ def test_the_pane_of_a_record_reports_why_its_fetch_was_refused(consoles: Consol
     pane = consoles.site("writer").get("topic", name="written", at="0-0", only="record")
     assert "streambus grant writer read written" in pane.text
     assert "hidden" not in pane.attributes
+
+
+def test_export_needs_permission_to_read_and_is_audited(consoles: Consoles) -> None:
+    reader = consoles.site("reader")
+    assert "an order" in reader.get("export", name="orders", format="jsonl").source
+    assert reader.get("export", name="payments", format="jsonl").status == 404
+    refused = consoles.site("writer").get("export", name="written", format="jsonl", partial=1)
+    assert refused.status == 403
+    wait_until(lambda: "exports 1 record of orders" in consoles.admin.get("audit").text)
+
+
+def test_settings_and_schemas_of_hidden_topics_are_hidden(consoles: Consoles) -> None:
+    reader = consoles.site("reader")
+    for topic, kind, status in (("orders", "int", 200), ("payments", "long", 404)):
+        schema_id = consoles.admin.register_schema(f"{topic}-value", kind)
+        assert reader.get("settings", name=topic).status == status
+        assert reader.get("schema", subject=f"{topic}-value").status == status
+        assert reader.get("schema", id=schema_id).status == status
+        assert (topic in reader.get("schemas").text) == (status == 200)

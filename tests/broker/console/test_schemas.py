@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import json
-import urllib.request
 from typing import TYPE_CHECKING
 
 import pytest
 
 from streambus_client import Admin, Producer
+from tests.broker.console.conftest import HOSTILE
 
 if TYPE_CHECKING:
     from streambus_broker.embedded import EmbeddedBroker
@@ -22,15 +21,6 @@ ORDER = {
 }
 
 
-def register(address: str) -> int:
-    body = json.dumps({"schema": json.dumps(ORDER)}).encode()
-    url = f"http://{address}/subjects/invoices-value/versions"
-    headers = {"Content-Type": "application/vnd.schemaregistry.v1+json"}
-    request = urllib.request.Request(url, body, headers)
-    with urllib.request.urlopen(request, timeout=60) as answer:
-        return int(json.load(answer)["id"])
-
-
 def avro(schema_id: int, user: str, total: int) -> bytes:
     """Write an order as Confluent's serializer does: zero, id, and Avro's varints."""
     assert max(len(user), total) < 64
@@ -38,8 +28,7 @@ def avro(schema_id: int, user: str, total: int) -> bytes:
 
 
 def test_values_match_their_schema(shop: EmbeddedBroker, site: ConsoleClient) -> None:
-    assert shop.http_address is not None
-    schema_id = register(shop.http_address)
+    schema_id = site.register_schema("invoices-value", ORDER)
     with Admin(shop.address) as admin, Producer(shop.address) as producer:
         admin.create_topic("invoices")
         for total, user in enumerate(("alice", "bob", "carol", "<b>dave</b>")):
@@ -65,8 +54,7 @@ def test_values_match_their_schema(shop: EmbeddedBroker, site: ConsoleClient) ->
 def test_a_search_decodes_a_batch_whatever_its_first_record_is(
     shop: EmbeddedBroker, site: ConsoleClient, topic: str, first: bytes | None
 ) -> None:
-    assert shop.http_address is not None
-    order = avro(register(shop.http_address), "alice", 42)
+    order = avro(site.register_schema("invoices-value", ORDER), "alice", 42)
     with Admin(shop.address) as admin, Producer(shop.address) as producer:
         admin.create_topic(topic)
         producer.submit_many(topic, [first, order], keys=[b"a", b"b"])
@@ -83,3 +71,27 @@ def test_a_record_reports_that_the_registry_lacks_its_schema(
         producer.send("orphans", (7).to_bytes(8, "big"))
     assert "may name schema 9999" in site.get("topic", name="orphans", at="0-0").text
     assert "may name" not in site.get("topic", name="orphans", at="0-1").text
+
+
+def test_schema_page_shows_versions_and_their_changes(shop, site):
+    note = {"name": "note", "type": "string", "default": HOSTILE}
+    first = site.register_schema("orders/v", ORDER | {"doc": "versioned"})
+    second = site.register_schema("orders/v", ORDER | {"fields": [*ORDER["fields"], note]})
+    assert f"orders/v Avro BACKWARD 2 {second}" in site.get("schemas", find="S/V").text
+    assert "orders/v" not in site.get("schemas", find="other").text
+    latest = site.get("schema", subject="orders/v")
+    assert f"Version 2 schema id {second}" in latest.text
+    assert '+ "name": "note"' in latest.text
+    assert '- "doc": "versioned"' in latest.text
+    assert "img" not in latest.tags
+    for query in ({"id": first}, {"subject": "orders/v", "version": 1}):
+        assert f"Version 1 schema id {first}" in site.get("schema", **query).text
+    for query in ({}, {"id": "x"}, {"id": "9" * 5000}, {"subject": "orders/v", "version": 3}):
+        assert site.get("schema", **query).status == 404
+
+
+def test_schema_page_links_to_references(shop, site):
+    site.register_schema("part", ORDER)
+    references = [{"name": "Order", "subject": "part", "version": 1}]
+    site.register_schema("whole", {"type": "array", "items": "Order"}, references=references)
+    assert "schema?subject=part&version=1" in site.get("schema", subject="whole").links

@@ -11,14 +11,23 @@ from typing import TYPE_CHECKING
 from urllib.parse import urlencode
 
 from streambus_broker.controller.grants import parse_grant
-from streambus_broker.coordinators.topic import check_not_internal
 from streambus_broker.errors import RefusedError
+from streambus_broker.http.console.dead_letters import REPLAY
+from streambus_broker.http.console.form_fields import (
+    TIMEOUT_MS,
+    Action,
+    Field,
+    Outcome,
+    invalid_request,
+    parse_int,
+    parse_partition,
+    raise_if_failed,
+)
 from streambus_broker.http.console.formatting import counted, shell_quote
 from streambus_broker.http.console.query import parse_time_ms
-from streambus_broker.partitions.append import check_settings
+from streambus_broker.http.console.write_action import WRITE_RECORD
 from streambus_client.errors import InputError
 from streambus_protocol import (
-    ACKS_ALL,
     COORDINATION_TOPIC,
     AlterGrantsRequest,
     AlterGrantsResponse,
@@ -32,102 +41,16 @@ from streambus_protocol import (
     DeleteTopicsResponse,
     ErrorCode,
     GroupOffset,
-    NamedTuple,
     NewTopic,
-    ProducePartition,
-    ProduceRequest,
-    ProduceResponse,
     TopicAlteration,
     coordination_partition,
-    encode_batch,
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Mapping, Sequence
+    from collections.abc import Mapping, Sequence
 
-    from streambus_broker.controller.records import TopicRecord
     from streambus_broker.http.console.page_request import PageRequest
     from streambus_broker.http.console.partition_reader import PartitionRange
-
-_TIMEOUT_MS = 10_000
-
-
-class Field(NamedTuple):
-    """A form field.
-
-    Attributes:
-        name: Its name in the form.
-        label: The label in the form.
-        help: A hint on valid input; empty if none is needed.
-        is_long: Whether it may have several lines.
-    """
-
-    name: str
-    label: str
-    help: str = ""
-    is_long: bool = False
-
-
-class Outcome(NamedTuple):
-    """The planned or actual effect of an action.
-
-    Attributes:
-        says: A one-sentence description of the effect.
-        command: The equivalent CLI command.
-        leads: The page to go to afterwards.
-    """
-
-    says: str
-    command: str
-    leads: str
-
-
-class Action(NamedTuple):
-    """An operation that the console offers, such as creating a topic.
-
-    Attributes:
-        title: The action's name on the page.
-        fields: The form's fields, beside the ``name`` of the action's target.
-        act: Performs the action if ``sure``, and otherwise describes its effect.
-        is_final: Whether the action is irreversible; the user must then confirm by typing the
-            target's name.
-    """
-
-    title: str
-    fields: tuple[Field, ...]
-    act: Callable[[PageRequest, Mapping[str, str], bool], Awaitable[Outcome]]
-    is_final: bool = False
-
-
-def _invalid_request(detail: str) -> RefusedError:
-    return RefusedError(ErrorCode.INVALID_REQUEST, detail)
-
-
-def _parse_int(text: str, what: str) -> int:
-    """Read a whole number; -1 for an empty field.
-
-    Raises:
-        RefusedError: The text is not a whole number.
-    """
-    if not text.strip():
-        return -1
-    if not text.strip().isdecimal() or len(text) > 18:
-        raise _invalid_request(f"{what} must be a whole number, not {text!r:.60}")
-    return int(text)
-
-
-def _parse_partition(topic: TopicRecord, text: str) -> int | None:
-    """Read the number of a partition; None for an empty field.
-
-    Raises:
-        RefusedError: The topic has no such partition.
-    """
-    partition = _parse_int(text, "the partition")
-    if partition >= len(topic.partitions):
-        raise _invalid_request(
-            f"no such partition: the topic has the partitions 0 to {len(topic.partitions) - 1}"
-        )
-    return None if partition < 0 else partition
 
 
 def _parse_settings(text: str) -> dict[str, str]:
@@ -140,19 +63,9 @@ def _parse_settings(text: str) -> dict[str, str]:
     for line in filter(None, map(str.strip, text.splitlines())):
         name, equals, value = line.partition("=")
         if not equals:
-            raise _invalid_request(f"{line!r:.100} is not NAME=VALUE")
+            raise invalid_request(f"{line!r:.100} is not NAME=VALUE")
         found[name.strip()] = value.strip()
     return found
-
-
-def _raise_if_failed(results: tuple[object, ...]) -> None:
-    """Raise the error of a request's only change, if it failed."""
-    [result] = results
-    error = getattr(result, "error", 0)
-    if error:
-        raise RefusedError(
-            ErrorCode(error), str(getattr(result, "detail", "") or "request rejected")
-        )
 
 
 # --- topics --------------------------------------------------------------------------------------
@@ -160,13 +73,13 @@ def _raise_if_failed(results: tuple[object, ...]) -> None:
 
 async def _create_topic(page: PageRequest, form: Mapping[str, str], sure: bool) -> Outcome:
     name = form["name"].strip()
-    partitions = _parse_int(form["partitions"], "the number of partitions")
-    factor = _parse_int(form["replicas"], "the number of replicas")
+    partitions = parse_int(form["partitions"], "the number of partitions")
+    factor = parse_int(form["replicas"], "the number of replicas")
     settings = _parse_settings(form["settings"])
     request = CreateTopicsRequest(
-        (NewTopic(name, partitions, factor, settings),), _TIMEOUT_MS, validate_only=not sure
+        (NewTopic(name, partitions, factor, settings),), TIMEOUT_MS, validate_only=not sure
     )
-    _raise_if_failed((await page.connection.request(request, CreateTopicsResponse)).topics)
+    raise_if_failed((await page.connection.request(request, CreateTopicsResponse)).topics)
     words = [f"streambus topic create {shell_quote(name)}"]
     words += [f"--partitions {partitions}"] if partitions > 0 else []
     words += [f"--replication-factor {factor}"] if factor > 0 else []
@@ -180,16 +93,16 @@ async def _create_topic(page: PageRequest, form: Mapping[str, str], sure: bool) 
 
 async def _alter_topic(page: PageRequest, form: Mapping[str, str], sure: bool) -> Outcome:
     name = form["name"]
-    partitions = _parse_int(form["partitions"], "the number of partitions")
+    partitions = parse_int(form["partitions"], "the number of partitions")
     settings: dict[str, str | None] = {
         key: value or None for key, value in _parse_settings(form["settings"]).items()
     }
     if partitions < 0 and not settings:
-        raise _invalid_request("nothing to change: enter partitions or settings")
+        raise invalid_request("nothing to change: enter partitions or settings")
     request = AlterTopicsRequest(
-        (TopicAlteration(name, partitions, settings),), _TIMEOUT_MS, validate_only=not sure
+        (TopicAlteration(name, partitions, settings),), TIMEOUT_MS, validate_only=not sure
     )
-    _raise_if_failed((await page.connection.request(request, AlterTopicsResponse)).topics)
+    raise_if_failed((await page.connection.request(request, AlterTopicsResponse)).topics)
     parts, words = [], [f"streambus topic alter {shell_quote(name)}"]
     if partitions > 0:
         before = len(page.topic_of(name).partitions)
@@ -202,43 +115,16 @@ async def _alter_topic(page: PageRequest, form: Mapping[str, str], sure: bool) -
         )
         words.append(option)
     summary = f"Changes {name}: {', '.join(parts)}."
-    return Outcome(summary, " ".join(words), f"topic?{urlencode({'name': name})}")
+    return Outcome(summary, " ".join(words), f"settings?{urlencode({'name': name})}")
 
 
 async def _delete_topic(page: PageRequest, form: Mapping[str, str], sure: bool) -> Outcome:
     name = form["name"]
     topic = page.topic_of(name)
-    request = DeleteTopicsRequest((name,), _TIMEOUT_MS, not sure, (topic.topic_id,))
-    _raise_if_failed((await page.connection.request(request, DeleteTopicsResponse)).topics)
+    request = DeleteTopicsRequest((name,), TIMEOUT_MS, not sure, (topic.topic_id,))
+    raise_if_failed((await page.connection.request(request, DeleteTopicsResponse)).topics)
     summary = f"Deletes the topic {name} with all its records, permanently."
     return Outcome(summary, f"streambus topic delete {shell_quote(name)}", "./")
-
-
-async def _produce_record(page: PageRequest, form: Mapping[str, str], sure: bool) -> Outcome:
-    name = form["name"]
-    topic = page.topic_of(name)
-    partition = _parse_partition(topic, form["partition"]) or 0
-    key = form["key"].encode() if form["key"] else None
-    text = form["value"].replace("\r\n", "\n")
-    value = text.encode()
-    batch = encode_batch([value], None if key is None else [key], base_timestamp_ms=page.now_ms)
-    request = ProduceRequest(ACKS_ALL, _TIMEOUT_MS, (ProducePartition(name, partition, batch),))
-    where = f"{name}[{partition}]"
-    page.connection.authorize(request)
-    check_not_internal(name)
-    check_settings(page.broker.node, topic, batch)
-    if sure:
-        page.audit(f"writes a record to {where}")
-        leader = topic.partitions[partition].leader
-        response = await page.send_to_broker(leader, request, ProduceResponse)
-        _raise_if_failed(response.partitions)
-    summary = (
-        f"Writes a record of {counted(len(value), 'byte')} to {where}, visible to all consumers."
-    )
-    flags = f"-p {partition}" + (f" --key {shell_quote(form['key'])}" if key else "")
-    produce = f"streambus produce {shell_quote(name)} -i whole {flags}"
-    command = f"printf %s {shell_quote(text)} | {produce}"
-    return Outcome(summary, command, f"topic?{urlencode({'name': name})}")
 
 
 # --- groups --------------------------------------------------------------------------------------
@@ -247,14 +133,14 @@ async def _produce_record(page: PageRequest, form: Mapping[str, str], sure: bool
 async def _reset_group(page: PageRequest, form: Mapping[str, str], sure: bool) -> Outcome:
     name, to = form["name"], form["to"].strip()
     topic = page.topic_of(form["topic"].strip())
-    partition = _parse_partition(topic, form["partition"])
+    partition = parse_partition(topic, form["partition"])
     extents = await page.reader.fetch_ranges(topic, None if partition is None else (partition,))
     broken = next((each for each in extents if each.problem), None)
     if broken is not None:
-        raise _invalid_request(f"{topic.name}[{broken.partition}] is unavailable: {broken.problem}")
+        raise invalid_request(f"{topic.name}[{broken.partition}] is unavailable: {broken.problem}")
     goal, digits = to, "".join(to.split())  # pages write offsets with thin spaces
     if digits.isdecimal():
-        offset = _parse_int(digits, "the offset")
+        offset = parse_int(digits, "the offset")
         targets = _validate_reset_offset(topic.name, extents, offset)
         to, goal = str(offset), f"offset {offset}"
     elif to in ("start", "end"):
@@ -263,14 +149,14 @@ async def _reset_group(page: PageRequest, form: Mapping[str, str], sure: bool) -
         try:
             at_ms = parse_time_ms(to.removeprefix("@"), page.now_ms)
         except InputError as error:
-            raise _invalid_request(
+            raise invalid_request(
                 f"the target is neither start, end, an offset nor a time: {error}"
             ) from error
         targets = dict(await page.reader.offsets_for_time(topic, extents, at_ms))
         unresolved = next((each for each in extents if each.partition not in targets), None)
         if unresolved is not None:
             where = f"{topic.name}[{unresolved.partition}]"
-            raise _invalid_request(
+            raise invalid_request(
                 f"{where} is unavailable: the timestamp lookup failed on its leader"
             )
         to = f"@{at_ms}"
@@ -294,12 +180,12 @@ def _validate_reset_offset(
         RefusedError: Several partitions are chosen, or the offset lies outside the partition.
     """
     if len(extents) != 1:
-        raise _invalid_request("an offset applies to one partition: enter the partition")
+        raise invalid_request("an offset applies to one partition: enter the partition")
     [extent] = extents
     end = extent.stop + extent.held_count
     if not extent.start <= offset <= end:
         where = f"{topic}[{extent.partition}]"
-        raise _invalid_request(
+        raise invalid_request(
             f"the offset of {where} must be from {extent.start} to {end}, not {offset}"
         )
     return {extent.partition: offset}
@@ -317,7 +203,7 @@ async def _alter_group(page: PageRequest, request: AlterGroupRequest) -> None:
     if shards is None:
         raise RefusedError(ErrorCode.UNKNOWN_GROUP, "there is no group yet")
     leader = shards.partitions[coordination_partition(request.group)].leader
-    _raise_if_failed((await page.send_to_broker(leader, request, AlterGroupResponse),))
+    raise_if_failed((await page.send_to_broker(leader, request, AlterGroupResponse),))
 
 
 # --- permissions ---------------------------------------------------------------------------------
@@ -338,7 +224,7 @@ async def _alter_grants(
     both = ((), (permission,)) if takes else ((permission,), ())
     request = AlterGrantsRequest(user, *both)
     if sure:
-        _raise_if_failed((await page.connection.request(request, AlterGrantsResponse),))
+        raise_if_failed((await page.connection.request(request, AlterGrantsResponse),))
     else:
         await page.connection.request(AlterGrantsRequest(user, (), ()), AlterGrantsResponse)
     parse_grant(permission)  # validate the permission here, because a preview does not send it
@@ -361,28 +247,21 @@ ACTIONS: dict[str, Action] = {
         _create_topic,
     ),
     "alter-topic": Action(
-        "Change topic",
+        "Edit topic",
         (
             Field("partitions", "Partitions", "empty: unchanged; can only be increased"),
             Field(
                 "settings",
                 "Settings",
-                f"{_SETTINGS_HELP}; an empty value restores the default",
+                f"{_SETTINGS_HELP}; leave the value empty to reset it",
                 is_long=True,
             ),
         ),
         _alter_topic,
     ),
     "delete-topic": Action("Delete topic", (), _delete_topic, is_final=True),
-    "write": Action(
-        "Write a record",
-        (
-            Field("partition", "Partition", "empty: 0"),
-            Field("key", "Key", "empty: none"),
-            Field("value", "Value", is_long=True),
-        ),
-        _produce_record,
-    ),
+    "write": WRITE_RECORD,
+    "replay": REPLAY,
     "reset-group": Action(
         "Reset offsets",
         (

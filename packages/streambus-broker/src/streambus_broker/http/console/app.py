@@ -17,11 +17,16 @@ from streambus_broker.http.console.access_page import access_page
 from streambus_broker.http.console.audit_page import audit_page
 from streambus_broker.http.console.broker_page import broker_page
 from streambus_broker.http.console.context import Console
+from streambus_broker.http.console.downloads import Download
+from streambus_broker.http.console.export import IncompleteExportError, export_records
 from streambus_broker.http.console.forms import change
 from streambus_broker.http.console.group_page import group_page
 from streambus_broker.http.console.live import stream_records
 from streambus_broker.http.console.overview import overview
 from streambus_broker.http.console.page_request import NotFoundError, PageRequest
+from streambus_broker.http.console.render import file_extension
+from streambus_broker.http.console.schema_pages import schema_page, subjects_page
+from streambus_broker.http.console.settings_page import settings_page
 from streambus_broker.http.console.topic_page import read_record, topic_page
 from streambus_protocol import ErrorCode, ProtocolError
 
@@ -45,6 +50,7 @@ _SECURITY_HEADERS = {
     "Cross-Origin-Opener-Policy": "same-origin",
     "Cross-Origin-Resource-Policy": "same-origin",
 }
+_PRIVATE_HEADERS = {**_SECURITY_HEADERS, "Cache-Control": "no-store"}
 _STATUS = {
     ErrorCode.NOT_ALLOWED: 403,
     ErrorCode.NOT_AUTHENTICATED: 401,
@@ -61,6 +67,9 @@ _FRAGMENTS = {
 _PAGES: dict[str, View] = {
     "": overview,
     "topic": topic_page,
+    "settings": settings_page,
+    "schemas": subjects_page,
+    "schema": schema_page,
     "group": group_page,
     "broker": broker_page,
     "access": access_page,
@@ -84,40 +93,60 @@ class _Endpoints:
             Route("/live", self._live),
             Route("/change", self._change, methods=["GET", "POST"]),
             Route("/value", self._value),
+            Route("/export", self._export),
             Route("/history", self._history),
             Route("/static/{name}", self._static),
         ]
 
     def _page(self, template: str, view: View) -> Callable[[Request], Awaitable[Response]]:
         async def serve(request: Request) -> Response:
-            page, status = self._console.page_request(request), 200
+            page = self._console.page_request(request)
             part = page.param("only")
             chosen = part if part in _FRAGMENTS.get(template, ()) else template
             async with page.reader:
                 try:
                     text = await self._console.render(chosen, page, await view(page))
                 except (NotFoundError, RefusedError, ProtocolError) as error:
-                    code = getattr(error, "code", ErrorCode.UNKNOWN_TOPIC)
-                    status = _STATUS.get(code, 503)
-                    context = {"title": "Not available", "problem": str(error), "command": ""}
-                    text = await self._console.render("problem", page, context)
-            return HTMLResponse(text, status, {**_SECURITY_HEADERS, "Cache-Control": "no-store"})
+                    return await self._problem(page, error)
+            return HTMLResponse(text, 200, _PRIVATE_HEADERS)
 
         return serve
+
+    async def _problem(self, page: PageRequest, error: Exception) -> Response:
+        status = _STATUS.get(getattr(error, "code", ErrorCode.UNKNOWN_TOPIC), 503)
+        context = {"title": "Not available", "problem": str(error), "command": ""}
+        text = await self._console.render("problem", page, context)
+        return HTMLResponse(text, status, _PRIVATE_HEADERS)
+
+    async def _export(self, request: Request) -> Response:
+        """Return the results of a search as a file."""
+        page = self._console.page_request(request)
+        try:
+            async with self._console.export_lock, page.reader:
+                return (await export_records(page)).response(_PRIVATE_HEADERS)
+        except (NotFoundError, RefusedError, ProtocolError) as error:
+            return await self._problem(page, error)
+        except IncompleteExportError as error:
+            context = {
+                "title": "The export would be incomplete",
+                "problem": str(error),
+                "search": {"name": page.param("name"), "q": page.param("q")},
+                "format": page.param("format"),
+                "command": "",
+            }
+        text = await self._console.render("incomplete_export", page, context)
+        return HTMLResponse(text, 409, _PRIVATE_HEADERS)
 
     async def _live(self, request: Request) -> Response:
         return await stream_records(self._console, request, _SECURITY_HEADERS)
 
     async def _change(self, request: Request) -> Response:
-        return await change(
-            self._console, request, {**_SECURITY_HEADERS, "Cache-Control": "no-store"}
-        )
+        return await change(self._console, request, _PRIVATE_HEADERS)
 
     async def _value(self, request: Request) -> Response:
         """Return the value of a record as a file."""
         page = self._console.page_request(request)
         partition, _, offset = page.param("at").partition("-")
-        headers = {**_SECURITY_HEADERS, "Content-Disposition": 'attachment; filename="value.bin"'}
         async with page.reader:
             try:
                 topic = page.topic()
@@ -127,7 +156,9 @@ class _Endpoints:
                 return Response(str(error), 404, _SECURITY_HEADERS, "text/plain")
         if record is None or record.value is None:
             return Response("there is no value", 404, _SECURITY_HEADERS, "text/plain")
-        return Response(record.value, 200, headers, "application/octet-stream")
+        place = f"{topic.name:.200}-{record.partition}-{record.offset}"
+        name = f"{place}.{file_extension(record.value)}"
+        return Download(name, "application/octet-stream", [record.value]).response(_PRIVATE_HEADERS)
 
     async def _history(self, request: Request) -> Response:
         """Return ten minutes of chart data as columns, if the caller may describe the cluster."""

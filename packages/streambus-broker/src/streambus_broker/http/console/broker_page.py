@@ -44,6 +44,8 @@ async def broker_page(page: PageRequest) -> Context:
         for partition, each in enumerate(topic.partitions)
         if record.broker_id in each.replicas
     ]
+    internal = [each for each in replicas if each[0].startswith("__")]
+    listed = [each for each in replicas if not each[0].startswith("__")]
     return {
         "title": f"Broker {record.broker_id}",
         "broker": record,
@@ -55,8 +57,9 @@ async def broker_page(page: PageRequest) -> Context:
         "ailing": [each for each in health.components if each.status != "ok"] if health else [],
         "problem": problem,
         "held_count": len(replicas),
-        "led_count": sum(each.leader == record.broker_id for _, _, each in replicas),
-        "held": replicas[: _PARTITIONS_MAX if page.param("all") else _PARTITIONS_SHOWN],
+        "internal_count": len(internal),
+        "led_count": sum(each.leader == record.broker_id for _, _, each in listed),
+        "held": (listed + internal)[: _PARTITIONS_MAX if page.param("all") else _PARTITIONS_SHOWN],
         "settings": _settings(page.broker.node.config) if is_here else [],
         "command": "streambus cluster members",
     }

@@ -11,6 +11,7 @@ import jinja2
 
 from streambus_broker.http.console import formatting
 from streambus_broker.http.console.page_request import PageRequest
+from streambus_broker.http.console.render import escape_controls
 from streambus_broker.network.calls import run_in_thread
 
 if TYPE_CHECKING:
@@ -34,12 +35,14 @@ class Console:
 
     Attributes:
         search_slots: Limits the number of concurrent searches.
+        export_lock: Held while an export is built in memory.
         streams: The number of open live streams.
     """
 
     def __init__(self, broker: BrokerView) -> None:
         self.broker = broker
         self.search_slots = asyncio.Semaphore(_CONCURRENT_SEARCHES_MAX)
+        self.export_lock = asyncio.Lock()
         self.streams = 0
         self.static = dict(_static_files())
         self.templates = jinja2.Environment(
@@ -52,9 +55,11 @@ class Console:
         )
         self.templates.filters |= {
             name: getattr(formatting, name)
-            for name in ("number", "size", "format_duration", "moment")
+            for name in ("number", "size", "format_duration", "moment", "shell_quote")
         }
+        self.templates.filters["escape_controls"] = escape_controls
         self.templates.globals["counted"] = formatting.counted
+        self.templates.globals["format_names"] = formatting.FORMAT_NAMES
         self.templates.globals["file"] = self._file
 
     def page_request(self, request: Request) -> PageRequest:

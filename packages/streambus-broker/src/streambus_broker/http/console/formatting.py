@@ -5,7 +5,9 @@ from __future__ import annotations
 import datetime as dt
 
 _BYTE_UNITS = ("B", "KB", "MB", "GB", "TB", "PB")
+_EXACT_BYTE_UNITS = ((2**30, "GiB"), (10**9, "GB"), (2**20, "MiB"), (10**6, "MB"), (2**10, "KiB"))
 _DURATION_UNITS = ((86_400_000, "d"), (3_600_000, "h"), (60_000, "min"), (1_000, "s"))
+FORMAT_NAMES = {"AVRO": "Avro", "JSON": "JSON Schema", "PROTOBUF": "Protobuf"}
 
 
 def number(value: float | None) -> str:
@@ -32,6 +34,21 @@ def format_duration(value_ms: float | None) -> str:
         if value_ms >= unit_ms:
             return f"{value_ms / unit_ms:.0f}\u00a0{name}"
     return f"{value_ms:.0f}\u00a0ms"
+
+
+def exact_duration(value_ms: int) -> str:
+    """Format a duration without rounding: ``36 h``."""
+    return _in_whole_units(value_ms, _DURATION_UNITS, "ms")
+
+
+def exact_size(size_bytes: int) -> str:
+    """Format a size without rounding: ``1 MiB``."""
+    return _in_whole_units(size_bytes, _EXACT_BYTE_UNITS, "B")
+
+
+def _in_whole_units(value: int, units: tuple[tuple[int, str], ...], smallest: str) -> str:
+    unit, name = next((each for each in units if value and not value % each[0]), (1, smallest))
+    return f"{value // unit:,}\u00a0{name}".replace(",", "\u202f")
 
 
 def moment(at_ms: int, now_ms: int | None = None) -> str:

@@ -7,9 +7,10 @@ must not indicate another origin.
 
 from __future__ import annotations
 
+import re
 from hmac import compare_digest
 from typing import TYPE_CHECKING, Any
-from urllib.parse import parse_qsl
+from urllib.parse import unquote_to_bytes
 
 from starlette.responses import HTMLResponse, Response
 
@@ -18,6 +19,7 @@ from streambus_broker.http.console.actions import ACTIONS
 from streambus_broker.http.console.page_request import NotFoundError
 from streambus_broker.http.cross_site import host_of, is_ip_or_localhost
 from streambus_broker.http.view import allows_anonymous
+from streambus_broker.network.calls import run_in_thread
 from streambus_broker.network.peers import PeerError
 from streambus_protocol import ErrorCode, ProtocolError
 
@@ -26,12 +28,15 @@ if TYPE_CHECKING:
 
     from starlette.requests import Request
 
-    from streambus_broker.http.console.actions import Action, Outcome
     from streambus_broker.http.console.context import Console
+    from streambus_broker.http.console.form_fields import Action, Outcome
     from streambus_broker.http.console.page_request import PageRequest
 
 CSRF_COOKIE = "streambus_console"
 _FORM_BYTES_MAX = 2 * 1024 * 1024
+_FIELDS_MAX = 30
+_PIECE = re.compile(rb".{1,16384}[^%]*", re.DOTALL)
+"""A part of a field that ends before an escape, or with the field."""
 
 
 async def change(console: Console, request: Request, headers: Mapping[str, str]) -> Response:
@@ -85,6 +90,10 @@ async def _run_action(page: PageRequest, action: Action, given: Mapping[str, str
     if is_confirmed and action.is_final and given.get("typed", "").strip() != given["name"]:
         detail = f"nothing was deleted: type {given['name']} to delete it"
         raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
+    for field in action.fields:
+        if field.choices and given[field.name] not in dict(field.choices):
+            detail = f"{given[field.name]!r:.60} is not a valid {field.label.lower()}"
+            raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
     outcome = await action.act(page, given, is_confirmed)
     if is_confirmed:  # also on a broker without certificates, which keeps no audit log
         page.broker.logger("http").info("console", outcome.says, address=page.connection.address)
@@ -118,9 +127,25 @@ async def _read_form(request: Request) -> dict[str, str]:
             detail = f"the form exceeds the limit of {_FORM_BYTES_MAX} bytes; use the command line"
             raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
     try:
-        return dict(parse_qsl(body.decode("utf-8"), keep_blank_values=True, max_num_fields=30))
+        return await run_in_thread(_parse_form, body)
     except ValueError as error:
         raise RefusedError(ErrorCode.INVALID_REQUEST, f"invalid form data: {error}") from None
+
+
+def _parse_form(body: bytes) -> dict[str, str]:
+    """Decode a form in pieces; `parse_qsl` would hold the interpreter lock for a whole field.
+
+    Raises:
+        ValueError: The form has too many fields, or is not UTF-8.
+    """
+
+    def unquote(text: bytes) -> str:
+        return b"".join(map(unquote_to_bytes, _PIECE.findall(text.replace(b"+", b" ")))).decode()
+
+    if body.count(b"&") >= _FIELDS_MAX:
+        raise ValueError("too many fields")
+    fields = (each.partition(b"=") for each in body.split(b"&") if each)
+    return {unquote(name): unquote(value) for name, _, value in fields}
 
 
 def _check_origin(page: PageRequest, secret: str) -> None:

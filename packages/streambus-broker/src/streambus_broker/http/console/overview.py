@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from functools import partial
 from typing import TYPE_CHECKING
 
 from streambus_broker.http.cluster_health import cluster_health
 from streambus_broker.http.console.group_page import group_command, verdict
 from streambus_broker.http.console.groups import ROWS_MAX, list_groups
+from streambus_broker.http.console.record_counts import RecordCount, count_in_log
 from streambus_protocol import DescribeClusterRequest, DescribeClusterResponse, NamedTuple
 
 if TYPE_CHECKING:
@@ -43,16 +45,15 @@ class TopicRow(NamedTuple):
         name: Its name.
         partitions: The number of partitions.
         replicas: The number of replicas of each partition.
-        offsets: The total number of retained offsets; None unless this broker has a replica of
-            every partition.
-        size_bytes: The total size of the partitions; None whenever ``offsets`` is None.
+        records: The retained records; None unless this broker has a replica of every partition.
+        size_bytes: The total size of the partitions; None whenever ``records`` is None.
         is_troubled: Whether a partition needs attention.
     """
 
     name: str
     partitions: int
     replicas: int
-    offsets: int | None
+    records: RecordCount | None
     size_bytes: int | None
     is_troubled: bool
 
@@ -93,6 +94,12 @@ async def overview(page: PageRequest) -> Context:
         request = DescribeClusterRequest()
         members = (await page.connection.request(request, DescribeClusterResponse)).members
     await page.turn.yield_if_expired()
+    internal = [
+        each
+        for name, topic in state.topics.items()
+        if name.startswith("__")
+        for each in topic.partitions
+    ]
     return {
         "title": "Overview",
         "worries": alerts,
@@ -103,12 +110,14 @@ async def overview(page: PageRequest) -> Context:
         },
         "warnings": [_alert(each) for each in health.warnings if sees_cluster or each.partitions],
         "calm": _healthy_summary(page),
-        "topics": [_row(page, each, each.name in names) for each in matching[:ROWS_MAX]],
+        "topics": [await _row(page, each, each.name in names) for each in matching[:ROWS_MAX]],
         "topic_count": len(matching),
         "find": page.param("find"),
         "groups": groups,
         "group_problems": problems,
         "members": members,
+        "internal_leaders": Counter(each.leader for each in internal),
+        "internal_replicas": Counter(replica for each in internal for replica in each.replicas),
         "controller": broker.quorum.controller,
         "command": "streambus cluster health",
     }
@@ -119,20 +128,24 @@ def _stall_alert(group: Group) -> Alert:
     return Alert(f"Group {name} is stalled.", verdict(group), group_command(name), group=name)
 
 
-def _row(page: PageRequest, topic: TopicRecord, is_troubled: bool) -> TopicRow:
-    logs = [
-        page.broker.node.logs.get((topic.name, number)) for number in range(len(topic.partitions))
-    ]
-    here = [each for each in logs if each is not None]
-    whole = len(here) == len(logs)
-    return TopicRow(
+async def _row(page: PageRequest, topic: TopicRecord, is_troubled: bool) -> TopicRow:
+    row = TopicRow(
         topic.name,
         len(topic.partitions),
         topic.replication_factor if topic.partitions else 0,
-        sum(each.high_watermark - each.earliest_offset for each in here) if whole else None,
-        sum(each.size_bytes for each in here) if whole else None,
+        None,
+        None,
         is_troubled,
     )
+    records, size_bytes = RecordCount(), 0
+    for number in range(len(topic.partitions)):
+        await page.turn.yield_if_expired()
+        log = page.broker.node.logs.get((topic.name, number))
+        if log is None:
+            return row
+        records = records.plus(count_in_log(log, log.earliest_offset, log.high_watermark))
+        size_bytes += log.size_bytes
+    return row._replace(records=records, size_bytes=size_bytes)
 
 
 def _healthy_summary(page: PageRequest) -> str:

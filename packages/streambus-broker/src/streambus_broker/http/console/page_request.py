@@ -9,6 +9,7 @@ from streambus_broker.http.console.partition_reader import PartitionReader
 from streambus_broker.http.local_connection import LocalConnection
 from streambus_broker.http.view import allows_anonymous
 from streambus_broker.network.calls import TimeSlice
+from streambus_broker.schemas.permissions import Permissions
 
 if TYPE_CHECKING:
     from asyncio import Semaphore
@@ -72,6 +73,11 @@ class PageRequest:
     def may_change(self) -> bool:
         """Whether pages offer changes; each change is still authorized separately."""
         return self.broker.node.config.console_writes
+
+    @property
+    def schema_permissions(self) -> Permissions:
+        """The caller's permissions in the schema registry."""
+        return Permissions(self.broker.node.state, self.caller)
 
     def audit(self, what: str) -> None:
         """Write an event that changes no metadata to the audit log."""

@@ -181,7 +181,7 @@ class PartitionReader:
 
     # --- partitions ------------------------------------------------------------------------------
 
-    def _local_log(self, topic: str, partition: int) -> PartitionLog | None:
+    def local_log(self, topic: str, partition: int) -> PartitionLog | None:
         """The partition's log, if this broker may serve it to readers."""
         node = self._node
         log = node.logs.get((topic, partition))
@@ -209,7 +209,7 @@ class PartitionReader:
             if not 0 <= number < len(topic.partitions):
                 continue
             leader = topic.partitions[number].leader
-            log = self._local_log(topic.name, number)
+            log = self.local_log(topic.name, number)
             if log is not None:
                 newest_ms = log.max_timestamp_ms
                 found[number] = PartitionRange(
@@ -280,7 +280,7 @@ class PartitionReader:
         """
         by_leader: dict[int, list[PartitionRange]] = {}
         for each in extents:
-            here = self._local_log(topic.name, each.partition)
+            here = self.local_log(topic.name, each.partition)
             is_leader = here is not None and here.leads
             by_leader.setdefault(-1 if is_leader else each.leader, []).append(each)
         found: dict[int, int] = {}
@@ -362,7 +362,7 @@ class PartitionReader:
         wanted = (FetchPartition(topic, extent.partition, offset, -1, bytes_max),)
         rack = self._node.config.rack  # a follower only serves fetches that name a rack
         request = FetchRequest(0, 0, bytes_max, wanted, rack, committed=True)
-        if self._local_log(topic, extent.partition) is not None:
+        if self.local_log(topic, extent.partition) is not None:
             response = await self._connection.request(request, FetchResponse)
         else:
             try:

@@ -79,6 +79,11 @@ class Subject:
         self.decoded_key: str | None = None
         self._json: dict[str, Any] = {}
 
+    @property
+    def header_pairs(self) -> tuple[tuple[str, bytes | None], ...]:
+        """The name and value of each header."""
+        return tuple(zip(self.headers[::2], self.headers[1::2], strict=True))  # type: ignore[arg-type]  # they alternate
+
     def json(self, root: str) -> Any:
         """The key or value parsed as JSON; `_NOT_JSON` if it is not JSON."""
         if root not in self._json:

@@ -72,6 +72,14 @@ def as_text(data: bytes, bytes_max: int = TEXT_BYTES_MAX) -> str | None:
     return None if "\0" in text or len(_UNPRINTABLE.findall(text[:1000])) > 3 else text
 
 
+def file_extension(data: bytes) -> str:
+    """Choose the extension of a saved value by how the value begins and ends."""
+    if as_text(data) is None:
+        return "bin"
+    ends = data[:100].lstrip()[:1] + data[-100:].rstrip()[-1:]
+    return "json" if ends in (b"{}", b"[]") else "txt"
+
+
 def preview(data: bytes | None, text: str | None = None) -> Preview:
     """Render a one-line preview of the bytes, or of their schema-decoded text."""
     if data is None:

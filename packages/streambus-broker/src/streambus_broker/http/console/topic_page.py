@@ -10,6 +10,7 @@ from starlette.requests import ClientDisconnect
 
 from streambus_broker.errors import RefusedError
 from streambus_broker.http.console.consume_command import consume_command
+from streambus_broker.http.console.dead_letters import origin_of
 from streambus_broker.http.console.formatting import shell_quote
 from streambus_broker.http.console.groups import list_groups
 from streambus_broker.http.console.positions import (
@@ -21,13 +22,17 @@ from streambus_broker.http.console.positions import (
 )
 from streambus_broker.http.console.predicates import Bounds, Subject, bounds_of
 from streambus_broker.http.console.query import And, QueryError, parse
+from streambus_broker.http.console.record_counts import count_records, is_marker
 from streambus_broker.http.console.render import (
     DisplayFormat,
     escape_controls,
     preview,
     render_value,
 )
+from streambus_broker.http.console.schema_pages import subjects_of_topic
 from streambus_broker.http.console.search import Budget, SearchResult, find
+from streambus_broker.http.console.settings_page import describe_retention
+from streambus_broker.network.calls import run_in_thread
 from streambus_broker.schemas.registry import schema_id_of
 from streambus_protocol import (
     BatchFlags,
@@ -48,6 +53,7 @@ if TYPE_CHECKING:
 PAGE_RECORDS = 50
 _PARTITIONS_SHOWN, _PARTITIONS_MAX = 50, 1000
 _POSITION_CHARACTERS_MAX = 40
+_ADJACENT_MARKERS_MAX = 16
 _BROWSE_BUDGET = (64 * 1024 * 1024, 2.0)
 _QUERY_BUDGET = (1024 * 1024 * 1024, 4.0)
 """The byte and time limits for one page of search results; the next page resumes the search."""
@@ -98,7 +104,11 @@ async def topic_page(page: PageRequest) -> Context:
         "partition_count": len(extents),
         "living": page.broker.node.state.live_brokers,
         "size_bytes": _sum([each.size_bytes for each in extents]),
-        "offset_count": _sum([None if e.problem else e.stop - e.start for e in extents]),
+        "count": None if page.param("only") else await count_records(page, topic.name, extents),
+        "retention": describe_retention(page.broker.node.topic_settings(topic))
+        if page.is_authorized("inspect", "topic", topic.name)
+        else "",
+        "subjects": subjects_of_topic(page, topic.name),
         "held_count": sum(each.held_count for each in extents),
         "groups": [],
         "group_count": 0,
@@ -198,14 +208,19 @@ async def resolve_bounds(
 async def rows(
     page: PageRequest, topic: str, search: str, subjects: Sequence[Subject]
 ) -> list[dict[str, Any]]:
-    """Build the rows of the list, decoding all their records in one go."""
+    """Build the rows of the list."""
+    await decode_subjects(page, subjects)
+    return [_row(each, topic, search) for each in subjects]
+
+
+async def decode_subjects(page: PageRequest, subjects: Sequence[Subject]) -> None:
+    """Decode keys and values in one go, by the schemas that the caller may read."""
     payloads = [each.value for each in subjects] + [each.key for each in subjects]
     known = await page.reader.decode(payloads)
     for at, each in enumerate(subjects):
         value, key = known[at], known[at + len(subjects)]
         each.decoded = value.text or None if value else None
         each.decoded_key = key.text or None if key else None
-    return [_row(each, topic, search) for each in subjects]
 
 
 def _row(subject: Subject, topic: str, search: str) -> dict[str, Any]:
@@ -255,38 +270,57 @@ async def record_context(
     wanted = page.param("as")
     form = DisplayFormat(wanted) if wanted in set(DisplayFormat) else None
     link = {"name": topic.name, "q": page.param("q")}
+    adjacent = [await _adjacent_offset(page, topic.name, extent, int(offset), by) for by in (-1, 1)]
     neighbours = [
         urlencode(link | {"at": f"{partition}-{each}"})
         if extent.start <= each < extent.stop
         else ""
-        for each in (int(offset) - 1, int(offset) + 1)
+        for each in adjacent
     ]
-    headers = record.headers
+    record.decoded_key = key.text or None if key else None
+    record.decoded = value.text or None if value else None
     command = f"streambus consume {shell_quote(topic.name)} -p {partition} -o {offset} -n 1 -e"
     return {
         "at": at,
         "problem": "",
         "subject": record,
-        "key": None
-        if record.key is None
-        else render_value(record.key, None, (key and key.text) or None),
-        "value": None
-        if record.value is None
-        else render_value(record.value, form, (value and value.text) or None),
+        **await run_in_thread(_render_fields, record, form),
         "schema": value,
+        "key_schema": key,
         "named_id": schema_id_of(record.value),
-        "headers": [
-            (
-                escape_controls(str(name)),
-                None if value is None else render_value(bytes(value), DisplayFormat.TEXT),  # type: ignore[arg-type]  # pairs
-            )
-            for name, value in zip(headers[::2], headers[1::2], strict=True)
-        ],
         "link": urlencode(link | {"at": at}),
         "file": urlencode({"name": topic.name, "at": at}),
         "before": neighbours[0],
         "after": neighbours[1],
         "command": command + (" --decode" if key or value else ""),
+    }
+
+
+async def _adjacent_offset(
+    page: PageRequest, topic: str, extent: PartitionRange, offset: int, step: int
+) -> int:
+    """The offset before (``step`` -1) or after (1) a record, skipping transaction markers."""
+    for _ in range(_ADJACENT_MARKERS_MAX):
+        offset += step
+        is_inside = extent.start <= offset < extent.stop
+        if not (is_inside and await is_marker(page, topic, extent, offset)):
+            break
+    return offset
+
+
+def _render_fields(record: Subject, form: DisplayFormat | None) -> Context:
+    """Render a record's key, value and headers."""
+    return {
+        "key": None if record.key is None else render_value(record.key, None, record.decoded_key),
+        "value": None if record.value is None else render_value(record.value, form, record.decoded),
+        "origin": origin_of(record.header_pairs),
+        "headers": [
+            (
+                escape_controls(name),
+                None if data is None else render_value(data, DisplayFormat.TEXT),
+            )
+            for name, data in record.header_pairs
+        ],
     }
 
 

@@ -165,6 +165,21 @@
     ms: (value) => value === 0 ? "–" : `${value < 10 ? value.toFixed(1) : Math.round(value)} ms`,
     records: (value) => Math.round(value).toLocaleString("en").replaceAll(",", "\u202f"),
   };
+  const short = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 3 });
+  const TICKS = {
+    bytes: (value) => UNITS.bytes(value).replace(".0 ", " "),
+    ms: (value) => (value < 1000 ? `${short.format(value)} ms` : `${short.format(value / 1000)} s`),
+    records: short.format,
+  };
+  const SPAN_S = 600;
+  const clock = (seconds) => new Date(seconds * 1000).toISOString().slice(11, 16);
+
+  // The top of a y axis: a round number whose half is a whole number, too.
+  function roundUp(value) {
+    const power = 10 ** Math.floor(Math.log10(Math.max(value, 1)));
+    return power * [2, 4, 6, 8, 10].find((each) => each * power >= value);
+  }
+
   const curves = find(".curves");
   const drawn = [];
 
@@ -175,18 +190,30 @@
       caption.textContent = write(values[at ?? values.length - 1] ?? 0);
     };
     const color = getComputedStyle(find(".skip")).color; // the accent colour, as the scheme has it
+    const stroke = getComputedStyle(caption.parentElement).color;
+    const grid = { stroke: getComputedStyle(find("kbd")).borderTopColor, width: 1 };
+    const axis = { stroke, grid, ticks: { show: false }, font: "11px system-ui, sans-serif" };
+    const top = roundUp(Math.max(...values));
     const plot = new uPlot(
       {
         width: box.clientWidth,
-        height: 64,
+        height: box.clientHeight,
         legend: { show: false },
         cursor: { y: false, drag: { x: false, y: false }, points: { show: false } },
-        axes: [{ show: false }, { show: false }],
+        axes: [
+          { ...axis, size: 22, space: 44, incrs: [120, 300, 600], values: (_, at) => at.map(clock) },
+          {
+            ...axis,
+            size: 58,
+            splits: () => [0, top / 2, top],
+            values: (_, at) => at.map(TICKS[box.dataset.unit]),
+          },
+        ],
         scales: {
-          x: { range: (_, low, high) => [Math.min(low, high - 60), high] },
-          y: { range: (_, low, high) => [0, Math.max(high, 1e-9) * 1.05] },
+          x: { time: false, range: () => [times.at(-1) - SPAN_S, times.at(-1)] },
+          y: { range: [0, top] },
         },
-        padding: [2, 0, 2, 0],
+        padding: [8, 16, 0, 0],
         series: [{}, { stroke: color, width: 1.5, points: { show: false } }],
         hooks: { setCursor: [(self) => tell(self.cursor.idx)] },
       },
