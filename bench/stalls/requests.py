@@ -110,7 +110,12 @@ def delete_topics_request(topics: list[str]) -> tuple[Any, int]:
 def pages(topic: str) -> list[str]:
     """The paths on the HTTP port."""
     console = ("", f"topic?name={topic}", f"topic?name={topic}&partitions=all", "access", "audit")
-    more = (f"group?name={WIDE_GROUP}&all=1", "broker?id=1&all=1")
+    more = (
+        f"group?name={WIDE_GROUP}&all=1",
+        "broker?id=1&all=1",
+        f"settings?name={topic}",
+        "schemas",
+    )
     probes = ["/health", "/health/started", "/metrics", "/metrics/detail", "/metrics/kafka"]
     return probes + [f"/console/{page}" for page in (*console, *more)]
 
