@@ -387,6 +387,7 @@ class GroupCore:
         for claim, start, stop in self._in_progress:
             claim.end_processing(now)
             if not self.options.manual:
+                self.hazards.check_output()
                 claim.progress.mark_done(start, stop)
         self._in_progress.clear()
         self._polled = None
@@ -645,6 +646,7 @@ class GroupCore:
             return
         workers.finished(task)
         if not self.options.manual:
+            self.hazards.check_output()
             last = offset if task.batch is None else task.batch[-1].offset
             claim.progress.mark_done(offset, last + 1)
             return
@@ -699,6 +701,9 @@ class GroupCore:
 
     # --- Finishing --------------------------------------------------------------------------------
 
+    def _is_transforming(self) -> bool:
+        return self._transforms and self.membership.parallel
+
     def _refuse_within_transaction(self) -> None:
         if self.transaction_input is not None:
             raise TransactionStateError(
@@ -714,9 +719,10 @@ class GroupCore:
         if not isinstance(record, Record):
             raise InvalidArgumentError("record", f"is {record!r}; pass a consumed record")
         self._refuse_within_transaction()
-        if self._transforms and self.membership.parallel:
+        if self._is_transforming():
             raise TransactionStateError("cannot call `done`: `transform` commits its records")
         claim = self.claim_of(record)
+        self.hazards.check_output()
         if claim.progress.is_finished(record.offset):
             self.hazards.report(Hazard.LATE_DONE)
         self.membership.on_poll(now)
@@ -736,7 +742,10 @@ class GroupCore:
 
     def check_commit(self, caller: Caller | None) -> None:
         """Before `commit_all`, warn if it covers records that may not have been processed."""
-        if self.transaction_input is not None or self._aborted or self.membership.parallel:
+        if self.transaction_input is not None or self._is_transforming():
+            return
+        self.hazards.check_output()
+        if self._aborted or self.membership.parallel:
             return
         if self.hazards.has_other_reader(caller) and _unfinished(self.membership.active_claims()):
             self.hazards.report(Hazard.FOREIGN_COMMIT)

@@ -10,6 +10,7 @@ from enum import Enum
 from typing import TYPE_CHECKING, Protocol
 
 from streambus_client._arguments import check_result
+from streambus_client._producer.outcome import LAST_SUBMITTED
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -48,6 +49,11 @@ class Hazard(Enum):
     FUTURE_RETURNED = (
         "the handler returned a future. Its record counts as processed although that work may"
         f" still fail. Wait for the result in the handler, or use {_USE_MANUAL}"
+    )
+    UNSENT_OUTPUT = (
+        "a record counts as processed while records that this thread or task has submitted are not"
+        " acknowledged. If they are its output, a crash loses them. Use `send`, call `flush` first,"
+        " or use `transform`"
     )
     SEVERAL_INPUTS = (
         "this transaction commits the offsets of several records that were polled before its"
@@ -105,6 +111,13 @@ class Hazards:
         kind = type(result)
         if not self._manual and hasattr(kind, "done") and hasattr(kind, "result"):
             self.report(Hazard.FUTURE_RETURNED)
+
+    def check_output(self) -> None:
+        """When the caller finishes a record, warn if it still has output in a producer's buffer."""
+        if (reference := LAST_SUBMITTED.get()) is not None:
+            LAST_SUBMITTED.set(None)
+            if (outcome := reference()) is not None and not outcome.done:
+                self.report(Hazard.UNSENT_OUTPUT)
 
     def on_read(self, caller: Caller | None) -> None:
         """Note who reads. One handover, such as from start-up code to a thread, is normal."""

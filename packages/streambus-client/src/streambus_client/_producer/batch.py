@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import weakref
 from itertools import groupby
 from typing import TYPE_CHECKING, Any
 
 from streambus_client._arguments import RECORD_OVERHEAD_BYTES
-from streambus_client._producer.outcome import Outcome, Part
+from streambus_client._producer.outcome import LAST_SUBMITTED, Outcome, Part
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -106,6 +107,7 @@ class PendingBatch:
         self.maybe_written = False
         self.last_error: Exception | None = None
         self.outcome = Outcome()
+        LAST_SUBMITTED.set(weakref.ref(self.outcome))
 
     def add(
         self,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_right
+from contextvars import ContextVar
 from itertools import accumulate
 from typing import TYPE_CHECKING, Any, NamedTuple, Self
 
@@ -12,6 +13,9 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
 
     from streambus_client._types import TopicPartition
+
+LAST_SUBMITTED: ContextVar[Callable[[], Outcome | None] | None] = ContextVar("batch", default=None)
+"""A weak reference to the outcome of the last batch that this thread or task has opened."""
 
 
 class Part(NamedTuple):
@@ -50,6 +54,7 @@ class Outcome:
     """
 
     __slots__ = (
+        "__weakref__",
         "_callbacks",
         "_parents",
         "_part_starts",
