@@ -29,8 +29,9 @@ def program(path: Path) -> str:
 
 FOLDERS = [ROOT / "docs" / name for name in ("", "clients", "kafka", "libraries", "operations")]
 PAGES = [ROOT / "README.md", *sorted(page for each in FOLDERS for page in each.glob("*.md"))]
-EXCERPTS = {"replicated-application", "schemas"}
-"""Run elsewhere: parts of a program by tests/raft/test_example.py, and what needs an HTTP port by
+EXCERPTS = {"pipelines", "replicated-application", "schemas"}
+"""Run elsewhere: the endless pipeline by tests/client/group/test_pipeline_guide.py,
+parts of a program by tests/raft/test_example.py, and what needs an HTTP port by
 tests/schemas/test_guide.py."""
 GUIDES = [path for path in PAGES if program(path) and path.stem not in EXCERPTS]
 ALONE = [path for path in GUIDES if ADDRESS not in program(path)]

@@ -22,6 +22,7 @@ from streambus_client.errors import (
 )
 from tests.client.both import maybe_await, run_on
 from tests.client.group.test_groups import WAIT_S_MAX, group_name
+from tests.client.interrupting import interrupted
 from tests.client.producer.test_transaction_inputs import committed
 from tests.client.producer.test_transactions import OurError, block, values
 from tests.client.stage import until
@@ -194,6 +195,31 @@ async def calls_wrapped_in_tasks(app):
         await asyncio.wait_for(app.consumer.poll(1, WAIT_S_MAX), WAIT_S_MAX)
         await app.poll(1)
         await asyncio.shield(app.consumer.commit())
+
+
+@case(6, Hazard.UNSENT_OUTPUT, output="0", flushes=False, then="poll")
+@case(6, Hazard.UNSENT_OUTPUT, output="0", flushes=False, then="commit", commit="manual")
+@case(0, output="0", flushes=False, then="poll", commit="manual")
+@case(6, output="0", flushes=True, then="poll")
+async def submit_output(app, flushes, then):
+    records = await app.poll()
+    await maybe_await(app.producer.submit(app.target, records[0].value))
+    if flushes:
+        await maybe_await(app.producer.flush())
+    await (app.poll(wait_s=0) if then == "poll" else app.commit())
+
+
+@case(1, Hazard.UNSENT_OUTPUT, output="0")
+async def submit_in_handler(app):
+    def handle(record):
+        app.consumer.stop()
+        app.producer.submit(app.target, record.value)
+
+    async def handle_async(record):
+        app.consumer.stop()
+        await app.producer.submit(app.target, record.value)
+
+    await maybe_await(app.consumer.run(handle if app.blocking else handle_async))
 
 
 # --- Threads and tasks ----------------------------------------------------------------------------
@@ -449,7 +475,7 @@ def test_program(program, shell, commit, offset, outcome, output, address, new_t
     async def scenario(clients):
         options = {"group": group, "start": "earliest", "commit": commit}
         async with (
-            clients.producer(address) as producer,
+            clients.producer(address, linger_ms=60_000) as producer,
             clients.consumer(address, source, **options) as consumer,
         ):
             raises = pytest.raises(outcome) if isinstance(outcome, type) else nullcontext()
@@ -462,3 +488,10 @@ def test_program(program, shell, commit, offset, outcome, output, address, new_t
     assert not isinstance(outcome, str) or outcome in caplog.text
     assert max(committed(address, source, group), 0) == offset
     wait_until(lambda: b"".join(sorted(values(address, target))) == output.encode())
+
+
+def test_overlapping_calls_of_two_threads_warn(address, new_topic, caplog):
+    with ThreadPoolExecutor(1) as pool, Consumer(address, new_topic()) as consumer:
+        poll = partial(consumer.poll, timeout=0)
+        assert interrupted(poll, 100, lambda: pool.submit(consumer.resume).result())
+    assert "overlapping calls" in caplog.text
