@@ -241,6 +241,7 @@ USABLE: dict[str, Any] = {
     "action": "promote",
     "brokers": [7],
     "factor": 1,
+    "group": "any",
     "handler": print,
     "method": "GET",
     "moves": {},
@@ -326,6 +327,6 @@ def test_unencodable_header_name_fails_only_its_record(
 
 @pytest.mark.parametrize("name", ["authority", "user", "password", "token"])
 def test_secret_of_wrong_type_is_rejected_immediately(name: str) -> None:
-    wrong: dict[str, Any] = {name: b"bytes"}
+    wrong: dict[str, Any] = {name: 5 if name == "authority" else b"bytes"}
     with pytest.raises(InvalidArgumentError, match=f"^{name} is"):
         Security(**wrong)

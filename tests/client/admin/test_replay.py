@@ -1,6 +1,7 @@
 """Dead letters are replayed once each, whatever their form and however the replay ends."""
 
 import asyncio
+from contextlib import suppress
 from random import Random
 
 import anyio
@@ -9,6 +10,7 @@ import pytest
 from streambus_broker.testing import SimulatedCluster
 from streambus_client import AsyncAdmin, AsyncConsumer, AsyncProducer, TopicPartition
 from streambus_client.errors import (
+    ClientError,
     GroupNotFoundError,
     InvalidArgumentError,
     OffsetOutOfRangeError,
@@ -290,3 +292,19 @@ def test_interrupted_replay_writes_each_record_once(fault, seed):
         assert [each.value for each in records] == numbers(0, 1200)
 
     Shop(seed, transaction_timeout_ms=30_000).run(scenario)
+
+
+def test_replay_during_broker_and_network_faults_writes_each_record_once(seed=1):
+    async def scenario(shop):
+        await shop.add_letters(numbers(0, 150))
+        await shop.add_letters(numbers(150, 300), partition=1)
+        trouble = asyncio.create_task(shop.cluster.trouble(20))
+        while not trouble.done():
+            with suppress(ClientError), anyio.move_on_after(shop.cluster.random.expovariate(3)):
+                await shop.replay(limit=3)
+        await shop.cluster.ready()
+        await anyio.sleep(15)
+        await shop.replay()
+        assert sorted(await shop.values()) == numbers(0, 300)
+
+    Shop(seed, brokers=3, transaction_timeout_ms=10_000).run(scenario)

@@ -131,7 +131,7 @@ def _new_broker(listeners: dict[str, str], arguments: dict[str, Any]) -> Embedde
     from streambus_broker.embedded import EmbeddedBroker
 
     if arguments.get("config") is not None:  # it defines its own listeners
-        return EmbeddedBroker(**arguments | {"kafka": False})
+        return EmbeddedBroker(**{key: arguments[key] for key in arguments.keys() - {"kafka"}})
     settings: dict[str, Any] = listeners | arguments
     return EmbeddedBroker(**settings)
 
