@@ -188,12 +188,13 @@ class AsyncHeartbeats:
                 return record
         return await self.poll(group.take_one, None, stoppable=True)
 
-    async def _maybe_yield(self) -> None:
-        """Yield to the event loop periodically."""
+    async def _maybe_yield(self) -> float:
+        """Yield to the event loop periodically; return the time of the next yield."""
         now = self._session.clock()
         if now >= self._yield_at:
             self._yield_at = now + _YIELD_INTERVAL_S
             await anyio.sleep(_YIELD_SLEEP_S)
+        return self._yield_at
 
     async def _apply_assignment(self) -> None:
         """Apply assignments and revocations, and run the callbacks."""

@@ -61,9 +61,10 @@ class WorkerTasks:
         self._workers.stopping = True
         self._work_available.notify()
 
-    async def work(self, maybe_yield: Callable[[], Awaitable[None]]) -> None:
-        """Run one worker's loop."""
+    async def work(self, maybe_yield: Callable[[], Awaitable[float]]) -> None:
+        """Run one worker's loop; ``maybe_yield`` returns the time at which to call it again."""
         group, workers, clock = self._group, self._workers, self._group.session.clock
+        yield_at = 0.0
         while not workers.stopping:
             task = group.begin_task(workers, clock())
             if task is None:
@@ -80,12 +81,15 @@ class WorkerTasks:
                 log_unfinished(task)
                 raise
             finally:
-                group.end_task(workers, task, clock(), handled=handled)
-            await maybe_yield()
+                now = clock()
+                group.end_task(workers, task, now, handled=handled)
+            if now >= yield_at:
+                yield_at = await maybe_yield()
 
     async def _run_handler(self, task: Task) -> bool:
         """Run the handler on a task; return whether the task is finished."""
-        HANDLING.set(task)
+        if self._group.options.manual:
+            HANDLING.set(task)
         if ATTEMPT.get() != task.failures + 1:
             ATTEMPT.set(task.failures + 1)
         argument: object = task.record if task.batch is None else task.batch.copy()

@@ -151,7 +151,8 @@ class WorkerThreads:
 
     def _run_handler(self, task: Task) -> bool:
         """Run the handler on a task; return whether the task is finished."""
-        HANDLING.set(task)
+        if self._group.options.manual:
+            HANDLING.set(task)
         if ATTEMPT.get() != task.failures + 1:
             ATTEMPT.set(task.failures + 1)
         argument: object = task.record if task.batch is None else task.batch.copy()

@@ -134,12 +134,15 @@ class Claim:
     def on_worker_start(self, offset: int, now: float) -> None:
         """Record that a worker has started processing a record."""
         self.worker_start_times[offset] = now
-        self.begin_processing(now)
+        if not self.in_progress:  # `begin_processing`, inlined for the per-record path
+            self.last_progress_s = now
+        self.in_progress += 1
 
     def on_worker_end(self, offset: int, now: float) -> None:
         """Record that a worker's handler has returned or raised for the record at ``offset``."""
         self.worker_start_times.pop(offset, None)
-        self.end_processing(now)
+        self.in_progress -= 1
+        self.last_progress_s = now
 
 
 class Membership:
