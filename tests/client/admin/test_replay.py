@@ -294,7 +294,8 @@ def test_interrupted_replay_writes_each_record_once(fault, seed):
     Shop(seed, transaction_timeout_ms=30_000).run(scenario)
 
 
-def test_replay_during_broker_and_network_faults_writes_each_record_once(seed=1):
+@pytest.mark.parametrize("seed", [1])
+def test_replay_during_broker_and_network_faults_writes_each_record_once(seed):
     async def scenario(shop):
         await shop.add_letters(numbers(0, 150))
         await shop.add_letters(numbers(150, 300), partition=1)
