@@ -9,7 +9,7 @@ import polars as pl
 import pyarrow as pa
 import pytest
 
-from streambus_client import Admin, Consumer, Producer, Timestamp, Topic, read_topic
+from streambus_client import Admin, Consumer, Producer, RecordColumns, Timestamp, Topic, read_topic
 from streambus_client._frames import columns, scan
 from streambus_client.errors import DecodeError, InvalidArgumentError, TopicNotFoundError
 
@@ -115,6 +115,21 @@ def test_schema_selects_and_casts(address, topic_of, bad):
     expected = [7, dt.datetime.fromtimestamp(1, dt.UTC), Decimal("1.5"), {"x": 2}, None]
     assert [list(row.values())[:5] for row in table.to_pylist()] == [expected, [None] * 5, expected]
     assert table["_error"].is_valid().to_pylist() == [False, bool(bad), False]
+
+
+def test_inferred_schema_can_be_reused(address, topic_of):
+    topic = topic_of({"n": 1, "_key": "k"})
+    rows = read_topic(address, topic)
+    assert pa.table(read_topic(address, topic, schema=rows.schema)) == pa.table(rows)
+
+
+def test_offsets_with_gaps():
+    chunk = columns.Chunk()
+    for partition, offsets in enumerate([range(5, 7), [0, 9], range(2)]):
+        chunk.add(RecordColumns("t", partition, offsets, [0, 0], [None] * 2, [b""] * 2, None))
+    found = pa.table(chunk.metadata(headers=False)).to_pydict()
+    assert found["_offset"] == [5, 6, 0, 9, 0, 1]
+    assert found["_partition"] == [0, 0, 1, 1, 2, 2]
 
 
 def test_bytes_and_text_in_a_time_range(address, new_topic):

@@ -121,6 +121,14 @@ def test_rows_become_json(address, new_topic, make):
     assert json.loads(record.value) == row | {"x": None, "day": "2026-01-01", "d": "1.10"}
 
 
+def test_nanoseconds_fit_a_datetime_unless_digits_are_lost(address, new_topic):
+    topic, kind = Topic(new_topic(), value=Json(dt.datetime)), pa.timestamp("ns", "UTC")
+    write_topic(address, topic, pa.table({"value": pa.array([NOON], kind)}))
+    with pytest.raises(EncodeError, match="would lose data"):
+        write_topic(address, topic, pa.table({"value": pa.array([1], kind)}))
+    assert [each.value for each in records_of(address, topic)] == [NOON]
+
+
 def test_invalid_row_stops_the_write(address, new_topic):
     topic = Topic(new_topic(), value=Line)
     with pytest.raises(EncodeError, match="stopped at row 1"):
@@ -134,6 +142,7 @@ def test_refused_frames_write_nothing(address, new_topic):
         (Topic(name, value=Line), frame, None, "cannot hold"),
         (Topic(name), frame, None, 'column "value"'),
         (name, frame, "missing", "one of the columns"),
+        (name, pa.table({"_tombstone": ["no"]}), None, "booleans"),
         (name, [1], None, "Arrow stream"),
         (name, frame.rename_columns(["a", "a"]), None, "same name"),
         (name, pa.table({"_error": ["why"]}), None, "_error"),

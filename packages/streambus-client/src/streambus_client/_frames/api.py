@@ -113,8 +113,6 @@ def read_topic(
         fields = None if schema is None else pa.schema(schema)
     except (TypeError, ValueError) as error:
         raise InvalidArgumentError("schema", f"is not an Arrow schema: {error}") from error
-    if fields is not None and not 0 < len(fields) == len(set(fields.names)):
-        raise InvalidArgumentError("schema", "needs at least one field, and distinct names")
     converter = Converter(
         topic, fields, headers=validate_bool("headers", headers), keeps_errors=errors == "keep"
     )

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import re
+from array import array
 from itertools import chain
 from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
+import pyarrow.compute as pc
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -63,26 +65,36 @@ class Chunk:
 
     def metadata(self, *, headers: bool) -> dict[str, Any]:
         """Build the columns that need no decoding."""
-        partitions: list[int] = []
-        offsets: list[int] = []
+        partitions = array("i")
+        shifts = array("q")  # offset minus row number, which is constant in a batch without gaps
         timestamps_ms: list[int] = []
         for batch in self.batches:
-            partitions += [batch.partition] * len(batch.offsets)
-            offsets += batch.offsets
+            offsets, row = batch.offsets, len(shifts)
+            partitions += array("i", [batch.partition]) * len(offsets)
+            if isinstance(offsets, range):
+                shifts += array("q", [offsets[0] - row]) * len(offsets)
+            else:
+                shifts.extend(offset - at for at, offset in enumerate(offsets, row))
             timestamps_ms += batch.timestamps_ms
         if all(self.values):
-            tombstones = pa.repeat(False, len(offsets))
+            tombstones = pa.repeat(False, len(shifts))
         else:
             tombstones = pa.array([each is None for each in self.values], pa.bool_())
         columns = {
-            "_partition": pa.array(partitions, pa.int32()),
-            "_offset": pa.array(offsets, pa.int64()),
+            "_partition": _wrap(partitions, pa.int32()),
+            "_offset": pc.add(_wrap(shifts, pa.int64()), pa.arange(0, len(shifts))),
             "_timestamp": pa.array(timestamps_ms, pa.int64()).view(TIMESTAMP),
             "_tombstone": tombstones,
         }
         if headers:
             columns["_headers"] = pa.array([each.headers for each in self.records()], _HEADERS)
         return columns
+
+
+def _wrap(numbers: array[int], kind: Any) -> Any:
+    """Copy numbers into Arrow's memory, which other threads can free without the GIL."""
+    view = pa.Array.from_buffers(kind, len(numbers), [None, pa.py_buffer(numbers)])
+    return pa.concat_arrays([view])
 
 
 def chunks_of(batches: Iterable[RecordColumns]) -> Iterator[Chunk]:

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
 
-from streambus_client._frames.columns import Chunk, column_name, field_name
+from streambus_client._frames.columns import METADATA, Chunk, column_name, field_name
 from streambus_client._frames.json_values import parse_one
 from streambus_client._frames.shapes import finish, shape_for, to_array, widen
 from streambus_client._frames.typed_values import declared_shape, to_plain
@@ -51,7 +51,12 @@ class Converter:
         if schema is not None:
             if not isinstance(self.value, dict):
                 raise InvalidArgumentError("schema", "applies only to values that have fields")
-            self._target = pa.struct([(field_name(each.name), each.type) for each in schema])
+            fields = [
+                (field_name(each.name), each.type) for each in schema if each.name not in METADATA
+            ]
+            if not 0 < len(fields) == len(dict(fields)):
+                raise InvalidArgumentError("schema", "needs one or more distinct value fields")
+            self._target = pa.struct(fields)
             self.value = shape_for(self._target)
 
     def needs_inference(self) -> bool:

@@ -37,7 +37,9 @@ def write_frame(producer: Producer, topic: Any, frame: Any, key: str | None) -> 
         for batch in reader:
             for start in range(0, batch.num_rows, _SLICE_ROWS):
                 try:
-                    for row in _to_dicts(batch.slice(start, _SLICE_ROWS)):
+                    for row in _to_dicts(
+                        batch.slice(start, _SLICE_ROWS), typed=not isinstance(topic, str)
+                    ):
                         producer.submit(topic, **rows.convert(row))
                         count += 1
                 except ClientError as error:
@@ -48,11 +50,15 @@ def write_frame(producer: Producer, topic: Any, frame: Any, key: str | None) -> 
     return count
 
 
-def _to_dicts(batch: Any) -> list[dict[str, Any]]:
+def _to_dicts(batch: Any, *, typed: bool) -> list[dict[str, Any]]:
     try:
         if (index := batch.schema.get_field_index("_timestamp")) >= 0:
             times_ms = batch[index].cast(TIMESTAMP, safe=False).cast(pa.int64())
             batch = batch.set_column(index, "_timestamp", times_ms)
+        for index, field in enumerate(batch.schema):
+            if typed and pa.types.is_timestamp(field.type):  # models take no pandas.Timestamp
+                times = batch[index].cast(pa.timestamp("us", field.type.tz))
+                batch = batch.set_column(index, field.name, times)
         rows: list[dict[str, Any]] = batch.to_pylist(maps_as_pydicts="strict")
     except (ValueError, KeyError, OverflowError, pa.ArrowException) as error:
         raise EncodeError("frame", f"has a value that cannot be converted: {error}") from error
@@ -68,6 +74,8 @@ class _RowConverter:
             raise InvalidArgumentError("frame", f"has columns with the same name: {names}")
         if key is not None and key not in names:
             raise InvalidArgumentError("key", f"is {key!r}; use one of the columns {names}")
+        if "_tombstone" in names and schema.field("_tombstone").type != pa.bool_():
+            raise InvalidArgumentError("frame", "must have booleans in the column _tombstone")
         self._key = key or "_key"
         self._fields = {name: field_name(name) for name in names if name not in _NOT_FIELDS}
         self._build_key: Callable[[Any], Any] = _text_key

@@ -1,0 +1,18 @@
+"""The guide on data frames prints the output that it shows."""
+
+import re
+import subprocess
+import sys
+
+from streambus_broker import EmbeddedBroker
+from tests.repository.conftest import ROOT
+
+
+def test_duckdb_example():
+    guide = (ROOT / "docs/clients/data-frames.md").read_text(encoding="utf-8")
+    source, output = re.search(r"```python\n(.*?)```\s+```text\n(.*?)```", guide, re.S).groups()
+    with EmbeddedBroker() as broker:
+        command = [sys.executable, "-W", "error", "-"]
+        source = source.replace("127.0.0.1:9092", broker.address)
+        printed = subprocess.check_output(command, input=source, text=True)
+    assert printed.endswith(output)  # DuckDB draws a progress bar on a slow machine
