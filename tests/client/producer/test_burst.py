@@ -219,7 +219,7 @@ def test_common_headers_match_general_path(headers: Any) -> None:
 
 @pytest.mark.parametrize(
     "headers",
-    [[("a", "1")], [(b"a", b"1")], [("a",)], ["ab"], 7, iter([("a", b"1")]), [("a", b"")] * 1_001],
+    [[("a", "é")], [(b"a", b"1")], [("a",)], ["ab"], 7, iter([("a", b"1")]), [("a", b"")] * 1_001],
 )
 def test_unusual_headers_fall_back_to_general_path(headers: Any) -> None:
     assert plain_headers(headers)[0] is None
