@@ -89,12 +89,13 @@ def widen(shape: Shape, value: Any, depth: int = 0) -> Shape:
     """Return a shape that also holds the value: the same object if the value fits already."""
     if value is None or shape is TEXT:
         return shape
-    if type(value) is not dict and type(value) is not list:
+    kind = type(value)
+    if kind is not dict and kind is not list:
         found = _scalar_shape(value)
         return shape if found == shape else _merge_scalars(shape, found)
     if depth >= DEPTH_MAX:
         return TEXT
-    is_object = type(value) is dict
+    is_object = kind is dict
     if isinstance(shape, Unseen):
         shape = {} if is_object else ListOf(UNSEEN)
     if isinstance(shape, dict) and is_object:

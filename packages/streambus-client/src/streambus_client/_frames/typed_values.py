@@ -86,7 +86,7 @@ def _field_shape(field: Any, parents: tuple[Any, ...]) -> Shape:
 
 def to_plain(value: Any) -> Any:
     """Convert a decoded value; raise ValueError if no column can hold it."""
-    cls = type(value)
+    cls: Any = type(value)
     if cls in _PLAIN:
         return value
     if (fields := _fields(value)) is not None:
@@ -108,7 +108,7 @@ def to_plain(value: Any) -> Any:
 
 def _fields(value: Any) -> list[tuple[str, Any]] | None:
     """The named parts of a value, including the defaults that its serializer would omit."""
-    cls = type(value)
+    cls: Any = type(value)
     if hasattr(cls, "__dataclass_fields__"):
         return [(each.name, getattr(value, each.name)) for each in dataclasses.fields(cls)]
     if hasattr(cls, "__struct_fields__"):
