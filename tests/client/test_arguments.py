@@ -266,7 +266,9 @@ USABLE: dict[str, Any] = {
 }
 
 
-def calls_with(nonsense: object, method: Callable[..., Any]) -> Iterator[Callable[[], Any]]:
+def calls_with(
+    nonsense: object, method: Callable[..., Any], producer: Producer
+) -> Iterator[Callable[[], Any]]:
     """Calls of a method, each with one wrong argument."""
     parameters = signature(method).parameters
     for name, parameter in parameters.items():
@@ -275,6 +277,8 @@ def calls_with(nonsense: object, method: Callable[..., Any]) -> Iterator[Callabl
             continue
         needed = [each for each in parameters if parameters[each].default is Parameter.empty]
         usable = {each: USABLE[each] for each in needed if each != name and each in USABLE}
+        if "producer" in needed and name != "producer":
+            usable["producer"] = producer
         if "partition" in usable and parameters["partition"].annotation == "TopicPartition":
             usable["partition"] = ("any", 0)
         yield partial(method, **usable, **{name: nonsense})
@@ -298,12 +302,12 @@ def test_every_argument_of_every_method_is_checked(
         if name not in ("brokers", "topics"):
             with pytest.raises(InvalidArgumentError):
                 makers[kind](**{name: nonsense})
-    with makers[kind]() as client:
+    with makers[kind]() as client, Producer(address) as producer:
         for name in dir(client):
             method = getattr(client, name)
             if name.startswith("_") or not callable(method) or name == "close":
                 continue
-            for call in calls_with(nonsense, method):
+            for call in calls_with(nonsense, method, producer):
                 with pytest.raises(InvalidArgumentError):
                     result = call()
                     if isgenerator(result):

@@ -11,6 +11,8 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from streambus_client import Topic
+from streambus_client.errors import DecodeError
 from tests.client.interrupting import interrupted
 from tests.client.stage import GroupHarness
 
@@ -19,15 +21,24 @@ if TYPE_CHECKING:
 
 
 @pytest.mark.parametrize("then", ["commit", "poll and commit", "end of the transaction"])
-def test_only_delivered_records_are_committed(then: str) -> None:
-    with GroupHarness(records=2000) as stage, stage.member() as consumer:
+@pytest.mark.parametrize("topic", ["t", Topic("t", value=str)], ids=["bytes", "typed"])
+def test_only_delivered_records_are_committed(then: str, topic: object) -> None:
+    with GroupHarness(records=4000) as stage, stage.member() as consumer:
+        consumer.subscribe(topic)
         seen: list[Record] = consumer.poll(1, timeout=30)
         consumer.commit()
+
+        def poll() -> None:
+            try:
+                seen.extend(consumer.poll(3, timeout=30))
+            except DecodeError as error:  # any exception inside a codec; it delivers the record
+                seen.append(error.record)
+
         for step in count(1):
             in_transaction = then == "end of the transaction"
             with stage.producer.transaction(consumer) if in_transaction else nullcontext():
                 seen.extend(consumer.poll(1, timeout=30))  # the next ones are fetched with it
-                place = interrupted(lambda: seen.extend(consumer.poll(3, timeout=30)), step)
+                place = interrupted(poll, step)
                 if then == "poll and commit":
                     seen.extend(consumer.poll(1, timeout=30))
             if not in_transaction:

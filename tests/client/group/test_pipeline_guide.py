@@ -53,7 +53,8 @@ def test_each_order_is_billed_once(tmp_path):
         for _ in range(KILLS):
             start().kill()
         last = start()
-        wait_until(lambda: admin.describe_group("billing").lag == 0, timeout_s=WAIT_S_MAX)
+        group = stack.enter_context(Consumer(address, "orders", group="billing"))
+        wait_until(lambda: sum(group.committed().values()) == count, timeout_s=WAIT_S_MAX)
         last.terminate()
         assert last.wait(WAIT_S_MAX) == 0
 

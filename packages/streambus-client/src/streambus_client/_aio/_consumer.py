@@ -296,8 +296,9 @@ class AsyncConsumer(AsyncMemberClient, AsyncConsumerAliases, Generic[K, V]):
             "max_records", max_records, 1, INT_64_MAX, "to set a wait in seconds, pass timeout="
         )
         timeout = validate_duration("timeout", timeout, zero=True)
-        records: list[Any] = await self._poll(records_max, timeout)
-        return records if self._decoder is None else await self._decode_poll(records, records_max)
+        if self._decoder is not None:
+            return await self._poll_decoded(records_max, timeout)
+        return await self._poll(records_max, timeout)  # type: ignore[return-value]  # bytes
 
     if TYPE_CHECKING:
 

@@ -84,13 +84,23 @@ class AsyncDecodingClient(AsyncClient):
             await self._fetch_schema(decoded, raw[0])
         return records
 
-    async def _decode_poll(self, records: list[Record], records_max: int) -> list[Record[Any, Any]]:
-        """Decode the result of a poll; return no records if the registry stays unavailable."""
-        deadline = self._deadline()
-        while records and not await self._decode_taken(records):
-            if self._session.clock() < deadline:
-                records = await self._poll(records_max, 0.0)
-        return records
+    async def _poll_decoded(self, records_max: int, timeout: float) -> list[Record[Any, Any]]:
+        """Poll and decode; return no records if the registry stays unavailable."""
+        deadline = self._deadline() + timeout
+        while True:
+            records = raw = list[Any]()
+            try:
+                records = raw = await self._poll(records_max, timeout)
+                raw = records[:]
+                if not records or await self._decode_taken(records):
+                    return records
+            except BaseException as error:
+                if records and not isinstance(error, DecodeError):  # a signal handler raised it
+                    self._unread(raw[: len(records)])
+                raise
+            if self._session.clock() >= deadline:
+                return records
+            timeout = 0.0
 
     async def _fetch_schema(self, schema_id: int, record: Record) -> None:
         assert self._decoder is not None

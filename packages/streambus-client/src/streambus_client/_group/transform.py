@@ -16,7 +16,7 @@ Rules:
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
 from streambus_client._arguments import check_result
 from streambus_client._consumer.membership import READ
@@ -38,11 +38,16 @@ if TYPE_CHECKING:
     from streambus_client._group.core import GroupCore
     from streambus_client._group.workers import Task, Workers
     from streambus_client._options import ConsumerOptions
-    from streambus_client._typed.decoder import Decoder
+    from streambus_client._types import Record
 
 COMMIT_INTERVAL_S = 0.1
 """How long a transaction takes further records; Kafka Streams' default with exactly-once."""
 _REFUSALS = (ErrorCode.MISSING_KEY, ErrorCode.INVALID_TIMESTAMP)
+
+
+class _Decoder(Protocol):
+    def decode(self, record: Record) -> object:
+        """Return the decoded record, or the id of a schema to fetch first."""
 
 
 class AbortError(Exception):
@@ -166,7 +171,7 @@ def _is_refused_record(error: ClientError) -> bool:
     )
 
 
-def try_decode(decoder: Decoder | None, task: Task | None) -> object:
+def try_decode(decoder: _Decoder | None, task: Task | None) -> object:
     """Decode a further record; None leaves an invalid record or a missing schema to the worker."""
     if task is None:
         return None
