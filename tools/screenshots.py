@@ -7,6 +7,7 @@ the Chromium that the tests use, too.
 from __future__ import annotations
 
 import json
+import math
 import tempfile
 import threading
 import time
@@ -33,6 +34,8 @@ WIDTH, HEIGHT = 1280, 720
 _PATIENCE_MS = 120_000
 _CURVES_S = 600.0
 """The time span of the charts."""
+_HANG_S = _CURVES_S - 180
+"""At the end, the hanging member counts as stalled, and still has its partitions."""
 PICTURES: Mapping[str, tuple[str, dict[str, str], str]] = {
     "console-topic": ("topic", {"name": "orders", "q": "value.status = failed"}, "light"),
     "console-group": ("group", {"name": "shipping"}, "light"),
@@ -67,8 +70,8 @@ class Shop:
         self._over = threading.Event()
         self._threads = [
             threading.Thread(target=self._write),
-            threading.Thread(target=self._read, args=("billing", "billing-worker", 0)),
-            threading.Thread(target=self._read, args=("shipping", "label-printer", 400)),
+            threading.Thread(target=self._read, args=("billing", "billing-worker", math.inf)),
+            threading.Thread(target=self._read, args=("shipping", "label-printer", _HANG_S)),
         ]
 
     def __enter__(self) -> None:
@@ -92,16 +95,15 @@ class Shop:
                     )
                 producer.flush()
 
-    def _read(self, group: str, client: str, hangs_after: int) -> None:
+    def _read(self, group: str, client: str, hangs_after_s: float) -> None:
         """Consume as a group member, optionally hanging on one record."""
         with Consumer(
             self._address, "orders", group=group, start="earliest", client_id=client
         ) as consumer:
-            count = 0
+            hang_at_s = time.monotonic() + hangs_after_s
             while not self._over.is_set():
                 for _ in consumer.poll(max_records=1, timeout=0.5):
-                    count += 1
-                    if count == hangs_after:
+                    if time.monotonic() >= hang_at_s:
                         self._over.wait()
                         return
 

@@ -44,6 +44,8 @@ def test_a_command_that_cannot_search_reports_it(site: ConsoleClient, line: str)
     assert PARTIAL in site.get("topic", name="orders", q=line).text
 
 
-def test_the_example_in_the_search_line_is_a_search(site: ConsoleClient) -> None:
-    [example] = re.findall(r"placeholder='(.*?)'", site.get("topic", name="orders").source)
-    assert "search-error" not in site.get("topic", name="orders", q=example).source
+def test_search_examples_are_valid_searches(site: ConsoleClient) -> None:
+    examples = re.findall(r"<dt><code>(.*?)</code>", site.get("topic", name="orders").source)
+    assert examples
+    for example in map(html.unescape, examples):
+        assert "search-error" not in site.get("topic", name="orders", q=example).source

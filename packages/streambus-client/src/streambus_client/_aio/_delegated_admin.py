@@ -9,6 +9,7 @@ import anyio
 from streambus_client._aio._admin import AsyncAdmin
 from streambus_client._aio._driver import AsyncRunner
 from streambus_client._aio._pool import AsyncConnectionPool
+from streambus_client._replay import scan  # noqa: F401 - a later import would block the event loop
 from streambus_client.errors import RequestTimedOutError
 
 if TYPE_CHECKING:
