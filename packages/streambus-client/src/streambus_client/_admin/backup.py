@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
-from streambus_client._admin.topics import request_controller
 from streambus_client._arguments import INT_64_MAX, check_bytes, validate_int, validate_str
+from streambus_client._network.controller import request_controller
 from streambus_protocol import BackupRequest, RestoreRequest
 
 if TYPE_CHECKING:

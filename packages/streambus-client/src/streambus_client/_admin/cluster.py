@@ -6,7 +6,6 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Literal, get_args
 
-from streambus_client._admin.topics import request_controller
 from streambus_client._arguments import (
     INT_16_MAX,
     check_topic,
@@ -16,6 +15,7 @@ from streambus_client._arguments import (
     validate_node_ids,
     validate_partitions,
 )
+from streambus_client._network.controller import request_controller
 from streambus_client.errors import InvalidArgumentError
 from streambus_protocol import (
     AlterMemberRequest,

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from streambus_client._admin.settings import format_config_changes
-from streambus_client._admin.topics import request_controller
 from streambus_client._arguments import validate_int, validate_str, validate_strs
+from streambus_client._network.controller import request_controller
 from streambus_client.errors import InvalidArgumentError
 from streambus_protocol import (
     AclBinding,

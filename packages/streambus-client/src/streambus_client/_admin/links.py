@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Any
 
 from streambus_client._addresses import parse_addresses
 from streambus_client._admin.cluster import describe_cluster
-from streambus_client._admin.topics import request_controller
 from streambus_client._arguments import validate_bool, validate_str, validate_strs, validate_timeout
+from streambus_client._network.controller import request_controller
 from streambus_client._network.operations import Pause, request_any
 from streambus_client.errors import RequestTimedOutError, error_for
 from streambus_protocol import AlterLinkRequest, DescribeLinksRequest, ErrorCode

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from streambus_client._admin.settings import format_config_changes
-from streambus_client._admin.topics import cluster_info, request_controller
+from streambus_client._admin.topics import cluster_info
 from streambus_client._arguments import (
     validate_bool,
     validate_int,
@@ -14,6 +14,7 @@ from streambus_client._arguments import (
     validate_partitions,
     validate_str,
 )
+from streambus_client._network.controller import request_controller
 from streambus_client._network.operations import request_one
 from streambus_client._types import TopicPartition
 from streambus_client.errors import BrokerUnreachableError, ConnectionLostError, error_for

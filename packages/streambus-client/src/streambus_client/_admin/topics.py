@@ -9,16 +9,14 @@ from streambus_client._addresses import Address
 from streambus_client._arguments import INT_32_MAX, check_topic, validate_bool, validate_int
 from streambus_client._consumer.core import time_query
 from streambus_client._consumer.offsets import list_offsets
+from streambus_client._network.controller import request_controller
 from streambus_client._network.metadata import NO_NODE
 from streambus_client._network.operations import (
-    Call,
     Operation,
-    RetryDeadline,
     Session,
     refresh_metadata,
     request_any,
     request_one,
-    response_timeout_s,
 )
 from streambus_client._types import (
     BrokerHealth,
@@ -55,7 +53,7 @@ from streambus_protocol import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
+    from collections.abc import Mapping, Sequence
 
 
 def create_topic(
@@ -290,59 +288,6 @@ def broker_health(session: Session, deadline: float) -> Operation[list[BrokerHea
             )
         )
     return healths
-
-
-def request_controller(
-    session: Session,
-    request: tuple[Any, ...],
-    subject: str,
-    code_of: Callable[[Any], tuple[int, str | None]],
-    deadline: float,
-    done_code: int | None = None,
-    *,
-    repeatable: bool = False,
-) -> Operation[Any]:
-    """Send a request to the controller, following controller changes until the deadline.
-
-    Args:
-        session: The client's session.
-        request: The request, the same at every attempt.
-        subject: The request's subject, for error messages.
-        code_of: Extracts the error code and the error message from a response.
-        deadline: When to give up, in seconds of the session's clock.
-        done_code: The error code that means success if an earlier attempt may have taken effect.
-        repeatable: Whether the request is idempotent: if so, the first attempts time out sooner.
-    """
-    uncertain = False
-    attempts = 0
-    with RetryDeadline(session, "the controller", deadline) as retry:
-        while True:
-            if session.cluster.controller not in session.cluster.brokers:
-                yield from refresh_metadata(session, (), deadline)
-            address = session.cluster.brokers.get(session.cluster.controller)
-            failure: ClientError
-            if address is None:
-                failure = error_for(
-                    ErrorCode.NOT_CONTROLLER, subject, "there is no controller at the moment"
-                )
-            else:
-                left_s = max(deadline - session.clock(), 0.001)
-                timeout_s = response_timeout_s(session.options, attempts, repeatable=repeatable)
-                attempts += 1
-                try:
-                    response = yield Call(address, request, min(timeout_s, left_s))
-                    code, detail = code_of(response)
-                    if not code or (uncertain and code == done_code):
-                        return response
-                    failure = error_for(code, subject, detail or "")
-                    uncertain |= code == ErrorCode.REQUEST_TIMED_OUT
-                except ClientError as error:
-                    failure = error
-                    uncertain = True
-            if not failure.retriable:
-                raise failure
-            session.cluster.controller = NO_NODE
-            yield retry.pause(failure)
 
 
 def _validate_count(argument: str, value: int) -> int:

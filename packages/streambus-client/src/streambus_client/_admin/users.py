@@ -6,13 +6,13 @@ import secrets
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from streambus_client._admin.topics import request_controller
 from streambus_client._arguments import (
     INT_64_MAX,
     validate_duration,
     validate_node_id,
     validate_str,
 )
+from streambus_client._network.controller import request_controller
 from streambus_client.errors import InvalidArgumentError
 from streambus_protocol import AlterUserRequest, NewTokenRequest, PasswordKeys
 

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import contextlib
+from operator import attrgetter
 from typing import TYPE_CHECKING, Any
 
 from streambus_client._backoff import FAILOVER_S
 from streambus_client._consumer.membership import claim_offset
+from streambus_client._network.controller import request_controller
 from streambus_client._network.operations import (
     Call,
     Operation,
@@ -102,12 +104,18 @@ def set_session_timeout(session: Session, membership: Membership) -> Operation[N
     Raises:
         ClientError: the change was refused; the member continues with the group's timeout.
     """
-    from streambus_client._admin.reassignments import alter_group_settings  # slow to import
+    from streambus_protocol import AlterSettingsRequest  # slow to import
 
-    settings = {"session_timeout_ms": membership.wanted_session_ms}
+    group, deadline = membership.group, session.clock() + FAILOVER_S
+    request = AlterSettingsRequest(
+        "group",
+        group,
+        {"session_timeout_ms": str(membership.wanted_session_ms)},
+        validate_only=False,
+    )
     try:
-        yield from alter_group_settings(
-            session, membership.group, settings, session.clock() + FAILOVER_S
+        yield from request_controller(
+            session, request, f"group {group}", attrgetter("error", "detail"), deadline
         )
     except ClientError as error:
         if not error.retriable:
