@@ -9,6 +9,7 @@ import pytest
 
 from streambus_broker.testing import SimulatedCluster
 from streambus_client import AsyncAdmin, AsyncConsumer, AsyncProducer, TopicPartition
+from streambus_client._admin.imports import read_slice
 from streambus_client.errors import (
     ClientError,
     GroupNotFoundError,
@@ -17,6 +18,7 @@ from streambus_client.errors import (
     PartitionNotFoundError,
     TopicNotFoundError,
 )
+from streambus_protocol import Codec, iterate_batches
 
 
 def letter_headers(group="billing", topic="orders", partition=0):
@@ -180,6 +182,26 @@ def test_record_at_a_limit_becomes_a_letter_and_is_replayed(record, is_pointer):
         original, copy = await shop.records()
         assert (copy.key, copy.value) == (original.key, original.value)
         assert (copy.headers == original.headers) == is_pointer
+
+    Shop().run(scenario)
+
+
+def test_records_that_fit_need_no_compression_library():
+    async def codecs(admin, topic):
+        for number in (0, 1):
+            where = TopicPartition(topic, number)
+            log = await admin._run(read_slice(admin._session, where, 0, 2**20, admin._deadline()))
+            for header, _ in iterate_batches(log.batches):
+                yield header.codec
+
+    async def scenario(shop):
+        async with shop.client(AsyncProducer, compression="none") as producer:
+            await producer.send("orders", bytes(1000))
+        await shop.work()
+        await shop.replay()
+        assert len(await shop.records()) == 2
+        for topic in ("dead", "orders"):
+            assert {codec async for codec in codecs(shop.admin, topic)} == {Codec.NONE}
 
     Shop().run(scenario)
 

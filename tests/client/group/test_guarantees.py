@@ -165,8 +165,21 @@ async def zip_results_with_records(app):
 # --- Commits --------------------------------------------------------------------------------------
 
 
-@case(2, source="poll")
-@case(2, source="poll", commit="manual")
+@case(6, Hazard.COMMIT_IN_LOOP, commit="manual")
+async def peek_then_commit_the_poll(app):
+    records = await app.poll()
+    cursor = iter(records)
+    assert next(cursor) == min(records)
+    await app.commit()
+
+
+@case(6, commit="manual")
+async def commit_at_the_last_record(app):
+    await app.loop("poll", lambda record: record.offset == 5 and app.commit())
+
+
+@case(6, Hazard.COMMIT_IN_LOOP, source="poll")
+@case(6, Hazard.COMMIT_IN_LOOP, source="poll", commit="manual")
 @case(2, source="iteration", commit="manual")
 async def commit_each_then_fail(app, source):
     await app.loop(source, lambda record: record.offset == 2 or app.commit())

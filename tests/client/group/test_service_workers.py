@@ -158,7 +158,8 @@ def test_no_record_begins_after_stop(shell, group):
 def test_dead_letter_topic_is_checked_at_the_start(shell, caplog):
     async def scenario(consumer):
         with pytest.raises(TopicNotFoundError, match="dead_letters"):
-            await maybe_await(consumer.run(pytest.fail, dead_letters="missing"))
+            async with running(consumer, pytest.fail, dead_letters="missing"):
+                pass
         await maybe_await(consumer.run(lambda _: consumer.stop(), dead_letters="table"))
 
     with EmbeddedBroker(auto_create_topics=False) as broker, Admin(broker.address) as admin:
@@ -166,6 +167,57 @@ def test_dead_letter_topic_is_checked_at_the_start(shell, caplog):
         admin.create_topic("table", config={"cleanup_policy": "compact"})
         Group(broker.address, "t").play(shell, scenario)
     assert "'table' is compacted" in caplog.text
+
+
+@both
+def test_run_starts_before_its_dead_letter_topic_exists(shell, caplog):
+    async def scenario(consumer):
+        def handle(_):
+            admin.create_topic("later")
+            consumer.stop()
+            raise GiveUp
+
+        await maybe_await(consumer.run(handle, dead_letters="later"))
+
+    with EmbeddedBroker(auto_create_topics=False) as broker, Admin(broker.address) as admin:
+        admin.create_topic("t")
+        Group(broker.address, "t").play(shell, scenario)
+        assert len(broker.records("later", count=1)) == 1
+    assert "cannot use the dead letter topic 'later'" in caplog.text
+
+
+@both
+def test_stop_during_a_loop_also_ends_the_next_run(shell, group):
+    async def scenario(clients):
+        async with group.member(clients.consumer) as consumer:
+            async for _ in clients.iterate(consumer):
+                consumer.stop()
+            await maybe_await(consumer.run(lambda _: 1 / 0))
+
+    run_on(shell, scenario)
+    assert group.committed() == 1
+
+
+@both
+def test_late_stop_of_a_run_does_not_end_the_next_loop(shell, group):
+    async def scenario(clients):
+        async with group.member(clients.consumer) as consumer:
+            await maybe_await(consumer.run(lambda _: consumer.stop()))
+            consumer.stop()
+            batches = clients.iterate(consumer.batches(until="end"))
+            assert sum([each.record_count async for each in batches]) == 9
+
+    run_on(shell, scenario)
+
+
+def test_cancelled_run_keeps_its_partitions_for_a_later_commit(group):
+    async def scenario(consumer):
+        with anyio.CancelScope() as scope:
+            await consumer.run(lambda _: scope.cancel())
+        membership = consumer._core.membership
+        assert not membership.stalled(consumer._session.clock() + 2 * membership.session_s)
+
+    group.play("asyncio", scenario)
 
 
 @both

@@ -7,13 +7,14 @@ import pickle
 import subprocess
 import sys
 from decimal import Decimal
-from typing import Literal
+from typing import Generic, Literal, TypeVar, get_args
 from uuid import UUID
 
+import msgspec
 import pydantic
 import pytest
 
-from streambus_client import Avro, Codec, Json, Nullable, Record, Topic
+from streambus_client import AsyncConsumer, Avro, Codec, Consumer, Json, Nullable, Record, Topic
 from streambus_client.errors import DecodeError, InvalidArgumentError
 from tests.client.typed.models import LIBRARIES, MODELS, Order, PydanticOrder, make_model
 
@@ -141,3 +142,23 @@ def test_topics_and_errors_can_be_sent_to_other_processes():
 def test_header_returns_the_last_value_as_text():
     record = Record("t", 0, 0, 0, None, None, (("a", b"1"), ("a", "é".encode()), ("b", None)))
     assert [record.header(name) for name in "abc"] == ["é", None, None]
+
+
+def test_serialization_libraries_read_a_bare_record_as_bytes():
+    record = Record("t", 0, 1, 2, None, b"value", ())
+    assert msgspec.json.decode(msgspec.json.encode(record), type=Record) == record
+    adapter = pydantic.TypeAdapter(Record)
+    assert adapter.validate_json(adapter.dump_json(record)) == record
+    typed = record._replace(key="k", value=1)
+    assert msgspec.json.decode(msgspec.json.encode(typed), type=Record[str, int]) == typed
+
+
+@pytest.mark.parametrize("consumer", [Consumer, AsyncConsumer])
+def test_consumer_subclass_may_list_generic_first(consumer):
+    T = TypeVar("T")
+
+    class Events(Generic[T], consumer):
+        pass
+
+    assert get_args(Events[int]) == (int,)
+    assert get_args(consumer[str, int]) == (str, int)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from types import GenericAlias
 from typing import TYPE_CHECKING, Any, Generic, Literal, NamedTuple, TypeAlias
 
 if TYPE_CHECKING:
@@ -15,11 +16,23 @@ if TYPE_CHECKING:
     V = TypeVar("V", default=bytes | None)
     K_co = TypeVar("K_co", covariant=True, default=bytes | None)
     V_co = TypeVar("V_co", covariant=True, default=bytes | None)
+
+    class KeyValueGeneric(Generic[K, V]):
+        """The base of a class that is generic in its records' key and value."""
+
 else:  # only type checkers need the defaults, which `typing` lacks before Python 3.13
     from typing import TypeVar
 
     K, V = TypeVar("K"), TypeVar("V")
-    K_co, V_co = TypeVar("K_co", covariant=True), TypeVar("V_co", covariant=True)
+    # Python does not enforce a bound. pydantic and msgspec use it for a bare `Record`.
+    K_co = TypeVar("K_co", covariant=True, bound=bytes | None)
+    V_co = TypeVar("V_co", covariant=True, bound=bytes | None)
+
+    class KeyValueGeneric:
+        """Allows subscripts. ``Generic`` would break ``class Events(Generic[T], Consumer)``."""
+
+        __class_getitem__ = classmethod(GenericAlias)
+
 
 Headers = Sequence[tuple[str, bytes | None]] | Mapping[str, bytes | None]
 """Record headers: ordered (name, value) pairs, in which names may repeat; or a dict."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, Generic, Unpack, overload
+from typing import TYPE_CHECKING, Any, Unpack, overload
 
 from streambus_client._aio._decoding import AsyncDecodedBatches
 from streambus_client._aio._member import AsyncMemberClient
@@ -19,7 +19,7 @@ from streambus_client._compat import AsyncConsumerAliases
 from streambus_client._consumer.core import time_query
 from streambus_client._group.options import GroupOptions, RunOptions, dead_letter_topic
 from streambus_client._options import ClientOptions, ConsumerOptions, Isolation, OutOfRange, Start
-from streambus_client._types import K, V
+from streambus_client._types import K, KeyValueGeneric, V
 from streambus_protocol import EARLIEST, LATEST
 
 if TYPE_CHECKING:
@@ -50,7 +50,7 @@ if TYPE_CHECKING:
     )
 
 
-class AsyncConsumer(AsyncMemberClient, AsyncConsumerAliases, Generic[K, V]):
+class AsyncConsumer(AsyncMemberClient, AsyncConsumerAliases, KeyValueGeneric[K, V]):
     """Reads records from topics. For one task at a time.
 
     Each partition's records are delivered in offset order, and partitions are served in rotation.
@@ -393,12 +393,12 @@ class AsyncConsumer(AsyncMemberClient, AsyncConsumerAliases, Generic[K, V]):
             Exception: the handler's error from its last attempt. The failed record is not marked as
                 done.
             InvalidArgumentError: an argument is invalid, or this consumer is not in a group.
-            TopicNotFoundError: the dead letter topic does not exist.
+            TopicNotFoundError: a record has failed, and the dead letter topic does not exist.
             ClientError: as for ``poll``.
         """
         options = RunOptions(
             handler, workers, order, retry, dead_letter_topic(dead_letters), on_error, stop_timeout,
-            batch_size, batch_wait_ms,
+            batch_size, batch_wait_ms, allows_missing_topic=True,
         )  # fmt: skip
         await self._run_workers(self._new_workers(options), self._open_dead_letters)
 
@@ -479,6 +479,7 @@ class AsyncConsumer(AsyncMemberClient, AsyncConsumerAliases, Generic[K, V]):
             Exception: as for ``run``.
             InvalidArgumentError: also if the handler returns a value, or if this consumer has
                 ``isolation="uncommitted"``.
+            TopicNotFoundError: at the start, if the dead letter topic does not exist.
             ClientError: a transaction failed in a way that repeating it cannot fix.
         """
         from streambus_client._aio._transform import AsyncTransformer  # slow to import
@@ -499,7 +500,8 @@ class AsyncConsumer(AsyncMemberClient, AsyncConsumerAliases, Generic[K, V]):
     def stop(self) -> None:
         """End ``run``, ``transform``, iteration or ``batches`` after the current records.
 
-        If none is in progress, the next one ends at once. ``poll`` is not affected. Without a
+        If no run is in progress, the next one returns at once. If nothing is in progress, so does
+        the next loop, unless it directly follows a run. ``poll`` is not affected. Without a
         group, an idle loop ends within ``fetch_wait_ms``. Safe from any thread or signal handler.
         """
         self._stop()
@@ -507,7 +509,7 @@ class AsyncConsumer(AsyncMemberClient, AsyncConsumerAliases, Generic[K, V]):
     async def commit(self, timeout: float | None = None) -> None:
         """Mark all records delivered so far as done, and wait for the offset commit.
 
-        Inside a loop over the result of ``poll``, it commits the records that the loop has reached.
+        Inside a loop over the result of ``poll``, it commits the whole result, and warns.
         During ``run``, only records whose handlers have returned are committed. With
         ``commit="manual"``, a handler that calls this method also commits its current record.
 

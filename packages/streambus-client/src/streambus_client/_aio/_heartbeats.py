@@ -214,7 +214,7 @@ class AsyncHeartbeats:
 
     def stop(self) -> None:
         """Make ``work`` return once the records in progress are finished."""
-        self._core.stopped = True
+        self.group.stop()
         if (workers := self._workers) is not None:
             workers.stopping = True
 
@@ -242,11 +242,11 @@ class AsyncHeartbeats:
         try:
             self._feeder, self._workers = anyio.get_current_task().id, workers
             self._running.add(self._feeder)
-            if self._core.stopped:
+            if group.is_run_stopped:
                 workers.stopping = True
             checked = False
             while not (checked or workers.stopping):
-                checked = await self._run(check_dead_letter_topic(self._session, topic))
+                checked = await self._run(check_dead_letter_topic(self._session, workers.options))
                 on_started()
             async with contextlib.AsyncExitStack() as stack:
                 dead_letter = None
@@ -258,7 +258,7 @@ class AsyncHeartbeats:
             workers.fail(error)
             raise
         finally:
-            self._core.stopped, self._workers = False, None
+            self._workers = None
             self._running.clear()
             self._changed.notify()
             group.end_run(workers.failure, self._session.clock())

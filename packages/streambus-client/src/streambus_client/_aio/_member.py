@@ -207,8 +207,9 @@ class AsyncMemberClient(AsyncFetchingClient):
             raise errors.pop()
 
     def _stop(self) -> None:
-        self._core.stopped = True
-        if self._member is not None:
+        if self._member is None:
+            self._core.stopped = True
+        else:
             self._member.stop()
 
     async def _commit(self, timeout: float | None) -> None:

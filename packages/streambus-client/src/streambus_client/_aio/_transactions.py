@@ -341,7 +341,8 @@ class AsyncDeadLetterProducer(AsyncSendingClient):
             while self._group.membership.owns(task.claim):
                 try:
                     async with new_transaction(self, consumer, consume) as transaction:
-                        key, value, headers = forms[0]
+                        key, value, headers, codec = forms[0]
+                        transaction._client.transactions.set_codec(codec)
                         await transaction.send(self._topic, value, key=key, headers=headers)
                 except TransactionAbortedError:
                     continue

@@ -363,7 +363,10 @@ class MemberClient(FetchingClient):
         return self._run(committed_offsets(self._session, group.options.group, self._deadline()))
 
     def _stop(self) -> None:
-        self._core.stopped = True
+        if self._member is None:
+            self._core.stopped = True
+        else:
+            self._member.group.stop()
         if (running := self._worker_threads) is not None:
             running.workers.stopping = True
 
@@ -392,11 +395,11 @@ class MemberClient(FetchingClient):
                 threads = WorkerThreads(self, workers, group, self._lock, dead_letter, wakeup.set)
                 stack.callback(threads.end)
                 self._worker_threads = threads
-                if self._core.stopped or self._closing:
+                if group.is_run_stopped or self._closing:
                     workers.stopping = True
                 checked = False
                 while not (checked or workers.stopping):
-                    checked = self._run(check_dead_letter_topic(self._session, topic))
+                    checked = self._run(check_dead_letter_topic(self._session, workers.options))
                     on_started()
                 threads.start()
                 self._feed(member, workers, threads, wakeup)
@@ -404,7 +407,7 @@ class MemberClient(FetchingClient):
             workers.fail(error)
             raise
         finally:
-            self._worker_threads, self._core.stopped = None, False
+            self._worker_threads = None
             with self._lock:
                 group.end_run(workers.failure, time.monotonic())
             log_failed_run(group.options.group, workers.failure)

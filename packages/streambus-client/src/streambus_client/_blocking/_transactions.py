@@ -387,7 +387,8 @@ class DeadLetterProducer(SendingClient):
                         return
                 try:
                     with new_transaction(self, consumer, consume) as transaction:
-                        key, value, headers = forms[0]
+                        key, value, headers, codec = forms[0]
+                        transaction._client.transactions.set_codec(codec)
                         transaction.send(self._topic, value, key=key, headers=headers)
                 except TransactionAbortedError:
                     continue

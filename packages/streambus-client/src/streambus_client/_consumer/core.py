@@ -43,7 +43,7 @@ class ConsumerCore:
 
     Attributes:
         membership: the consumer's membership in its group; None without a group.
-        stopped: whether ``stop`` was called; the run or iteration that it ends resets it.
+        stopped: whether iteration must end; the end of an iteration or of a run resets it.
     """
 
     def __init__(self, session: Session, options: ConsumerOptions) -> None:

@@ -1,8 +1,8 @@
 """The list that a group member's ``poll`` returns. Pure.
 
-A transaction or a commit inside a loop over this list must not commit the records that the loop
-has not reached. So the list knows the position of its outermost running loop, and where the last
-loop was left.
+A transaction inside a loop over this list must not commit the records that the loop has not
+reached, and ``commit`` warns about them. So the list knows the position of its outermost running
+loop, and where the last loop was left.
 """
 
 from __future__ import annotations

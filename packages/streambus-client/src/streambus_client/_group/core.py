@@ -90,6 +90,7 @@ class GroupCore:
         failure: an error to report to the program, once.
         session: the client's session.
         status: the outcomes of the handlers, for ``health``.
+        is_run_stopped: whether ``stop`` was called since the last run ended.
         hazards: warns about calls that may lose or repeat records.
         has_passed_records: whether the program has read past unfinished records since its last
             transaction or commit.
@@ -116,6 +117,7 @@ class GroupCore:
         self._aborted: set[Claim] = set()  # to be rewound before the next record is delivered
         self.hazards = Hazards(core.session.warn, manual=options.manual)
         self.has_passed_records = False
+        self.is_run_stopped = False
         self._transforms = False  # whether the last run was a `transform`
         self._expects_done = True  # until `mark_done` or `commit` is called, or a warning is logged
         self.is_delivering = False
@@ -434,12 +436,12 @@ class GroupCore:
         if finishes and self._polled is None and not self.is_delivering and self.has_unfinished():
             self.hazards.report(Hazard.LOOP_LEFT)
 
-    def check_loop(self, *, with_current: bool = False) -> None:
+    def check_loop(self, hazard: Hazard = Hazard.LOOP_LEFT, *, with_current: bool = False) -> None:
         """Before the last poll is finished as a whole, warn if its loop skipped any records."""
         for record in self._polled.skipped(with_current=with_current) if self._polled else ():
             claim = self.claim_in_progress(record)
             if claim is not None and not claim.progress.is_finished(record.offset):
-                self.hazards.report(Hazard.LOOP_LEFT)
+                self.hazards.report(hazard)
                 return
 
     def mark_aborted(self, claims: Iterable[Claim]) -> None:
@@ -600,18 +602,29 @@ class GroupCore:
         self.membership.on_poll(now)
         self.status.ended, self.membership.release_at = None, math.inf
 
+    def stop(self) -> None:
+        """Stop the current or next run, and iteration unless a run was the last to read.
+
+        Programs often stop a run that has already ended, as in ``finally``. Needs no lock.
+        """
+        self.is_run_stopped = True
+        self._core.stopped = self.status.ended is None
+
     def end_run(self, failure: BaseException | None, now: float) -> None:
         """Stop delivering records to workers, and record why for ``health``.
 
         After a failure the program has one session timeout to commit, seek or read again. Then the
-        partitions go to other members, as they would if the process had hung.
+        partitions go to other members, as they would if the process had hung. A cancellation or
+        Ctrl-C is deliberate, so the member keeps its partitions.
         """
+        self._core.stopped = self.is_run_stopped = False
         self.work(parallel=False)
         self.status.retrying = 0
         if failure is None:
             self.status.ended = "stopped", "the workers were stopped"
         else:
             self.status.ended = "failed", describe_error(failure)
+        if isinstance(failure, Exception):
             self.membership.release_at = now + self.membership.session_s
 
     def fence_workers(self) -> None:
@@ -751,22 +764,11 @@ class GroupCore:
             self.hazards.report(Hazard.FOREIGN_COMMIT)
         elif sys.exception() is not None and self.has_unfinished():
             self.hazards.report(Hazard.COMMIT_IN_ERROR)
-        elif self.loop is None:
-            self.check_loop()
-
-    def _unreached(self) -> dict[Claim, int]:
-        """Each partition's first offset that the running loop over a poll has yet to yield."""
-        stops: dict[Claim, int] = {}
-        if self._polled is not None and self.loop is not None:
-            claims: dict[tuple[str, int], Claim]
-            claims = {span.claim.where: span.claim for span in self._in_progress}
-            for record in self._polled.skipped(with_current=False):
-                if (claim := claims.get(_partition(record))) is not None:
-                    stops[claim] = min(record.offset, stops.get(claim, record.offset))
-        return stops
+        else:
+            self.check_loop(Hazard.LOOP_LEFT if self.loop is None else Hazard.COMMIT_IN_LOOP)
 
     def commit_all(self, deadline: float, *, in_call: bool = False) -> Operation[None]:
-        """Mark all delivered records as done, up to the position of a running loop, and commit.
+        """Mark all delivered records as done, and commit.
 
         Args:
             deadline: when to give up, in seconds.
@@ -789,7 +791,7 @@ class GroupCore:
         if self.membership.parallel:
             uncommitted = []  # records queued for workers were never delivered to the caller
         else:
-            stops = self._undelivered() if in_call or self.is_delivering else self._unreached()
+            stops = self._undelivered() if in_call or self.is_delivering else {}
             for claim in self.membership.active_claims():
                 progress = claim.progress
                 stop = min(stops.get(claim, progress.delivered_to), progress.delivered_to)

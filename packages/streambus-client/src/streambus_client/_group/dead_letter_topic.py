@@ -11,18 +11,19 @@ from streambus_client.errors import ClientError, TopicNotFoundError
 from streambus_protocol import DescribeTopicsRequest
 
 if TYPE_CHECKING:
+    from streambus_client._group.options import RunOptions
     from streambus_client._network.operations import Operation, Session
 
 _RETRY_S = 0.1
 
 
-def check_dead_letter_topic(session: Session, topic: str | None) -> Operation[bool]:
+def check_dead_letter_topic(session: Session, options: RunOptions) -> Operation[bool]:
     """Check the topic, if there is one; False if the brokers cannot tell yet.
 
     Raises:
-        ClientError: the topic does not exist, or the consumer has no access to it.
+        ClientError: the topic is missing or inaccessible, and the options do not allow that.
     """
-    if topic is None:
+    if (topic := options.dead_letters) is None:
         return True
     deadline = session.clock() + FAILOVER_S
     try:
@@ -32,6 +33,9 @@ def check_dead_letter_topic(session: Session, topic: str | None) -> Operation[bo
             session.cluster.prefer_controller()
             yield from partition_count(session, topic, deadline)
     except ClientError as error:
+        if options.allows_missing_topic:
+            session.warn(f"cannot use the dead letter topic {topic!r} yet: {error}")
+            return True
         if not error.retriable:
             error.add_note(f"dead_letters names the topic {topic!r}")
             raise

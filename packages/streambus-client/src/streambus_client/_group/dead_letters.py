@@ -39,7 +39,7 @@ def dead_letter_options() -> ProducerOptions:
     """The producer options for dead letters."""
     return ProducerOptions.make(
         acks="all",
-        compression="zstd",
+        compression="none",
         partitioner="xxhash",
         linger_ms=0,
         batch_bytes_max=512 * 1024,

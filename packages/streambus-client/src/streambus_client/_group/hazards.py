@@ -42,6 +42,11 @@ class Hazard(Enum):
         "`commit` was called by a thread or task that did not read the records. It commits all"
         " delivered records, also those still being processed. Call `done(record)` instead"
     )
+    COMMIT_IN_LOOP = (
+        "`commit` was called inside a loop over the result of `poll`. It also commits the records"
+        " that the loop has not reached, so a crash loses them. Call `done(record)` instead, commit"
+        " after the loop, or iterate over the consumer"
+    )
     COMMIT_IN_ERROR = (
         "`commit` was called while an exception was being handled, so it also commits the records"
         " that failed. Closing commits the processed records; to skip one, call `done(record)`"

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from xxhash import xxh3_128_digest
 
 from streambus_client._types import TopicPartition
-from streambus_protocol import HEADERS_MAX
+from streambus_protocol import HEADERS_MAX, Codec
 
 if TYPE_CHECKING:
     from streambus_client._types import Record
@@ -30,11 +30,12 @@ _POINTER_KEY_BYTES_MAX = 1024
 
 
 class Content(NamedTuple):
-    """The parts of a record that its producer supplies."""
+    """The parts of a record that its producer supplies, and the codec to write it with."""
 
     key: bytes | None
     value: bytes | None
     headers: tuple[tuple[str, bytes | None], ...]
+    codec: int = int(Codec.NONE)
 
 
 class DeadLetter(NamedTuple):
@@ -75,7 +76,14 @@ def letter_forms(record: Record, group: str, attempts: int, error: BaseException
         key = xxh3_128_digest(key)
     # The value is not None, which a compacted topic would treat as a tombstone.
     pointer = Content(key, b"", (*details, (_POINTER, value_digest(record))))
-    return [whole, pointer] if len(whole.headers) <= HEADERS_MAX else [pointer]
+    return [*_encodings(whole), pointer]
+
+
+def _encodings(content: Content) -> list[Content]:
+    """The ways to write a record. Compression comes last: some Kafka consumers lack zstd."""
+    if len(content.headers) > HEADERS_MAX:
+        return []
+    return [content, content._replace(codec=int(Codec.ZSTD))]
 
 
 def value_digest(record: Record) -> bytes:
@@ -110,4 +118,4 @@ def replay_forms(original: Content, group: str, timestamp_ms: int | None) -> lis
     if timestamp_ms is not None and all(name != _REPLAY_TIMESTAMP for name, _ in headers):
         headers.append((_REPLAY_TIMESTAMP, b"%d" % timestamp_ms))
     marked = original._replace(headers=(*headers, (_REPLAY_GROUP, group.encode())))
-    return [form for form in (marked, original) if len(form.headers) <= HEADERS_MAX]
+    return [*_encodings(marked), *_encodings(original)]

@@ -144,6 +144,7 @@ class RunOptions:
     batch_size: int | None = None
     batch_wait_ms: float = 0
     max_records: int = 1
+    allows_missing_topic: bool = False  # whether the dead letter topic may be created later
 
     def __post_init__(self) -> None:
         self.max_records = validate_int("max_records", self.max_records, 1, _BATCH_SIZE_MAX)

@@ -151,6 +151,10 @@ class TransactionCore:
         if self._has_id() and self._session.cluster.leader(where) is not None:
             self._allocate_id()  # needs no request
 
+    def set_codec(self, codec: int) -> None:
+        """Choose the compression of the batches that are not encoded yet."""
+        self._core.options = replace(self._core.options, codec=codec)
+
     def _has_id(self) -> bool:
         return self._producer_id is not None and self._count < TRANSACTIONS_PER_PRODUCER
 

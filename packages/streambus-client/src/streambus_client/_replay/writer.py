@@ -26,7 +26,6 @@ from streambus_protocol import (
     ACKS_ALL,
     TRANSACTIONS_PER_PRODUCER,
     BatchFlags,
-    Codec,
     EndTransactionRequest,
     ErrorCode,
     ProducePartition,
@@ -172,7 +171,7 @@ class ReplayWriter:
             [each.key for each in contents],
             base_timestamp_ms=self._now_ms(),  # retention could delete an old timestamp at once
             flat_headers=[flatten_headers(each.headers) or None for each in contents],
-            codec=Codec.ZSTD,
+            codec=max(each.codec for each in contents),
             flags=BatchFlags.TRANSACTIONAL,
             producer=ProducerStamp(transaction, 0, 0),
         )
