@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 import anyio
 import pytest
 
-from streambus_client import Admin
+from streambus_client import Admin, AsyncConsumer, AsyncProducer
 from streambus_client.errors import BrokerUnreachableError, ClientError, TopicExistsError
 from tests.client.both import ClientFactory, maybe_await, run_on
 from tests.client.producer.test_transactions import block
@@ -161,3 +161,25 @@ def test_a_topic_is_created_if_there_is_none(address: str) -> None:
             admin.create_topic("once")
         assert [health.circuit for health in admin.health()] == ["closed"]
         admin.delete_topic("once")
+
+
+@pytest.mark.parametrize("name", ["asyncio", "trio"])
+@pytest.mark.parametrize("in_group", [False, True])
+def test_health_of_async_clients_works_outside_their_loop(name, in_group, address, new_topic):
+    topic = new_topic()
+    producer = AsyncProducer(address)
+    consumer = AsyncConsumer(address, topic, group=topic if in_group else None, start="earliest")
+    assert producer.health().ok
+    assert consumer.health().partitions == ()
+
+    async def scenario():
+        async with producer, consumer:
+            await producer.send(topic, b"0")
+            assert await consumer.poll(timeout=60)
+            with anyio.fail_after(60):
+                for client in (producer, consumer):
+                    while not (await anyio.to_thread.run_sync(client.health)).ok:
+                        await anyio.sleep(0.02)
+
+    anyio.run(scenario, backend=name)
+    assert consumer.health().state == "stopped"

@@ -95,7 +95,7 @@ class CircuitBreakers:
     def states(self, now: float) -> tuple[BrokerCircuit, ...]:
         """The circuits of all failing brokers."""
         found = []
-        for address, circuit in sorted(self.failing.items()):
+        for address, circuit in sorted(self.failing.copy().items()):
             state = self.state(address, now)
             wait_s = max(circuit.until - now, 0.0)
             found.append(

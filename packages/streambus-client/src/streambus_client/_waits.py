@@ -44,7 +44,7 @@ class WaitTracker:
     """
 
     def __init__(self, clock: Callable[[], float], warn: Callable[[str], None]) -> None:
-        self._clock = clock
+        self.clock = clock
         self._warn = warn
         self._waits: dict[str, _Wait] = {}
 
@@ -61,7 +61,7 @@ class WaitTracker:
             reason: the failure.
             began: when the first attempt began; now by default.
         """
-        now = self._clock()
+        now = self.clock()
         wait = self._waits.get(what)
         if wait is None:
             wait = self._waits[what] = _Wait(now if began is None else began)
@@ -77,6 +77,6 @@ class WaitTracker:
 
     def all(self) -> tuple[Waiting, ...]:
         """All current waits, the longest first."""
-        now = self._clock()
-        waits = sorted(self._waits.items(), key=lambda item: item[1].began)
+        now = self.clock()
+        waits = sorted(self._waits.copy().items(), key=lambda item: item[1].began)
         return tuple(Waiting(what, wait.reason, now - wait.began) for what, wait in waits)

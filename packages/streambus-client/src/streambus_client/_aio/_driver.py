@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import logging
 import os
+import time
 import warnings
 from functools import partial
 from typing import TYPE_CHECKING, Any, NoReturn, Self, TypeVar
@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, NoReturn, Self, TypeVar
 import anyio
 
 from streambus_client._aio._pool import AsyncConnectionPool
-from streambus_client._aio._tasks import BackgroundTasks, current_loop, start_in_loop
+from streambus_client._aio._tasks import BackgroundTasks, current_clock, current_loop, start_in_loop
 from streambus_client._network.discovery import discover_brokers, knows_few_brokers
 from streambus_client._network.metadata import SMALL_CLUSTER_AGE_S_MAX
 from streambus_client._network.operations import Call, LeaderCheck, Operation, Parallel, Session
@@ -27,6 +27,14 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 _log = logging.getLogger("streambus_client")
+
+
+def _time_before_first_use() -> float:
+    """The clock of a client that has no event loop yet; ``health`` may read it outside any loop."""
+    try:
+        return anyio.current_time()
+    except RuntimeError:
+        return time.monotonic()
 
 
 class AsyncRunner:
@@ -65,8 +73,7 @@ class AsyncRunner:
         loop = current_loop()
         if self.home is None:
             self.home, self.pid = loop, os.getpid()
-            if isinstance(loop, asyncio.AbstractEventLoop):  # the clock is read twice per record
-                self._session.clock = loop.time
+            self._session.use_clock(current_clock())
         elif self.pid != os.getpid():
             raise OtherProcessError(
                 f"this {self._name} was opened before the fork: open one in each process"
@@ -154,7 +161,7 @@ class AsyncClient:
     """
 
     def __init__(self, options: ClientOptions) -> None:
-        self._session = Session(options, anyio.current_time, _log.warning)
+        self._session = Session(options, _time_before_first_use, _log.warning)
         self._tasks = BackgroundTasks()
         self._pool = AsyncConnectionPool(self._session, self._tasks)
         self._runner = AsyncRunner(type(self).__name__, self._session, self._pool, self._tasks)

@@ -35,6 +35,16 @@ def current_loop() -> object:
         return trio.lowlevel.current_trio_token()
 
 
+def current_clock() -> Callable[[], float]:
+    """The running event loop's clock, which any thread may read."""
+    try:
+        return asyncio.get_running_loop().time
+    except RuntimeError:
+        import trio
+
+        return trio.lowlevel.current_clock().current_time
+
+
 def start_in_loop(loop: Any, function: Callable[[], Coroutine[Any, Any, None]]) -> None:
     """Start a task on a loop from ``current_loop``. Safe from any thread or finalizer."""
     tasks = BackgroundTasks()

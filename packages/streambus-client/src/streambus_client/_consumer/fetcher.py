@@ -232,7 +232,7 @@ class Fetcher(FetchBuffer):
         return sorted(
             {
                 reader.where.topic
-                for reader in self._readers.values()
+                for reader in list(self._readers.values())  # `health` may run in another thread
                 if reader.blocked_until <= now and cluster.leader(reader.where) is None
             }
         )

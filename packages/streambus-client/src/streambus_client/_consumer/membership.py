@@ -394,7 +394,7 @@ class Membership:
 
     def active_claims(self) -> list[Claim]:
         """The assigned partitions that may have unfinished records or uncommitted progress."""
-        return list(filter(None, map(self.claims.get, self._touched)))
+        return list(filter(None, map(self.claims.get, list(self._touched))))
 
     def gained(self) -> list[Claim]:
         """The newly assigned partitions that have not been reported to the application yet."""
@@ -461,7 +461,7 @@ class Membership:
         oldest = (
             (began_s, BusyRange(*claim.where, offset, offset + 1))
             for claim in self.active_claims()
-            for offset, began_s in islice(claim.worker_start_times.items(), 1)
+            for offset, began_s in islice(claim.worker_start_times.copy().items(), 1)
         )
         return min(oldest, default=None)
 

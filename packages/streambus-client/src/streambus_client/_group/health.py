@@ -1,4 +1,8 @@
-"""Derives a consumer's health from its state. Pure."""
+"""Derives a consumer's health from its state. Pure.
+
+Any thread may call these functions while the consumer runs. So they, and the methods that they
+call, change nothing and iterate only over copies.
+"""
 
 from __future__ import annotations
 
@@ -45,15 +49,15 @@ def describe_error(error: BaseException) -> str:
 def member_health(membership: Membership, status: HandlerStatus, now: float) -> ConsumerHealth:
     """The health of a group member."""
     busy_s = membership.busy_s(now)
-    partitions = [where for where in membership.claims if membership.readable_claim(where)]
+    partitions = [where for where in list(membership.claims) if membership.readable_claim(where)]
     state, reason = "reading", ""
-    if status.ended is not None:
-        state, reason = status.ended
+    if (ended := status.ended) is not None:
+        state, reason = ended
     elif not membership.topics:
         state, reason = "joining", "no topics are subscribed: call subscribe()"
-    elif membership.problem is not None:
+    elif (problem := membership.problem) is not None:
         state = "cut off" if membership.joined else "joining"
-        reason = membership.problem
+        reason = problem
     elif busy_s >= STALLED_S:
         state = "stalled"
         reason = f"the application has been processing one record for {busy_s:.0f} s"

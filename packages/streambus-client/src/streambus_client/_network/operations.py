@@ -227,8 +227,12 @@ class Session:
         self.auto_create_topics = False
         self.attempt_s = FAILOVER_S
 
+    def use_clock(self, clock: Callable[[], float]) -> None:
+        """Replace the clock with another that shows the same time."""
+        self.clock = self.waits.clock = clock
+
     def health(self, buffered_bytes: int = 0) -> ClientHealth:
-        """The client's view of its brokers' health."""
+        """The client's view of its brokers' health. Safe from any thread."""
         return ClientHealth(self.circuits.states(self.clock()), self.waits.all(), buffered_bytes)
 
     def backoff(self) -> Backoff:
