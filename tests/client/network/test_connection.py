@@ -91,7 +91,9 @@ def test_unsupported_api_is_reported() -> None:
     core = ConnectionCore("here:1", "me", None)
     core.handshake()
     core.receive(greeting(apis=(ApiRange(ApiKey.METADATA, 0, 0),)))
-    with pytest.raises(ProtocolViolationError, match="FETCH"):
+    with pytest.raises(
+        ProtocolViolationError, match="does not support this client's FETCH request"
+    ):
         core.version(ApiKey.FETCH)
 
 

@@ -120,7 +120,10 @@ class ConnectionCore:
         try:
             return version_for(self._versions, key)
         except UnsupportedVersionError as error:
-            raise ProtocolViolationError(f"{self.address}: {error}") from error
+            raise ProtocolViolationError(
+                f"the broker at {self.address} does not support this client's {key.name} request:"
+                " upgrade the broker, or the client if it is older"
+            ) from error
 
     def next_id(self) -> int:
         """A correlation id that no request in flight has."""
