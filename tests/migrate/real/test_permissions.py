@@ -28,6 +28,7 @@ from streambus_protocol.kafka.messages import (
     describe_client_quotas,
     describe_configs,
     describe_groups,
+    fetch,
     find_coordinator,
     incremental_alter_configs,
     init_producer_id,
@@ -114,6 +115,13 @@ class Client(AclClient):
         offsets = offset_commit.OffsetCommitRequestTopic(topic, partitions=(partition,))
         return self.ask(offset_commit.OffsetCommitRequest(group, topics=(offsets,)), 8)
 
+    def read(self, topic):
+        """Fetch one batch. Kafka answers a throttled fetch without any topic."""
+        wanted = fetch.FetchTopic(topic, partitions=(fetch.FetchPartition(partition_max_bytes=1),))
+        while not (response := self.ask(fetch.FetchRequest(topics=(wanted,)), 12)).responses:
+            assert response.throttle_time_ms > 0
+        return response.responses[0].partitions[0]
+
     def write(self, topic, value=b"v"):
         now_ms = int(time.time() * 1000)
         return self.produce(topic, kafka.encode_record_batch([value], base_timestamp_ms=now_ms))
@@ -139,7 +147,7 @@ def logged_in(address, user):
 
 def topic_attempts(client, topic):
     ask, configs = client.ask, incremental_alter_configs
-    yield "read", client.fetch(topic, wait_ms=0)
+    yield "read", client.read(topic)
     yield "write", client.write(topic)
     yield "commit", client.commit("billing", topic)
     named = metadata.MetadataRequestTopic(name=topic)
