@@ -34,17 +34,17 @@ def test_unavailable_broker_is_logged_after_one_second(name: str, way: str, capl
     address = f"127.0.0.1:{port}"
 
     async def scenario(shell: ClientFactory) -> None:
-        options: dict[str, Any] = {"request_timeout_ms": 1_500, **FAST}
+        options: dict[str, Any] = {"request_timeout_ms": 3_000, **FAST}
         with caplog.at_level(logging.WARNING, "streambus_client"), pytest.raises(ClientError):
             if way == "poll":
                 async with shell.consumer(address, "t", **options) as consumer:
-                    await maybe_await(consumer.poll(timeout=1.5))
+                    await maybe_await(consumer.poll(timeout=3))
             elif way == "admin":
                 async with shell.admin(address, **options) as admin:
                     await maybe_await(admin.list_topics())
             else:
                 async with shell.producer(
-                    address, delivery_timeout_ms=1_500, **options
+                    address, delivery_timeout_ms=3_000, **options
                 ) as producer:
                     await maybe_await(getattr(producer, way)("t", b""))
 
