@@ -150,8 +150,8 @@ class Registry:
             patient: Wait up to `CATCH_UP_S` even if this broker knows no controller.
         """
         quorum = self._quorum
-        if quorum.is_sole_voter:
-            return True
+        if quorum.is_sole_voter:  # it accepts requests before it has replayed its log
+            return self.node.is_caught_up or await quorum.catch_up(CATCH_UP_S)
         return (patient or quorum.has_quorum) and await quorum.catch_up(CATCH_UP_S)
 
     # --- reading ---------------------------------------------------------------------------------
