@@ -83,7 +83,6 @@ SENTENCES = {
 
     def __iter__''',
         "__anext__": "__next__",
-        "await anext(": "next(",
         "had never been taken.\n": f"had never been taken.\n\n{GENERATED}",
         '_run_shared(("schema", schema_id), lambda: self._run(fetch()))': "_run(fetch())",
     },

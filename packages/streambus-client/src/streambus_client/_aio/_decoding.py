@@ -120,13 +120,19 @@ class AsyncDecodedBatches:
         return self
 
     async def __anext__(self) -> RecordColumns[Any, Any]:
-        while True:
-            try:
-                columns = await anext(self._batches)
-            except StopAsyncIteration:
-                self._client._on_loop_end()
-                raise
-            if self._client._decoder is None:
-                return columns
-            if records := await self._client._decode_taken(list(columns.records())):
-                return columns_of(records)
+        client, columns, records = self._client, None, None
+        try:
+            async for columns in self._batches:
+                if client._decoder is None:
+                    return columns
+                records = list(columns.records())
+                if await client._decode_taken(records):
+                    return columns_of(records)
+                columns = records = None  # they are unread already
+        except BaseException as error:
+            if columns is not None and records != [] and not isinstance(error, DecodeError):
+                raw = list(columns.records())  # a signal handler raised the error
+                client._unread(raw[: len(records or raw)])
+            raise
+        client._on_loop_end()
+        raise StopAsyncIteration

@@ -10,6 +10,7 @@ from __future__ import annotations
 import math
 import time
 from functools import partial
+from operator import itemgetter
 from threading import get_ident
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -168,10 +169,10 @@ class FetchingClient(DecodingClient):
                 self._in_call = False
                 if run is None:
                     break
-                for record in run if self._decoder is None else self._decode_run(run):
-                    yield record
-                    if core.stopped:
-                        break
+                # No Python code, and so no signal handler, runs between taking and yielding.
+                until_stopped = iter(partial(getattr, core, "stopped"), True)
+                run = map(itemgetter(1), zip(until_stopped, run, strict=False))
+                yield from run if self._decoder is None else self._decode_run(run)
         self._on_loop_end()
 
     def _decode_run(self, run: Iterator[Record]) -> Iterator[Record[Any, Any]]:

@@ -126,13 +126,19 @@ class DecodedBatches:
         return self
 
     def __next__(self) -> RecordColumns[Any, Any]:
-        while True:
-            try:
-                columns = next(self._batches)
-            except StopIteration:
-                self._client._on_loop_end()
-                raise
-            if self._client._decoder is None:
-                return columns
-            if records := self._client._decode_taken(list(columns.records())):
-                return columns_of(records)
+        client, columns, records = self._client, None, None
+        try:
+            for columns in self._batches:
+                if client._decoder is None:
+                    return columns
+                records = list(columns.records())
+                if client._decode_taken(records):
+                    return columns_of(records)
+                columns = records = None  # they are unread already
+        except BaseException as error:
+            if columns is not None and records != [] and not isinstance(error, DecodeError):
+                raw = list(columns.records())  # a signal handler raised the error
+                client._unread(raw[: len(records or raw)])
+            raise
+        client._on_loop_end()
+        raise StopIteration
