@@ -10,6 +10,7 @@ from streambus_broker import EmbeddedBroker
 # Imported first, because on Linux they need the names that are removed below.
 LIKE_WINDOWS = """
 import asyncio, os, select, shutil, signal, socket, subprocess, sys, tempfile, uuid
+import numpy
 for module, names in {
     os: "fork register_at_fork sched_getaffinity getuid geteuid getpgid killpg pread pwrite uname"
         " fchmod fchown O_CLOEXEC O_DIRECTORY O_NOFOLLOW O_NONBLOCK",

@@ -144,7 +144,7 @@ def test_a_profile_with_a_password_is_read_for_each_login(world: World, tmp_path
 
 
 def test_incomplete_credentials_are_refused_immediately() -> None:
-    for rest in ({"user": "ann"}, {"password": "x"}, {"certificate": "c"}, {"key": "k"}):
+    for rest in ({"user": "ann"}, {"password": "x"}, {"key": "k"}, {"key_password": "p"}):
         with pytest.raises(InvalidArgumentError, match="security needs both"):
             Security("ca.crt", **rest)
 

@@ -118,7 +118,7 @@ def test_invalid_declarations(declare, message):
 
 def test_a_missing_library_names_its_extra(monkeypatch):
     monkeypatch.setitem(sys.modules, "fastavro", None)
-    with pytest.raises(InvalidArgumentError, match=r"streambus-client\[avro\].*install fastavro"):
+    with pytest.raises(InvalidArgumentError, match=r"streambus-client\[avro\].*install 'fastavro"):
         Avro(Order)
 
 

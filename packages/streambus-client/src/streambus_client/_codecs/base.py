@@ -92,6 +92,15 @@ def check_instance(value: object, expected: type) -> None:
         raise TypeError(f"expected {expected.__name__}, got {type(value).__name__}")
 
 
+_REQUIREMENTS = {
+    "arrow": "'pyarrow>=21'",
+    "avro": "'fastavro>=1.10,<2' 'msgspec>=0.19,<1'",
+    "msgspec": "'msgspec>=0.19,<1'",
+    "protobuf": "'protobuf>=5.26'",
+    "pydantic": "'pydantic>=2.10,<3'",
+}
+
+
 def import_extra(module: str, extra: str, user: str) -> Any:
     """Import an optional library.
 
@@ -101,6 +110,7 @@ def import_extra(module: str, extra: str, user: str) -> Any:
     try:
         return import_module(module)
     except ImportError as error:
-        library = module.removeprefix("google.").partition(".")[0]
-        problem = f"needs the extra streambus-client[{extra}]; run: pip install {library}"
+        problem = (
+            f"needs the extra streambus-client[{extra}]; run: pip install {_REQUIREMENTS[extra]}"
+        )
         raise InvalidArgumentError(user, problem) from error
