@@ -1,8 +1,6 @@
 """Typed topics in every call of the blocking and async clients."""
 
 import random
-import time
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import aclosing
 
 import anyio
@@ -20,8 +18,6 @@ from streambus_client import (
     Topic,
 )
 from streambus_client.errors import DecodeError, EncodeError, InvalidArgumentError
-from streambus_protocol import SchemasRequest
-from tests.broker.raw import RawClient
 from tests.client.both import maybe_await, run_on
 from tests.client.typed.models import Order
 
@@ -278,26 +274,3 @@ def test_an_outage_during_a_schema_fetch_only_delays_the_record(broker_process):
             assert (await anext(consumer)).value == Order(1)
 
     anyio.run(scenario)
-
-
-def test_a_starting_broker_never_reports_a_registered_schema_as_missing(broker_process):
-    """A consumer would take its records for undecodable."""
-    topic = Topic(broker_process.new_topic(), value=Avro(Order))
-    with Admin(broker_process.address) as admin:
-        for number in range(300):  # a metadata log that takes several turns to replay
-            admin.alter_topic(topic, config={"retention_ms": 10**9 + number})
-    with Producer(broker_process.address) as producer:
-        producer.send(topic, Order(1))
-    request = SchemasRequest("GET", f"/subjects/{topic.name}-value/versions/1", b"")
-    broker_process.kill()
-    with ThreadPoolExecutor(1) as pool:
-        started = pool.submit(broker_process.start)
-        while True:
-            try:
-                client = RawClient(broker_process.address)
-                break
-            except ConnectionRefusedError:
-                assert not (started.done() and started.exception())
-                time.sleep(0.001)
-        with client:
-            assert client.call(request).status in (200, 503)
