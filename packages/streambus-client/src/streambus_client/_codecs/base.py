@@ -96,6 +96,7 @@ _REQUIREMENTS = {
     "arrow": "'pyarrow>=21'",
     "avro": "'fastavro>=1.10,<2' 'msgspec>=0.19,<1'",
     "msgspec": "'msgspec>=0.19,<1'",
+    "pandas": "'pandas>=2.2' 'pyarrow>=21'",
     "protobuf": "'protobuf>=5.26'",
     "pydantic": "'pydantic>=2.10,<3'",
 }

@@ -49,9 +49,9 @@ class TopicRows:
 
         The columns have Arrow types, so that a null does not turn integers into floats.
         """
-        import pandas as pd
         import pyarrow as pa
 
+        pd = import_extra("pandas", "pandas", "to_pandas")
         table = pa.Table.from_batches(self._scan.batches(), self.schema)
         return table.to_pandas(types_mapper=pd.ArrowDtype)
 
