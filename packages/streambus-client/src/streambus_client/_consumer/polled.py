@@ -55,7 +55,7 @@ class PolledRecords(list[Record]):
     _was_exhausted = False
 
     def skipped(self, *, with_current: bool) -> list[Record]:
-        """The records that the last loop did not reach, optionally with the one that it was at."""
+        """Return the records after the last loop's current record; optionally that record too."""
         count = self._skipped_count if self.loop is None else length_hint(self.loop.cursor)
         if count is None:
             return []

@@ -25,7 +25,7 @@ def log_verdict(verdict: Verdict, error: Exception) -> None:
 
 
 def log_failed_run(group: str, error: BaseException | None) -> None:
-    """Log the error that ended a run, if any, because nobody may be waiting for its result."""
+    """Log the error that ended a run, if any, because the application may never await the run."""
     if isinstance(error, Exception):
         _log.error("the workers of group %r have failed", group, exc_info=error)
 
