@@ -81,8 +81,6 @@ def _message_paths(
 
 def _zigzag(number: int) -> bytes:
     """Encode a non-negative number as a zigzag varint."""
-    encoded, rest = bytearray(), number << 1
-    while rest > 0x7F:
-        encoded.append(rest & 0x7F | 0x80)
-        rest >>= 7
-    return bytes((*encoded, rest))
+    from streambus_protocol.kafka import write_varint  # slow to import
+
+    return write_varint(number << 1)

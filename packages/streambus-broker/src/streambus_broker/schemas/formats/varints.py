@@ -5,8 +5,6 @@ from __future__ import annotations
 
 def zigzag_varint(number: int) -> bytes:
     """Encode a signed 64-bit integer."""
-    left, encoded = number << 1 ^ number >> 63, bytearray()
-    while left >= 0x80:
-        encoded.append(left & 0x7F | 0x80)
-        left >>= 7
-    return bytes([*encoded, left])
+    from streambus_protocol.kafka import write_varint  # most schema workers never encode
+
+    return write_varint(number << 1 ^ number >> 63)
