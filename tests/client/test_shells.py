@@ -10,6 +10,7 @@ from contextlib import aclosing
 from datetime import UTC, datetime
 from typing import Any
 
+import anyio
 import pytest
 
 from streambus_client import RecordRange, Timestamp, TopicPartition
@@ -25,6 +26,7 @@ from streambus_client.errors import (
     TopicNotFoundError,
 )
 from tests.client.both import SHELLS, ClientFactory, maybe_await, run_on
+from tests.client.stage import until
 
 pytestmark = pytest.mark.parametrize("name", SHELLS)
 
@@ -117,17 +119,15 @@ def test_columns_are_submitted_and_come_back_as_columns(
             for before, after in itertools.pairwise(runs):
                 assert after.first_offset == before.first_offset + before.record_count
         seen: list[bytes] = []
-        async with (
-            shell.consumer(address, topic, start="earliest") as consumer,
-            aclosing(shell.iterate(consumer.batches(timeout=0.5))) as batches,
-        ):
-            async for columns in batches:
+        async with shell.consumer(address, topic, start="earliest") as consumer:
+            async for columns in shell.iterate(consumer.batches(timeout=30, until="end")):
                 assert list(columns.offsets) == list(
                     range(len(seen), len(seen) + len(columns.values))
                 )
                 assert set(columns.timestamps_ms) == {77}
                 assert set(columns.keys) == {None}
                 seen += columns.values
+            assert not [each async for each in shell.iterate(consumer.batches(timeout=0.05))]
         assert seen == values
 
     run_on(name, scenario)
@@ -179,7 +179,7 @@ def test_starts_seeks_and_positions(name: str, address: str, new_topic: NewTopic
 
     async def first_of(shell: ClientFactory, start: Any) -> int:
         async with shell.consumer(address, topic, start=start) as consumer:
-            return int((await maybe_await(consumer.poll(max_records=1)))[0].offset)
+            return int((await maybe_await(consumer.poll(1, timeout=30)))[0].offset)
 
     async def scenario(shell: ClientFactory) -> None:
         async with shell.producer(address, acks=1) as producer:
@@ -201,7 +201,7 @@ def test_starts_seeks_and_positions(name: str, address: str, new_topic: NewTopic
                 assert await maybe_await(consumer.positions()) == {where: 8}
                 assert [record.offset for record in await drain(consumer, 3)] == [8, 9, 10]
                 await maybe_await(consumer.seek(topic, 0, "earliest"))
-                assert len(await maybe_await(consumer.poll(max_records=2))) == 2
+                assert len(await maybe_await(consumer.poll(2, timeout=30))) == 2
                 assert await maybe_await(consumer.positions()) == {where: 2}
 
     run_on(name, scenario)
@@ -227,7 +227,7 @@ def test_resumed_iteration_loses_nothing(name: str, address: str, new_topic: New
                         }
                         if len(seen) % 10 == 0:
                             break
-            seen += [record.offset for record in await maybe_await(consumer.poll(max_records=7))]
+            seen += [record.offset for record in await maybe_await(consumer.poll(7, timeout=30))]
             async with aclosing(shell.iterate(consumer.batches())) as batches:
                 async for columns in batches:
                     seen += columns.offsets
@@ -489,26 +489,45 @@ def test_block_left_by_an_error_still_delivers(
     run_on(name, scenario)
 
 
-def test_done_callback_is_called_with_the_future(
-    name: str, address: str, new_topic: NewTopic
+@pytest.mark.parametrize("is_done", [False, True], ids=["pending", "done"])
+def test_done_callback_is_called_with_the_future_and_its_error_is_logged(
+    name: str, is_done: bool, address: str, new_topic: NewTopic, caplog: pytest.LogCaptureFixture
 ) -> None:
     topic = new_topic()
 
-    def bad(_: object) -> None:
-        raise ZeroDivisionError
-
     async def scenario(shell: ClientFactory) -> None:
         called: list[Any] = []
-        async with shell.producer(address, acks=1) as producer:
+        async with shell.producer(address, acks=1, linger_ms=60_000) as producer:
             future = await maybe_await(producer.submit(topic, b"1"))
-            future.add_done_callback(bad)
+            if is_done:
+                await maybe_await(producer.flush())
+            assert future.done() == is_done
+            future.add_done_callback(lambda _: 1 / 0)
             future.add_done_callback(called.append)
+            assert called == ([future] if is_done else [])
             await maybe_await(producer.flush())
-            assert (
-                await maybe_await((await maybe_await(producer.submit(topic, b"2"))).result())
-            ).offset == 1
+            with anyio.fail_after(30):
+                await until(lambda: called)  # `flush` does not wait for callbacks
+            assert (await maybe_await(producer.send(topic, b"2"))).offset == 1
         assert called == [future]
-        future.add_done_callback(called.append)
-        assert called == [future, future]
+
+    run_on(name, scenario)
+    [logged] = [each for each in caplog.records if "done callback" in each.message]
+    assert "ZeroDivisionError" in str(logged.exc_info)
+
+
+def test_flush_does_not_raise_a_failure_that_a_late_callback_received(
+    name: str, address: str, new_topic: NewTopic
+) -> None:
+    topic = new_topic(max_message_bytes=2000)
+
+    async def scenario(shell: ClientFactory) -> None:
+        async with shell.producer(address, acks=1) as producer:
+            future = await maybe_await(producer.submit(topic, b"x" * 3000))
+            with anyio.fail_after(30):
+                await until(future.done)
+            future.add_done_callback(lambda _: None)
+            await maybe_await(producer.flush())
+            assert isinstance(await maybe_await(future.exception()), RecordTooLargeError)
 
     run_on(name, scenario)

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 import anyio
 
 from streambus_client._arguments import check_function, validate_timeout
+from streambus_client._callbacks import run_callbacks
 from streambus_client._producer.outcome import Submitted, ranges_of
 
 if TYPE_CHECKING:
@@ -59,7 +60,7 @@ class AsyncSendFuture(Submitted):
     def add_done_callback(self, callback: Callable[[AsyncSendFuture], object]) -> None:
         """Call ``callback`` with this future on completion; immediately if already complete.
 
-        A callback must neither block nor raise.
+        A callback must not block. An ``Exception`` that it raises is logged and ignored.
 
         Raises:
             InvalidArgumentError: the callback is not a plain function.
@@ -69,8 +70,7 @@ class AsyncSendFuture(Submitted):
         def call() -> None:
             callback(self)
 
-        self._outcome.observed = True
-        self._outcome.when_done(call)
+        run_callbacks(self._outcome.when_done(call))
 
 
 class AsyncSendManyFuture:

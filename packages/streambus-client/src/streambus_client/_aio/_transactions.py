@@ -15,6 +15,7 @@ from streambus_client._aio._callers import counted
 from streambus_client._aio._member import AsyncMemberClient
 from streambus_client._aio._producer_io import AsyncSendingClient
 from streambus_client._aio._signal import Signal
+from streambus_client._callbacks import run_callbacks
 from streambus_client._group.dead_letters import (
     REASSIGNMENT_ERRORS,
     DeadLetterInput,
@@ -114,8 +115,7 @@ class AsyncTransactionClient(AsyncSendingClient):
         callbacks = self._core.abandon(TransactionStateError("the transaction was aborted"))
         self._background.done.notify()
         self._background.space_available.notify()
-        for callback in callbacks:
-            callback()
+        run_callbacks(callbacks)
         if self._closed:
             return
         try:

@@ -6,6 +6,7 @@ import time
 from typing import TYPE_CHECKING
 
 from streambus_client._arguments import check_function, validate_timeout
+from streambus_client._callbacks import run_callbacks
 from streambus_client._producer.outcome import Submitted, ranges_of
 
 if TYPE_CHECKING:
@@ -53,18 +54,15 @@ class SendFuture(Submitted):
         """Call ``callback`` with this future on completion, in the background thread.
 
         If the future is already complete, the callback runs immediately in this thread. A callback
-        must neither block nor raise.
+        must not block. An ``Exception`` that it raises is logged and ignored.
 
         Raises:
             InvalidArgumentError: the callback is not a plain function.
         """
         check_function("callback", callback)
         with self._ended.lock:
-            if not self._outcome.done:
-                self._outcome.observed = True
-                self._outcome.when_done(lambda: _ignore(callback(self)))
-                return
-        callback(self)
+            due = self._outcome.when_done(lambda: _ignore(callback(self)))
+        run_callbacks(due)
 
 
 class SendManyFuture:

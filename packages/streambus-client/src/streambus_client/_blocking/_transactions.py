@@ -15,6 +15,7 @@ from streambus_client._blocking._member import MemberClient
 from streambus_client._blocking._produce_exchange import ProduceExchange
 from streambus_client._blocking._producer_io import SendingClient
 from streambus_client._blocking._signal import Signal
+from streambus_client._callbacks import run_callbacks
 from streambus_client._group.dead_letters import (
     REASSIGNMENT_ERRORS,
     DeadLetterInput,
@@ -155,8 +156,7 @@ class TransactionClient(SendingClient):
         with self._lock:
             callbacks = self._core.abandon(TransactionStateError("the transaction was aborted"))
         self._background.batch_completed.notify()
-        for callback in callbacks:
-            callback()
+        run_callbacks(callbacks)
         with contextlib.suppress(ClientClosedError):  # closing aborts the transaction
             self._run(self.transactions.abort())
 

@@ -81,14 +81,18 @@ class Outcome:
         self._parts: tuple[Part, ...] = ()
         self._part_starts: tuple[int, ...] = ()  # each part's first index in this batch
 
-    def when_done(self, callback: Callable[[], None]) -> None:
-        """Call ``callback`` on completion; immediately if already complete."""
+    def when_done(self, callback: Callable[[], None]) -> list[Callable[[], None]]:
+        """Register a callback, which observes the result.
+
+        If the outcome is complete already, the callback is returned, to call without the lock.
+        """
+        self.observed = True
         if self.done:
-            callback()
-        elif self._callbacks is None:
-            self._callbacks = [callback]
-        else:
-            self._callbacks.append(callback)
+            return [callback]
+        if self._callbacks is None:
+            self._callbacks = []
+        self._callbacks.append(callback)
+        return []
 
     def resolve(self, base_offset: int) -> list[Callable[[], None]]:
         """Complete successfully. Returns callbacks to call without the lock."""
