@@ -26,6 +26,7 @@ from streambus_broker.schemas.permissions import Permissions
 from streambus_broker.security.principal import Principal
 from streambus_client import Admin, Producer
 from streambus_client.errors import NotAllowedError
+from streambus_protocol import AclBinding
 from streambus_protocol.kafka import KafkaErrorCode as Code
 from streambus_protocol.kafka.messages import (
     add_partitions_to_txn,
@@ -34,10 +35,17 @@ from streambus_protocol.kafka.messages import (
     delete_acls,
     delete_topics,
     describe_acls,
+    describe_configs,
+    describe_producers,
+    describe_topic_partitions,
     find_coordinator,
     init_producer_id,
+    list_offsets,
+    metadata,
+    offset_for_leader_epoch,
 )
 from tests.broker.conftest import config_for
+from tests.broker.kafka.test_kafka_grants import codes_of
 from tests.broker.secured import Certificates
 from tests.broker.security.test_grants import secured  # noqa: F401 - a fixture
 from tests.support.kafka_client import KafkaClient
@@ -310,6 +318,57 @@ def test_only_a_rule_for_the_offsets_topic_opens_it(secured: Secured, root) -> N
         root.add(*acls)
         assert root.listed() == acls
         assert bob.fetch(name).error_code != Code.TOPIC_AUTHORIZATION_FAILED
+
+
+def test_a_migrated_acl_for_the_offsets_topic_is_listed_and_deleted(secured: Secured, root):  # noqa: F811 - the fixture
+    rule = acl(READ, "__consumer_offsets")
+    secured.admin.alter_acls(add=[AclBinding(*rule)])
+    assert root.listed() == {rule}
+    assert root.remove(rule) == [rule]
+    assert not secured.admin.alter_acls()
+
+
+def descriptions(client, topic):
+    """Yield the name and the response of each request that describes a topic."""
+    pages, epochs = describe_topic_partitions, offset_for_leader_epoch
+    settings = describe_configs.DescribeConfigsResource(TOPIC, topic, None)
+    latest = list_offsets.ListOffsetsTopic(topic, (list_offsets.ListOffsetsPartition(0, -1, -1),))
+    epoch = epochs.OffsetForLeaderTopic(topic, (epochs.OffsetForLeaderPartition(0, -1, 0),))
+    producers = describe_producers.TopicRequest(topic, (0,))
+    for request, version in (
+        (metadata.MetadataRequest((metadata.MetadataRequestTopic(name=topic),), False), 9),
+        (pages.DescribeTopicPartitionsRequest((pages.TopicRequest(topic),)), 0),
+        (describe_configs.DescribeConfigsRequest((settings,)), 4),
+        (list_offsets.ListOffsetsRequest(-1, 0, (latest,)), 4),
+        (epochs.OffsetForLeaderEpochRequest(-1, (epoch,)), 4),
+        (describe_producers.DescribeProducersRequest((producers,)), 0),
+    ):
+        yield type(request).__name__, client.ask(request, version)
+
+
+def listings(client):
+    """Yield the name of each API that lists all topics, and the topics."""
+    for api, request, version in (
+        ("Metadata", metadata.MetadataRequest(None), 9),
+        ("DescribeTopicPartitions", describe_topic_partitions.DescribeTopicPartitionsRequest(), 0),
+    ):
+        yield api, {topic.name for topic in client.ask(request, version).topics}
+
+
+def test_only_native_clients_describe_the_offsets_topic_without_a_rule(secured: Secured, root):  # noqa: F811 - the fixture
+    name, denied = "__consumer_offsets", Code.TOPIC_AUTHORIZATION_FAILED
+    secured.grant("read t", "read group:g")
+    with (
+        KafkaClient(secured.kafka_address, secured.bob.context()) as bob,
+        Admin(secured.address, security=secured.bob) as native,
+    ):
+        wait_until(lambda: not bob.ask(find_coordinator.FindCoordinatorRequest("g"), 3).error_code)
+        assert native.describe_topic("__coordination").partitions
+        assert [api for api, each in descriptions(bob, name) if denied not in codes_of(each)] == []
+        assert [names for _, names in listings(bob)] == [{"t"}] * 2
+        root.add(acl(ALL, name))
+        assert [api for api, each in descriptions(bob, name) if denied in codes_of(each)] == []
+        assert [names for _, names in listings(bob)] == [{"t", name}] * 2
 
 
 def test_a_transaction_adds_only_topics_that_its_user_may_write(secured: Secured) -> None:  # noqa: F811 - the fixture

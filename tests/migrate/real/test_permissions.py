@@ -26,19 +26,17 @@ from streambus_protocol.kafka.messages import (
     delete_topics,
     describe_acls,
     describe_client_quotas,
-    describe_configs,
     describe_groups,
     fetch,
     find_coordinator,
     incremental_alter_configs,
     init_producer_id,
-    metadata,
     offset_commit,
     sasl_authenticate,
     sasl_handshake,
 )
 from tests.broker.conftest import config_for
-from tests.broker.kafka.test_kafka_acls import AclClient
+from tests.broker.kafka.test_kafka_acls import AclClient, descriptions, listings
 from tests.broker.kafka.test_kafka_grants import codes_of
 from tests.broker.kafka.test_kafka_quotas import QuotaClient
 from tests.broker.secured import Certificates
@@ -54,6 +52,7 @@ PASSWORD = "a-long-password"
 USERS = ("mover", "a@example.com", "CN=app,O=Shop", "system:serviceaccount:x:y", "ops", "nobody")
 _, READER, WRITER, REMOTE, OPERATOR, _ = USERS
 TOPICS = ("logs", "orders", "orders.secret")
+OFFSETS = a.OFFSETS_TOPIC
 _SETTINGS = """
 listeners=PLAINTEXT://127.0.0.1:{{port}},CONTROLLER://127.0.0.1:{{controller}},USERS://{address}
 advertised.listeners=PLAINTEXT://127.0.0.1:{{port}},USERS://{address}
@@ -98,8 +97,14 @@ ACLS = (
     acl(REMOTE, a.WRITE, "logs", host="127.0.0.2", permission=a.DENY),
     acl(REMOTE, a.READ, "orders", host="127.0.0.2"),
     acl(OPERATOR, a.ALL, a.CLUSTER_NAME, a.CLUSTER),
+    # The guide says that ClusterAction, the permission for replication, does not carry over.
+    acl(OPERATOR, a.CLUSTER_ACTION, a.CLUSTER_NAME, a.CLUSTER, permission=a.DENY),
     acl(OPERATOR, a.CREATE, "orders…", permission=a.DENY),
     acl(OPERATOR, a.DELETE, "*", a.GROUP),
+    acl(OPERATOR, a.DESCRIBE, OFFSETS),
+    acl(REMOTE, a.ALL, "__…"),
+    acl(REMOTE, a.DESCRIBE, OFFSETS, permission=a.DENY),
+    acl(REMOTE, a.READ, "billing", a.GROUP),
 )
 
 
@@ -150,10 +155,7 @@ def topic_attempts(client, topic):
     yield "read", client.read(topic)
     yield "write", client.write(topic)
     yield "commit", client.commit("billing", topic)
-    named = metadata.MetadataRequestTopic(name=topic)
-    yield "describe", ask(metadata.MetadataRequest((named,), False), 9)
-    resource = describe_configs.DescribeConfigsResource(2, topic, None)
-    yield "describe configs", ask(describe_configs.DescribeConfigsRequest((resource,)), 4)
+    yield from descriptions(client, topic)
     change = configs.AlterConfigsResource(2, topic, (configs.AlterableConfig("retention.ms", 1),))
     yield "alter configs", ask(configs.IncrementalAlterConfigsRequest((change,), True), 1)
     grown = create_partitions.CreatePartitionsTopic(topic, 2, None)
@@ -165,12 +167,13 @@ def topic_attempts(client, topic):
 
 
 def attempts(client, spare_topic):
-    for topic in TOPICS:
+    for topic in (*TOPICS, OFFSETS):
         for action, response in topic_attempts(client, topic):
             yield f"{action} {topic}", response
     quota = alter_client_quotas.RequestEntryData((alter_client_quotas.EntityData("user", "x"),))
     for request, version in (
         (delete_topics.DeleteTopicsRequest(topic_names=(spare_topic,), timeout_ms=30_000), 5),
+        (find_coordinator.FindCoordinatorRequest("billing"), 3),
         (describe_groups.DescribeGroupsRequest(("billing",)), 5),
         (delete_groups.DeleteGroupsRequest(("billing-old",)), 2),
         (init_producer_id.InitProducerIdRequest("payments", 30_000), 4),
@@ -191,6 +194,8 @@ def permissions(address, root):
             for action, response in attempts(client, f"orders.spare{number}"):
                 if not codes_of(response) & denials:
                     allowed.add((user, action))
+            for api, names in listings(client):
+                allowed |= {(user, f"{api} lists {each}") for each in names & {*TOPICS, OFFSETS}}
     return allowed
 
 
@@ -249,3 +254,5 @@ def test_each_user_has_the_same_permissions_after_the_migration(version, tmp_pat
         assert "Kafka sets super.users" in said["acls"]
     assert {(READER, "read orders"), (REMOTE, "write logs")} <= before
     assert before.isdisjoint({(READER, "read orders.secret"), ("mover", "write orders")})
+    listing = {user for user, action in before if action == f"Metadata lists {OFFSETS}"}
+    assert listing - {"mover"} == {READER, OPERATOR}

@@ -15,7 +15,7 @@ from streambus_broker.controller import acls as a
 from streambus_broker.controller.acl_checks import OPERATIONS, is_allowed
 from streambus_broker.controller.acls import Acl
 from streambus_broker.controller.grants import ADMIN, ROLE, Grant, is_valid_grantee
-from streambus_protocol import NamedTuple
+from streambus_protocol import COORDINATION_TOPIC, NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
@@ -71,13 +71,24 @@ class Filter(NamedTuple):
             and self.host in (None, acl.host)
         ):
             return False
-        name, pattern = self.resource_name, self.pattern_type
+        acl, name, pattern = with_native_name(acl), self.resource_name, self.pattern_type
+        name = name and _native_name(acl.resource_type, name)
         if pattern == _MATCH and name is not None:  # all ACLs that apply to this resource
             if acl.pattern_type == a.PREFIXED:
                 names = a.names_of(acl.resource_type, name)
                 return any(each.startswith(acl.resource_name) for each in names)
             return acl.resource_name in (a.WILDCARD, name)
         return pattern in (_ANY, _MATCH, acl.pattern_type) and name in (None, acl.resource_name)
+
+
+def with_native_name(acl: Acl) -> Acl:
+    """Normalize an ACL for the offsets topic, which may be stored under either of its names."""
+    name = _native_name(acl.resource_type, acl.resource_name)
+    return acl if name == acl.resource_name else acl._replace(resource_name=name)
+
+
+def _native_name(resource_type: int, name: str) -> str:
+    return COORDINATION_TOPIC if (resource_type, name) == (a.TOPIC, a.OFFSETS_TOPIC) else name
 
 
 class Deletion(NamedTuple):

@@ -250,6 +250,7 @@ class KafkaConnection(Connection):
     receives_errors = False
     serves_brokers = False
     needs_handshake = False
+    sees_coordination_topic = False
 
     def __init__(self, node: Node, pipeline: Pipeline, groups: KafkaGroups) -> None:
         super().__init__(node.server)

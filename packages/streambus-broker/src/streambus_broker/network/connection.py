@@ -124,12 +124,15 @@ class Connection(asyncio.Protocol):
         serves_brokers: Whether other brokers use this protocol.
         needs_handshake: Whether a client has to send its first request within the handshake
             timeout, even if it need not log in.
+        sees_coordination_topic: Whether every client may describe the coordination topic, because
+            the protocol has no other way to find a coordinator.
     """
 
     offers_binding: ClassVar[bool] = True
     receives_errors: ClassVar[bool] = True
     serves_brokers: ClassVar[bool] = True
     needs_handshake: ClassVar[bool] = True
+    sees_coordination_topic: ClassVar[bool] = True
 
     __slots__ = (
         "_backlog",

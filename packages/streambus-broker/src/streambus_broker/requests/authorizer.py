@@ -140,6 +140,9 @@ class GrantAuthorizer:
         requested = (operation, resource)
         if requested in connection.permission_cache and self._cached_grants is self._state.grants:
             return
+        if _is_coordinator_lookup(connection, operation, resource):
+            self.authenticate(connection, Callers.CLIENT)
+            return  # not cached: the caller's Kafka connections share the cache
         self._authorize(connection, operation, resource)
         # Cache nothing for an anonymous client, whose permissions change if it logs in.
         if connection.principal is not None and len(resource.name) <= _NAME_CHARACTERS_MAX:
@@ -170,7 +173,7 @@ class GrantAuthorizer:
         if resource.kind == BROKER and caller.name != resource.name:
             detail = f"{caller} may not act as broker {resource.name}"
             raise RefusedError(ErrorCode.NOT_ALLOWED, detail)
-        if not self._is_allowed(caller, operation, resource):
+        if not is_allowed(self._state, caller, operation.value, *resource):
             if acl := denying_acl(self._state, caller, operation.value, *resource):
                 detail = f"{caller.name} is denied by the ACL `{acl!s:.400}`"
                 raise RefusedError(ErrorCode.NOT_ALLOWED, detail)
@@ -194,7 +197,9 @@ class GrantAuthorizer:
         caller = connection.principal
         if caller is None or caller.domain != self._domain:
             return False  # a health request needs no login
-        return self._is_allowed(caller, Operation.DESCRIBE, resource)
+        if _is_coordinator_lookup(connection, Operation.DESCRIBE, resource):
+            return True
+        return is_allowed(self._state, caller, Operation.DESCRIBE.value, *resource)
 
     def _caller(self, connection: Connection) -> Principal:
         caller = connection.principal
@@ -206,13 +211,16 @@ class GrantAuthorizer:
             raise RefusedError(ErrorCode.NOT_AUTHENTICATED, detail)
         return caller
 
-    def _is_allowed(self, caller: Principal, operation: Operation, resource: Resource) -> bool:
-        if (
-            resource == _COORDINATION
-            and grant_operation_for(operation.value, "topic") == "describe"
-        ):
-            return True  # clients need it to find their group's coordinator
-        return is_allowed(self._state, caller, operation.value, *resource)
+
+def _is_coordinator_lookup(
+    connection: Connection, operation: Operation, resource: Resource
+) -> bool:
+    """Whether a native client describes the coordination topic, which needs no permission."""
+    return (
+        resource == _COORDINATION
+        and connection.sees_coordination_topic
+        and grant_operation_for(operation.value, "topic") == "describe"
+    )
 
 
 def _required_grant(operation: Operation, resource: Resource) -> str:

@@ -22,6 +22,7 @@ from streambus_broker.kafka.acls import (
     acls_to_grants,
     list_acls,
     plan_deletion,
+    with_native_name,
 )
 from streambus_broker.kafka.group.classic_requests import DirectHandler
 from streambus_broker.kafka.translation import kafka_code
@@ -111,7 +112,7 @@ class DescribeAcls(_AclRequest):
         if self.is_disabled:
             return self.with_error(*_DISABLED)
         requested = _filter(self.request)
-        found = sorted(filter(requested.matches, list_acls(self.node.state)))
+        found = _listed(filter(requested.matches, list_acls(self.node.state)))
         resources = tuple(
             describe_acls.DescribeAclsResource(
                 kind,
@@ -179,7 +180,7 @@ class DeleteAcls(_AclRequest):
             delete_acls.DeleteAclsFilterResult(
                 error_message=None,
                 matching_acls=tuple(
-                    delete_acls.DeleteAclsMatchingAcl(0, None, *acl) for acl in sorted(matched)
+                    delete_acls.DeleteAclsMatchingAcl(0, None, *acl) for acl in _listed(matched)
                 ),
             )
             for matched in found.matches
@@ -214,6 +215,10 @@ class DeleteAcls(_AclRequest):
         """Build a response with the same error code and message for every filter."""
         result = delete_acls.DeleteAclsFilterResult(code, detail)
         return delete_acls.DeleteAclsResponse(filter_results=(result,) * len(self.request.filters))
+
+
+def _listed(acls: Iterable[Acl]) -> list[Acl]:
+    return sorted(set(map(with_native_name, acls)))
 
 
 def _filter(requested: Any) -> Filter:

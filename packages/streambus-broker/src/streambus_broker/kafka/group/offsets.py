@@ -70,6 +70,7 @@ class FindCoordinator(SlicedTranslation):
     def __init__(self, request: Any, version: int, node: Node) -> None:
         super().__init__(request, version, node)
         self.native = MetadataRequest((COORDINATION_TOPIC,))
+        self.request_to_authorize = MetadataRequest(())  # each key is authorized instead
         self._is_audited = False
 
     def response_steps(
@@ -104,7 +105,9 @@ class FindCoordinator(SlicedTranslation):
         if not is_allowed(self.node.state, self.caller, "describe", kind, key):
             self._audit_denial(f"find_coordinator {kind} {key}")
             return find_coordinator.Coordinator(key, -1, "", -1, code, None)
-        partitions = found.topics[0].partitions if found.topics else ()
+        # `found` omits the topic if the caller may not describe it, and all brokers if refused.
+        topic = self.node.state.topics.get(COORDINATION_TOPIC)
+        partitions = topic.partitions if topic and found.brokers else ()
         number = coordination_partition(key)
         leader = partitions[number].leader if number < len(partitions) else -1
         broker = self.node.state.brokers.get(leader)
