@@ -67,11 +67,16 @@ class ErrorCode(IntEnum):
     DUPLICATE_MEMBER = 62
     CLAIM_LOST = 63
     GROUP_NOT_EMPTY = 64
+    WRONG_GROUP_KIND = 65
     TRANSACTION_ENDED = 70
     TOPIC_IS_IMPORTING = 80
     TOPIC_NOT_IMPORTING = 81
     IMPORT_CONFLICT = 82
     UNKNOWN_LINK = 83
+    LOCK_LOST = 90
+    INVALID_DELAY = 91
+    QUEUE_LIMIT_REACHED = 92
+    STALE_QUEUE_STATE = 93
 
     @property
     def retriable(self) -> bool:
@@ -102,6 +107,8 @@ _RETRIABLE = frozenset(
         ErrorCode.TOO_MANY_CONNECTIONS,
         ErrorCode.OFFSET_NOT_AVAILABLE,
         ErrorCode.NO_QUORUM,
+        ErrorCode.QUEUE_LIMIT_REACHED,
+        ErrorCode.STALE_QUEUE_STATE,
     }
 )
 
@@ -181,4 +188,9 @@ _ADVICE: dict[ErrorCode, str] = {
         "The import does not match the log's end offset or records; query the end offset again."
     ),
     ErrorCode.UNKNOWN_LINK: "There is no such link; see `streambus link list`.",
+    ErrorCode.WRONG_GROUP_KIND: "A queue and a consumer group cannot share a name; use another.",
+    ErrorCode.LOCK_LOST: "The record's lock has ended; the acknowledgement changed nothing.",
+    ErrorCode.INVALID_DELAY: "The delay is malformed, or longer than the topic allows.",
+    ErrorCode.QUEUE_LIMIT_REACHED: "The queue delivers no new records until earlier ones finish.",
+    ErrorCode.STALE_QUEUE_STATE: "The leader is reloading the queue's state; try again.",
 }

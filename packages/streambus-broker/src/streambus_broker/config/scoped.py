@@ -5,9 +5,12 @@ A new setting needs a field here and a cluster level; `kafka_definitions` gives 
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+import re
+from dataclasses import dataclass, replace
+from typing import Any
 
 from streambus_broker.config.table import (
+    DAY_MS,
     INT64_MAX,
     KAFKA_PREFIX,
     MINUTE_MS,
@@ -24,6 +27,7 @@ from streambus_broker.config.topics import (
     parse_topic_setting,
 )
 from streambus_broker.errors import ConfigError, SettingError
+from streambus_protocol import QUEUE_KIND, SHARE_KIND
 
 BROKER, GROUP = "broker", "group"
 ALL_BROKERS = ""
@@ -32,6 +36,44 @@ DEFAULT_PREFIX = "default_"
 """A broker setting with this prefix is the default of a topic setting."""
 DEFAULT_MIN_IN_SYNC = DEFAULT_PREFIX + "min_insync_replicas"
 """Elections depend on this default, so it can be set only for all brokers."""
+_QUEUE_DEFAULTS: dict[str, dict[str, Any]] = {
+    QUEUE_KIND: {
+        "auto_offset_reset": "earliest", "isolation_level": "read_committed",
+        "retry_wait_ms": 100, "dead_letter_copy": "true",
+    },
+    SHARE_KIND: {
+        "auto_offset_reset": "latest", "isolation_level": "read_uncommitted",
+        "retry_wait_ms": 0, "dead_letter_copy": "false",
+    },
+}  # fmt: skip
+QUEUE_SETTINGS = (
+    "auto_offset_reset", "isolation_level", "order", "lock_duration_ms", "locks_max",
+    "attempts_max", "retry_wait_ms", "retry_wait_ms_max", "dead_letter_topic", "dead_letter_copy",
+)  # fmt: skip
+"""The group settings that apply to queues, and need their cluster level."""
+_DURATION = (
+    r"by_duration:(?i:P(?=.)(?:(\d{1,9})D)?"
+    r"(?:T(?=.)(?:(\d{1,9})H)?(?:(\d{1,9})M)?(?:(\d{1,12}(?:\.\d{0,9})?)S)?)?)"
+)
+
+
+def reset_age_ms(text: str) -> int | None:
+    """The duration of a ``by_duration:`` value of ``auto_offset_reset``; None for other text."""
+    found = re.fullmatch(_DURATION, text, re.ASCII)
+    if found is None:
+        return None
+    units = zip(found.groups("0"), (DAY_MS, 60 * MINUTE_MS, MINUTE_MS, SECOND_MS), strict=True)
+    return int(sum(float(count) * unit_ms for count, unit_ms in units))
+
+
+def _check_offset_reset(text: str) -> str:
+    is_valid = text in ("", "earliest", "latest") or reset_age_ms(text) is not None
+    return "" if is_valid else "is not earliest, latest or by_duration:PnDTnHnMnS"
+
+
+def _check_dead_letter_topic(text: str) -> str:
+    is_valid = re.fullmatch(r"(?!__|\.\.?$)[a-zA-Z0-9._-]{0,249}", text)
+    return "" if is_valid else "is not the name of an ordinary topic"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -71,6 +113,57 @@ class GroupSettings:
         0, "minimum time in ms between rebalances, unless a timeout expires",
         minimum=0, maximum=15 * SECOND_MS,
     )  # fmt: skip
+    auto_offset_reset: str = setting(
+        "",
+        "where a queue starts: earliest, latest, or by_duration:PT1H for an ISO 8601 age; empty "
+        "means earliest, or latest if a Kafka client created the group",
+        check=_check_offset_reset,
+    )
+    isolation_level: str = setting(
+        "",
+        "whether a queue delivers records of open and aborted transactions; empty means "
+        "read_committed, or read_uncommitted if a Kafka client created the group",
+        choices=("", "read_committed", "read_uncommitted"),
+    )
+    order: str = setting(
+        "none", "'key' makes a queue deliver only the oldest unfinished record of each key",
+        choices=("none", "key"),
+    )  # fmt: skip
+    lock_duration_ms: int = setting(
+        30 * SECOND_MS, "time in ms after which a queue's lock expires unless it is renewed",
+        minimum=100, maximum=DAY_MS,
+    )  # fmt: skip
+    locks_max: int = setting(
+        2_000, "records of one partition that a queue's members may hold together",
+        minimum=1, maximum=10_000,
+    )  # fmt: skip
+    attempts_max: int = setting(
+        5, "failed attempts after which a queue stops retrying a record", minimum=1, maximum=255
+    )
+    retry_wait_ms: int = setting(
+        -1,
+        "a queue's backoff in ms after the first failure, doubled after each further one; -1 means "
+        "100, or 0 if a Kafka client created the group",
+        minimum=0, maximum=DAY_MS, unlimited=True,
+    )  # fmt: skip
+    retry_wait_ms_max: int = setting(
+        30 * SECOND_MS, "backoff in ms at which the doubling stops", minimum=0, maximum=DAY_MS
+    )
+    dead_letter_topic: str = setting(
+        "", "topic for a queue's failed records; setting it requires write access to the topic",
+        check=_check_dead_letter_topic,
+    )  # fmt: skip
+    dead_letter_copy: str = setting(
+        "",
+        "whether a dead letter has the record's key, value and headers; empty means true, or "
+        "false if a Kafka client created the group",
+        choices=("", "true", "false"),
+    )
+
+    def for_queue(self, kind: str) -> GroupSettings:
+        """Fill in the defaults that depend on the kind of request that created the queue."""
+        defaults = _QUEUE_DEFAULTS[kind].items()
+        return replace(self, **{k: value for k, value in defaults if getattr(self, k) in ("", -1)})
 
     def __post_init__(self) -> None:
         check_settings(self)

@@ -39,10 +39,13 @@ MOVED_TO = "moved to "
 Promoting a cluster link closes the source topic, and writes this prefix and the new address.
 """
 MAX_MESSAGE_BYTES_MAX = INT32_MAX
+DELAY_MS_MAX = 3650 * DAY_MS
+QUEUES_LEVEL = 6
 EXTENDED_LEVEL = 5
 EXTENDED_SETTINGS = THROTTLE_SETTINGS | {
     "decompressed_bytes_max", "flush_messages", "flush_ms", "min_cleanable_dirty_ratio",
     "segment_ms", "timestamp_after_ms_max", "timestamp_before_ms_max", "unclean_leader_election",
+    "delay_ms_max",
 }  # fmt: skip
 """These settings need cluster level `EXTENDED_LEVEL`, and have no ``default_*`` flag."""
 _EARLIER_MESSAGE_BYTES_MAX = 15 * MIB
@@ -179,6 +182,10 @@ class TopicSettings:
     decompressed_bytes_max: int = setting(
         -1, "bytes of key, value and headers that one record of a compressed batch may have",
         minimum=1, maximum=INT32_MAX, unlimited=True,
+    )  # fmt: skip
+    delay_ms_max: int = setting(
+        0, "longest delay in ms that a producer may set for queues; 0 disables delays",
+        minimum=0, maximum=DELAY_MS_MAX,
     )  # fmt: skip
     flush_messages: int = setting(
         -1, "number of records after which acks=1 also waits for the leader's disk",

@@ -25,7 +25,7 @@ ExpectedSettings = tuple[tuple[str, int | bool | str | None], ...]
 """The stored values from which a change was computed; None for a setting that was unset."""
 
 FORMAT_VERSION = 1
-LEVEL_MIN, LEVEL_MAX = 1, 5
+LEVEL_MIN, LEVEL_MAX = 1, 6
 """The range of metadata levels that this release supports. The first new command or field after a
 release raises the maximum. The minimum rises when a release drops support for an old format.
 """

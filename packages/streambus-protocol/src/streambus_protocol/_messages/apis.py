@@ -16,6 +16,7 @@ from streambus_protocol._messages import cluster as cm
 from streambus_protocol._messages import data as m
 from streambus_protocol._messages import groups as gm
 from streambus_protocol._messages import links as km
+from streambus_protocol._messages import queues as qm
 from streambus_protocol._messages import status as sm
 from streambus_protocol._messages import transactions as tm
 from streambus_protocol._tuples import NamedTuple
@@ -81,6 +82,11 @@ class ApiKey(IntEnum):
     LINK_FETCH = 83
     LINK_GROUPS = 84
     LINK_CHECKPOINT = 85
+    QUEUE_FETCH = 90
+    QUEUE_ACKNOWLEDGE = 91
+    CREATE_QUEUE = 92
+    DESCRIBE_QUEUE = 93
+    REDRIVE_QUEUE = 94
     REPLICA_FETCH = 100
     REPLICA_PROGRESS = 101
     KEEPALIVE = 102
@@ -97,6 +103,9 @@ class ApiKey(IntEnum):
     LINK_PROGRESS = 130
     LINK_OFFSETS = 131
     LINK_PAUSE = 132
+    READ_QUEUE_STATE = 140
+    WRITE_QUEUE_STATE = 141
+    WRITE_DEAD_LETTERS = 142
 
 
 class Api(NamedTuple):
@@ -213,6 +222,13 @@ APIS: dict[int, Api] = {
         Api(ApiKey.LINK_FETCH, 0, 1, km.LinkFetchRequest, km.LinkFetchResponse),
         Api(ApiKey.LINK_GROUPS, 0, 1, km.LinkGroupsRequest, km.LinkGroupsResponse),
         Api(ApiKey.LINK_CHECKPOINT, 0, 0, km.LinkCheckpointRequest, km.LinkCheckpointResponse),
+        Api(ApiKey.QUEUE_FETCH, 0, 0, qm.QueueFetchRequest, qm.QueueFetchResponse),
+        Api(
+            ApiKey.QUEUE_ACKNOWLEDGE, 0, 0, qm.QueueAcknowledgeRequest, qm.QueueAcknowledgeResponse
+        ),
+        Api(ApiKey.CREATE_QUEUE, 0, 0, qm.CreateQueueRequest, qm.QueueResult),
+        Api(ApiKey.DESCRIBE_QUEUE, 0, 0, qm.DescribeQueueRequest, qm.DescribeQueueResponse),
+        Api(ApiKey.REDRIVE_QUEUE, 0, 0, qm.RedriveQueueRequest, qm.RedriveQueueResponse),
         Api(ApiKey.REPLICA_FETCH, 0, 2, cm.ReplicaFetchRequest, cm.ReplicaFetchResponse),
         Api(ApiKey.REPLICA_PROGRESS, 0, 1, cm.ReplicaProgressRequest, cm.NoResponse),
         Api(ApiKey.KEEPALIVE, 0, 2, cm.KeepaliveRequest, cm.KeepaliveResponse),
@@ -234,6 +250,9 @@ APIS: dict[int, Api] = {
         Api(ApiKey.LINK_PROGRESS, 0, 1, km.LinkProgressRequest, km.LinkProgressResponse),
         Api(ApiKey.LINK_OFFSETS, 0, 0, km.LinkOffsetsRequest, km.LinkResponse),
         Api(ApiKey.LINK_PAUSE, 0, 0, km.LinkPauseRequest, km.LinkCheckpointResponse),
+        Api(ApiKey.READ_QUEUE_STATE, 0, 0, qm.ReadQueueStateRequest, qm.ReadQueueStateResponse),
+        Api(ApiKey.WRITE_QUEUE_STATE, 0, 0, qm.WriteQueueStateRequest, qm.WriteQueueStateResponse),
+        Api(ApiKey.WRITE_DEAD_LETTERS, 0, 0, qm.WriteDeadLettersRequest, qm.QueueResult),
     )
 }
 

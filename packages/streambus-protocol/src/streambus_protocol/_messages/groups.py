@@ -54,7 +54,8 @@ class GroupHeartbeatRequest(NamedTuple):
 
     The coordinator responds when it has an update for this member, or after ``wait_max_ms``.
 
-    ``kind``: ``consumer``. ``member_id``: random text that the member generates each time it joins.
+    ``kind``: ``consumer``; or ``queue`` or ``share`` for a queue, whose members get no claims.
+    ``member_id``: random text that the member generates each time it joins.
     ``sequence`` rises with each heartbeat: an out-of-order heartbeat is ignored. ``member_name``: a
     fixed name; only one live member may have it. ``topics``: names, and patterns in which ``*``
     stands for any characters.

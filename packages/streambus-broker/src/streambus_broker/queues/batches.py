@@ -1,0 +1,190 @@
+"""Reads single records' batches for queues, and cuts the acquired records out of them.
+
+Many members take a few records each from the same batch. A cache saves reading and decoding that
+batch for each of them.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from collections import OrderedDict
+from itertools import chain
+from typing import TYPE_CHECKING, Any
+
+from xxhash import xxh3_64_intdigest
+
+from streambus_broker.log.delays import delivery_times_ms, may_have_delays
+from streambus_protocol import Columns, decode_columns, iterate_batches, thin_batch
+from streambus_protocol.errors import BatchError
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from streambus_broker.log.partition import PartitionLog
+    from streambus_broker.log.store import LogStore
+    from streambus_protocol import AcquiredRange, BatchHeader
+
+_CACHE_BYTES = 16 * 1024 * 1024
+_READ_BYTES_MAX = 64 * 1024
+_READ_BYTES_PER_RECORD = 256
+_BATCH_OVERHEAD_BYTES = 700
+_DECODED_RECORD_BYTES = 200
+_UNCUT_BYTES_MAX = 1024
+
+
+class BatchCache:
+    """Bounds the memory of all readers of a broker, by evicting the least recently used batches."""
+
+    def __init__(self) -> None:
+        self._sizes: OrderedDict[Batch, int] = OrderedDict()
+        self._size_bytes = 0
+
+    def use(self, batch: Batch, added_bytes: int = 0) -> None:
+        """Mark a batch as used, and count the memory that it has gained."""
+        self._sizes[batch] = self._sizes.pop(batch, 0) + added_bytes
+        self._size_bytes += added_bytes
+        while self._size_bytes > _CACHE_BYTES and len(self._sizes) > 1:
+            oldest, size_bytes = self._sizes.popitem(last=False)
+            self._size_bytes -= size_bytes
+            oldest.reader.evict(oldest)
+
+
+class Batch:
+    """A stored batch that is decoded on demand.
+
+    A producer can store a batch with a valid checksum that does not decode. Its records count as
+    having no key and no delay, and members receive it whole, so that it fails like any bad record.
+    """
+
+    __slots__ = ("_columns", "_is_decoded", "_offsets", "data", "header", "reader")
+
+    def __init__(self, reader: BatchReader, header: BatchHeader, data: bytes) -> None:
+        self.reader = reader
+        self.header = header
+        self.data = data
+        self._columns: Columns | None = None
+        self._offsets: Sequence[int] = ()
+        self._is_decoded = False
+
+    @property
+    def columns(self) -> Columns | None:
+        """The records; None if they do not decode."""
+        if not self._is_decoded:
+            self._is_decoded = True
+            try:
+                self._columns = columns = decode_columns(self.data, verify=False)
+            except BatchError:
+                return None
+            size_bytes = max(self.header.columns_length, len(self.data))
+            if self.header.codec and not self.header.columns_length:  # Kafka's format
+                size_bytes += sum(map(len, filter(None, columns.values)))
+            self.reader.cache.use(self, size_bytes + _DECODED_RECORD_BYTES * len(columns.values))
+        return self._columns
+
+    @property
+    def offsets(self) -> Sequence[int]:
+        """The offset of each record."""
+        if not self._offsets:
+            self._offsets = range(self.header.base_offset, self.header.next_offset)
+            if len(self._offsets) > self.header.record_count and (columns := self.columns):
+                self._offsets = columns.offsets
+        return self._offsets
+
+    def index_of(self, offset: int) -> int:
+        """The index of the first record at or after an offset."""
+        if type(offsets := self.offsets) is range:
+            return max(0, min(offset - offsets.start, len(offsets)))
+        return bisect_left(offsets, offset)
+
+    def first_run(self, start: int, stop: int) -> range:
+        """The first consecutive offsets in a range; if there is none, the end of the gap."""
+        offsets, first, last = self.offsets, self.index_of(start), self.index_of(stop)
+        if first == last:
+            end = min(stop, self.header.next_offset)
+            return range(end, end)
+        shift = offsets[first] - first
+        if offsets[last - 1] - (last - 1) != shift:
+            last = bisect_right(range(last), shift, first, key=lambda index: offsets[index] - index)
+        return range(first + shift, last + shift)
+
+    def key_hashes(self, run: range) -> list[int]:
+        """Hash the keys of consecutive records; 0 means no key."""
+        columns, first = self.columns, self.index_of(run.start)
+        if columns is None or columns.keys is None:
+            return [0] * len(run)
+        keys = columns.keys[first : first + len(run)]
+        return [0 if key is None else xxh3_64_intdigest(key) >> 4 | 1 for key in keys]
+
+    def delivery_times_ms(self, run: range) -> Sequence[int]:
+        """The delivery times of consecutive records; empty if none is delayed."""
+        columns = self._columns or (may_have_delays(self.header, self.data) and self.columns)
+        if not columns or columns.flat_headers is None:
+            return ()
+        first = self.index_of(run.start)
+        return delivery_times_ms(columns.flat_headers[first : first + len(run)])
+
+    def is_cut_for(self, count: int) -> bool:
+        """Whether `cut` re-encodes the batch for this many records."""
+        return 2 * count <= self.header.record_count and len(self.data) > _UNCUT_BYTES_MAX
+
+    def cut(self, ranges: Sequence[AcquiredRange]) -> bytes:
+        """Return a batch with the records of ascending ranges, and possibly others."""
+        count = sum(each.stop - each.start for each in ranges)
+        if not self.is_cut_for(count) or (columns := self.columns) is None:
+            return self.data
+        slices = [slice(self.index_of(each.start), self.index_of(each.stop)) for each in ranges]
+
+        def select(column: Any) -> Any:
+            return column and list(chain.from_iterable(map(column.__getitem__, slices)))
+
+        deltas = columns.offset_deltas or range(self.header.record_count)
+        selected = Columns._make((self.header, *map(select, (*columns[1:5], deltas))))
+        return thin_batch(selected, [True] * count)
+
+
+class BatchReader:
+    """Finds the batch of an offset in one log, during one leader epoch."""
+
+    def __init__(self, store: LogStore, log: PartitionLog, cache: BatchCache) -> None:
+        self.cache = cache
+        self._store = store
+        self._log = log
+        self._ends: list[int] = []  # the offset after each cached batch, ascending
+        self._batches: list[Batch] = []
+
+    def batch_from(self, offset: int, stop: int) -> Batch | None:
+        """The first batch that overlaps a range of committed offsets; later ones are read ahead.
+
+        Raises:
+            StorageError: The log cannot be read.
+        """
+        index = bisect_right(self._ends, offset)
+        if index < len(self._ends) and self._batches[index].header.base_offset <= offset:
+            batch = self._batches[index]
+            self.cache.use(batch)
+            return batch
+        offset = max(offset, self._log.log_start_offset)
+        if offset >= stop:
+            return None
+        bytes_max = min(_READ_BYTES_MAX, _READ_BYTES_PER_RECORD * (stop - offset))
+        end = max(stop, self._log.high_watermark)  # a new leader's watermark may lag
+        data = self._store.read(self._log, offset, bytes_max, stop_offset=end)
+        found = [self._insert(header, view) for header, view in iterate_batches(data)]
+        first = next((each for each in found if each.header.next_offset > offset), None)
+        return first if first is not None and first.header.base_offset < stop else None
+
+    def _insert(self, header: BatchHeader, view: memoryview) -> Batch:
+        index = bisect_left(self._ends, end := header.next_offset)
+        if index < len(self._ends) and self._ends[index] == end:
+            return self._batches[index]
+        batch = Batch(self, header, bytes(view))
+        self._ends.insert(index, end)
+        self._batches.insert(index, batch)
+        self.cache.use(batch, len(view) + _BATCH_OVERHEAD_BYTES)
+        return batch
+
+    def evict(self, batch: Batch) -> None:
+        """Forget a batch, if it is cached."""
+        index = bisect_left(self._ends, batch.header.next_offset)
+        if index < len(self._ends) and self._batches[index] is batch:
+            del self._ends[index], self._batches[index]

@@ -1,0 +1,254 @@
+"""The records that a queue tracks, in packed arrays of one page per 1,024 offsets. Pure.
+
+A record takes 4 bytes, 8 more while it waits, and 8 more in an ordered queue. Accepted records take
+none. The stored form is described in docs/formats/coordination.md.
+"""
+
+from __future__ import annotations
+
+import heapq
+import math
+import struct
+import zlib
+from array import array
+from bisect import bisect_left, insort
+from itertools import compress
+from typing import TYPE_CHECKING
+
+from streambus_protocol import QueuePage
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Sequence
+
+# The states of a record. They are plain ints because they index lists and fill byte arrays.
+AVAILABLE = 0
+DELAYED = 1
+"""Waits until its due time, and only then queues up behind the other records of its key."""
+BACKOFF = 2
+"""Waits for its retry, and blocks later records of its key."""
+FAILED = 3
+"""Has no attempts left, and its dead letter is not written yet."""
+DEAD = 4
+"""Finished without success; tracked only for a redrive."""
+NEW = 5
+"""Available since it was read from the log. This state and the following are stored as AVAILABLE."""
+SUSPECT = 6
+"""Available, and may have crashed its earlier members."""
+BLOCKED = 7
+ACQUIRED = 8
+_STATES = range(ACQUIRED + 1)
+_STORED_STATES = bytes(range(NEW)).ljust(256, b"\0")
+
+_SLOT_BITS = 10
+PAGE_OFFSETS = 1 << _SLOT_BITS
+_SLOTS = array("H", range(PAGE_OFFSETS))
+_BITMAP_BYTES = PAGE_OFFSETS // 8
+_DEFLATE = -_SLOT_BITS  # raw deflate with a window of 1 KiB
+
+
+class Page:
+    """The tracked records among 1,024 offsets, as parallel arrays.
+
+    Attributes:
+        base: The page's first offset.
+        slots: Each record's offset minus ``base``, ascending.
+        bitmap: The slots as bits.
+        states: Each record's state.
+        failures: Each record's number of failed attempts.
+        keys: The hash of each record's key, or 0 for no key; empty in an unordered queue.
+        timers: ``due_ms * 1024 + slot`` of the waiting records, ascending.
+    """
+
+    __slots__ = ("base", "bitmap", "failures", "keys", "slots", "states", "timers")
+
+    def __init__(self, base: int) -> None:
+        self.base = base
+        self.bitmap = 0
+        self.slots, self.keys, self.timers = array("H"), array("Q"), array("q")
+        self.states, self.failures = bytearray(), bytearray()
+
+    def run_length(self, index: int, count_max: int) -> int:
+        """The number of consecutive offsets from ``index`` on with equal state and failures."""
+        bits = self.bitmap >> self.slots[index]
+        count = min(count_max, (~bits & bits + 1).bit_length() - 1)
+        for column in (self.states, self.failures):
+            run = column[index : index + count]
+            count -= len(run.lstrip(run[:1]))
+        return count
+
+    def drop_stale_timers(self) -> None:
+        """Keep only the timers of waiting records."""
+        waiting = set(compress(self.slots, (each in (DELAYED, BACKOFF) for each in self.states)))
+        self.timers = array("q", [each for each in self.timers if each % PAGE_OFFSETS in waiting])
+
+    def encode(self, *, with_timers: bool) -> QueuePage:
+        """Build the stored form. Timers are large, so they are rewritten only if one was added."""
+        bitmap = self.bitmap.to_bytes(_BITMAP_BYTES, "little")
+        records = bitmap + self.states.translate(_STORED_STATES) + self.failures
+        timers = None
+        if with_timers or not self.timers:
+            timers = struct.pack(f"<{len(self.timers)}q", *self.timers)
+        return QueuePage(self.base >> _SLOT_BITS, zlib.compress(records, 1, _DEFLATE), timers)
+
+    @classmethod
+    def decode(cls, stored: QueuePage) -> Page:
+        """Read the stored form."""
+        page, records = cls(stored.number << _SLOT_BITS), zlib.decompress(stored.records, _DEFLATE)
+        page.bitmap = int.from_bytes(records[:_BITMAP_BYTES], "little")
+        page.slots.extend(compress(_SLOTS, map("1".__eq__, f"{page.bitmap:b}"[::-1])))
+        page.states += records[_BITMAP_BYTES : -len(page.slots)]
+        page.failures += records[-len(page.slots) :]
+        if stored.timers:
+            page.timers.extend(struct.unpack(f"<{len(stored.timers) // 8}q", stored.timers))
+            page.drop_stale_timers()
+        return page
+
+
+class PageTable:
+    """All pages of a queue's partition, indexed by state and by due time.
+
+    Attributes:
+        pages: The pages by base offset, ascending.
+        counts: The number of records in each state.
+        by_state: For each state, the pages that may have such records, in the order of arrival.
+        dirty: The base offsets of the pages to store, and whether each has a new timer.
+    """
+
+    def __init__(self) -> None:
+        self.pages: dict[int, Page] = {}
+        self.counts = [0] * len(_STATES)
+        self.by_state: list[dict[int, Page]] = [{} for _ in _STATES]
+        self.dirty: dict[int, bool] = {}
+        self._unfinished: dict[int, Page] = {}  # ``pages`` without leading pages of dead records
+        self._due: list[tuple[int, int]] = []  # heap of (earliest due time, base); may be stale
+
+    def load(self, page: Page) -> None:
+        """Add a stored page that follows all others."""
+        self.pages[page.base] = self._unfinished[page.base] = page
+        for state in set(page.states):
+            self.counts[state] += page.states.count(state)
+            self.by_state[state][page.base] = page
+        self._index_timers(page)
+
+    def append(self, start: int, stop: int, keys: Sequence[int]) -> Page:
+        """Add `NEW` records that follow all others, and lie within one page."""
+        slot, count = start % PAGE_OFFSETS, stop - start
+        page = self.pages.get(start - slot) or Page(start - slot)
+        self.pages[page.base] = self._unfinished[page.base] = self.by_state[NEW][page.base] = page
+        page.bitmap |= (1 << count) - 1 << slot
+        page.slots += _SLOTS[slot : slot + count]
+        page.states += bytes((NEW,)) * count
+        page.failures += bytes(count)
+        page.keys.extend(keys)
+        self.counts[NEW] += count
+        self.touch(page)
+        return page
+
+    def remove(self, page: Page, first: int, stop: int) -> None:
+        """Stop tracking the records at the indexes from ``first`` up to ``stop``."""
+        states = page.states[first:stop]
+        for state in set(states):
+            self.counts[state] -= states.count(state)
+        page.bitmap &= ~((2 << page.slots[stop - 1]) - (1 << page.slots[first]))
+        for column in (page.slots, page.states, page.failures, page.keys):
+            del column[first:stop]
+        self.touch(page)
+        if not page.slots:
+            for index in (self.pages, self._unfinished, *self.by_state):
+                index.pop(page.base, None)
+        elif DELAYED in states or BACKOFF in states:
+            page.drop_stale_timers()
+            self._index_timers(page)
+
+    def set_state(self, page: Page, index: int, state: int, count: int = 1) -> None:
+        """Change records that have one state. Call `touch` if the change has to be stored."""
+        before = page.states[index]
+        self.counts[before] -= count
+        self.counts[state] += count
+        if count == 1:
+            page.states[index] = state
+        else:
+            page.states[index : index + count] = bytes((state,)) * count
+        self.by_state[state][page.base] = page
+        if before == DEAD and page.base not in self._unfinished:
+            self._unfinished = self.pages.copy()
+
+    def touch(self, page: Page) -> None:
+        """Mark a page as changed."""
+        self.dirty.setdefault(page.base, False)
+
+    def find(self, offset: int) -> tuple[Page, int] | None:
+        """The page and the index of a record; None if it is not tracked."""
+        slot = offset % PAGE_OFFSETS
+        page = self.pages.get(offset - slot)
+        if page is None or not page.bitmap >> slot & 1:
+            return None
+        return page, bisect_left(page.slots, slot)
+
+    def spans(self, start: int, stop: int) -> Iterator[tuple[Page, int, int]]:
+        """Yield each page of a short offset range, with the range of its records' indexes."""
+        for base in range(start - start % PAGE_OFFSETS, stop, PAGE_OFFSETS):
+            if page := self.pages.get(base):
+                first = bisect_left(page.slots, start - base)
+                if first < (last := bisect_left(page.slots, stop - base)):
+                    yield page, first, last
+
+    def first(self, state: int) -> tuple[Page, int]:
+        """Find a record of a state that has records: the first of the longest-waiting page."""
+        pages = self.by_state[state]
+        while (index := (page := next(iter(pages.values()))).states.find(state)) < 0:
+            del pages[page.base]
+        return page, index
+
+    def first_unfinished(self) -> int | None:
+        """The lowest offset that is not `DEAD`."""
+        while self._unfinished:
+            page = next(iter(self._unfinished.values()))
+            if rest := len(page.states.lstrip(bytes((DEAD,)))):
+                return page.base + page.slots[-rest]
+            del self._unfinished[page.base]
+        return None
+
+    def take_dirty(self) -> tuple[QueuePage, ...]:
+        """Encode the changed pages, and mark them as unchanged."""
+        dirty, self.dirty = self.dirty, {}
+        return tuple(
+            self.pages[base].encode(with_timers=has_new_timer)
+            if base in self.pages
+            else QueuePage(base >> _SLOT_BITS, b"", b"")
+            for base, has_new_timer in dirty.items()
+        )
+
+    # --- timers --------------------------------------------------------------------------------
+
+    def add_timer(self, page: Page, index: int, due_ms: int) -> None:
+        """Set the due time of a record that has none."""
+        timer = due_ms << _SLOT_BITS | page.slots[index]
+        insort(page.timers, timer)
+        self.dirty[page.base] = True
+        if page.timers[0] == timer:
+            self._index_timers(page)
+
+    def next_due_ms(self) -> float:
+        """The earliest due time; infinity if no record waits."""
+        while self._due:
+            due_ms, base = self._due[0]
+            page = self.pages.get(base)
+            if page is not None and page.timers and page.timers[0] >> _SLOT_BITS == due_ms:
+                return due_ms
+            heapq.heappop(self._due)
+        return math.inf
+
+    def pop_timer(self) -> tuple[Page, int]:
+        """Remove the timer that `next_due_ms` has just reported, and return its record."""
+        page = self.pages[heapq.heappop(self._due)[1]]
+        slot = page.timers.pop(0) % PAGE_OFFSETS
+        self._index_timers(page)
+        return page, bisect_left(page.slots, slot)
+
+    def _index_timers(self, page: Page) -> None:
+        if len(self._due) > 2 * len(self.pages) + 100:  # most entries are stale
+            timed = (each for each in self.pages.values() if each.timers)
+            self._due = sorted((each.timers[0] >> _SLOT_BITS, each.base) for each in timed)
+        elif page.timers:
+            heapq.heappush(self._due, (page.timers[0] >> _SLOT_BITS, page.base))

@@ -1,0 +1,457 @@
+"""The delivery state of one queue in one partition. Pure.
+
+Rules:
+    1. Records before the *cursor* are finished unless the page table tracks them. Limits count
+       tracked records, never the distance between offsets.
+    2. A record has at most one lock, and only the lock's owner can acknowledge it.
+    3. A release, an expired lock or a lost connection counts as a failed attempt. Locks are not
+       stored, so a change of leader costs no attempt.
+    4. A waiting record holds no lock, and becomes available only after its due time.
+    5. In an ordered queue, one record of each key is *active*, and the others are blocked. The next
+       becomes active when the end of its predecessor is stored, so failover cannot reverse them.
+    6. After two failures a record is delivered alone. If it last lost its lock, a member also gets
+       only one such record at a time: a record that crashes members takes no others with it.
+
+Source: KIP-932 (share groups), KIP-1222 (lock renewal).
+"""
+
+from __future__ import annotations
+
+import math
+from array import array
+from bisect import bisect_left
+from typing import TYPE_CHECKING
+
+from streambus_broker.errors import RefusedError
+from streambus_broker.queues.pages import (
+    ACQUIRED,
+    AVAILABLE,
+    BACKOFF,
+    BLOCKED,
+    DEAD,
+    DELAYED,
+    FAILED,
+    NEW,
+    PAGE_OFFSETS,
+    SUSPECT,
+    Page,
+    PageTable,
+)
+from streambus_protocol import (
+    AcknowledgeType,
+    AcquiredRange,
+    ErrorCode,
+    NamedTuple,
+    QueueProgress,
+    QueueTotals,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator, Sequence
+
+    from streambus_broker.config.scoped import GroupSettings
+    from streambus_broker.network.steps import Steps
+    from streambus_protocol import Acknowledgement, QueuePage
+
+BLOCKED_MAX = 100_000
+FAILED_MAX = 10_000
+DEAD_MAX = 1_000_000
+DEAD_PAGES_MAX = 10_000
+"""Beyond this limit or `DEAD_MAX`, the earliest dead records can no longer be redriven."""
+ALONE_AFTER_FAILURES = 2
+_STEP_RECORDS = 2_000
+_REASON_CHARACTERS_MAX = 1_000
+
+
+class _Lock:
+    """The lock of the records that one fetch or one renewal covers."""
+
+    __slots__ = ("attempt", "deadline_s", "owner")
+
+    def __init__(self, owner: object, attempt: int, deadline_s: float) -> None:
+        self.owner = owner
+        self.attempt = attempt
+        self.deadline_s = deadline_s
+
+
+class Failure(NamedTuple):
+    """A record that needs a dead letter."""
+
+    offset: int
+    attempts: int
+    reason: str
+
+
+class Changes(NamedTuple):
+    """The state to store atomically, and the keys to pass to `QueueState.unblock` afterwards."""
+
+    progress: QueueProgress
+    pages: tuple[QueuePage, ...]
+    finished_keys: list[int]
+
+
+class QueueState:
+    """Decides which records are delivered, retried and given up.
+
+    Times in seconds are monotonic, and times in milliseconds are the cluster's wall clock.
+
+    Args:
+        settings: The group's settings, with the defaults filled in.
+        progress: The stored position.
+
+    Attributes:
+        settings: May be replaced, unless ``order`` differs.
+        cursor: The first offset that was not read yet. Advance it after `add`.
+        table: The tracked records.
+        lock_deadline_s: No lock expires before this time.
+    """
+
+    def __init__(self, settings: GroupSettings, progress: QueueProgress) -> None:
+        self.settings = settings
+        self.cursor = progress.cursor
+        self.table = PageTable()
+        self.lock_deadline_s = math.inf
+        self._totals = dict(zip(QueueTotals._fields, progress.totals, strict=True))
+        self._expired_ms = progress.expired_ms
+        self._locks: dict[int, _Lock] = {}  # by offset
+        self._blocked: dict[int, array[int] | None] = {}  # the offsets behind each active key
+        self._finished_keys: list[int] = []
+        self._suspects: set[int] = set()
+        self._held_suspects: dict[object, int] = {}  # by owner
+        self._reasons: dict[int, str] = {}  # of FAILED records
+
+    @property
+    def available(self) -> int:
+        """The number of tracked records that can be delivered."""
+        counts = self.table.counts
+        return counts[AVAILABLE] + counts[NEW] + counts[SUSPECT]
+
+    @property
+    def waiting(self) -> int:
+        """The number of records that wait for their due time."""
+        return self.table.counts[DELAYED] + self.table.counts[BACKOFF]
+
+    @property
+    def free_locks(self) -> int:
+        """How many more records may be locked."""
+        return max(0, self.settings.locks_max - len(self._locks))
+
+    @property
+    def cursor_limit(self) -> str:
+        """The limit that stops the cursor, or an empty string."""
+        if self.table.counts[FAILED] >= FAILED_MAX:
+            return "failed"
+        return "blocked" if self.table.counts[BLOCKED] >= BLOCKED_MAX else ""
+
+    @property
+    def progress(self) -> QueueProgress:
+        """The position and the totals."""
+        first = self.table.first_unfinished()
+        start = self.cursor if first is None else first
+        return QueueProgress(self.cursor, start, QueueTotals(**self._totals), self._expired_ms)
+
+    # --- loading and storing -------------------------------------------------------------------
+
+    def load(self, stored: QueuePage) -> None:
+        """Add the next stored page. Records from the cursor on were truncated, and are dropped."""
+        page = Page.decode(stored)
+        self.table.load(page)
+        if (kept := bisect_left(page.slots, self.cursor - page.base)) < len(page.slots):
+            self.table.remove(page, kept, len(page.slots))
+
+    def restore_order(self) -> Steps[None]:
+        """Choose each key's active record, once the loaded pages have their keys."""
+        for were_tried in (True, False):
+            for page in self.table.pages.values():
+                yield
+                for index, (state, key) in enumerate(zip(page.states, page.keys, strict=True)):
+                    if not key or bool(page.failures[index]) != were_tried:
+                        continue
+                    if state == AVAILABLE:
+                        self._activate(page, index)
+                    elif state in (BACKOFF, FAILED) and key not in self._blocked:
+                        self._blocked[key] = None
+                    elif state == BACKOFF:  # it failed while the queue was unordered
+                        self.table.set_state(page, index, DELAYED)
+                    elif state == FAILED:
+                        page.keys[index] = 0
+
+    def take_changes(self) -> Changes:
+        """Return the changes since the last call."""
+        keys, self._finished_keys = self._finished_keys, []
+        return Changes(self.progress, self.table.take_dirty(), keys)
+
+    def unblock(self, keys: Iterable[int]) -> None:
+        """Activate the next record of each key whose active record is durably finished."""
+        for key in keys:
+            behind, found = self._blocked[key], None
+            while behind and found is None:  # expired records are no longer tracked
+                found = self.table.find(behind.pop(0))
+            if found is None:
+                del self._blocked[key]
+            else:
+                self.table.set_state(*found, AVAILABLE)
+
+    # --- delivery ------------------------------------------------------------------------------
+
+    def add(
+        self, start: int, stop: int, keys: Sequence[int], due_ms: Sequence[int], now_ms: int
+    ) -> None:
+        """Track consecutive records of one page. ``keys`` and ``due_ms`` may be empty."""
+        page = self.table.append(start, stop, keys)
+        first = len(page.slots) - (stop - start)
+        for index, due in enumerate(due_ms, first):
+            if due > now_ms:
+                self.table.set_state(page, index, DELAYED)
+                self.table.add_timer(page, index, due)
+        for index, key in enumerate(keys, first):
+            if key and page.states[index] == NEW:
+                self._activate(page, index)
+
+    def _activate(self, page: Page, index: int) -> None:
+        """Make an available record its key's active record, or block it."""
+        if not page.keys or not (key := page.keys[index]):
+            return
+        if key not in self._blocked:
+            self._blocked[key] = None
+            return
+        behind = self._blocked[key]
+        if behind is None:
+            behind = self._blocked[key] = array("q")
+        behind.append(page.base + page.slots[index])
+        self.table.set_state(page, index, BLOCKED)
+
+    def release_due(self, now_ms: int) -> bool:
+        """End the wait of some due records; return whether all are done."""
+        for _ in range(_STEP_RECORDS):
+            if self.table.next_due_ms() > now_ms:
+                return True
+            page, index = self.table.pop_timer()
+            was_delayed = page.states[index] == DELAYED
+            self._make_available(page, index)
+            if was_delayed:
+                self._activate(page, index)
+        return False
+
+    def _make_available(self, page: Page, index: int) -> None:
+        is_suspect = page.base + page.slots[index] in self._suspects
+        self.table.set_state(page, index, SUSPECT if is_suspect else AVAILABLE)
+
+    def next_range(self, owner: object, count_max: int) -> AcquiredRange | None:
+        """Choose consecutive records for `acquire`; retried and due records precede new ones."""
+        count_max = min(count_max, self.free_locks)
+        for state in (SUSPECT, AVAILABLE, NEW) if count_max else ():
+            if not self.table.counts[state] or (state == SUSPECT and self._has_suspect(owner)):
+                continue
+            page, index = self.table.first(state)
+            start, failures = page.base + page.slots[index], page.failures[index]
+            is_single = state == SUSPECT or failures >= ALONE_AFTER_FAILURES
+            count = 1 if is_single else page.run_length(index, count_max)
+            return AcquiredRange(start, start + count, failures + 1)
+        return None
+
+    def _has_suspect(self, owner: object) -> bool:
+        lock = self._locks.get(self._held_suspects.get(owner, -1))
+        return lock is not None and lock.owner is owner
+
+    def acquire(self, owner: object, chosen: AcquiredRange, now_s: float) -> None:
+        """Lock the result of `next_range`, or its beginning."""
+        start, stop, attempt = chosen
+        [(page, index, _)] = self.table.spans(start, stop)
+        if page.states[index] == SUSPECT:
+            self._held_suspects[owner] = start
+        self.table.set_state(page, index, ACQUIRED, stop - start)
+        self._locks.update(dict.fromkeys(range(start, stop), self._lock(owner, attempt, now_s)))
+
+    def _lock(self, owner: object, attempt: int, now_s: float) -> _Lock:
+        deadline_s = now_s + self.settings.lock_duration_ms / 1000
+        self.lock_deadline_s = min(self.lock_deadline_s, deadline_s)
+        return _Lock(owner, attempt, deadline_s)
+
+    # --- acknowledgements ----------------------------------------------------------------------
+
+    def check_locks(self, owner: object, ack: Acknowledgement) -> None:
+        """Check that an owner holds all records of an acknowledgement.
+
+        Raises:
+            RefusedError: It does not.
+        """
+        if ack.stop - ack.start > len(self._locks) or not all(
+            lock is not None and lock.owner is owner and ack.attempt in (0, lock.attempt)
+            for lock in set(map(self._locks.get, range(ack.start, ack.stop)))
+        ):
+            raise lock_lost_error(ack)
+
+    def acknowledge(self, owner: object, ack: Acknowledgement, now_s: float, now_ms: int) -> None:
+        """Apply a well-formed acknowledgement.
+
+        Raises:
+            RefusedError: The owner does not hold all of the records; nothing changed.
+        """
+        self.check_locks(owner, ack)
+        offsets = range(ack.start, ack.stop)
+        if ack.type == AcknowledgeType.RENEW:
+            for offset in offsets:
+                self._locks[offset] = self._lock(owner, self._locks[offset].attempt, now_s)
+            return
+        if ack.type == AcknowledgeType.RETURN:
+            self._return(offsets)
+            return
+        if self._suspects:
+            self._suspects.difference_update(offsets)
+        if ack.type == AcknowledgeType.ACCEPT:
+            for offset in offsets:
+                del self._locks[offset]
+            for page, first, stop in self.table.spans(ack.start, ack.stop):
+                self._finished_keys += filter(None, page.keys[first:stop])
+                self.table.remove(page, first, stop)
+            self._totals["accepted"] += len(offsets)
+            return
+        is_final = ack.type == AcknowledgeType.REJECT
+        reason = ack.reason or ("rejected" if is_final else "released in its last attempt")
+        for page, index in self._unlock(offsets):
+            self._fail(page, index, None if is_final else ack.delay_ms, reason, now_ms)
+
+    def expire_locks(self, now_s: float, now_ms: int) -> None:
+        """Fail the attempts whose locks have expired."""
+        if self.lock_deadline_s <= now_s:
+            expired = [offset for offset, lock in self._locks.items() if lock.deadline_s <= now_s]
+            self._lose(expired, "the lock expired", now_ms)
+            deadlines = (lock.deadline_s for lock in self._locks.values())
+            self.lock_deadline_s = min(deadlines, default=math.inf)
+
+    def remove_owner(self, owner: object, now_ms: int, *, is_clean: bool) -> None:
+        """End an owner's locks. Unless it closed cleanly, its attempts have failed."""
+        self._held_suspects.pop(owner, None)
+        held = [offset for offset, lock in self._locks.items() if lock.owner is owner]
+        if is_clean:
+            self._return(held)
+        else:
+            self._lose(held, "the member disconnected", now_ms)
+
+    def _unlock(self, offsets: Iterable[int]) -> Iterator[tuple[Page, int]]:
+        for offset in offsets:
+            del self._locks[offset]
+            found = self.table.find(offset)
+            assert found is not None, "a locked record is tracked"
+            yield found
+
+    def _return(self, offsets: Iterable[int]) -> None:
+        for page, index in self._unlock(offsets):
+            self._make_available(page, index)
+
+    def _lose(self, offsets: Iterable[int], reason: str, now_ms: int) -> None:
+        suspect_from = min(ALONE_AFTER_FAILURES, self.settings.attempts_max - 1)
+        for page, index in self._unlock(offsets):
+            if page.failures[index] + 1 >= suspect_from:
+                self._suspects.add(page.base + page.slots[index])
+            self._fail(page, index, -1, reason, now_ms)
+
+    def _fail(self, page: Page, index: int, delay_ms: int | None, reason: str, now_ms: int) -> None:
+        """Count a failed attempt. ``delay_ms`` is -1 for the backoff, and None for no retry."""
+        failures = page.failures[index] = page.failures[index] + 1
+        self.table.touch(page)
+        if delay_ms is None or failures >= self.settings.attempts_max:
+            offset = page.base + page.slots[index]
+            self._suspects.discard(offset)
+            self.table.set_state(page, index, FAILED)
+            if not self.settings.dead_letter_topic:
+                self.finish_failed((offset,), has_letters=False)
+            elif len(self._reasons) < 2 * FAILED_MAX:
+                self._reasons[offset] = reason[:_REASON_CHARACTERS_MAX]
+        elif wait_ms := backoff_ms(self.settings, failures) if delay_ms < 0 else delay_ms:
+            self.table.set_state(page, index, BACKOFF)
+            self.table.add_timer(page, index, now_ms + wait_ms + 1)  # now_ms is rounded down
+        else:
+            self._make_available(page, index)
+
+    # --- dead and expired records --------------------------------------------------------------
+
+    def next_failures(self, count_max: int) -> list[Failure]:
+        """List records that need dead letters. A change of leader loses their reasons."""
+        found: list[Failure] = []
+        for page in list(self.table.by_state[FAILED].values()):
+            if (index := page.states.find(FAILED)) < 0:
+                del self.table.by_state[FAILED][page.base]
+            while index >= 0 and len(found) < count_max:
+                offset = page.base + page.slots[index]
+                reason = self._reasons.get(offset, "the last attempt failed")
+                found.append(Failure(offset, page.failures[index], reason))
+                index = page.states.find(FAILED, index + 1)
+        return found
+
+    def finish_failed(self, offsets: Iterable[int], *, has_letters: bool) -> None:
+        """Finish records that `next_failures` listed, unless they have expired since."""
+        table = self.table
+        for page, index in filter(None, map(table.find, offsets)):
+            self._reasons.pop(page.base + page.slots[index], None)
+            self._finished_keys += filter(None, page.keys[index : index + 1])
+            self._totals["dead_lettered" if has_letters else "given_up"] += 1
+            table.set_state(page, index, DEAD)
+            table.touch(page)
+        while table.counts[DEAD] > DEAD_MAX or len(table.by_state[DEAD]) > DEAD_PAGES_MAX:
+            page = table.by_state[DEAD].pop(next(iter(table.by_state[DEAD])))
+            while (index := page.states.find(DEAD)) >= 0:
+                table.remove(page, index, index + page.run_length(index, PAGE_OFFSETS))
+
+    def redrive(self, base: int) -> int:
+        """Make the dead records of a page available, with new attempts; return their number."""
+        page, count = self.table.by_state[DEAD].pop(base, None), 0
+        while page is not None and (index := page.states.find(DEAD)) >= 0:
+            page.failures[index] = 0
+            self.table.set_state(page, index, AVAILABLE)
+            self._activate(page, index)
+            self.table.touch(page)
+            count += 1
+        self._totals["redriven"] += count
+        return count
+
+    def expire_before(self, log_start: int, now_ms: int) -> bool:
+        """Drop some records that retention has deleted; return whether all are done."""
+        before, bases, count = self._totals["expired"], [], 0
+        if self.cursor < log_start:
+            self._totals["expired"] += log_start - self.cursor
+            self.cursor = log_start
+        for page in self.table.pages.values():
+            if page.base + page.slots[0] >= log_start or count >= _STEP_RECORDS:
+                break
+            bases.append(page.base)
+            deleted = bisect_left(page.slots, log_start - page.base)
+            count += deleted - page.states.count(ACQUIRED, 0, deleted)
+        for base in bases:
+            self.expire(base, min(base + PAGE_OFFSETS, log_start))
+        if self._totals["expired"] > before:
+            self._expired_ms = now_ms
+        return count < _STEP_RECORDS
+
+    def expire(self, start: int, stop: int) -> None:
+        """Drop records that the log no longer has. Members may still finish locked ones."""
+        for page, first, end in self.table.spans(start, stop):
+            while first < end:
+                begin = max(first, page.states.rfind(ACQUIRED, first, end) + 1)
+                for index in range(begin, end):
+                    offset, state = page.base + page.slots[index], page.states[index]
+                    self._totals["expired"] += state != DEAD
+                    self._suspects.discard(offset)
+                    self._reasons.pop(offset, None)
+                    if state not in (DELAYED, BLOCKED, DEAD):
+                        self._finished_keys += filter(None, page.keys[index : index + 1])
+                if begin < end:
+                    self.table.remove(page, begin, end)
+                end = begin - 1
+
+
+def backoff_ms(settings: GroupSettings, failures: int) -> int:
+    """The wait after a number of failed attempts."""
+    first_ms = settings.retry_wait_ms
+    return min(first_ms << failures - 1, max(first_ms, settings.retry_wait_ms_max))
+
+
+def lock_lost_error(ack: Acknowledgement) -> RefusedError:
+    """The error for a stale acknowledgement."""
+    last = f" to {ack.stop - 1}" if ack.stop - ack.start > 1 else ""
+    return RefusedError(
+        ErrorCode.LOCK_LOST,
+        f"this member does not hold {ack.topic:.249}[{ack.partition}] at offset {ack.start}{last}:"
+        " it was acknowledged before, its lock expired, or the connection or the leader changed",
+    )

@@ -1,0 +1,328 @@
+"""Messages for queues: share groups whose members acknowledge single records.
+
+A member joins with GROUP_HEARTBEAT, gets no assignment, and fetches from the leaders of all
+partitions of its topics. A fetch locks records for the member's *session*: its group and member id
+on one connection. The locks end with that connection.
+"""
+
+from enum import IntEnum
+
+from streambus_protocol._tuples import NamedTuple
+from streambus_protocol._wire.shape import Int8, Int32, Int64, UInt16, UInt32
+
+SHARE_KIND = "share"
+"""The kind of every queue. A request of this kind creates a group with Kafka's defaults."""
+QUEUE_KIND = "queue"
+"""A request of this kind creates a share group with the native defaults."""
+DELIVER_AT_HEADER = "streambus.deliver_at"
+"""The record header with the earliest delivery time: milliseconds since 1970, in ASCII digits."""
+
+
+class AcknowledgeType(IntEnum):
+    """What a member does with locked records. The first four numbers are Kafka's."""
+
+    ACCEPT = 1
+    """The records are finished."""
+    RELEASE = 2
+    """The attempt failed: retry after the backoff, unless it was the last attempt."""
+    REJECT = 3
+    """The attempt failed: do not retry."""
+    RENEW = 4
+    """Restart the lock duration."""
+    RETURN = 5
+    """The records were not started: make them available without counting an attempt."""
+
+
+class QueuePartition(NamedTuple):
+    """A partition that a queue reads."""
+
+    topic: str
+    partition: Int32
+
+
+class QueueResult(NamedTuple):
+    """The outcome of a request, or of one of its items."""
+
+    error: UInt16
+    detail: str | None
+
+
+class QueueFetchRequest(NamedTuple):
+    """Lock and fetch up to ``records_max`` records, waiting up to ``wait_max_ms`` for the first.
+
+    The last batch may exceed ``bytes_max``. A session has one waiting fetch: a new one completes
+    the previous one. Other requests may be sent on the connection meanwhile.
+    """
+
+    group: str
+    member_id: str
+    partitions: tuple[QueuePartition, ...]
+    records_max: UInt32
+    bytes_max: UInt32
+    wait_max_ms: UInt32
+
+
+class AcquiredRange(NamedTuple):
+    """Locked records from ``start`` up to ``stop``, without gaps. ``attempt`` counts from 1."""
+
+    start: Int64
+    stop: Int64
+    attempt: UInt16
+
+
+class AcquiredPartition(NamedTuple):
+    """A partition's locked records in ascending order, or its error.
+
+    ``batches`` may also hold records outside ``acquired``, which the member must skip.
+    """
+
+    topic: str
+    partition: Int32
+    error: UInt16
+    detail: str | None
+    batches: bytes
+    acquired: tuple[AcquiredRange, ...]
+
+
+class QueueFetchResponse(NamedTuple):
+    """The partitions that have records or an error.
+
+    The locks expire after ``lock_ms``. A record that fails in attempt ``attempts_max`` is not
+    retried. QUEUE_LIMIT_REACHED is reported only when the wait ends without records.
+    """
+
+    throttle_ms: UInt32
+    lock_ms: UInt32
+    attempts_max: UInt16
+    partitions: tuple[AcquiredPartition, ...]
+
+
+class Acknowledgement(NamedTuple):
+    """An `AcknowledgeType` for the records from ``start`` up to ``stop``; all or none take effect.
+
+    ``attempt``: the attempt that the records were delivered with; 0 for any. ``delay_ms``: for a
+    release, the time until the retry; -1 for the group's backoff. ``reason``: for a release or a
+    rejection, the error text of the dead letter.
+    """
+
+    topic: str
+    partition: Int32
+    start: Int64
+    stop: Int64
+    type: Int8
+    attempt: UInt16
+    delay_ms: Int64
+    reason: str | None
+
+
+class QueueAcknowledgeRequest(NamedTuple):
+    """Acknowledge records that this session has locked.
+
+    With ``closing``, the session then ends: its waiting fetch completes, and its other records are
+    returned without counting an attempt.
+    """
+
+    group: str
+    member_id: str
+    acknowledgements: tuple[Acknowledgement, ...]
+    closing: bool
+
+
+class QueueAcknowledgeResponse(NamedTuple):
+    """The results in request order, sent once the changes are committed.
+
+    LOCK_LOST, INVALID_DELAY and INVALID_REQUEST mean that nothing changed. After any other error
+    the lock has ended, and the records may be delivered again. Renewed locks last for ``lock_ms``.
+    """
+
+    throttle_ms: UInt32
+    lock_ms: UInt32
+    results: tuple[QueueResult, ...]
+
+
+class CreateQueueRequest(NamedTuple):
+    """Ask a coordinator to create a share group, or to add topics to one; a repeat changes nothing.
+
+    ``kind`` is `QUEUE_KIND` or `SHARE_KIND`. A partition's start offset is chosen when its leader
+    first serves the group, as for DESCRIBE_QUEUE.
+    """
+
+    group: str
+    kind: str
+    topics: tuple[str, ...]
+
+
+class DescribeQueueRequest(NamedTuple):
+    """Ask a leader for the state of partitions that DESCRIBE_GROUPS lists for a queue."""
+
+    group: str
+    partitions: tuple[QueuePartition, ...]
+
+
+class QueueTotals(NamedTuple):
+    """How many records of a partition had each outcome since the last reset.
+
+    ``given_up``: failed without a dead letter topic. ``expired``: removed by retention or
+    compaction while unfinished. ``redriven``: made available again after failing.
+    """
+
+    accepted: Int64
+    dead_lettered: Int64
+    given_up: Int64
+    expired: Int64
+    redriven: Int64
+
+
+class QueuePartitionStatus(NamedTuple):
+    """The state of a queue in one partition.
+
+    ``start_offset``: the first unfinished offset. ``available`` includes all offsets that the queue
+    has not read yet. ``waiting``: delayed, or in backoff. ``blocked``: behind a record of the same
+    key. ``failed``: their dead letters are not written yet. ``dead``: failed records that a redrive
+    would make available. ``oldest_ms``: the timestamp of the first unfinished record's batch.
+    ``expired_ms``: when unfinished records last expired. Both are -1 for none. ``limit``: the limit
+    that stops new deliveries: ``locks``, ``waiting``, ``blocked``, ``failed`` or empty.
+    ``problem``: why state or dead letters cannot be written.
+    """
+
+    topic: str
+    partition: Int32
+    error: UInt16
+    detail: str | None
+    start_offset: Int64
+    end_offset: Int64
+    available: Int64
+    acquired: Int64
+    waiting: Int64
+    blocked: Int64
+    failed: Int64
+    dead: Int64
+    totals: QueueTotals
+    oldest_ms: Int64
+    expired_ms: Int64
+    limit: str
+    problem: str | None
+
+
+class DescribeQueueResponse(NamedTuple):
+    """The partitions in request order; the settings in effect, unless all partitions failed."""
+
+    partitions: tuple[QueuePartitionStatus, ...]
+    settings: dict[str, str]
+
+
+class RedriveQueueRequest(NamedTuple):
+    """Ask a leader to make a queue's dead records available again, with new attempts."""
+
+    group: str
+    partitions: tuple[QueuePartition, ...]
+    validate_only: bool
+
+
+class RedrivenPartition(NamedTuple):
+    """``redriven`` records are available again; ``unavailable`` failed records are not retained."""
+
+    error: UInt16
+    detail: str | None
+    redriven: Int64
+    unavailable: Int64
+
+
+class RedriveQueueResponse(NamedTuple):
+    """The results, in request order."""
+
+    partitions: tuple[RedrivenPartition, ...]
+
+
+# --- between brokers ------------------------------------------------------------------------------
+
+
+class QueueOwner(NamedTuple):
+    """The leader of a queue's partition. Each load of the state has a random ``token``."""
+
+    group: str
+    partition_id: Int64
+    topic: str
+    partition: Int32
+    leader_epoch: Int32
+    token: Int64
+
+
+class QueueProgress(NamedTuple):
+    """A queue's position in a partition.
+
+    ``cursor``: the first offset that the queue has not read; -1 before it has started. Earlier
+    records are finished unless a page lists them. ``start_offset``: the first unfinished offset.
+    """
+
+    cursor: Int64
+    start_offset: Int64
+    totals: QueueTotals
+    expired_ms: Int64
+
+
+class QueuePage(NamedTuple):
+    """The stored state of 1,024 offsets. Empty bytes delete a part, and nil leaves it unchanged."""
+
+    number: Int64
+    records: bytes
+    timers: bytes | None
+
+
+class ReadQueueStateRequest(NamedTuple):
+    """Read a partition's state from page ``first_page`` on; page 0 fences all earlier tokens.
+
+    ``create``: add the partition to the group if it is missing.
+    """
+
+    broker_id: Int32
+    owner: QueueOwner
+    first_page: Int64
+    create: bool
+
+
+class ReadQueueStateResponse(NamedTuple):
+    """A part of the state. ``kind`` created the group; ``is_new``: the partition is younger."""
+
+    kind: str
+    is_new: bool
+    progress: QueueProgress
+    pages: tuple[QueuePage, ...]
+    has_more: bool
+
+
+class QueueStateChange(NamedTuple):
+    """An atomic change. ``sequence`` counts from 1 for each token; a repeat changes nothing.
+
+    ``transaction_id``: the transaction that writes dead letters, or -1. With ``commit`` it commits
+    together with this change. A change that names another id aborts it.
+    """
+
+    owner: QueueOwner
+    sequence: Int64
+    progress: QueueProgress
+    pages: tuple[QueuePage, ...]
+    transaction_id: Int64
+    commit: bool
+
+
+class WriteQueueStateRequest(NamedTuple):
+    """Store changes of groups that belong to one partition of the coordination log."""
+
+    broker_id: Int32
+    changes: tuple[QueueStateChange, ...]
+
+
+class WriteQueueStateResponse(NamedTuple):
+    """The results, in request order."""
+
+    results: tuple[QueueResult, ...]
+
+
+class WriteDeadLettersRequest(NamedTuple):
+    """Append transactional batches; the response waits for their commit."""
+
+    broker_id: Int32
+    topic: str
+    partition: Int32
+    batches: tuple[bytes, ...]
