@@ -64,7 +64,8 @@ from streambus_broker.requests.links import LinksApi
 from streambus_broker.requests.logins import Authenticator
 from streambus_broker.requests.pipeline import Pipeline
 from streambus_broker.requests.security_setup import install_authorizer, problems, start_maintenance
-from streambus_broker.requests.table import Handlers, build_api_table, link_rows, make_handlers
+from streambus_broker.requests.table import Handlers, build_api_table, link_rows, make_handlers, queue_rows
+from streambus_broker.requests.queues import ACTIVATE_S, QueuesApi
 from streambus_broker.requests.tracing import select_exporters, trace_requests
 from streambus_broker.schemas.registry import Registry
 from streambus_broker.scrubbing.scrubber import Scrubber, scrub
@@ -123,6 +124,7 @@ class Broker(BrokerAliases):
         schemas: The schema registry.
         conductor: The backup coordinator.
         links: The service that runs links between clusters.
+        queues: The queues on the partitions that this broker leads.
         status: Supplies this broker's part of the cluster health report.
         jobs: The background work.
         history: Samples of the broker's recent activity; present only if HTTP is enabled.
@@ -151,6 +153,7 @@ class Broker(BrokerAliases):
     schemas: Registry
     conductor: BackupCoordinator
     links: LinksApi
+    queues: QueuesApi
     status: StatusReporter
     history: History
     scrubber: Scrubber | None = None
@@ -359,6 +362,7 @@ class Broker(BrokerAliases):
             node, quorum, self.coordinators.commit_gate, self._environment.object_store
         )
         self.links = LinksApi(node, quorum, self.coordinators, self.schemas, self._environment)
+        self.queues = QueuesApi(node, quorum, self.coordinators, self.jobs)
         self.status = StatusReporter(
             node, quorum, StallDetector(node, self.coordinators), self.health
         )
@@ -374,7 +378,7 @@ class Broker(BrokerAliases):
             self.conductor,
             self.status,
         )
-        self.pipeline = Pipeline(server, (*table, *link_rows(self.links, node)))
+        self.pipeline = Pipeline(server, (*table, *link_rows(self.links, node), *queue_rows(self.queues, node)))
         install_authorizer(node, quorum, self.pipeline, self.logins)
 
     def _start_jobs(self) -> None:
@@ -407,6 +411,7 @@ class Broker(BrokerAliases):
         hanging = HangingTransactions(node, self.coordinators, quorum.transport)
         jobs.every(HANGING_S, "hanging_transactions", hanging.check)
         jobs.every(EXPIRE_S, "expire_groups", self.coordinators.expire)
+        jobs.every(ACTIVATE_S, "activate_queues", self.queues.activate)
         jobs.every(LAG_REFRESH_INTERVAL_S, "group_lag", self.ends.refresh)
         jobs.every(CHECK_INTERVAL_S, "watch_storage", storage.check)
         jobs.every(STALLS_S, "watch_stalls", self.status.stalls.check)
@@ -474,6 +479,7 @@ class Broker(BrokerAliases):
         node.closing = True
         self.serving = False
         server.stop_listening()
+        self.queues.close()
         self.coordinators.close()
         node.server.due.extend(node.waits.pop_all())
         server.complete_ready_fetches()

@@ -394,6 +394,12 @@ class BrokerConfig(ConfigAliases):
         20_000, "maximum transactional producers per user or address at one coordinator",
         minimum=10, maximum=10_000_000,
     )  # fmt: skip
+    queue_waiting_records_max: int = setting(
+        1_000_000,
+        "delayed and retrying records on this broker above which queues stop reading new records; "
+        "partitions with under 1% of this number continue",
+        minimum=100, maximum=1_000_000_000,
+    )  # fmt: skip
     default_partitions: int = setting(
         1, "default partition count of new topics", minimum=1, maximum=10_000
     )

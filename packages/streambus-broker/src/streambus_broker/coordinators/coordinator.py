@@ -23,8 +23,8 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from streambus_broker.config.scoped import DEFAULT_GROUP_SETTINGS
 from streambus_broker.coordinators import recovery
 from streambus_broker.coordinators.deferred_responses import DeferredResponses
-from streambus_broker.coordinators.entries import EncodedEntries, Kind, prepare_entries
-from streambus_broker.coordinators.group import membership, names
+from streambus_broker.coordinators.entries import NO_MEMBER, SHARE_TYPES, ClaimValue, EncodedEntries, Kind, prepare_entries
+from streambus_broker.coordinators.group import membership, names, share
 from streambus_broker.coordinators.group import offsets as claims
 from streambus_broker.coordinators.group.membership import NO_UPDATES
 from streambus_broker.coordinators.group.pending_heartbeats import (
@@ -60,7 +60,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
 
     from streambus_broker.controller.truncations import Truncations
-    from streambus_broker.coordinators.entries import ClaimValue, Entry, Key, OffsetUpdate
+    from streambus_broker.coordinators.entries import Entry, Key, OffsetUpdate
     from streambus_broker.coordinators.group.membership import TopicCatalog
     from streambus_broker.coordinators.group.offsets import OffsetReset
     from streambus_broker.coordinators.replay import Replay
@@ -189,6 +189,8 @@ class Coordinator:
         Raises:
             RefusedError: The request is invalid or cannot be stored; nothing changed.
         """
+        if request.kind in SHARE_TYPES:
+            share.check_usable(self.shard, request.group, request.kind, self._node.state.cluster.level)
         self._check_not_classic(request.group)
         now_s = self._node.loop.time()
         group = self._group(request.group)
@@ -255,7 +257,9 @@ class Coordinator:
             False, False, member.name, member.client_id, member.rack, member.topics, pending.held,
             (), (), session.takes_more, fields[14], self._empty_response.interval_ms,
         )  # fmt: skip
-        if fields[4:16] != expected or kind != membership.KINDS[0] or sequence < session.sequence:
+        if fields[4:16] != expected or sequence < session.sequence:
+            return False
+        if kind not in (SHARE_TYPES if group.is_queue else membership.KINDS[:1]):
             return False
         if sessions.revocation_deadlines or not sessions.is_stable or name in self.foreign:
             return False
@@ -308,6 +312,19 @@ class Coordinator:
         self._check_not_classic(name)
         if not dry_run:
             self.store_prepared(name, draft, offsets)
+
+    def create_queue(self, name: str, kind: str, topics: Iterable[str]) -> None:
+        """Create a queue, or add existing topics to it.
+
+        Raises:
+            RefusedError: The name is taken, or the change cannot be stored; nothing changed.
+        """
+        share.check_usable(self.shard, name, kind, self._node.state.cluster.level)
+        self._check_not_classic(name)
+        catalogue, now_ms = self._catalogue(), self._node.local_time_ms()
+        partitions = (each for topic in topics for each in catalogue.topics[topic])
+        new_from = catalogue.next_partition_id
+        self._store_group_change(name, share.create(self._group(name), kind, partitions, new_from, now_ms))
 
     def check_room(self, name: str, offsets: Sequence[OffsetUpdate | OffsetReset]) -> None:
         """Check that a group can store offsets for these partitions.
@@ -446,8 +463,14 @@ class Coordinator:
         return self._sessions_of(name)
 
     def current_claims(self, group: Group) -> list[ClaimValue]:
-        """Return a group's per-partition owners and offsets, excluding deleted topics."""
+        """Return a group's per-partition owners and offsets, excluding deleted topics.
+
+        A queue's partitions have no owner, and their offset is the first unfinished one.
+        """
         deleted = membership.deleted_partitions(group, self._catalogue())
+        if group.is_queue:
+            kept = (each for part, each in group.queues.items() if part not in deleted)
+            return [ClaimValue(*each[:2], NO_MEMBER, 0, each.start_offset) for each in kept]
         return [claim for part, claim in group.claims.items() if part not in deleted]
 
     def now_s(self) -> float:

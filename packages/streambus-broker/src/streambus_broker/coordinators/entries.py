@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 
 import msgpack
 
-from streambus_protocol import NO_OFFSET, NamedTuple
+from streambus_protocol import NO_OFFSET, QUEUE_KIND, SHARE_KIND, NamedTuple, QueueProgress, QueueTotals
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -25,6 +25,8 @@ OFFSETS_ONLY = "simple"
 """The type of a group that has never had a member."""
 SERVER_ASSIGNED = "consumer"
 """The type of a group that members of Kafka's consumer protocol (KIP-848) have joined."""
+SHARE_TYPES = (QUEUE_KIND, SHARE_KIND)
+"""The types of a queue: the kind of request that created it, which selects its defaults."""
 
 
 class Kind(StrEnum):
@@ -38,6 +40,12 @@ class Kind(StrEnum):
     PRODUCER = "n"
     PENDING = "p"
     RECOVERY = "r"
+    QUEUE = "q"
+    PAGE = "u"
+    TIMERS = "w"
+
+
+QUEUE_KINDS = frozenset({Kind.QUEUE, Kind.PAGE, Kind.TIMERS})
 
 
 class Key(NamedTuple):
@@ -62,6 +70,22 @@ def group_key(name: str) -> Key:
     return Key(Kind.GROUP, name, "")
 
 
+def queue_key(name: str, partition_id: int) -> Key:
+    """The key of a `QueueValue`. Its tombstone also deletes the partition's pages."""
+    return Key(Kind.QUEUE, name, partition_id)
+
+
+def page_key(kind: str, name: str, partition_id: int, number: int) -> Key:
+    """The key of a `PageValue`."""
+    return Key(kind, name, f"{partition_id}/{number}")
+
+
+def page_of(key: Key) -> tuple[int, int]:
+    """The partition id and the page number in a `page_key`."""
+    partition_id, number = str(key.part).split("/")
+    return int(partition_id), int(number)
+
+
 class GroupValue(NamedTuple):
     """The stored state of a consumer group, apart from its members and offsets.
 
@@ -73,7 +97,8 @@ class GroupValue(NamedTuple):
         new_from: Partitions with this id or higher were created after the group started consuming,
             and are read from the beginning. 0 until the group starts.
         transactional: Whether a transaction has ever committed offsets of the group.
-        group_type: `OFFSETS_ONLY`, `SERVER_ASSIGNED`, or empty for a classic or native group.
+        group_type: `OFFSETS_ONLY`, `SERVER_ASSIGNED`, one of `SHARE_TYPES`, or empty for a classic
+            or native consumer group.
         generation: The highest generation that members of Kafka's classic protocol were given.
     """
 
@@ -154,6 +179,42 @@ class ClaimValue(NamedTuple):
         if self.offset > end:  # the record before ``end`` may be of another leader epoch
             return self._replace(offset=end, leader_epoch=-1, finished=finished)
         return self._replace(finished=finished)
+
+
+class QueueValue(NamedTuple):
+    """A queue's state in one partition, apart from its pages.
+
+    `QueueProgress` describes the fields from ``cursor`` to ``expired_ms``, and `QueueStateChange`
+    the rest. The token 0 belongs to no leader.
+    """
+
+    topic: str
+    partition: int
+    cursor: int = NO_OFFSET
+    start_offset: int = NO_OFFSET
+    totals: tuple[int, ...] = (0,) * len(QueueTotals._fields)
+    expired_ms: int = -1
+    token: int = 0
+    sequence: int = 0
+    transaction_id: int = -1
+
+    @property
+    def progress(self) -> QueueProgress:
+        """The part that the leader maintains."""
+        totals = QueueTotals(*self.totals)
+        return QueueProgress(self.cursor, self.start_offset, totals, self.expired_ms)
+
+    def clamp_to(self, end: int) -> QueueValue:
+        """Move the cursor back to a truncated log's end. The next load cuts the pages there."""
+        if self.cursor <= end:
+            return self
+        return self._replace(cursor=end, start_offset=min(self.start_offset, end), token=0)
+
+
+class PageValue(NamedTuple):
+    """The records or the timers of a queue's page, as `queues.pages` encodes them."""
+
+    data: bytes
 
 
 class ClassicMember(NamedTuple):
@@ -316,7 +377,7 @@ class RecoveryValue(NamedTuple):
 
 Value: TypeAlias = (
     GroupValue | MemberValue | ClaimValue | ClassicValue | TransactionValue | ProducerValue
-    | PendingValue | RecoveryValue
+    | PendingValue | RecoveryValue | QueueValue | PageValue
 )  # fmt: skip
 _VALUES: dict[str, type[Value]] = {
     Kind.GROUP: GroupValue,
@@ -327,6 +388,9 @@ _VALUES: dict[str, type[Value]] = {
     Kind.PRODUCER: ProducerValue,
     Kind.PENDING: PendingValue,
     Kind.RECOVERY: RecoveryValue,
+    Kind.QUEUE: QueueValue,
+    Kind.PAGE: PageValue,
+    Kind.TIMERS: PageValue,
 }
 
 

@@ -41,11 +41,12 @@ def unhandled_truncations(shard: Shard, known: Truncations) -> dict[int, int]:
 
 
 def clamp_offsets(shard: Shard, ends: Mapping[int, int]) -> list[Entry]:
-    """Move committed offsets that exceed a truncated log's end back to that end."""
+    """Move committed offsets and queue cursors that exceed a truncated log's end back to that end."""
     return [
-        Entry(Key(Kind.CLAIM, name, partition_id), moved)
+        Entry(Key(kind, name, partition_id), moved)
         for name, group in shard.groups.items()
-        for partition_id, claim in group.claims.items()
+        for kind, values in ((Kind.CLAIM, group.claims), (Kind.QUEUE, group.queues))
+        for partition_id, claim in values.items()
         if partition_id in ends and (moved := claim.clamp_to(ends[partition_id])) != claim
     ]
 

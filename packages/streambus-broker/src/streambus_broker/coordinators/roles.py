@@ -20,13 +20,13 @@ if TYPE_CHECKING:
 
     from streambus_broker.controller.records import PartitionRecord
     from streambus_broker.controller.state import ClusterState
-    from streambus_protocol import Enlistment, TransactionMarker
+    from streambus_protocol import Enlistment, QueueOwner, TransactionMarker
 
 _NO_EPOCH = -1
 
 
-def check_leader(state: ClusterState, broker_id: int, requested: Iterable[Enlistment]) -> None:
-    """Check that a broker leads the partitions that it adds to a transaction.
+def check_leader(state: ClusterState, broker_id: int, requested: Iterable[Enlistment | QueueOwner]) -> None:
+    """Check that a broker leads the partitions that it adds to a transaction, or has a queue of.
 
     Otherwise the marker could go to a deposed leader, which would find no open transaction and
     report success.
@@ -38,7 +38,7 @@ def check_leader(state: ClusterState, broker_id: int, requested: Iterable[Enlist
         record = _partition_led_by(state, each.topic, each.partition, broker_id, each.leader_epoch)
         if record is None or record.partition_id != each.partition_id:
             detail = (
-                f"the transaction's coordinator does not know broker {broker_id} as the leader"
+                f"the coordinator does not know broker {broker_id} as the leader"
                 f" of {each.topic}[{each.partition}]; try again"
             )
             raise RefusedError(ErrorCode.LEADER_NOT_AVAILABLE, detail)

@@ -66,7 +66,7 @@ class CoordinatorService:
         self._topics: dict[str, TopicRecord] = {}
         self._catalog = TopicCatalog({}, 0)
         self._index = -1
-        node.server.on_closed = self._on_connection_closed
+        node.server.on_closed.append(self._on_connection_closed)
 
     def _on_connection_closed(self, connection: Connection) -> None:
         for coordinator in self._by_partition.values():

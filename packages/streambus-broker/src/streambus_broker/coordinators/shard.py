@@ -12,7 +12,7 @@ from itertools import islice
 from typing import TYPE_CHECKING
 
 from streambus_broker.coordinators.entries import (
-    NO_MEMBER,
+    NO_MEMBER, QUEUE_KINDS, SHARE_TYPES, PageValue, QueueValue, page_key, page_of,
     ClaimValue,
     ClassicValue,
     Entry,
@@ -51,6 +51,8 @@ class Group:
         by_epoch: The partition id for each ownership epoch.
         classic: The latest generation, if the members are Kafka clients that assign partitions
             themselves.
+        queues: If the group is a queue, its state in each partition, by partition id.
+        pages: The pages of that state, by partition id, kind of entry and page number.
         moves: Incremented by every change except an offset commit.
         last_offset: The log offset of the group's latest entry.
     """
@@ -64,6 +66,8 @@ class Group:
         "moves",
         "name",
         "owned",
+        "pages",
+        "queues",
         "value",
     )
 
@@ -75,13 +79,22 @@ class Group:
         self.owned: dict[str, list[int]] = {}
         self.by_epoch: dict[int, int] = {}
         self.classic: ClassicValue | None = None
+        self.queues: dict[int, QueueValue] = {}
+        self.pages: dict[int, dict[str, dict[int, bytes]]] = {}
         self.moves = 0
         self.last_offset = -1
 
     @property
     def is_gone(self) -> bool:
         """Whether all of the group's entries are deleted."""
-        return not (self.value or self.members or self.claims or self.classic)
+        return not any(
+            (self.value, self.members, self.claims, self.classic, self.queues, self.pages)
+        )
+
+    @property
+    def is_queue(self) -> bool:
+        """Whether the group is a share group."""
+        return self.value is not None and self.value.group_type in SHARE_TYPES
 
     def is_assigned(self, partition_id: int) -> bool:
         """Whether any current member owns the partition."""
@@ -102,6 +115,9 @@ class Group:
     def apply(self, key: Key, value: Value | None) -> None:
         """Apply an entry to the state."""
         part = key.part
+        if key.kind in QUEUE_KINDS:
+            self._apply_queue(key, value)
+            return
         if isinstance(part, int):
             self._apply_claim(part, value if isinstance(value, ClaimValue) else None)
             return
@@ -114,6 +130,19 @@ class Group:
             self.members[part] = value
         else:
             self.members.pop(part, None)
+
+    def _apply_queue(self, key: Key, value: Value | None) -> None:
+        if isinstance(value, QueueValue):
+            self.queues[int(key.part)] = value
+        elif key.kind == Kind.QUEUE:
+            self.queues.pop(int(key.part), None)
+            self.pages.pop(int(key.part), None)
+        else:
+            partition_id, number = page_of(key)
+            if isinstance(value, PageValue):
+                self.pages.setdefault(partition_id, {}).setdefault(key.kind, {})[number] = value.data
+            else:
+                self.pages.get(partition_id, {}).get(key.kind, {}).pop(number, None)
 
     def _apply_claim(self, partition_id: int, claim: ClaimValue | None) -> None:
         before = self.claims.pop(partition_id, None)
@@ -183,12 +212,20 @@ class Shard:
                 group = groups.get(key.group)
                 if group is None:
                     group = groups[key.group] = Group(key.group)
+                if value is None and key.kind == Kind.QUEUE:
+                    self._forget_pages(group, int(key.part))
                 group.apply(key, value)
                 group.last_offset = offset
                 if value is None and group.is_gone:
                     del groups[key.group]
             offset += 1
         self.next_offset = offset
+
+    def _forget_pages(self, group: Group, partition_id: int) -> None:
+        for kind, pages in group.pages.get(partition_id, {}).items():
+            for number in pages:
+                key = page_key(kind, group.name, partition_id, number)
+                self.live_bytes -= self._written.pop(key) % _SIZE_LIMIT
 
     @property
     def entry_count(self) -> int:
@@ -230,6 +267,11 @@ class Shard:
         group = self.groups[key.group]
         if key.kind == Kind.CLASSIC:
             return group.classic
+        if key.kind == Kind.QUEUE:
+            return group.queues[int(key.part)]
+        if key.kind in QUEUE_KINDS:
+            partition_id, number = page_of(key)
+            return PageValue(group.pages[partition_id][key.kind][number])
         if isinstance(key.part, int):
             return group.claims[key.part]
         return group.members[key.part] if key.kind == Kind.MEMBER else group.value

@@ -23,6 +23,7 @@ from streambus_broker.coordinators.entries import (
     TransactionValue,
 )
 from streambus_broker.coordinators.group import offsets as claims
+from streambus_broker.coordinators.group.share import check_kind
 from streambus_broker.coordinators.shard import Group
 from streambus_broker.coordinators.txn import reservation, transactional_ids
 from streambus_broker.coordinators.txn import state as transactions
@@ -175,6 +176,18 @@ class TransactionCoordinator:
             now_s = self._node.loop.time()
             entries += self._reservations.reserve(self.known, request.transaction_id, now_s, now_ms)
         self._store(entries, owner)
+
+    def end_with(self, transaction_id: int, entries: Sequence[Entry], *, commit: bool) -> None:
+        """End a broker's own transaction, and store other entries in the same batch.
+
+        Raises:
+            RefusedError: The transaction has the other outcome, or the append failed.
+        """
+        known, now_ms = self.known.by_id.get(transaction_id), self._node.local_time_ms()
+        ending = []
+        if commit or known is None or known.state is State.OPEN:
+            ending = transactions.end(self.known, transaction_id, now_ms, commit=commit, wrote=True)
+        self._store([*ending, *entries])
 
     def abort(self, transaction_id: int, epoch: int = -1, partition_id: int = -1) -> None:
         """Abort a transaction whose producer does not end it.
@@ -365,6 +378,7 @@ class TransactionCoordinator:
         Raises:
             RefusedError: The offsets could not be stored.
         """
+        check_kind(self._coordinator.shard.groups.get(group), is_queue=False)
         log_end = self._coordinator.shard.next_offset
         entries = transactions.store_pending_offsets(
             self.known, group, transaction_id, epoch, offsets, log_end

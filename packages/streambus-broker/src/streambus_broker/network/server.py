@@ -63,7 +63,7 @@ class DataServer:
         steady_s: A clock that advances even while the event loop is blocked.
         after_read: Called when the requests of one read are served.
         may_import: Whether a caller is authorized to import batches.
-        on_closed: Called with each connection that has ended.
+        on_closed: The callbacks for each connection that has ended.
         fast_path_generation: A fast path (`requests.fast_path`) is valid only while this equals the
             generation in which it was made; -1 turns all fast paths off.
     """
@@ -82,7 +82,7 @@ class DataServer:
         self.fast_path_generation = 0
         self.complete_fetches: Callable[[list[Any]], None] = list.clear
         self.after_read: Callable[[], None] = lambda: None
-        self.on_closed: Callable[[Connection], None] = lambda _: None
+        self.on_closed: list[Callable[[Connection], None]] = []
         self.may_import: Callable[[Principal | None], bool] = lambda _: True
         self.handshake_bytes_max = config.handshake_request_bytes_max
         self.flush_bytes = _FLUSH_BYTES
@@ -338,7 +338,8 @@ class DataServer:
                 self._release_slot(connection)
             self._over_budget.pop(connection, None)
             self.release_memory(connection)
-            self.on_closed(connection)
+            for callback in self.on_closed:
+                callback(connection)
 
     def task_started(self, connection: Connection) -> None:
         """Count a task that serves a request; `task_ended` has to follow."""

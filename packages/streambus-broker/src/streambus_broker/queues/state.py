@@ -282,17 +282,13 @@ class QueueState:
         ):
             raise lock_lost_error(ack)
 
-    def acknowledge(self, owner: object, ack: Acknowledgement, now_s: float, now_ms: int) -> None:
-        """Apply a well-formed acknowledgement.
-
-        Raises:
-            RefusedError: The owner does not hold all of the records; nothing changed.
-        """
-        self.check_locks(owner, ack)
+    def acknowledge(self, ack: Acknowledgement, now_s: float, now_ms: int) -> None:
+        """Apply a well-formed acknowledgement that has passed `check_locks`."""
         offsets = range(ack.start, ack.stop)
         if ack.type == AcknowledgeType.RENEW:
             for offset in offsets:
-                self._locks[offset] = self._lock(owner, self._locks[offset].attempt, now_s)
+                lock = self._locks[offset]
+                self._locks[offset] = self._lock(lock.owner, lock.attempt, now_s)
             return
         if ack.type == AcknowledgeType.RETURN:
             self._return(offsets)

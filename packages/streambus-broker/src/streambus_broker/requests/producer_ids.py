@@ -108,13 +108,16 @@ class ProducersApi:
     Args:
         node: This broker.
         quorum: The metadata quorum, which records the reserved blocks of ids.
+
+    Attributes:
+        ids: The allocator.
     """
 
     def __init__(self, node: Node, quorum: MetadataQuorum) -> None:
         def take_block(count: int) -> Awaitable[int]:
             return quorum.propose(TakeProducerIds(count))
 
-        self._ids = ProducerIdAllocator(
+        self.ids = ProducerIdAllocator(
             take_block, lambda: node.state.next_producer_id, node.random
         )
 
@@ -124,7 +127,7 @@ class ProducersApi:
         before = ProducerIdentity(request.producer_id, request.producer_epoch)
         try:
             known = before != (-1, -1)
-            identity = await (self._ids.bump_epoch(before) if known else self._ids.take())
+            identity = await (self.ids.bump_epoch(before) if known else self.ids.take())
         except RefusedError as error:
             return InitProducerIdResponse(error.code, error.detail, -1, -1)
         except UncertainError as error:

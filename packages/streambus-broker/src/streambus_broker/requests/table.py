@@ -55,6 +55,7 @@ if TYPE_CHECKING:
     from streambus_broker.quorum.metadata import MetadataQuorum
     from streambus_broker.requests.links import LinksApi
     from streambus_broker.requests.logins import Authenticator
+    from streambus_broker.requests.queues import QueuesApi
     from streambus_broker.schemas.registry import Registry
     from streambus_broker.status.reporter import StatusReporter
 
@@ -255,6 +256,23 @@ def link_rows(links: LinksApi, node: Node) -> Iterable[ApiHandler]:
     )
 
 
+def queue_rows(queues: QueuesApi, node: Node) -> Iterable[ApiHandler]:
+    """Return the table rows of the queue APIs."""
+    client, broker, key = Callers.CLIENT, Callers.BROKER, ApiKey
+    read, manage, operate = Operation.READ, Operation.MANAGE, Operation.OPERATE
+    rows = (
+        ApiHandler(key.QUEUE_FETCH, queues.fetch, client, read, _queue),
+        ApiHandler(key.QUEUE_ACKNOWLEDGE, queues.acknowledge, client, read, _queue),
+        ApiHandler(key.CREATE_QUEUE, queues.create, client, manage, _group),
+        _non_urgent(key.DESCRIBE_QUEUE, queues.describe, client, Operation.DESCRIBE, _queue),
+        ApiHandler(key.REDRIVE_QUEUE, queues.redrive, client, manage, _group),
+        ApiHandler(key.READ_QUEUE_STATE, queues.read_state, broker, operate, _broker),
+        ApiHandler(key.WRITE_QUEUE_STATE, queues.write_state, broker, operate, _broker),
+        ApiHandler(key.WRITE_DEAD_LETTERS, queues.write_letters, broker, operate, _broker),
+    )
+    return tuple(row._replace(changes=change_describer(row.api, node.state)) for row in rows)
+
+
 def _as_handler(handle: Callable[[Any], Any]) -> Callable[[Any, Any], Any]:
     """Adapt a function that takes only the request to the handler signature."""
     return lambda _call, request: handle(request)
@@ -404,6 +422,14 @@ def _group(request: Any) -> Iterable[Resource]:
     """Return the groups to authorize; a Kafka client's request may name several."""
     names = request.groups if hasattr(request, "groups") else (request.group,)
     return [Resource("group", name) for name in names]
+
+
+def _queue(request: Any) -> Iterator[Resource]:
+    """A queue's group, and the topics that the request names."""
+    yield Resource("group", request.group)
+    items = request.partitions if hasattr(request, "partitions") else request.acknowledgements
+    for topic in dict.fromkeys(each.topic for each in items):
+        yield Resource("topic", topic)
 
 
 def _read_group(request: Any) -> Iterable[Resource]:

@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING
 from streambus_broker.coordinators.entries import (
     NO_MEMBER,
     NOT_EMPTY,
-    OFFSETS_ONLY,
+    OFFSETS_ONLY, SHARE_TYPES, queue_key,
     ClaimValue,
     Entry,
     GroupValue,
@@ -39,10 +39,11 @@ from streambus_broker.coordinators.group.assignor import (
 )
 from streambus_broker.coordinators.group.names import check_room, has_room, is_long
 from streambus_broker.coordinators.group.offsets import unknown_member_error
+from streambus_broker.coordinators.group import share
 from streambus_broker.errors import RefusedError
 from streambus_protocol import (
     NEW_PARTITION,
-    NO_OFFSET,
+    NO_OFFSET, SHARE_KIND,
     ErrorCode,
     GroupClaim,
     GroupHeartbeatRequest,
@@ -56,7 +57,7 @@ if TYPE_CHECKING:
     from streambus_broker.coordinators.group.sessions import GroupSessions
     from streambus_broker.coordinators.shard import Group
 
-KINDS = ("consumer",)
+KINDS = ("consumer", *SHARE_TYPES)
 MEMBERS_MAX = 10_000
 TOPICS_MAX = 1_000
 NAME_CHARACTERS_MAX = 249
@@ -74,6 +75,7 @@ def heartbeat(
         RefusedError: The sender is not a member, another member has its name, or the request is
             invalid.
     """
+    share.check_kind(group, is_queue=request.kind in SHARE_TYPES)
     known = group.members.get(request.member_id)
     if known is None and not request.joining:
         _check_static_member(group, sessions, request)
@@ -82,7 +84,7 @@ def heartbeat(
         return [] if known is None else leave(group, [request.member_id])
     _validate_heartbeat(group, request)
     entries: list[Entry] = []
-    value = group.value or GroupValue(request.kind, 0, NOT_EMPTY)
+    value = group.value or _new_group(request.kind)
     epoch = value.epoch
     if known is None:
         duplicate = _check_static_member(group, sessions, request)
@@ -112,6 +114,12 @@ def heartbeat(
         value = value._replace(epoch=epoch, emptied_ms=NOT_EMPTY, group_type=group_type)
         entries.insert(0, Entry(group_key(group.name), value))
     return entries
+
+
+def _new_group(kind: str) -> GroupValue:
+    if kind in SHARE_TYPES:
+        return GroupValue(SHARE_KIND, 0, NOT_EMPTY, group_type=kind)
+    return GroupValue(kind, 0, NOT_EMPTY)
 
 
 def leave(group: Group, member_ids: Sequence[str]) -> list[Entry]:
@@ -169,7 +177,7 @@ def _validate_heartbeat(group: Group, request: GroupHeartbeatRequest) -> None:
     problem = None
     if request.kind not in KINDS:
         problem = f"groups of kind {request.kind!r} are not supported; use {', '.join(KINDS)}"
-    elif group.value is not None and group.value.kind != request.kind:
+    elif group.value is not None and not group.is_queue and group.value.kind != request.kind:
         problem = f"group {group.name!r} is of kind {group.value.kind!r}, not {request.kind!r}"
     elif not 1 <= len(request.topics) <= TOPICS_MAX:
         problem = f"{len(request.topics)} topics; subscribe to between 1 and {TOPICS_MAX}"
@@ -315,6 +323,8 @@ def rebalance(
     An ``unstable`` partition gets no new owner: a Kafka client's open transaction holds an offset
     for it, and the owner would read those records again (KIP-447).
     """
+    if group.is_queue:
+        return RebalanceResult(_update_queue(group, catalogue), {}, set())
     partitions, owners, target = plan_assignment(group, sessions, catalogue)
     deleted = deleted_partitions(group, catalogue)
     entries = [Entry(Key(Kind.CLAIM, group.name, part), None) for part in deleted]
@@ -350,6 +360,16 @@ def rebalance(
         placed_value = value._replace(epoch=epoch, new_from=new_from)
         entries.insert(0, Entry(group_key(group.name), placed_value))
     return RebalanceResult(entries, revocation_deadlines, affected)
+
+
+def _update_queue(group: Group, catalogue: TopicCatalog) -> list[Entry]:
+    """Drop a queue's deleted partitions. Nothing is assigned: every member reads all partitions."""
+    deleted = sorted(deleted_partitions(group, catalogue))
+    entries = [Entry(queue_key(group.name, each), None) for each in deleted]
+    if group.value is not None and not group.value.new_from:
+        started = group.value._replace(new_from=catalogue.next_partition_id)
+        entries.append(Entry(group_key(group.name), started))
+    return entries
 
 
 def _keep_or_revoke(
@@ -392,7 +412,7 @@ def _member_specs(
 def deleted_partitions(group: Group, catalogue: TopicCatalog) -> set[int]:
     """The ids of a group's deleted partitions; a recreated topic inherits no offsets."""
     deleted = set()
-    for partition_id, claim in group.claims.items():
+    for partition_id, claim in (group.queues or group.claims).items():
         placed, number = catalogue.topics.get(claim.topic, ()), claim.partition
         known = number < len(placed) and placed[number].partition_id == partition_id
         if not known and partition_id < catalogue.next_partition_id:

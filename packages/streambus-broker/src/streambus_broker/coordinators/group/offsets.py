@@ -27,8 +27,9 @@ from streambus_broker.coordinators.entries import (
     Key,
     Kind,
     classic_key,
-    group_key,
+    group_key, queue_key,
 )
+from streambus_broker.coordinators.group import share
 from streambus_broker.errors import RefusedError
 from streambus_protocol import OFFSET_EXPIRED, ClaimOffset, ClaimResult, ErrorCode, NamedTuple
 
@@ -145,6 +146,8 @@ def reset(
     """
     if group is not None and group.members:
         raise _not_empty_error(group)
+    if group is not None and group.is_queue:
+        return share.reset(name, offsets)
     value = None if group is None else group.value
     value = value or GroupValue("consumer", 0, now_ms, group_type=OFFSETS_ONLY)
     epoch, entries = value.epoch, []
@@ -171,6 +174,7 @@ def store_offsets(
     group. If the commit changes no offset, the new start time is stored at most once per
     `LAST_USE_INTERVAL_MS`. A ``retention_ms`` of 0 or more replaces that period, and starts now.
     """
+    share.check_kind(group, is_queue=False)
     known = None if group is None else group.value
     value = known or GroupValue("consumer", 0, now_ms, group_type=OFFSETS_ONLY)
     epoch, entries = value.epoch, []
@@ -228,6 +232,7 @@ def store_generation(
     ``last`` is None if the group is empty. The retention period of the group's offsets starts when
     the last member leaves.
     """
+    share.check_kind(group, is_queue=False)
     known = None if group is None else group.value
     value = known or GroupValue(kind, 0, now_ms)
     generation = max(generation, value.generation)
@@ -253,6 +258,7 @@ def delete(group: Group) -> list[Entry]:
         raise _not_empty_error(group)
     return [
         *drop(group.name, group.claims),
+        *(Entry(queue_key(group.name, each), None) for each in group.queues),
         *([Entry(classic_key(group.name), None)] if group.classic else []),
         Entry(group_key(group.name), None),
     ]
@@ -262,6 +268,8 @@ def expire(group: Group, retention_ms: int, now_ms: int) -> list[Entry]:
     """Expire the offsets of a group that has long been empty, and later the group itself."""
     value = group.value
     if value is None or group.members or group.classic or value.emptied_ms == NOT_EMPTY:
+        return []
+    if group.queues:  # unfinished records would be lost, or finished ones repeated
         return []
     empty_ms = now_ms - value.emptied_ms
     is_old = empty_ms >= retention_ms

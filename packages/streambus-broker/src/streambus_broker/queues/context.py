@@ -1,0 +1,42 @@
+"""The parts of a broker that all its queue partitions share."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
+    from streambus_broker.jobs import Jobs
+    from streambus_broker.partitions.node import Node
+    from streambus_broker.queues.batches import BatchCache
+    from streambus_broker.queues.state_store import StateStore
+
+
+@dataclass(slots=True, eq=False, repr=False)
+class QueueContext:
+    """The dependencies of a queue partition.
+
+    Attributes:
+        node: This broker.
+        jobs: Runs background tasks.
+        store: The state at the coordinators.
+        cache: Recently read batches.
+        take_producer_id: Allocates a producer id and epoch.
+        count_waiting: Returns the number of waiting records of all queues on this broker.
+    """
+
+    node: Node
+    jobs: Jobs
+    store: StateStore
+    cache: BatchCache
+    take_producer_id: Callable[[], Awaitable[tuple[int, int]]]
+    count_waiting: Callable[[], int]
+
+    def now_ms(self) -> int:
+        """The time that most brokers agree on, so that one wrong clock delivers nothing early.
+
+        It is negative until the controller has reported it. Rounding may have added a millisecond.
+        """
+        return (self.node.common_time.now_ms(self.node.steady_s()) or 0) - 1

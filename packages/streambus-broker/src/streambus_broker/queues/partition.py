@@ -1,0 +1,349 @@
+"""One queue in one partition, from its load until this broker loses the partition or the state.
+
+Every event ends in `wake`: a new record, an acknowledgement, a stored change, a timer. The next
+loop iteration then applies what is due, and serves the waiting fetches in the order of arrival.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from typing import TYPE_CHECKING
+
+from streambus_broker.config.scoped import reset_age_ms
+from streambus_broker.config.topics import DELAY_MS_MAX
+from streambus_broker.errors import RefusedError
+from streambus_broker.log.delayed_fetch import DelayedFetch
+from streambus_broker.network.calls import TimeSlice
+from streambus_broker.queues.batches import BatchReader
+from streambus_broker.queues.dead_letters import DeadLetterWriter
+from streambus_broker.queues.pages import ACQUIRED, BLOCKED, DEAD, FAILED
+from streambus_broker.queues.scanner import LogScanner
+from streambus_broker.queues.state import QueueState
+from streambus_broker.queues.state_writer import StateWriter
+from streambus_protocol import (
+    AcknowledgeType,
+    ErrorCode,
+    QueueOwner,
+    QueuePartitionStatus,
+    QueueResult,
+    RedrivenPartition,
+)
+from streambus_storage import StorageError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Coroutine
+
+    from streambus_broker.partitions.replica import Replica
+    from streambus_broker.queues.context import QueueContext
+    from streambus_broker.queues.scanner import FetchBudget
+    from streambus_protocol import Acknowledgement, AcquiredPartition
+
+_DIRTY_PAGES_MAX = 128
+"""With more unstored pages, the partition waits for its writer, so that each change stays small."""
+_LOOKAHEAD_RECORDS = 1_000
+"""Without fetches, the cursor advances until this many records are available."""
+_TIMER_S_MIN, _TIMER_S_MAX = 0.001, 60.0
+_CONFIRM_S = 10.0
+
+
+class SharePartition:
+    """Runs one `QueueState`. Its methods, except `close`, require `is_ready`.
+
+    Attributes:
+        owner: Identifies the group, the partition and this load.
+        loaded: Completes when the partition is ready or closed.
+        closed: The reason for which the partition was closed, or None.
+        waiters: For each waiting fetch, a callback that tries to serve it from this partition.
+        state: The delivery state.
+        writer: Stores the state.
+    """
+
+    state: QueueState
+    writer: StateWriter
+
+    def __init__(self, context: QueueContext, replica: Replica, group: str, *, create: bool) -> None:
+        self._node = node = context.node
+        self._log = log = replica.stored.log
+        where = log.partition_id, log.topic, log.partition
+        self.owner = QueueOwner(group, *where, log.leader_epoch, node.random.getrandbits(62) + 1)
+        self.loaded: asyncio.Future[None] = node.loop.create_future()
+        self.closed: QueueResult | None = None
+        self.waiters: dict[Callable[[SharePartition], None], None] = {}
+        self._context = context
+        self._replica = replica
+        self._leadership = replica.leading, log.setbacks
+        self._reader = BatchReader(node.store, log, context.cache)
+        self._settings = node.state.scoped_settings.of_group(group)
+        self._is_awake = False
+        self._timer: tuple[float, asyncio.TimerHandle] | None = None
+        self._new_records: DelayedFetch | None = None
+        self._oldest = -1, -1  # the first unfinished offset, and its timestamp
+        self._tasks: list[asyncio.Task[None]] = []
+        self._spawn(lambda: self._load(create=create))
+
+    # --- life ----------------------------------------------------------------------------------
+
+    @property
+    def is_ready(self) -> bool:
+        """Whether the state is loaded and current. This closes the partition if it is outdated."""
+        if (self._replica.leading, self._log.setbacks) != self._leadership:
+            self.close(*self._node.partition_error(self._log.topic, self._log.partition))
+        if self.closed or not self.loaded.done():
+            return False
+        settings = self._node.state.scoped_settings.of_group(self.owner.group)
+        if settings.order != self._settings.order:
+            self.close(ErrorCode.STALE_QUEUE_STATE, "the queue's order has changed")
+        elif settings is not self._settings:
+            self._settings, self.state.settings = settings, settings.for_queue(self._kind)
+        return not self.closed
+
+    def close(self, code: ErrorCode, detail: str) -> None:
+        """End all locks, and fail the waiting requests. The next request loads the state again."""
+        if self.closed:
+            return
+        self.closed = QueueResult(code, detail)
+        for task in self._tasks:
+            task.cancel()
+        if self._timer is not None:
+            self._timer[1].cancel()
+        if self._new_records is not None:
+            self._node.waits.remove(self._new_records)
+        if self.loaded.done():
+            self.writer.fail(self.closed)
+        else:
+            self.loaded.set_result(None)
+        for serve in list(self.waiters):
+            serve(self)
+
+    def _fail(self, error: Exception) -> None:
+        if isinstance(error, RefusedError):
+            self.close(error.code, error.detail)
+        elif isinstance(error, StorageError):
+            self.close(*self._node.storage.record_failure("read", error))
+        else:
+            self._node.cluster_logger.error(
+                "queue", "a queue failed", group=self.owner.group, error=error, sparse=True
+            )
+            self.close(ErrorCode.INTERNAL, ErrorCode.INTERNAL.advice)
+
+    def _spawn(self, work: Callable[[], Coroutine[None, None, None]]) -> None:
+        async def run() -> None:
+            try:
+                await work()
+            except Exception as error:  # noqa: BLE001 - one queue must not stop the broker
+                self._fail(error)
+
+        self._tasks.append(self._context.jobs.spawn(run()))
+
+    async def _load(self, *, create: bool) -> None:
+        context, node, store = self._context, self._node, self._context.store
+        part = await store.read(self.owner, 0, create=create)
+        self._kind, time_slice = part.kind, TimeSlice(node.server, node.steady_s)
+        self.state = state = QueueState(self._settings.for_queue(part.kind), part.progress)
+        self.writer = StateWriter(node, self._replica, store, self.owner, state)
+        self._scanner = LogScanner(context, self._log, state, self._reader)
+        self._letters = DeadLetterWriter(context, self.owner, state, self._reader, self.writer)
+        if context.now_ms() < 0:
+            raise RefusedError(ErrorCode.OFFSET_NOT_AVAILABLE, "the cluster's time is not known yet")
+        if state.cursor < 0:
+            state.cursor = self._log.earliest_offset if part.is_new else self._start_offset()
+        state.cursor = min(state.cursor, self._log.next_offset)
+        while True:
+            for page in part.pages:
+                state.load(page)
+                await time_slice.yield_if_expired()
+            if not part.has_more:
+                break
+            part = await store.read(self.owner, part.pages[-1].number + 1, create=False)
+        if state.settings.order == "key":
+            while not state.release_due(context.now_ms()):
+                await time_slice.yield_if_expired()
+            await time_slice.run(self._scanner.load_keys())
+            await time_slice.run(state.restore_order())
+        self._spawn(lambda: self.writer.run(self.wake))
+        if self.writer.is_dirty:
+            await asyncio.shield(self.writer.flush())
+        self._spawn(self._letters.run)
+        self.loaded.set_result(None)
+        self.wake()
+
+    def _start_offset(self) -> int:
+        reset, leading = self.state.settings.auto_offset_reset, self._replica.leading
+        if reset == "earliest":
+            return self._log.earliest_offset
+        if leading is None or leading.watermark_may_lag():
+            raise RefusedError(ErrorCode.OFFSET_NOT_AVAILABLE, "the leader is new; try again")
+        if (age_ms := reset_age_ms(reset)) is not None:
+            since_ms = max(0, self._context.now_ms() - age_ms)
+            if (found := self._node.store.find_timestamp(self._log, since_ms)) is not None:
+                return found[0]
+        return self._scanner.end_offset
+
+    # --- events --------------------------------------------------------------------------------
+
+    def wake(self) -> None:
+        """Apply what is due and serve the waiting fetches, soon."""
+        if not self._is_awake:
+            self._is_awake = True
+            self._node.loop.call_soon(self._dispatch)
+
+    def check(self) -> None:
+        """Do the periodic work: store the cursor, notice a deletion, and apply retention."""
+        if self.writer.is_dirty or self._node.loop.time() - self.writer.stored_s > _CONFIRM_S:
+            self.writer.flush()
+        self.wake()
+
+    def add_waiter(self, serve: Callable[[SharePartition], None]) -> None:
+        """Call back whenever records may be available, and when the partition closes."""
+        self.waiters[serve] = None
+        self._watch_log()
+
+    def _watch_log(self) -> None:
+        if self.waiters and (self._new_records is None or self._new_records.is_completed):
+            self._new_records = DelayedFetch(self._dispatch, 1, (self._log.partition_id,))
+            self._node.waits.add(self._new_records)
+
+    def _dispatch(self) -> None:
+        self._is_awake = False
+        if not self.is_ready:
+            return
+        state = self.state
+        self._advance(1 if self.waiters else _LOOKAHEAD_RECORDS)
+        for serve in list(self.waiters):
+            if not (state.free_locks and (state.available or self._advance(1))):
+                break
+            serve(self)
+        self._watch_log()
+
+    def _advance(self, wanted: int) -> bool:
+        """Apply what is due, and read new records; return whether any can be delivered."""
+        state, now_s, now_ms = self.state, self._node.loop.time(), self._context.now_ms()
+        if state.lock_deadline_s <= now_s:
+            state.expire_locks(now_s, now_ms)
+            self.writer.flush()
+        if state.table.counts[FAILED]:
+            self._letters.wanted.set()
+        if self.closed or self.writer.problem or len(state.table.dirty) > _DIRTY_PAGES_MAX:
+            self.writer.flush()
+            return False
+        try:
+            is_current = state.expire_before(self._log.earliest_offset, now_ms)
+            # Due records go first: a later record of the same key must not overtake them.
+            is_done = is_current and state.release_due(now_ms) and self._scanner.scan(wanted, now_ms)
+        except StorageError as error:
+            self._fail(error)
+            return False
+        due_s = now_s + (state.table.next_due_ms() - now_ms) / 1000
+        self._wake_at(min(due_s, state.lock_deadline_s) if is_done else now_s)
+        return is_current and state.available > 0
+
+    def _wake_at(self, at_s: float) -> None:
+        if at_s < (math.inf if self._timer is None else self._timer[0] - _TIMER_S_MIN):
+            if self._timer is not None:
+                self._timer[1].cancel()
+            loop = self._node.loop
+            delay_s = min(max(at_s - loop.time(), _TIMER_S_MIN), _TIMER_S_MAX)
+            self._timer = loop.time() + delay_s, loop.call_later(delay_s, self._on_timer)
+
+    def _on_timer(self) -> None:
+        self._timer = None
+        self._dispatch()
+
+    # --- requests ------------------------------------------------------------------------------
+
+    def acquire(self, owner: object, budget: FetchBudget) -> AcquiredPartition | None:
+        """Lock and read records for a fetch. A storage error closes the partition."""
+        state = self.state
+        if not state.available and state.cursor >= self._log.high_watermark:
+            return None
+        if self._node.is_lease_expired() or not self._advance(min(budget.records, state.free_locks)):
+            return None
+        try:
+            acquired = self._scanner.acquire(owner, budget)
+        except StorageError as error:
+            self._fail(error)
+            return None
+        # Finding nothing means that compaction has removed the records, so scan on.
+        self._wake_at(state.lock_deadline_s if acquired or state.available else 0)
+        return acquired
+
+    def check_acknowledgement(self, owner: object, ack: Acknowledgement) -> None:
+        """Check that `acknowledge` would succeed now.
+
+        Raises:
+            RefusedError: It is malformed or stale, or its delay is too long.
+        """
+        if not (0 <= ack.start < ack.stop and 1 <= ack.type <= len(AcknowledgeType)):
+            detail = "an acknowledgement needs at least one offset, and a known type"
+            raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
+        if ack.delay_ms != -1:
+            settings, limit_ms = self._log.settings, DELAY_MS_MAX
+            if "delete" in settings.cleanup_policy and settings.retention_ms != -1:
+                limit_ms = min(limit_ms, max(0, settings.retention_ms - 1))
+            if not 0 <= ack.delay_ms <= limit_ms:
+                detail = f"the delay is {ack.delay_ms} ms; the topic's retention allows {limit_ms}"
+                raise RefusedError(ErrorCode.INVALID_DELAY, detail)
+        self.state.check_locks(owner, ack)
+
+    def acknowledge(self, owner: object, ack: Acknowledgement) -> None:
+        """Apply an acknowledgement in memory.
+
+        Raises:
+            RefusedError: As for `check_acknowledgement`; nothing changed.
+        """
+        self.check_acknowledgement(owner, ack)
+        self.state.acknowledge(ack, self._node.loop.time(), self._context.now_ms())
+        self.wake()
+
+    def remove_owner(self, owner: object, *, is_clean: bool) -> None:
+        """End the locks of a session."""
+        self.state.remove_owner(owner, self._context.now_ms(), is_clean=is_clean)
+        self.check()
+
+    async def redrive(self, *, dry_run: bool) -> RedrivenPartition:
+        """Make the dead records available again. After an error, a repeat redrives the rest."""
+        state, count = self.state, 0
+        self._advance(0)
+        totals, dead = state.progress.totals, state.table.counts[DEAD]
+        unavailable = totals.dead_lettered + totals.given_up - totals.redriven - dead
+        bases = [] if dry_run else sorted(state.table.by_state[DEAD], reverse=True)
+        while bases:
+            step, time_slice = 0, TimeSlice(self._node.server, self._node.steady_s)
+            for _ in range(min(len(bases), _DIRTY_PAGES_MAX)):
+                step += state.redrive(bases.pop())
+                if time_slice.is_expired:
+                    break
+            if (result := await asyncio.shield(self.writer.flush())).error:
+                return RedrivenPartition(*result, count, unavailable)
+            count += step
+        return RedrivenPartition(0, None, dead if dry_run else count, unavailable)
+
+    @property
+    def limit(self) -> str:
+        """The limit that keeps records from members now, or an empty string."""
+        state, has_unread = self.state, self.state.cursor < self._scanner.end_offset
+        if not state.free_locks and (state.available or has_unread):
+            return "locks"
+        return self._scanner.limit if has_unread and not state.available else ""
+
+    def status(self) -> QueuePartitionStatus:
+        """Describe the partition."""
+        self._advance(_LOOKAHEAD_RECORDS)
+        state, counts, progress = self.state, self.state.table.counts, self.state.progress
+        end = max(self._scanner.end_offset, state.cursor)
+        return QueuePartitionStatus(
+            self._log.topic, self._log.partition, 0, None, progress.start_offset, end,
+            state.available + end - state.cursor, counts[ACQUIRED], state.waiting, counts[BLOCKED],
+            counts[FAILED], counts[DEAD], progress.totals, self._timestamp_ms(progress.start_offset, end),
+            progress.expired_ms, self.limit, self.writer.problem or self._letters.problem,
+        )  # fmt: skip
+
+    def _timestamp_ms(self, offset: int, end: int) -> int:
+        if offset < end and offset != self._oldest[0]:
+            try:
+                batch = self._reader.batch_from(offset, offset + 1)
+            except StorageError:  # the delivery of the record reports it
+                return -1
+            self._oldest = offset, -1 if batch is None else batch.header.max_timestamp_ms
+        return self._oldest[1] if offset < end else -1

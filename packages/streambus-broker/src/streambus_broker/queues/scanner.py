@@ -1,0 +1,149 @@
+"""Joins a queue's state with its log: reads new records in, and acquired records out."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from streambus_broker.log.transactions import CONTROL, TRANSACTIONAL
+from streambus_broker.queues.pages import PAGE_OFFSETS
+from streambus_broker.queues.state import ALONE_AFTER_FAILURES
+from streambus_protocol import AcquiredPartition, AcquiredRange
+
+if TYPE_CHECKING:
+    from streambus_broker.log.partition import PartitionLog
+    from streambus_broker.network.steps import Steps
+    from streambus_broker.queues.batches import Batch, BatchReader
+    from streambus_broker.queues.context import QueueContext
+    from streambus_broker.queues.state import QueueState
+
+_SLICE_S = 0.01
+_GUARANTEED_SHARE = 100
+"""A partition may always hold one in this many of the waiting records that a broker allows."""
+
+
+class FetchBudget:
+    """What one fetch may still acquire, over all its partitions."""
+
+    __slots__ = ("is_untouched", "records", "size_bytes")
+
+    def __init__(self, records: int, size_bytes: int) -> None:
+        self.records = records
+        self.size_bytes = max(size_bytes, 1)
+        self.is_untouched = True
+
+    @property
+    def has_room(self) -> bool:
+        """Whether another record fits."""
+        return self.records > 0 and self.size_bytes > 0
+
+
+class LogScanner:
+    """Reads the log for one queue partition. Methods raise `StorageError` if it is unreadable."""
+
+    def __init__(
+        self, context: QueueContext, log: PartitionLog, state: QueueState, reader: BatchReader
+    ) -> None:
+        self._context = context
+        self._log = log
+        self._state = state
+        self._reader = reader
+
+    @property
+    def end_offset(self) -> int:
+        """The first offset that the queue may not read yet."""
+        is_committed = self._state.settings.isolation_level == "read_committed"
+        return self._log.stable_offset if is_committed else self._log.high_watermark
+
+    @property
+    def limit(self) -> str:
+        """The limit that stops the cursor, or an empty string."""
+        waiting_max = self._context.node.config.queue_waiting_records_max
+        is_large = self._state.waiting * _GUARANTEED_SHARE > waiting_max
+        if is_large and self._context.count_waiting() > waiting_max:
+            return "waiting"
+        return self._state.cursor_limit
+
+    def scan(self, wanted: int, now_ms: int) -> bool:
+        """Advance the cursor until enough records are available; False if time ran out."""
+        state, end, steady_s = self._state, self.end_offset, self._context.node.steady_s
+        until_s, offset_max = steady_s() + _SLICE_S, state.cursor + 16 * PAGE_OFFSETS
+        while state.available < wanted and state.cursor < end and not self.limit:
+            batch = self._reader.batch_from(state.cursor, end)
+            state.cursor = end if batch is None else self._add(batch, now_ms)
+            if state.cursor >= offset_max or steady_s() >= until_s:
+                return False
+        return True
+
+    def _add(self, batch: Batch, now_ms: int) -> int:
+        """Track the next consecutive records of a batch; return the new cursor."""
+        state, header = self._state, batch.header
+        if header.flags & CONTROL or (
+            header.flags & TRANSACTIONAL
+            and state.settings.isolation_level == "read_committed"
+            and self._log.transactions.is_aborted(header.producer_id, header.base_offset)
+        ):
+            return header.next_offset
+        run = batch.first_run(state.cursor, header.next_offset)
+        run = range(run.start, min(run.stop, run.start - run.start % PAGE_OFFSETS + PAGE_OFFSETS))
+        if run:
+            keys = batch.key_hashes(run) if state.settings.order == "key" else ()
+            due_ms = batch.delivery_times_ms(run) if self._log.settings.delay_ms_max else ()
+            state.add(run.start, run.stop, keys, due_ms, now_ms)
+        return run.stop
+
+    def load_keys(self) -> Steps[None]:
+        """Read the keys of all tracked records. Records that the log has lost get none."""
+        for page in self._state.table.pages.values():
+            while (index := len(page.keys)) < len(page.slots):
+                yield
+                start = page.base + page.slots[index]
+                batch, stop = self._locate(start, start + page.run_length(index, PAGE_OFFSETS))
+                run = range(start, stop)
+                page.keys.extend([0] * len(run) if batch is None else batch.key_hashes(run))
+
+    def _locate(self, start: int, stop: int) -> tuple[Batch | None, int]:
+        """Find the batch of a range's first records, and their end; no batch if they are gone."""
+        batch = self._reader.batch_from(start, stop)
+        if batch is None:
+            return None, stop
+        run = batch.first_run(start, stop)
+        return (batch, run.stop) if run.start == start else (None, run.start)
+
+    def acquire(self, owner: object, budget: FetchBudget) -> AcquiredPartition | None:
+        """Lock available records for an owner, and read them."""
+        state, node = self._state, self._context.node
+        now_s, until_s = node.loop.time(), node.steady_s() + _SLICE_S
+        chosen: dict[int, tuple[Batch, list[AcquiredRange]]] = {}
+        while budget.has_room and (found := state.next_range(owner, budget.records)):
+            start, stop, attempt = found
+            is_alone = attempt > ALONE_AFTER_FAILURES
+            if (is_alone and not budget.is_untouched) or (chosen and node.steady_s() >= until_s):
+                break
+            while start < stop and budget.has_room:
+                batch, end = self._locate(start, stop)
+                if batch is None:
+                    state.expire(start, end)
+                    break
+                header = batch.header
+                if batch.is_cut_for(end - start):
+                    _ = batch.columns  # decoding counts against the time slice
+                if header.base_offset not in chosen:
+                    chosen[header.base_offset] = batch, []
+                chosen[header.base_offset][1].append(AcquiredRange(start, end, attempt))
+                budget.records = 0 if is_alone else budget.records - (end - start)
+                budget.size_bytes -= header.length * (end - start) // header.record_count
+                budget.is_untouched, start = False, end
+            if start > found.start:
+                state.acquire(owner, AcquiredRange(found.start, start, attempt), now_s)
+        return self._encode(chosen) if chosen else None
+
+    def _encode(self, chosen: dict[int, tuple[Batch, list[AcquiredRange]]]) -> AcquiredPartition:
+        batches, merged = [], list[AcquiredRange]()
+        for _, (batch, ranges) in sorted(chosen.items()):
+            ranges.sort()
+            batches.append(batch.cut(ranges))
+            for start, stop, attempt in ranges:
+                continues = merged and merged[-1][1:] == (start, attempt)
+                merged.append(AcquiredRange(merged.pop().start if continues else start, stop, attempt))
+        log = self._log
+        return AcquiredPartition(log.topic, log.partition, 0, None, b"".join(batches), (*merged,))

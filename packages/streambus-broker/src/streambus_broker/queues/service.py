@@ -1,0 +1,330 @@
+"""The queues of this broker: serves the leader's side of their requests, for every protocol."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from typing import TYPE_CHECKING, Any
+
+from streambus_broker.config.scoped import QUEUE_SETTINGS
+from streambus_broker.config.table import format_setting
+from streambus_broker.coordinators.group.names import check_name
+from streambus_broker.coordinators.group.share import check_level
+from streambus_broker.coordinators.topic import check_not_internal
+from streambus_broker.errors import RefusedError
+from streambus_broker.network.calls import TimeSlice
+from streambus_broker.partitions.node import COMMIT_S
+from streambus_broker.queues.batches import BatchCache
+from streambus_broker.queues.context import QueueContext
+from streambus_broker.queues.partition import SharePartition
+from streambus_broker.queues.sessions import PendingFetch, Session
+from streambus_broker.queues.state import lock_lost_error
+from streambus_broker.queues.state_store import SUCCESS, StateStore
+from streambus_protocol import (
+    AcknowledgeType,
+    AcquiredPartition,
+    DescribeQueueRequest,
+    DescribeQueueResponse,
+    ErrorCode,
+    QueueAcknowledgeResponse,
+    QueueFetchResponse,
+    QueuePartition,
+    QueuePartitionStatus,
+    QueueResult,
+    QueueTotals,
+    RedrivenPartition,
+    RedriveQueueResponse,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+
+    from streambus_broker.coordinators.service import CoordinatorService
+    from streambus_broker.jobs import Jobs
+    from streambus_broker.network.calls import Call
+    from streambus_broker.network.connection import Connection
+    from streambus_broker.partitions.node import Node
+    from streambus_broker.quorum.raft_transport import RaftTransport
+    from streambus_protocol import (
+        Acknowledgement,
+        QueueAcknowledgeRequest,
+        QueueFetchRequest,
+        RedriveQueueRequest,
+    )
+
+_CHECK_S = 1.0
+_LOAD_WAIT_S = 2.0
+_SESSIONS_MAX = 100
+"""The limit for one connection."""
+_ITEMS_MAX = 20_000
+_MEMBER_CHARACTERS_MAX = 249
+_UNSTORED = frozenset({AcknowledgeType.RENEW, AcknowledgeType.RETURN})
+_LOADING = QueueResult(
+    ErrorCode.OFFSET_NOT_AVAILABLE, "the queue's state is loading, or its coordinator is unavailable"
+)
+_TIMED_OUT = QueueResult(
+    ErrorCode.REQUEST_TIMED_OUT, "the acknowledgement is not committed yet; the record may return"
+)
+_NO_STATUS = (-1, -1, 0, 0, 0, 0, 0, 0, QueueTotals(0, 0, 0, 0, 0), -1, -1, "", None)
+
+
+class QueueService:
+    """Loads queue partitions on demand, and keeps the sessions of their members.
+
+    Callers have authorized the requests. Every handler raises `RefusedError` for a request that is
+    invalid as a whole.
+
+    Attributes:
+        store: Serves the coordinator's side.
+    """
+
+    def __init__(
+        self,
+        node: Node,
+        coordinators: CoordinatorService,
+        transport: RaftTransport,
+        jobs: Jobs,
+        take_producer_id: Callable[[], Awaitable[tuple[int, int]]],
+    ) -> None:
+        self.store = StateStore(node, coordinators, transport, jobs)
+        self._node = node
+        self._coordinators = coordinators
+        self._context = QueueContext(
+            node, jobs, self.store, BatchCache(), take_producer_id, self._count_waiting
+        )
+        self._partitions: dict[tuple[str, int], SharePartition] = {}  # by group and partition id
+        self._sessions: dict[Connection, dict[tuple[str, str], Session]] = {}
+        node.server.on_closed.append(self._on_connection_closed)
+        jobs.every(_CHECK_S, "queues", self._check)
+
+    # --- members -------------------------------------------------------------------------------
+
+    async def fetch(self, call: Call, request: QueueFetchRequest) -> QueueFetchResponse:
+        """Handle QUEUE_FETCH."""
+        self._check_request(request.group, request.partitions)
+        session = self._session(call.connection, request.group, request.member_id)
+        pending, ready = PendingFetch(self._node, call, session, request), []
+        found = await self._open(request.group, request.partitions, session.partitions, create=True)
+        for where, partition in found.items():
+            if isinstance(partition, SharePartition):
+                ready.append(partition)
+                session.partitions[where] = partition
+            else:
+                pending.results.append(AcquiredPartition(*where, *partition, b"", ()))
+        try:
+            pending.start(ready)
+            await pending.done
+        finally:
+            pending.complete()
+        settings = self._node.state.scoped_settings.of_group(request.group)
+        results = () if session.is_closed else tuple(pending.results)
+        return QueueFetchResponse(0, settings.lock_duration_ms, settings.attempts_max, results)
+
+    async def acknowledge(
+        self, call: Call, request: QueueAcknowledgeRequest, *, by_partition: bool = False
+    ) -> QueueAcknowledgeResponse:
+        """Handle QUEUE_ACKNOWLEDGE. The changes are applied before the first suspension.
+
+        With ``by_partition``, one invalid acknowledgement fails all of its partition, as in Kafka.
+        """
+        acks, group = request.acknowledgements, request.group
+        self._check_request(group, acks)
+        session = self._sessions.get(call.connection, {}).get((group, request.member_id))
+        held = {} if session is None else session.partitions
+        named = {ack[:2] for ack in acks}
+        ready = {where: held[where] for where in named & held.keys() if held[where].is_ready}
+        refused: dict[tuple[str, int], QueueResult] = {}
+        for ack in acks if by_partition else ():
+            if error := _attempt(SharePartition.check_acknowledgement, ready, session, ack):
+                refused.setdefault(ack[:2], error)
+        outcomes = [
+            refused.get(ack[:2])
+            or _attempt(SharePartition.acknowledge, ready, session, ack)
+            or (SUCCESS if ack.type in _UNSTORED else ready[ack[:2]].writer.flush())
+            for ack in acks
+        ]
+        if request.closing:
+            self.close_session(call.connection, group, request.member_id, is_clean=True)
+        await _wait((each for each in outcomes if not isinstance(each, tuple)), COMMIT_S)
+        results = tuple(
+            each if isinstance(each, tuple) else each.result() if each.done() else _TIMED_OUT
+            for each in outcomes
+        )
+        lock_ms = self._node.state.scoped_settings.of_group(group).lock_duration_ms
+        return QueueAcknowledgeResponse(0, lock_ms, results)
+
+    def close_session(
+        self, connection: Connection, group: str, member_id: str, *, is_clean: bool
+    ) -> None:
+        """End a session, if it exists. Unless the end is clean, its attempts have failed."""
+        if session := self._sessions.get(connection, {}).pop((group, member_id), None):
+            session.close(is_clean=is_clean)
+
+    def _session(self, connection: Connection, group: str, member_id: str) -> Session:
+        if connection.transport.is_closing():
+            raise RefusedError(ErrorCode.REQUEST_TIMED_OUT, "the client has disconnected")
+        sessions = self._sessions.setdefault(connection, {})
+        if (group, member_id) not in sessions:
+            if len(sessions) >= _SESSIONS_MAX or len(member_id) > _MEMBER_CHARACTERS_MAX:
+                raise RefusedError(
+                    ErrorCode.INVALID_REQUEST,
+                    f"a connection may have {_SESSIONS_MAX} queue sessions, and a member id"
+                    f" {_MEMBER_CHARACTERS_MAX} characters",
+                )
+            sessions[group, member_id] = Session()
+        return sessions[group, member_id]
+
+    def _on_connection_closed(self, connection: Connection) -> None:
+        for session in self._sessions.pop(connection, {}).values():
+            session.close(is_clean=False)
+
+    # --- operators -----------------------------------------------------------------------------
+
+    async def describe(self, request: DescribeQueueRequest) -> DescribeQueueResponse:
+        """Handle DESCRIBE_QUEUE."""
+        self._check_request(request.group, request.partitions)
+        found = await self._open(request.group, request.partitions, {}, create=False)
+        statuses, settings = [], None
+        time_slice = TimeSlice(self._node.server, self._node.steady_s)
+        for where in request.partitions:
+            await time_slice.yield_if_expired()
+            if isinstance(partition := _usable(found[where]), SharePartition):
+                statuses.append(partition.status())
+                settings = partition.state.settings
+            else:
+                statuses.append(QueuePartitionStatus(*where, *partition, *_NO_STATUS))
+        texts = {key: format_setting(getattr(settings, key)) for key in QUEUE_SETTINGS if settings}
+        return DescribeQueueResponse(tuple(statuses), texts)
+
+    async def redrive(self, request: RedriveQueueRequest) -> RedriveQueueResponse:
+        """Handle REDRIVE_QUEUE."""
+        self._check_request(request.group, request.partitions)
+        found, results = await self._open(request.group, request.partitions, {}, create=False), []
+        for where in request.partitions:
+            if isinstance(partition := _usable(found[where]), SharePartition):
+                results.append(await partition.redrive(dry_run=request.validate_only))
+            else:
+                results.append(RedrivenPartition(*partition, 0, 0))
+        return RedriveQueueResponse(tuple(results))
+
+    def statuses(self) -> Iterator[tuple[str, QueuePartitionStatus]]:
+        """Yield the group and the status of each loaded partition."""
+        return ((each.owner.group, each.status()) for each in self._ready())
+
+    # --- loading -------------------------------------------------------------------------------
+
+    def _check_request(self, group: str, items: Sequence[object]) -> None:
+        check_level(level := self._node.state.cluster.level)
+        check_name(group, level)
+        if len(items) > _ITEMS_MAX:
+            detail = f"a queue request may have {_ITEMS_MAX} partitions or acknowledgements"
+            raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
+
+    async def _open(
+        self,
+        group: str,
+        wanted: Iterable[QueuePartition],
+        known: Mapping[tuple[str, int], SharePartition],
+        *,
+        create: bool,
+    ) -> dict[QueuePartition, SharePartition | QueueResult]:
+        """Find or load partitions. The coordinator confirms those that the caller has not used.
+
+        Only an empty group can be reset, so this check precedes every delivery after a reset.
+        """
+        found = {where: self._find(group, where, create=create) for where in wanted}
+        new = {
+            where: each
+            for where, each in found.items()
+            if isinstance(each, SharePartition) and each is not known.get(where)
+        }
+        checks = {where: each.writer.flush() for where, each in new.items() if each.is_ready}
+        await _wait(checks.values(), _LOAD_WAIT_S)
+        for where, check in checks.items():
+            is_unconfirmed = create and not check.done()
+            found[where] = _LOADING if is_unconfirmed else self._find(group, where, create=create)
+        loading = (each for each in map(found.get, new) if isinstance(each, SharePartition))
+        await _wait((each.loaded for each in loading), _LOAD_WAIT_S)
+        return found | {where: _usable(found[where]) for where in new}
+
+    def _find(
+        self, group: str, where: QueuePartition, *, create: bool
+    ) -> SharePartition | QueueResult:
+        node, log = self._node, self._node.logs.get(where)
+        replica = None if log is None else node.replicas.get(log.partition_id)
+        if replica is None or replica.leading is None or node.closing or node.is_lease_expired():
+            return QueueResult(*node.partition_error(*where))
+        partition = self._partitions.get(key := (group, replica.partition_id))
+        if partition is None or (not partition.is_ready and partition.closed):
+            check_not_internal(where.topic)  # each acknowledgement would append another record
+            partition = SharePartition(self._context, replica, group, create=create)
+            self._partitions[key] = partition
+        return partition
+
+    def _ready(self) -> Iterator[SharePartition]:
+        return (each for each in list(self._partitions.values()) if each.is_ready)
+
+    def _count_waiting(self) -> int:
+        return sum(each.state.waiting for each in self._ready())
+
+    # --- background ----------------------------------------------------------------------------
+
+    async def _check(self) -> None:
+        for count, partition in enumerate(self._ready(), 1):
+            partition.check()
+            if not count % 100:
+                await asyncio.sleep(0)
+        self._partitions = {key: each for key, each in self._partitions.items() if not each.closed}
+
+    async def activate(self) -> None:
+        """Have leaders load the queues that this broker coordinates.
+
+        Without members, a queue would otherwise write no dead letters, and report no backlog.
+        """
+        topics = self._node.state.topics
+        for group in [each for each in self._coordinators.groups() if each.queues]:
+            by_leader: dict[int, list[QueuePartition]] = {}
+            for where in (QueuePartition(*each[:2]) for each in group.queues.values()):
+                if (topic := topics.get(where.topic)) and where.partition < len(topic.partitions):
+                    by_leader.setdefault(topic.partitions[where.partition].leader, []).append(where)
+            for partitions in by_leader.values():
+                request = DescribeQueueRequest(group.name, tuple(partitions))
+                with contextlib.suppress(RefusedError):  # the next call retries
+                    await self.store.ask_leader(*partitions[0], request, self.describe)
+
+    def close(self) -> None:
+        """Fail the waiting requests at shutdown. The members' attempts do not count as failed."""
+        for partition in self._partitions.values():
+            partition.close(ErrorCode.BROKER_SHUTTING_DOWN, "the broker is shutting down")
+        for sessions in self._sessions.values():
+            for session in sessions.values():
+                if session.fetch is not None:
+                    session.fetch.complete()
+
+
+def _usable(found: SharePartition | QueueResult) -> SharePartition | QueueResult:
+    if isinstance(found, SharePartition) and not found.is_ready:
+        return found.closed or _LOADING
+    return found
+
+
+def _attempt(
+    method: Callable[[SharePartition, object, Acknowledgement], None],
+    ready: Mapping[tuple[str, int], SharePartition],
+    session: Session | None,
+    ack: Acknowledgement,
+) -> QueueResult | None:
+    """Call a method of an acknowledgement's partition; return the error, if any."""
+    try:
+        if (partition := ready.get(ack[:2])) is None:
+            raise lock_lost_error(ack)
+        method(partition, session, ack)
+    except RefusedError as error:
+        return QueueResult(error.code, error.detail)
+    return None
+
+
+async def _wait(futures: Iterable[asyncio.Future[Any]], timeout_s: float) -> None:
+    """Wait for shared futures without ever cancelling them."""
+    if pending := {each for each in futures if not each.done()}:
+        await asyncio.wait(pending, timeout=timeout_s)

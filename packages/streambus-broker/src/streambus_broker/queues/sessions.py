@@ -1,0 +1,140 @@
+"""A member's session on one connection, which owns locks, and its waiting fetch."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from streambus_broker.queues.scanner import FetchBudget
+from streambus_protocol import AcquiredPartition, ErrorCode
+
+if TYPE_CHECKING:
+    import asyncio
+
+    from streambus_broker.network.calls import Call
+    from streambus_broker.partitions.node import Node
+    from streambus_broker.queues.partition import SharePartition
+    from streambus_protocol import QueueFetchRequest
+
+_RESPONSE_BYTES_MAX = 4 * 1024 * 1024
+_LIMITS = {
+    "locks": "its members hold locks_max records",
+    "waiting": "the broker holds queue_waiting_records_max delayed and retrying records",
+    "blocked": "too many records are blocked by earlier records of their keys",
+    "failed": "too many dead letters are not written yet",
+}
+
+
+class Session:
+    """The owner of locks.
+
+    Attributes:
+        partitions: The partitions that it has fetched from, by topic and number.
+        fetch: Its latest fetch.
+        fetch_count: Rotates the partition that is served first.
+        is_closed: Whether it has ended.
+    """
+
+    __slots__ = ("fetch", "fetch_count", "is_closed", "partitions")
+
+    def __init__(self) -> None:
+        self.partitions: dict[tuple[str, int], SharePartition] = {}
+        self.fetch: PendingFetch | None = None
+        self.fetch_count = 0
+        self.is_closed = False
+
+    def close(self, *, is_clean: bool) -> None:
+        """End the fetch and the locks. Unless the end is clean, their attempts have failed."""
+        self.is_closed = True
+        if self.fetch is not None:
+            self.fetch.complete()
+        for partition in self.partitions.values():
+            if partition.is_ready:
+                partition.remove_owner(self, is_clean=is_clean)
+
+
+class PendingFetch:
+    """A fetch that acquires the available records, or else waits for the first ones.
+
+    Attributes:
+        results: The records and errors so far.
+        done: Completes when the response can be sent.
+    """
+
+    def __init__(self, node: Node, call: Call, session: Session, request: QueueFetchRequest) -> None:
+        self.results: list[AcquiredPartition] = []
+        self.done: asyncio.Future[None] = node.loop.create_future()
+        self._node = node
+        self._call = call
+        self._session = session
+        self._grants = node.state.grants
+        quota_bytes = _RESPONSE_BYTES_MAX if call.meter is None else call.meter.fetch_bytes_max
+        limits = request.bytes_max, node.config.fetch_bytes_max, quota_bytes, _RESPONSE_BYTES_MAX
+        self._budget = FetchBudget(request.records_max, int(min(limits)))
+        self._wait_s = min(request.wait_max_ms, node.config.fetch_wait_ms_max) / 1000
+        self._partitions: list[SharePartition] = []
+        self._timer: asyncio.TimerHandle | None = None
+        if session.fetch is not None:
+            session.fetch.complete()
+        session.fetch = self
+        session.fetch_count += 1
+
+    def start(self, partitions: list[SharePartition]) -> None:
+        """Serve the fetch from loaded partitions."""
+        first = self._session.fetch_count % max(1, len(partitions))
+        self._partitions = partitions[first:] + partitions[:first]
+        if self._may_deliver():
+            for partition in self._partitions:
+                self._acquire(partition)
+        if self.results or not self._may_deliver():
+            self.complete()
+        elif not self._wait_s:
+            self._expire()
+        else:
+            self._timer = self._node.loop.call_later(self._wait_s, self._expire)
+            for partition in partitions:
+                partition.add_waiter(self._serve)
+
+    def complete(self) -> None:
+        """Stop waiting; a second call does nothing."""
+        if not self.done.done():
+            self.done.set_result(None)
+        if self._session.fetch is self:
+            self._session.fetch = None
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+            for partition in self._partitions:
+                del partition.waiters[self._serve]
+
+    def _may_deliver(self) -> bool:
+        """Whether the caller is still there, authorized, and within its quota."""
+        return not (
+            self.done.done()
+            or self._call.connection.transport.is_closing()
+            or self._grants is not self._node.state.grants
+            or self._call.withholds_records
+        )
+
+    def _serve(self, partition: SharePartition) -> None:
+        if may_deliver := self._may_deliver():
+            self._acquire(partition)
+        if self.results or not may_deliver:
+            self.complete()
+
+    def _acquire(self, partition: SharePartition) -> None:
+        is_wanted = self._budget.has_room and partition.is_ready
+        if is_wanted and (acquired := partition.acquire(self._session, self._budget)):
+            self.results.append(acquired)
+        elif partition.closed and not self.done.done():
+            self._add_error(partition, *partition.closed)
+
+    def _expire(self) -> None:
+        self.complete()
+        for partition in self._partitions:
+            if partition.is_ready and (limit := partition.limit):
+                detail = f"the queue delivers no further records for now: {_LIMITS[limit]}"
+                self._add_error(partition, ErrorCode.QUEUE_LIMIT_REACHED, detail)
+
+    def _add_error(self, partition: SharePartition, code: int, detail: str | None) -> None:
+        owner = partition.owner
+        self.results.append(AcquiredPartition(owner.topic, owner.partition, code, detail, b"", ()))

@@ -1,0 +1,182 @@
+"""Both ends of the requests by which leaders keep the state of queues at their coordinators.
+
+One write per partition of the coordination log is in flight, and carries the changes that have
+accumulated since the previous one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from streambus_broker.coordinators.coordinator import unknown_group_error
+from streambus_broker.coordinators.group import share
+from streambus_broker.coordinators.roles import check_leader
+from streambus_broker.coordinators.shard import Group
+from streambus_broker.errors import RefusedError
+from streambus_broker.network.peers import PeerError
+from streambus_protocol import (
+    COORDINATION_TOPIC,
+    ErrorCode,
+    QueueResult,
+    ReadQueueStateRequest,
+    WriteQueueStateRequest,
+    WriteQueueStateResponse,
+    api_of,
+    coordination_partition,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
+    from streambus_broker.coordinators.coordinator import Coordinator
+    from streambus_broker.coordinators.entries import Entry
+    from streambus_broker.coordinators.service import CoordinatorService
+    from streambus_broker.jobs import Jobs
+    from streambus_broker.partitions.node import Node
+    from streambus_broker.quorum.raft_transport import RaftTransport
+    from streambus_protocol import QueueOwner, QueueStateChange, ReadQueueStateResponse
+
+_ResponseT = TypeVar("_ResponseT")
+
+SUCCESS = QueueResult(0, None)
+_TIMEOUT_S = 5.0
+_READS_MAX = 16
+_REQUEST_PAGES = 256
+
+
+class StateStore:
+    """Reads and writes the state of queues, at local and remote coordinators."""
+
+    def __init__(
+        self, node: Node, coordinators: CoordinatorService, transport: RaftTransport, jobs: Jobs
+    ) -> None:
+        self._node = node
+        self._coordinators = coordinators
+        self._transport = transport
+        self._jobs = jobs
+        self._reads = asyncio.Semaphore(_READS_MAX)
+        self._unsent: dict[int, list[tuple[QueueStateChange, asyncio.Future[QueueResult]]]] = {}
+
+    async def ask_leader(
+        self, topic: str, partition: int, request: Any, serve: Callable[[Any], Awaitable[_ResponseT]]
+    ) -> _ResponseT:
+        """Send a request to a partition's leader; call ``serve`` if that is this broker.
+
+        Raises:
+            RefusedError: The leader refused the request, or did not respond.
+        """
+        record = self._node.state.topics.get(topic)
+        is_known = record is not None and partition < len(record.partitions)
+        leader = record.partitions[partition].leader if record and is_known else -1
+        if leader == self._node.config.node_id:
+            return await serve(request)
+        try:
+            if (link := self._transport.link(leader)) is None:
+                raise PeerError(f"the leader of {topic}[{partition}] cannot be reached")
+            response: Any = await link.request(request, api_of(type(request)).response, _TIMEOUT_S)
+        except PeerError as error:
+            code = ErrorCode(error.code or ErrorCode.LEADER_NOT_AVAILABLE)
+            raise RefusedError(code, str(error)) from error
+        result: _ResponseT = response
+        return result
+
+    # --- the partition's leader ----------------------------------------------------------------
+
+    async def read(
+        self, owner: QueueOwner, first_page: int, *, create: bool
+    ) -> ReadQueueStateResponse:
+        """Read a part of a partition's state.
+
+        Raises:
+            RefusedError: There is no such queue, or its coordinator is unavailable.
+        """
+        if COORDINATION_TOPIC not in self._node.state.topics:
+            raise unknown_group_error(owner.group)
+        request = ReadQueueStateRequest(self._node.config.node_id, owner, first_page, create)
+        number = coordination_partition(owner.group)
+        async with self._reads:
+            return await self.ask_leader(COORDINATION_TOPIC, number, request, self.serve_read)
+
+    def write(self, change: QueueStateChange) -> asyncio.Future[QueueResult]:
+        """Try once to commit a change."""
+        number, result = coordination_partition(change.owner.group), self._node.loop.create_future()
+        if number not in self._unsent:
+            self._unsent[number] = []
+            self._jobs.spawn(self._send(number))
+        self._unsent[number].append((change, result))
+        return result
+
+    async def _send(self, number: int) -> None:
+        while unsent := self._unsent[number]:
+            count = pages = 0
+            while count < len(unsent) and pages < _REQUEST_PAGES:
+                pages += 1 + len(unsent[count][0].pages)
+                count += 1
+            changes, futures = zip(*unsent[:count], strict=True)
+            del unsent[:count]
+            request = WriteQueueStateRequest(self._node.config.node_id, changes)
+            try:
+                sent = self.ask_leader(COORDINATION_TOPIC, number, request, self.serve_write)
+                results = (await sent).results
+            except RefusedError as error:
+                results = (QueueResult(error.code, error.detail),) * count
+            for future, result in zip(futures, results, strict=True):
+                if not future.done():
+                    future.set_result(result)
+        del self._unsent[number]
+
+    # --- the coordinator -----------------------------------------------------------------------
+
+    async def serve_read(self, request: ReadQueueStateRequest) -> ReadQueueStateResponse:
+        """Handle READ_QUEUE_STATE."""
+        owner = request.owner
+        coordinator = await self._coordinators.wait_loaded(coordination_partition(owner.group))
+        check_leader(self._node.state, request.broker_id, (owner,))
+        group = coordinator.shard.groups.get(owner.group)
+        if group is None or group.value is None:
+            raise unknown_group_error(owner.group)
+        share.check_kind(group, is_queue=True)
+        if not request.first_page:
+            _store(coordinator, group, owner, share.take_over(group, owner, create=request.create))
+        response = share.read(group, owner, request.first_page)
+        await coordinator.committed()
+        return response
+
+    async def serve_write(self, request: WriteQueueStateRequest) -> WriteQueueStateResponse:
+        """Handle WRITE_QUEUE_STATE."""
+        numbers = {coordination_partition(each.owner.group) for each in request.changes}
+        if len(numbers) != 1:
+            raise RefusedError(ErrorCode.INVALID_REQUEST, "the changes need one coordinator")
+        await self._coordinators.wait_loaded(number := numbers.pop())
+        if any(each.commit for each in request.changes):
+            await self._coordinators.commit_gate.wait_open()
+        coordinator = self._coordinators.for_partition(number)
+        results = [self._apply(coordinator, request.broker_id, each) for each in request.changes]
+        await coordinator.committed()
+        return WriteQueueStateResponse(tuple(results))
+
+    def _apply(self, coordinator: Coordinator, sender: int, change: QueueStateChange) -> QueueResult:
+        owner = change.owner
+        group = coordinator.shard.groups.get(owner.group) or Group(owner.group)
+        try:
+            if entries := share.write(group, change):
+                check_leader(self._node.state, sender, (owner,))
+                if change.commit:
+                    coordinator.transactor.end_with(change.transaction_id, entries, commit=True)
+                else:
+                    _store(coordinator, group, owner, entries, change.transaction_id)
+        except RefusedError as error:
+            return QueueResult(error.code, error.detail)
+        return SUCCESS
+
+
+def _store(
+    coordinator: Coordinator, group: Group, owner: QueueOwner, entries: list[Entry], kept_id: int = -1
+) -> None:
+    """Store entries, and abort an abandoned dead letter transaction, which would block readers."""
+    before = group.queues.get(owner.partition_id)
+    if before is None or before.transaction_id in (-1, kept_id):
+        coordinator.store(entries)
+    else:
+        coordinator.transactor.end_with(before.transaction_id, entries, commit=False)
