@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from streambus_broker.network.peers import PeerError, connect
 from streambus_broker.testing import SimulatedCluster
-from streambus_client import AsyncAdmin, AsyncConsumer
+from streambus_client import AsyncAdmin, AsyncConsumer, TopicPartition
 from streambus_protocol import (
     ACKS_ALL,
     COORDINATION_TOPIC,
@@ -65,7 +65,9 @@ class Member:
             records = {}
             for _, view in iterate_batches(partition.batches):
                 columns = decode_columns(view)
-                pairs = zip(columns.keys or [None] * len(columns.values), columns.values, strict=True)
+                pairs = zip(
+                    columns.keys or [None] * len(columns.values), columns.values, strict=True
+                )
                 records.update(zip(columns.offsets, pairs, strict=True))
             for start, stop, attempt in partition.acquired:
                 jobs += [Job(offset, attempt, *records[offset]) for offset in range(start, stop)]
@@ -195,7 +197,7 @@ def simulate(scenario, brokers=3, seed=1, **settings):
         async with AsyncAdmin(cluster.address, random=cluster.random) as admin:
             await admin.create_topic("jobs", config={"delay_ms_max": 2 * DAY_MS})
             await admin.create_topic("dead")
-            await admin.reset_group("plain", "earliest", topics=["jobs"])
+            await admin.reset_group("plain", {TopicPartition("jobs", 0): 0})
             await asyncio.sleep(1)
             await scenario(World(cluster, admin))
 

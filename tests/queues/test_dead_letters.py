@@ -15,8 +15,12 @@ async def test_letter_has_the_record_and_both_sets_of_headers(world):
         await member.ack(await member.fetch(), RELEASE, reason="KeyError: 7")
     [letter] = await world.letters()
     assert (letter.key, letter.value) == (b"k", b"v")
-    assert letter.header("streambus.error") == letter.header("__dlq.errors.message") == "KeyError: 7"
-    assert letter.header("streambus.attempts") == letter.header("__dlq.errors.delivery.count") == "2"
+    assert (
+        letter.header("streambus.error") == letter.header("__dlq.errors.message") == "KeyError: 7"
+    )
+    assert (
+        letter.header("streambus.attempts") == letter.header("__dlq.errors.delivery.count") == "2"
+    )
     assert (await world.status()).totals.dead_lettered == 1
 
 

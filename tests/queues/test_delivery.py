@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from streambus_broker.network.peers import PeerError
-from streambus_client import AsyncProducer
+from streambus_client import AsyncProducer, TopicPartition
 from streambus_protocol import CreateQueueRequest, ErrorCode
 from tests.queues.raw import DAY_MS, REJECT, RELEASE, RETURN, offsets, simulated
 
@@ -129,7 +129,7 @@ async def test_reset_and_delete_reach_the_leader(world):
     await world.send(3)
     member = await world.create()
     assert await member.drain(RELEASE, DAY_MS) == [0, 1, 2]
-    await world.admin.reset_group(world.group, 1)
+    await world.admin.reset_group(world.group, {TopicPartition("jobs", 0): 1})
     assert [job[:2] for job in await (await world.member()).fetch()] == [(1, 1), (2, 1)]
     await world.admin.delete_group(world.group)
     assert (await world.status()).error == ErrorCode.UNKNOWN_GROUP

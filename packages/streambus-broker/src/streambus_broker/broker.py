@@ -63,9 +63,15 @@ from streambus_broker.quorum.raft_log import LogGapError
 from streambus_broker.requests.links import LinksApi
 from streambus_broker.requests.logins import Authenticator
 from streambus_broker.requests.pipeline import Pipeline
-from streambus_broker.requests.security_setup import install_authorizer, problems, start_maintenance
-from streambus_broker.requests.table import Handlers, build_api_table, link_rows, make_handlers, queue_rows
 from streambus_broker.requests.queues import ACTIVATE_S, QueuesApi
+from streambus_broker.requests.security_setup import install_authorizer, problems, start_maintenance
+from streambus_broker.requests.table import (
+    Handlers,
+    build_api_table,
+    link_rows,
+    make_handlers,
+    queue_rows,
+)
 from streambus_broker.requests.tracing import select_exporters, trace_requests
 from streambus_broker.schemas.registry import Registry
 from streambus_broker.scrubbing.scrubber import Scrubber, scrub
@@ -378,7 +384,9 @@ class Broker(BrokerAliases):
             self.conductor,
             self.status,
         )
-        self.pipeline = Pipeline(server, (*table, *link_rows(self.links, node), *queue_rows(self.queues, node)))
+        self.pipeline = Pipeline(
+            server, (*table, *link_rows(self.links, node), *queue_rows(self.queues, node))
+        )
         install_authorizer(node, quorum, self.pipeline, self.logins)
 
     def _start_jobs(self) -> None:

@@ -23,7 +23,14 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from streambus_broker.config.scoped import DEFAULT_GROUP_SETTINGS
 from streambus_broker.coordinators import recovery
 from streambus_broker.coordinators.deferred_responses import DeferredResponses
-from streambus_broker.coordinators.entries import NO_MEMBER, SHARE_TYPES, ClaimValue, EncodedEntries, Kind, prepare_entries
+from streambus_broker.coordinators.entries import (
+    NO_MEMBER,
+    SHARE_TYPES,
+    ClaimValue,
+    EncodedEntries,
+    Kind,
+    prepare_entries,
+)
 from streambus_broker.coordinators.group import membership, names, share
 from streambus_broker.coordinators.group import offsets as claims
 from streambus_broker.coordinators.group.membership import NO_UPDATES
@@ -190,7 +197,9 @@ class Coordinator:
             RefusedError: The request is invalid or cannot be stored; nothing changed.
         """
         if request.kind in SHARE_TYPES:
-            share.check_usable(self.shard, request.group, request.kind, self._node.state.cluster.level)
+            share.check_usable(
+                self.shard, request.group, request.kind, self._node.state.cluster.level
+            )
         self._check_not_classic(request.group)
         now_s = self._node.loop.time()
         group = self._group(request.group)
@@ -324,7 +333,9 @@ class Coordinator:
         catalogue, now_ms = self._catalogue(), self._node.local_time_ms()
         partitions = (each for topic in topics for each in catalogue.topics[topic])
         new_from = catalogue.next_partition_id
-        self._store_group_change(name, share.create(self._group(name), kind, partitions, new_from, now_ms))
+        self._store_group_change(
+            name, share.create(self._group(name), kind, partitions, new_from, now_ms)
+        )
 
     def check_room(self, name: str, offsets: Sequence[OffsetUpdate | OffsetReset]) -> None:
         """Check that a group can store offsets for these partitions.

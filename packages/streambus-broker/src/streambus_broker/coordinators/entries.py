@@ -11,7 +11,14 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 
 import msgpack
 
-from streambus_protocol import NO_OFFSET, QUEUE_KIND, SHARE_KIND, NamedTuple, QueueProgress, QueueTotals
+from streambus_protocol import (
+    NO_OFFSET,
+    QUEUE_KIND,
+    SHARE_KIND,
+    NamedTuple,
+    QueueProgress,
+    QueueTotals,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

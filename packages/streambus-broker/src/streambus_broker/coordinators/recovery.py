@@ -41,7 +41,7 @@ def unhandled_truncations(shard: Shard, known: Truncations) -> dict[int, int]:
 
 
 def clamp_offsets(shard: Shard, ends: Mapping[int, int]) -> list[Entry]:
-    """Move committed offsets and queue cursors that exceed a truncated log's end back to that end."""
+    """Move offsets and queue cursors that exceed a truncated log's end back to that end."""
     return [
         Entry(Key(kind, name, partition_id), moved)
         for name, group in shard.groups.items()

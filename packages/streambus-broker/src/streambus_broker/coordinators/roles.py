@@ -25,7 +25,9 @@ if TYPE_CHECKING:
 _NO_EPOCH = -1
 
 
-def check_leader(state: ClusterState, broker_id: int, requested: Iterable[Enlistment | QueueOwner]) -> None:
+def check_leader(
+    state: ClusterState, broker_id: int, requested: Iterable[Enlistment | QueueOwner]
+) -> None:
     """Check that a broker leads the partitions that it adds to a transaction, or has a queue of.
 
     Otherwise the marker could go to a deposed leader, which would find no open transaction and

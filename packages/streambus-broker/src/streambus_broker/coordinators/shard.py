@@ -12,7 +12,9 @@ from itertools import islice
 from typing import TYPE_CHECKING
 
 from streambus_broker.coordinators.entries import (
-    NO_MEMBER, QUEUE_KINDS, SHARE_TYPES, PageValue, QueueValue, page_key, page_of,
+    NO_MEMBER,
+    QUEUE_KINDS,
+    SHARE_TYPES,
     ClaimValue,
     ClassicValue,
     Entry,
@@ -20,8 +22,12 @@ from streambus_broker.coordinators.entries import (
     Key,
     Kind,
     MemberValue,
+    PageValue,
+    QueueValue,
     Value,
     decode_entry,
+    page_key,
+    page_of,
 )
 from streambus_broker.coordinators.txn.state import TRANSACTION_KINDS, Transactions
 
@@ -140,7 +146,9 @@ class Group:
         else:
             partition_id, number = page_of(key)
             if isinstance(value, PageValue):
-                self.pages.setdefault(partition_id, {}).setdefault(key.kind, {})[number] = value.data
+                self.pages.setdefault(partition_id, {}).setdefault(key.kind, {})[number] = (
+                    value.data
+                )
             else:
                 self.pages.get(partition_id, {}).get(key.kind, {}).pop(number, None)
 

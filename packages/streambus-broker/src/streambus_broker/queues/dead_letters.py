@@ -131,12 +131,17 @@ class DeadLetterWriter:
                 continue
             letters[offset] = forms = letter_for(owner, failure, batch, copy=copy)
             key, value, headers, _ = forms[0]
-            size_bytes += sum(len(part or b"") for pair in ((key, value), *headers) for part in pair)
+            size_bytes += sum(
+                len(part or b"") for pair in ((key, value), *headers) for part in pair
+            )
             if size_bytes >= _TRANSACTION_BYTES or time_slice.is_expired:
                 break
         batches: tuple[bytes, ...] = ()
         if letters:
-            stamp, limit = ProducerStamp(transaction, 0, 0), node.topic_settings(topic).max_message_bytes
+            stamp, limit = (
+                ProducerStamp(transaction, 0, 0),
+                node.topic_settings(topic).max_message_bytes,
+            )
             batches = tuple(encode_letters([*letters.values()], stamp, limit, node.arrival_ms()))
         for encoded in batches:
             check_settings(node, topic, encoded)

@@ -9,7 +9,13 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.log.transactions import TRANSACTIONAL
 from streambus_client import Record, dead_letter_forms
-from streambus_protocol import HEADERS_MAX, ProducerStamp, encode_batch, flatten_headers, check_produced_batch
+from streambus_protocol import (
+    HEADERS_MAX,
+    ProducerStamp,
+    check_produced_batch,
+    encode_batch,
+    flatten_headers,
+)
 from streambus_protocol.errors import BatchTooLargeError
 
 if TYPE_CHECKING:
@@ -26,7 +32,9 @@ if TYPE_CHECKING:
 def letter_for(owner: QueueOwner, failure: Failure, batch: Batch, *, copy: bool) -> list[_Form]:
     """The forms of one dead letter, from the most complete to the smallest."""
     offset, attempts, reason = failure
-    record = Record(owner.topic, owner.partition, offset, batch.header.max_timestamp_ms, None, None, ())
+    record = Record(
+        owner.topic, owner.partition, offset, batch.header.max_timestamp_ms, None, None, ()
+    )
     if (columns := batch.columns) is not None:
         index = batch.index_of(offset)
         deltas = columns.timestamp_deltas and columns.timestamp_deltas[index : index + 1]
@@ -52,7 +60,7 @@ def letter_for(owner: QueueOwner, failure: Failure, batch: Batch, *, copy: bool)
 def encode_letters(
     letters: Sequence[list[_Form]], producer: ProducerStamp, bytes_max: int, now_ms: int
 ) -> Iterator[bytes]:
-    """Yield few batches of at most ``bytes_max``, unless even a letter's smallest form exceeds it."""
+    """Yield few batches of at most ``bytes_max``, unless a letter's smallest form exceeds it."""
     keys, values, headers, codecs = zip(*(forms[0] for forms in letters), strict=True)
     batch = encode_batch(
         list(values), list(keys), base_timestamp_ms=now_ms, codec=codecs[0], flags=TRANSACTIONAL,

@@ -31,7 +31,7 @@ FAILED = 3
 DEAD = 4
 """Finished without success; tracked only for a redrive."""
 NEW = 5
-"""Available since it was read from the log. This state and the following are stored as AVAILABLE."""
+"""Available since it was read from the log. This and the later states are stored as AVAILABLE."""
 SUSPECT = 6
 """Available, and may have crashed its earlier members."""
 BLOCKED = 7

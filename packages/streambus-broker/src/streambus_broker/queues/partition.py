@@ -62,7 +62,9 @@ class SharePartition:
     state: QueueState
     writer: StateWriter
 
-    def __init__(self, context: QueueContext, replica: Replica, group: str, *, create: bool) -> None:
+    def __init__(
+        self, context: QueueContext, replica: Replica, group: str, *, create: bool
+    ) -> None:
         self._node = node = context.node
         self._log = log = replica.stored.log
         where = log.partition_id, log.topic, log.partition
@@ -145,7 +147,9 @@ class SharePartition:
         self._scanner = LogScanner(context, self._log, state, self._reader)
         self._letters = DeadLetterWriter(context, self.owner, state, self._reader, self.writer)
         if context.now_ms() < 0:
-            raise RefusedError(ErrorCode.OFFSET_NOT_AVAILABLE, "the cluster's time is not known yet")
+            raise RefusedError(
+                ErrorCode.OFFSET_NOT_AVAILABLE, "the cluster's time is not known yet"
+            )
         if state.cursor < 0:
             state.cursor = self._log.earliest_offset if part.is_new else self._start_offset()
         state.cursor = min(state.cursor, self._log.next_offset)
@@ -230,7 +234,9 @@ class SharePartition:
         try:
             is_current = state.expire_before(self._log.earliest_offset, now_ms)
             # Due records go first: a later record of the same key must not overtake them.
-            is_done = is_current and state.release_due(now_ms) and self._scanner.scan(wanted, now_ms)
+            is_done = (
+                is_current and state.release_due(now_ms) and self._scanner.scan(wanted, now_ms)
+            )
         except StorageError as error:
             self._fail(error)
             return False
@@ -257,7 +263,9 @@ class SharePartition:
         state = self.state
         if not state.available and state.cursor >= self._log.high_watermark:
             return None
-        if self._node.is_lease_expired() or not self._advance(min(budget.records, state.free_locks)):
+        if self._node.is_lease_expired() or not self._advance(
+            min(budget.records, state.free_locks)
+        ):
             return None
         try:
             acquired = self._scanner.acquire(owner, budget)
@@ -332,10 +340,11 @@ class SharePartition:
         self._advance(_LOOKAHEAD_RECORDS)
         state, counts, progress = self.state, self.state.table.counts, self.state.progress
         end = max(self._scanner.end_offset, state.cursor)
+        oldest_ms = self._timestamp_ms(progress.start_offset, end)
         return QueuePartitionStatus(
             self._log.topic, self._log.partition, 0, None, progress.start_offset, end,
             state.available + end - state.cursor, counts[ACQUIRED], state.waiting, counts[BLOCKED],
-            counts[FAILED], counts[DEAD], progress.totals, self._timestamp_ms(progress.start_offset, end),
+            counts[FAILED], counts[DEAD], progress.totals, oldest_ms,
             progress.expired_ms, self.limit, self.writer.problem or self._letters.problem,
         )  # fmt: skip
 

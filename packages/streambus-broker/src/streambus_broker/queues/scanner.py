@@ -144,6 +144,8 @@ class LogScanner:
             batches.append(batch.cut(ranges))
             for start, stop, attempt in ranges:
                 continues = merged and merged[-1][1:] == (start, attempt)
-                merged.append(AcquiredRange(merged.pop().start if continues else start, stop, attempt))
+                merged.append(
+                    AcquiredRange(merged.pop().start if continues else start, stop, attempt)
+                )
         log = self._log
         return AcquiredPartition(log.topic, log.partition, 0, None, b"".join(batches), (*merged,))

@@ -60,7 +60,8 @@ _ITEMS_MAX = 20_000
 _MEMBER_CHARACTERS_MAX = 249
 _UNSTORED = frozenset({AcknowledgeType.RENEW, AcknowledgeType.RETURN})
 _LOADING = QueueResult(
-    ErrorCode.OFFSET_NOT_AVAILABLE, "the queue's state is loading, or its coordinator is unavailable"
+    ErrorCode.OFFSET_NOT_AVAILABLE,
+    "the queue's state is loading, or its coordinator is unavailable",
 )
 _TIMED_OUT = QueueResult(
     ErrorCode.REQUEST_TIMED_OUT, "the acknowledgement is not committed yet; the record may return"

@@ -60,7 +60,9 @@ class PendingFetch:
         done: Completes when the response can be sent.
     """
 
-    def __init__(self, node: Node, call: Call, session: Session, request: QueueFetchRequest) -> None:
+    def __init__(
+        self, node: Node, call: Call, session: Session, request: QueueFetchRequest
+    ) -> None:
         self.results: list[AcquiredPartition] = []
         self.done: asyncio.Future[None] = node.loop.create_future()
         self._node = node

@@ -59,7 +59,11 @@ class StateStore:
         self._unsent: dict[int, list[tuple[QueueStateChange, asyncio.Future[QueueResult]]]] = {}
 
     async def ask_leader(
-        self, topic: str, partition: int, request: Any, serve: Callable[[Any], Awaitable[_ResponseT]]
+        self,
+        topic: str,
+        partition: int,
+        request: Any,
+        serve: Callable[[Any], Awaitable[_ResponseT]],
     ) -> _ResponseT:
         """Send a request to a partition's leader; call ``serve`` if that is this broker.
 
@@ -76,7 +80,8 @@ class StateStore:
                 raise PeerError(f"the leader of {topic}[{partition}] cannot be reached")
             response: Any = await link.request(request, api_of(type(request)).response, _TIMEOUT_S)
         except PeerError as error:
-            code = ErrorCode(error.code or ErrorCode.LEADER_NOT_AVAILABLE)
+            is_silent = error.code == ErrorCode.INTERNAL
+            code = ErrorCode.LEADER_NOT_AVAILABLE if is_silent else ErrorCode(error.code)
             raise RefusedError(code, str(error)) from error
         result: _ResponseT = response
         return result
@@ -156,7 +161,9 @@ class StateStore:
         await coordinator.committed()
         return WriteQueueStateResponse(tuple(results))
 
-    def _apply(self, coordinator: Coordinator, sender: int, change: QueueStateChange) -> QueueResult:
+    def _apply(
+        self, coordinator: Coordinator, sender: int, change: QueueStateChange
+    ) -> QueueResult:
         owner = change.owner
         group = coordinator.shard.groups.get(owner.group) or Group(owner.group)
         try:
@@ -172,7 +179,11 @@ class StateStore:
 
 
 def _store(
-    coordinator: Coordinator, group: Group, owner: QueueOwner, entries: list[Entry], kept_id: int = -1
+    coordinator: Coordinator,
+    group: Group,
+    owner: QueueOwner,
+    entries: list[Entry],
+    kept_id: int = -1,
 ) -> None:
     """Store entries, and abort an abandoned dead letter transaction, which would block readers."""
     before = group.queues.get(owner.partition_id)

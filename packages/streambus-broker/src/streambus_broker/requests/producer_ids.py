@@ -117,9 +117,7 @@ class ProducersApi:
         def take_block(count: int) -> Awaitable[int]:
             return quorum.propose(TakeProducerIds(count))
 
-        self.ids = ProducerIdAllocator(
-            take_block, lambda: node.state.next_producer_id, node.random
-        )
+        self.ids = ProducerIdAllocator(take_block, lambda: node.state.next_producer_id, node.random)
 
     async def init(self, call: Call, request: InitProducerIdRequest) -> InitProducerIdResponse:
         """Handle INIT_PRODUCER_ID: allocate a producer id, or bump a producer's epoch."""

@@ -82,7 +82,9 @@ class QueuesApi:
         coordinator = self._coordinators.for_group(request.group)
         for topic in (topics := dict.fromkeys(request.topics)):
             check_not_internal(topic)
-            if topic not in state.topics or not is_allowed(state, caller, "describe", "topic", topic):
+            if topic not in state.topics or not is_allowed(
+                state, caller, "describe", "topic", topic
+            ):
                 detail = f"there is no topic {topic!r:.300} that you may see"
                 raise RefusedError(ErrorCode.UNKNOWN_TOPIC, detail)
         coordinator.create_queue(request.group, request.kind, topics)

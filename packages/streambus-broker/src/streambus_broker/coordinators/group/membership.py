@@ -22,7 +22,8 @@ from typing import TYPE_CHECKING
 from streambus_broker.coordinators.entries import (
     NO_MEMBER,
     NOT_EMPTY,
-    OFFSETS_ONLY, SHARE_TYPES, queue_key,
+    OFFSETS_ONLY,
+    SHARE_TYPES,
     ClaimValue,
     Entry,
     GroupValue,
@@ -30,7 +31,9 @@ from streambus_broker.coordinators.entries import (
     Kind,
     MemberValue,
     group_key,
+    queue_key,
 )
+from streambus_broker.coordinators.group import share
 from streambus_broker.coordinators.group.assignor import (
     AssignablePartition,
     MemberSpec,
@@ -39,11 +42,11 @@ from streambus_broker.coordinators.group.assignor import (
 )
 from streambus_broker.coordinators.group.names import check_room, has_room, is_long
 from streambus_broker.coordinators.group.offsets import unknown_member_error
-from streambus_broker.coordinators.group import share
 from streambus_broker.errors import RefusedError
 from streambus_protocol import (
     NEW_PARTITION,
-    NO_OFFSET, SHARE_KIND,
+    NO_OFFSET,
+    SHARE_KIND,
     ErrorCode,
     GroupClaim,
     GroupHeartbeatRequest,

@@ -27,7 +27,8 @@ from streambus_broker.coordinators.entries import (
     Key,
     Kind,
     classic_key,
-    group_key, queue_key,
+    group_key,
+    queue_key,
 )
 from streambus_broker.coordinators.group import share
 from streambus_broker.errors import RefusedError

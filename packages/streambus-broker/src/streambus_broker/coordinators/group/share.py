@@ -71,7 +71,9 @@ def check_usable(shard: Shard, name: str, kind: str, level: int) -> None:
     """
     check_level(level)
     if kind not in SHARE_TYPES or len(name.encode()) > _NAME_BYTES_MAX:
-        detail = f"a queue needs the kind queue or share, and a name of at most {_NAME_BYTES_MAX} bytes"
+        detail = (
+            f"a queue needs the kind queue or share, and a name of at most {_NAME_BYTES_MAX} bytes"
+        )
         raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
     check_kind(shard.groups.get(name), is_queue=True)
     if name not in shard.groups and shard.transactions.unstable_partitions(name):
