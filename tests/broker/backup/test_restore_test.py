@@ -14,7 +14,7 @@ from streambus_broker.backup.restore_test import next_test_delay_s
 from streambus_broker.backup.sampling import OBJECTS_MAX, sample_plan
 from streambus_broker.backup.topics import restore_cluster
 from streambus_broker.embedded import EmbeddedBroker
-from streambus_client import Admin, Consumer, Producer
+from streambus_client import Admin, Consumer, Producer, TopicPartition
 from streambus_protocol import SavedObject, SavedPiece
 from tests.broker.backup.test_backup import ran
 from tests.cluster.backup.test_backup import URL, planned
@@ -57,7 +57,7 @@ def test_restore_test_uses_the_newest_point_and_detects_a_lost_object(tmp_path: 
         assert status.problem is None
         shown = ran(broker, "backup", "status").stdout.partition(b"rehearsed")[2]
         assert b" ago" in shown
-        assert b"may omit group offsets" in shown
+        assert b"only a sample of recent records and group offsets" in shown
         plan = asyncio.run(planned(opener(str(key), None)(str(folder)), NEWEST_MS))
         oldest = next(iter(plan.objects))
         removed = (folder / oldest.name).rename(tmp_path / "removed")
@@ -103,6 +103,39 @@ def test_sample_restores_a_record_range_within_its_byte_limit() -> None:
     samples = [restored(3_000, seed) for seed in range(4)]
     assert all(1 <= len(each) <= 2 and each.items() <= everything.items() for each in samples)
     assert len(set(map(min, samples))) > 1
+
+
+def test_every_sample_restores_group_offsets():
+    old = Site(0, brokers=1)
+
+    async def live():
+        async with old.connected():
+            await old.admin.create_topic(TOPIC, partitions=1)
+            await old.admin.start_backup(URL)
+            for number in range(20):
+                await old.producer.send(TOPIC, old.random.randbytes(1_000))
+                if number % 5 == 0:
+                    await old.admin.reset_group("readers", {TopicPartition(TOPIC, 0): number})
+                await asyncio.sleep(3)
+            await asyncio.sleep(10)
+
+    def restored_offset(seed):
+        new = Site(1, brokers=1)
+
+        async def restore():
+            plan = sample_plan(await planned(place, NEWEST_MS), 4_000, Random(seed))
+            assert sum(each.size_bytes for each in plan.objects) <= 4_000
+            async with new.connected():
+                await restore_cluster(place, plan, new.admin, new.importer, lambda _: None)
+                [found] = (await new.admin.describe_group("readers")).partitions
+                assert found.offset in (0, 5, 10, 15, found.latest)  # a restore clamps offsets
+                return found.offset
+
+        return new.run(restore)
+
+    old.run(live)
+    place, old.bucket.answers_s = Repository(URL, old.bucket, None), 0
+    assert len({restored_offset(seed) for seed in range(8)}) > 2
 
 
 def test_sample_bounds_the_bytes_and_number_of_shared_objects():

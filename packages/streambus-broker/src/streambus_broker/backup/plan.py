@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 from streambus_broker.backup.format import PackedObjects
 from streambus_broker.controller.state import ClusterState
 from streambus_broker.errors import BrokerError
-from streambus_protocol import COORDINATION_TOPIC, NamedTuple
+from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -200,18 +200,13 @@ class RestorePlanner:
         )
 
     def _trim_to_recent(self, parts: dict[int, PartitionPlan]) -> dict[int, PartitionPlan]:
-        """Restrict each partition to the records saved since the first restorable manifest.
-
-        A partition of the coordination log is either kept whole or omitted.
-        """
+        """Restrict each partition to the records saved since the first restorable manifest."""
         found = {}
         for key, part in parts.items():
             before = None if key in self._invalid_at_restore_point else self._saved_before.get(key)
             start = min(before.next_offset, part.end.end_offset) if before else 0
-            if start <= part.end.start_offset:
-                found[key] = part
-            elif part.topic != COORDINATION_TOPIC:
-                found[key] = part._replace(end=part.end._replace(start_offset=start))
+            start = max(start, part.end.start_offset)
+            found[key] = part._replace(end=part.end._replace(start_offset=start))
         return found
 
     def _select_objects(self, parts: dict[int, PartitionPlan]) -> tuple[PackedObjects, int]:

@@ -2,8 +2,8 @@
 
 Another process does the work (``commands/rehearsal.py``), so the broker's requests do not wait for
 it. That process restores the newest restore point into a temporary broker: all the metadata, and as
-many objects as `backup_rehearsal_bytes` allows. Group offsets are restored only if those objects
-include the start of the coordination log.
+many objects as `backup_rehearsal_bytes` allows. These include a range of the coordination log,
+which holds the group offsets, if that log has recent entries.
 """
 
 from __future__ import annotations

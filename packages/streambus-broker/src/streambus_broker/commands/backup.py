@@ -134,7 +134,7 @@ def show_status(found: BackupStatus, output: Output) -> None:
     for label, time_ms in (("verified", found.verified_ms), ("rehearsed", found.restored_ms)):
         typer.echo(f"{label:9} {'nothing yet' if time_ms is None else _with_age(time_ms)}")
     if found.restored_ms is not None:
-        typer.echo(f"{'':9} (metadata and a sample of records, which may omit group offsets)")
+        typer.echo(f"{'':9} (all metadata; only a sample of recent records and group offsets)")
     for topic, count in found.behind.items():
         if count != 0:
             behind = "not known yet" if count is None else f"{count} records behind"
