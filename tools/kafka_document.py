@@ -55,7 +55,8 @@ _NOTES = {
     " native transactions too.",
     "DescribeProducers": "The coordinator epoch is always -1.",
     "DescribeQuorum": "Without times and directory ids.",
-    "WriteTxnMarkers": "Only aborts. The whole transaction is aborted, in all its partitions.",
+    "WriteTxnMarkers": "Only aborts. Refused with `INVALID_TXN_STATE` if the transaction is"
+    " running in other partitions too, or was committed.",
     "AlterReplicaLogDirs": "Accepts only the broker's one directory.",
     "DescribeConfigs": "Topics, brokers and groups.",
     "IncrementalAlterConfigs": "Topics, brokers and groups.",
@@ -138,7 +139,7 @@ and assignments. Only these differences are allowed:
 - `__consumer_offsets` is a read-only view of [`__coordination`](../formats/coordination.md).
   Reading it needs an ACL or the grant `read __coordination`. It shows offset commits and deletions
   for all groups, but no group membership and no tombstones for deleted topics. Groups map to
-  different partitions than in Kafka. Every user can list and describe it.
+  different partitions than in Kafka.
 - There is no `__transaction_state`.
 - Some requests that Kafka refuses are served: OffsetCommit before version 9 from a KIP-848 member,
   a write without AddPartitionsToTxn in a producer's first transaction, and a change of both SCRAM

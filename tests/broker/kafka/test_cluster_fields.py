@@ -8,7 +8,15 @@ import pytest
 
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_broker.kafka.table import describe_unsupported
-from streambus_protocol import AbortTransactionRequest, ErrorCode, kafka
+from streambus_broker.partitions.append import append_internal
+from streambus_protocol import (
+    AbortTransactionRequest,
+    BatchFlags,
+    ErrorCode,
+    ProducerStamp,
+    encode_batch,
+    kafka,
+)
 from streambus_protocol.kafka import KafkaErrorCode as Code
 from streambus_protocol.kafka.messages import (
     describe_quorum,
@@ -66,6 +74,37 @@ def test_an_operator_aborts_a_transaction(client):
     assert client.fetch(writer.name).last_stable_offset == 2
     assert writer.end(1, commit=True)[0] == Code.INVALID_TXN_STATE
     assert writer.committed() == []
+
+
+@pytest.mark.parametrize("other", ["partition", "offsets"])
+def test_an_abort_of_part_of_a_running_transaction_is_refused(client, other):
+    writer = Writer(client, f"with-{other}")
+    assert writer.send(b"kept", 0) == 0
+    assert (writer.add("first", 0)[0] if other == "partition" else writer.commit_offset(0)) == 0
+    assert abort(writer, 0) == Code.INVALID_TXN_STATE
+    assert writer.end(0, commit=True) == (0, 1)
+    assert writer.committed() == [b"kept"]
+
+
+@pytest.mark.parametrize("outcome", ["unknown", "aborted", "committed"])
+def test_a_hanging_transaction_is_aborted_unless_it_was_committed(monkeypatch, outcome):
+    monkeypatch.setattr("streambus_broker.broker.HANGING_S", 3600)  # no automatic repair
+    with EmbeddedBroker(kafka=True) as broker, connect(broker) as client:
+        writer, node = Writer(client, "hanging"), broker.broker.node
+        if outcome != "unknown":
+            assert writer.commit_offset(0) == 0
+            assert writer.end(0, commit=outcome == "committed") == (0, 1)
+        # An unclean election can leave such a batch, of which the coordinator has no record.
+        stamp, flags = ProducerStamp(writer.id, 0, 0), BatchFlags.TRANSACTIONAL
+        batch = encode_batch(
+            [b"v"], base_timestamp_ms=node.local_time_ms(), flags=flags, producer=stamp
+        )
+        replica = node.replicas[node.logs[writer.name, 0].partition_id]
+        node.loop.call_soon_threadsafe(append_internal, node, replica, batch)
+        wait_until(lambda: client.fetch(writer.name).high_watermark == 1)
+        expected = (Code.INVALID_TXN_STATE, 0) if outcome == "committed" else (0, 2)
+        assert (abort(writer, 0), client.fetch(writer.name).last_stable_offset) == expected
+        assert writer.committed() == []
 
 
 def test_a_delayed_abort_spares_the_producers_next_transaction(running, client):

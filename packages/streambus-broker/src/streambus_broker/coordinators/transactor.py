@@ -195,10 +195,10 @@ class TransactionCoordinator:
         Args:
             transaction_id: The id, which a Kafka producer's transactions share.
             epoch: The epoch that the transaction must have; -1 for the current transaction.
-            partition_id: A partition that it must include, if ``epoch`` is given.
+            partition_id: The only partition that it may include, if ``epoch`` is given.
 
         Raises:
-            RefusedError: The transaction does not exist, or was committed.
+            RefusedError: The transaction does not exist, was committed, or does not match.
         """
         if transaction_id not in self.known.by_id:
             detail = f"there is no transaction {transaction_id}; see `streambus transaction list`"
@@ -207,8 +207,11 @@ class TransactionCoordinator:
         if epoch not in (-1, current.epoch):
             raise RefusedError(ErrorCode.INVALID_PRODUCER_EPOCH, f"the epoch is {current.epoch}")
         included = {each.partition_id for each in current.partitions}
-        if epoch != -1 and current.state is State.OPEN and partition_id not in included:
-            detail = "the producer's open transaction does not include this partition"
+        if epoch != -1 and current.state is State.OPEN and included != {partition_id}:
+            detail = (
+                "the producer's open transaction includes other partitions; abort all of it with"
+                f" `streambus transaction abort {transaction_id}`"
+            )
             raise RefusedError(ErrorCode.TRANSACTION_ENDED, detail)
         now_ms = self._node.local_time_ms()
         self._store(transactions.abort(self.known, transaction_id, now_ms))

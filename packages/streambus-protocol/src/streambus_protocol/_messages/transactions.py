@@ -104,7 +104,7 @@ class AbortTransactionRequest(NamedTuple):
     """An operator's request to abort a hanging transaction.
 
     Kafka's producers have one id for all their transactions. Unless ``epoch`` is -1, the request is
-    refused if the current transaction has another epoch, or does not include ``partition_id``.
+    refused if the current transaction has another epoch, or a partition besides ``partition_id``.
     """
 
     transaction_id: Int64

@@ -93,7 +93,7 @@ class HangingTransactions:
             return _IDLE_INTERVAL_S
         before, self._last_writes = self._last_writes, {}
         for replica in self._node.replicas.values():
-            self._last_writes |= self._open_transactions(replica)
+            self._last_writes |= self.open_transactions(replica)
         idle: dict[int, list[OpenTransaction]] = {}
         for each, last_write in self._last_writes.items():
             number = transaction_coordinator(each.transaction_id)
@@ -107,7 +107,7 @@ class HangingTransactions:
                 )
         return None
 
-    def _open_transactions(self, replica: Replica | None) -> dict[OpenTransaction, object]:
+    def open_transactions(self, replica: Replica | None) -> dict[OpenTransaction, object]:
         """The open transactions of a leader replica, each with a token that changes on writes."""
         if replica is None or replica.leading is None or replica.stored.log.settings.importing:
             return {}
@@ -131,28 +131,36 @@ class HangingTransactions:
         return found
 
     async def _check(self, broker_id: int, requested: Sequence[OpenTransaction]) -> None:
-        node, link = self._node, self._transport.link(broker_id)
         try:
-            if broker_id == node.config.node_id:
-                states = await resolve_outcomes(self._coordinators, requested)
-            elif link is not None:
-                request = CheckTransactionsRequest(node.config.node_id, tuple(requested))
-                states = (await link.request(request, CheckTransactionsResponse, _TIMEOUT_S)).states
-            else:
-                return
+            states = await self.outcomes(broker_id, requested)
         except (RefusedError, PeerError):
             return  # the next call asks again
         for each, state in zip(requested, states, strict=True):
             if state != State.OPEN:
-                await self._write_marker(each, commit=state == State.COMMITTED)
+                commit = state == State.COMMITTED
+                await self.write_marker(each, self._last_writes[each], commit=commit)
 
-    async def _write_marker(self, requested: OpenTransaction, *, commit: bool) -> None:
-        """Write a marker, unless the transaction ended or got new records in the meantime."""
+    async def outcomes(self, broker_id: int, requested: Sequence[OpenTransaction]) -> Sequence[str]:
+        """Run `resolve_outcomes` on the broker that coordinates the transactions.
+
+        Raises:
+            RefusedError, PeerError: The coordinator is not available.
+        """
+        node, link = self._node, self._transport.link(broker_id)
+        if broker_id == node.config.node_id:
+            return await resolve_outcomes(self._coordinators, requested)
+        if link is None:
+            raise RefusedError(ErrorCode.NOT_LEADER, "the transaction has no coordinator")
+        request = CheckTransactionsRequest(node.config.node_id, tuple(requested))
+        return (await link.request(request, CheckTransactionsResponse, _TIMEOUT_S)).states
+
+    async def write_marker(
+        self, requested: OpenTransaction, last_write: object, *, commit: bool
+    ) -> None:
+        """Write a marker, unless the transaction ended or got new records after ``last_write``."""
         node = self._node
-        if (
-            self._open_transactions(node.replicas.get(requested.partition_id)).get(requested)
-            != self._last_writes[requested]
-        ):
+        replica = node.replicas.get(requested.partition_id)
+        if self.open_transactions(replica).get(requested) != last_write:
             return
         node.cluster_logger.warning(
             "transaction", "ending a hanging transaction; its marker or its outcome was lost",

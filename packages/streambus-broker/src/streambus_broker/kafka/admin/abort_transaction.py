@@ -1,7 +1,11 @@
 """WriteTxnMarkers, as `kafka-transactions.sh abort` and ``Admin.abortTransaction`` send it.
 
 Kafka writes an abort marker to the named partition only, and the producer can still commit the rest
-of its transaction. Here the transaction's coordinator aborts all of it, so that it stays atomic.
+of its transaction. Here, too, only the named partition changes, but transactions stay atomic:
+
+- A hanging transaction, which its coordinator no longer tracks in the partition, gets the marker.
+- A running transaction without other partitions is aborted by its coordinator.
+- A running transaction with other partitions, or a committed one, is refused.
 
 Source: KIP-664 (tools for hanging transactions).
 """
@@ -13,7 +17,10 @@ from functools import partial
 from itertools import repeat
 from typing import TYPE_CHECKING, Any
 
+from streambus_broker.controller.commands import LEVEL_MAX
 from streambus_broker.controller.links import check_not_mirror
+from streambus_broker.coordinators.entries import State
+from streambus_broker.coordinators.txn.hanging import HangingTransactions
 from streambus_broker.errors import RefusedError
 from streambus_broker.kafka.group.classic_requests import ClusterHandler
 from streambus_broker.kafka.translation import kafka_code
@@ -26,6 +33,7 @@ from streambus_protocol import (
     AbortTransactionResponse,
     ApiKey,
     ErrorCode,
+    OpenTransaction,
     transaction_coordinator,
 )
 from streambus_protocol.kafka import KafkaErrorCode
@@ -38,8 +46,6 @@ if TYPE_CHECKING:
 
 _TIMEOUT_S = 20.0
 _POLL_S = 0.01
-_EPOCH_CHECK_LEVEL = 5
-"""A coordinator of an earlier release aborts the current transaction, whatever its epoch."""
 
 
 class WriteTxnMarkers(ClusterHandler):
@@ -65,6 +71,8 @@ class WriteTxnMarkers(ClusterHandler):
                         await self._abort(marker, topic.name, number)
                 except RefusedError as error:
                     codes.append(kafka_code(error.code))
+                except PeerError as error:
+                    codes.append(kafka_code(error.code or ErrorCode.NOT_LEADER))
                 except TimeoutError:
                     codes.append(KafkaErrorCode.REQUEST_TIMED_OUT)
                 else:
@@ -75,7 +83,8 @@ class WriteTxnMarkers(ClusterHandler):
         """Make sure that a producer has no open transaction of the marker's epoch in a partition.
 
         Raises:
-            RefusedError: The marker is invalid, the transaction was committed, or a leader changed.
+            RefusedError: The marker is invalid, the abort is not atomic, or a leader changed.
+            PeerError: The coordinator on another broker refuses, or does not respond.
         """
         if marker.transaction_result:
             raise RefusedError(ErrorCode.INVALID_REQUEST, "only a producer can commit")
@@ -86,8 +95,8 @@ class WriteTxnMarkers(ClusterHandler):
         if marker.producer_epoch < latest:
             raise RefusedError(ErrorCode.INVALID_PRODUCER_EPOCH, f"the epoch is {latest}")
         if epoch is not None:
-            request = AbortTransactionRequest(producer_id, epoch, replica.partition_id)
-            await self._abort_at_coordinator(request)
+            where = (replica.partition_id, topic, number)
+            await self._abort_open(replica, OpenTransaction(producer_id, epoch, *where))
             while self._open_epoch(replica, producer_id) == epoch:
                 await asyncio.sleep(_POLL_S)
                 replica = self._leader_replica(topic, number)
@@ -109,24 +118,37 @@ class WriteTxnMarkers(ClusterHandler):
         log = replica.stored.log
         return log.producers.epoch_of(producer_id) if producer_id in log.transactions.open else None
 
-    async def _abort_at_coordinator(self, request: AbortTransactionRequest) -> None:
-        """Have the coordinator abort, unless the producer has begun another transaction by then."""
+    async def _abort_open(self, replica: Replica, found: OpenTransaction) -> None:
+        """Abort a running transaction at its coordinator, or a hanging one in the partition."""
+        coordinators = self.groups.coordinators
+        hanging = HangingTransactions(self.node, coordinators, coordinators.markers.transport)
+        last_write = hanging.open_transactions(replica).get(found)
+        topic = self.node.state.topics.get(COORDINATION_TOPIC)
+        if topic is None or last_write is None:
+            raise RefusedError(ErrorCode.NOT_LEADER, "the transaction has no coordinator")
+        leader = topic.partitions[transaction_coordinator(found.transaction_id)].leader
+        [state] = await hanging.outcomes(leader, [found])
+        if state == State.COMMITTED:
+            raise RefusedError(ErrorCode.TRANSACTION_ENDED, "the transaction was committed")
+        if state == State.ABORTED:
+            await hanging.write_marker(found, last_write, commit=False)
+        else:
+            request = AbortTransactionRequest(found.transaction_id, found.epoch, found.partition_id)
+            await self._abort_at_coordinator(leader, request)
+
+    async def _abort_at_coordinator(self, leader: int, request: AbortTransactionRequest) -> None:
+        """Have the coordinator abort, unless the transaction has another epoch or partition."""
         coordinators = self.groups.coordinators
         number = transaction_coordinator(request.transaction_id)
-        topic = self.node.state.topics.get(COORDINATION_TOPIC)
-        leader = -1 if topic is None else topic.partitions[number].leader
         if leader == self.node.config.node_id:
             (await coordinators.wait_loaded(number)).transactor.abort(*request)
             return
         link = coordinators.markers.transport.link(leader)
         if link is None:
             raise RefusedError(ErrorCode.NOT_LEADER, "the transaction has no coordinator")
-        if self.node.state.brokers[leader].level_max < _EPOCH_CHECK_LEVEL:
+        if self.node.state.brokers[leader].level_max < LEVEL_MAX:  # it may lack these checks
             raise RefusedError(ErrorCode.UNSUPPORTED_VERSION, f"upgrade broker {leader} first")
-        try:
-            await link.request(request, AbortTransactionResponse, _TIMEOUT_S)
-        except PeerError as error:
-            raise RefusedError(ErrorCode(error.code or ErrorCode.NOT_LEADER), str(error)) from error
+        await link.request(request, AbortTransactionResponse, _TIMEOUT_S)
 
     def to_response(self, found: Any, throttle_ms: int) -> Any:
         """Return the response unchanged; it has no field for a throttle time."""
