@@ -9,6 +9,8 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import pytest
 
+from streambus_broker.embedded import EmbeddedBroker
+from streambus_client import Admin
 from streambus_migrate.errors import RegistryError, SourceLostError
 from streambus_migrate.schemas.registry import Registry
 from streambus_migrate.source.access import SecurityConfig
@@ -17,6 +19,9 @@ from streambus_migrate.source.fetcher import fetch
 from streambus_protocol import kafka
 from streambus_protocol.kafka.messages.api_versions import ApiVersion, ApiVersionsResponse
 from streambus_protocol.kafka.messages.fetch import FetchRequest, FetchResponse
+from tests.migrate.cluster import MigrationRunner
+from tests.migrate.real.slow_link import delaying_proxy
+from tests.support.ports import free_ports
 
 
 def talk(script, client):
@@ -98,3 +103,20 @@ def test_an_unencoded_password_in_a_url_is_refused_and_not_shown(login):
     with pytest.raises(RegistryError, match="%2F") as raised:
         Registry(f"http://{login}@127.0.0.1:1")
     assert "tea" not in str(raised.value)
+
+
+def test_plan_and_users_continue_after_unanswered_requests(tmp_path, target):
+    describe_log_dirs, describe_scram_users = 35, 50
+    front, back = free_ports(2)
+    address = f"127.0.0.1:{front}"
+    with (
+        EmbeddedBroker(kafka_listen=f"127.0.0.1:{back}", kafka_advertise=address) as source,
+        delaying_proxy(front, back, unanswered=(describe_log_dirs, describe_scram_users)),
+        Admin(source.address) as admin,
+    ):
+        admin.create_topic("t")
+        move = MigrationRunner(tmp_path, address, target.address)
+        said = move.make_plan()
+        assert "1 topics with" in said
+        assert "sizes are unknown" in said
+        assert "cannot list users with passwords" in move.run("users", code=7)

@@ -86,6 +86,13 @@ def test_an_imported_message_may_change_its_package_but_not_its_types(rest):
         assert rest.register("whole", user, "PROTOBUF", **refer("part", package)).status == status
 
 
+def test_an_imported_message_may_move_to_another_file(rest):
+    for file in ("before", "after"):
+        rest.register_ok(file, f"{PROTO3} message Part {{ int32 a = 1; }}", "PROTOBUF")
+        user = f'{PROTO3} import "{file}"; message Whole {{ Part part = 1; }}'
+        assert rest.register("moved", user, "PROTOBUF", **refer(file, file)).status == 200
+
+
 def test_normalize_ignores_the_order_of_protobuf_fields(rest):
     first = PROTO3 + "message M { optional E a = 1; optional bool b = 2; } enum E {X=0; Y=1; Z=2;}"
     other = PROTO3 + "message M { optional bool b = 2; optional E a = 1; } enum E {X=0; Z=2; Y=1;}"

@@ -1,6 +1,7 @@
 """Buckets that are slow, busy, silent or partly forbidden, played by a scripted server."""
 
 import asyncio
+import json
 import os
 import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -128,6 +129,24 @@ def test_an_aws_profile_signs_the_requests(server, tmp_path, monkeypatch):
     monkeypatch.setenv("BACKUP_AWS_PROFILE", "mistyped")
     with pytest.raises(BackupError, match="mistyped"):
         open_store(URL)
+
+
+def test_a_google_federation_file_is_exchanged_for_a_token(server, tmp_path, monkeypatch):
+    pytest.importorskip("google.auth")
+    (tmp_path / "token").write_text("dummy")
+    account = {
+        "type": "external_account", "audience": "pool", "token_url": server.url,
+        "subject_token_type": "urn:ietf:params:oauth:token-type:jwt",
+        "credential_source": {"file": str(tmp_path / "token")},
+    }  # fmt: skip
+    (tmp_path / "account").write_text(json.dumps(account))
+    monkeypatch.setenv("GOOGLE_APPLICATION_CREDENTIALS", str(tmp_path / "account"))
+    monkeypatch.setenv("no_proxy", "127.0.0.1")
+    for name in ("http_proxy", "https_proxy", "GOOGLE_PROXY_URL"):  # nothing leaves loopback
+        monkeypatch.setenv(name, server.url)
+    server.responses = [ok('{"access_token": "exchanged", "expires_in": 3600}')]
+    open_store("gs://bucket/prod")  # obstore itself would reject the file
+    assert credential_options("gs://bucket/prod")["credential_provider"]()["token"] == "exchanged"
 
 
 class ManualClockLoop(asyncio.SelectorEventLoop):

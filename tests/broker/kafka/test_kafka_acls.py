@@ -28,6 +28,7 @@ from streambus_client import Admin, Producer
 from streambus_client.errors import NotAllowedError
 from streambus_protocol import AclBinding
 from streambus_protocol.kafka import KafkaErrorCode as Code
+from streambus_protocol.kafka import encode_record_batch
 from streambus_protocol.kafka.messages import (
     add_partitions_to_txn,
     create_acls,
@@ -326,6 +327,24 @@ def test_a_migrated_acl_for_the_offsets_topic_is_listed_and_deleted(secured: Sec
     assert root.listed() == {rule}
     assert root.remove(rule) == [rule]
     assert not secured.admin.alter_acls()
+
+
+def test_one_request_allows_all_topics_and_denies_one(secured: Secured, root):  # noqa: F811 - the fixture
+    secured.grant()
+    root.create("open")
+    assert root.add(acl(WRITE, "*"), acl(WRITE, "t")._replace(permission_type=DENY)) == 0
+    batch = encode_record_batch([b"v"], base_timestamp_ms=-1)
+    with KafkaClient(secured.kafka_address, secured.bob.context()) as bob:
+        assert bob.produce("t", batch).error_code == Code.TOPIC_AUTHORIZATION_FAILED
+        assert bob.produce("open", batch).error_code == 0
+
+
+def test_broker_settings_need_a_permission_on_the_cluster(secured: Secured):  # noqa: F811 - the fixture
+    secured.grant("read *")
+    broker = describe_configs.DescribeConfigsResource(4, "1", None)
+    with KafkaClient(secured.kafka_address, secured.bob.context()) as bob:
+        [result] = bob.ask(describe_configs.DescribeConfigsRequest((broker,)), 4).results
+    assert result.error_code == Code.CLUSTER_AUTHORIZATION_FAILED
 
 
 def descriptions(client, topic):

@@ -295,3 +295,17 @@ def test_min_insync_replicas_is_set_for_all_brokers_only(client, topic):
         assert described(client, "", BROKER).get(key) == value
         assert described(client, "1", BROKER)[key] == (value or "1")
         assert described(client, topic)[key] == (value or "1")
+
+
+def test_a_broker_describes_the_settings_that_tools_read(client):
+    wanted = {
+        "advertised.listeners", "auto.create.topics.enable", "default.replication.factor",
+        "delete.topic.enable", "log.cleanup.policy", "log.dirs", "log.retention.ms",
+        "num.partitions", "transaction.max.timeout.ms",
+    }  # fmt: skip
+    assert wanted <= described(client, "1", BROKER).keys()
+
+
+def test_the_offsets_topic_is_described_as_compacted(client):
+    wait_until(lambda: not client.ask(FindCoordinatorRequest("g"), 3).error_code)
+    assert described(client, "__consumer_offsets")["cleanup.policy"] == "compact"

@@ -9,7 +9,7 @@ import anyio
 from anyio.from_thread import start_blocking_portal
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Collection, Iterator
 
     from anyio.abc import SocketStream, TaskStatus
 
@@ -18,14 +18,17 @@ _DELAY_S = 0.05
 
 
 @contextmanager
-def delaying_proxy(port: int, server_port: int) -> Iterator[None]:
-    """Forward connections from one port to another, with a delay in each direction."""
+def delaying_proxy(port: int, server_port: int, unanswered: Collection[int] = ()) -> Iterator[None]:
+    """Forward connections from one port to another, with a delay in each direction.
+
+    Small Kafka requests whose API key is in ``unanswered`` are dropped.
+    """
 
     async def forward(client: SocketStream) -> None:
         server = await anyio.connect_tcp("127.0.0.1", server_port)
         async with client, server, anyio.create_task_group() as pumps:
-            pumps.start_soon(_pump, client, server, pumps.cancel_scope)
-            pumps.start_soon(_pump, server, client, pumps.cancel_scope)
+            pumps.start_soon(_pump, client, server, pumps.cancel_scope, unanswered)
+            pumps.start_soon(_pump, server, client, pumps.cancel_scope, ())
 
     async def serve(task_status: TaskStatus[None]) -> None:
         listener = await anyio.create_tcp_listener(local_host="127.0.0.1", local_port=port)
@@ -41,9 +44,12 @@ def delaying_proxy(port: int, server_port: int) -> Iterator[None]:
             serving.cancel()
 
 
-async def _pump(source: SocketStream, target: SocketStream, both: anyio.CancelScope) -> None:
+async def _pump(
+    source: SocketStream, target: SocketStream, both: anyio.CancelScope, dropped: Collection[int]
+) -> None:
     with suppress(anyio.BrokenResourceError):
         async for data in source:
             await anyio.sleep(_DELAY_S)
-            await target.send(data)
+            if int.from_bytes(data[4:6]) not in dropped:
+                await target.send(data)
     both.cancel()
