@@ -334,6 +334,42 @@ class PartitionLostError(GroupError):
     """
 
 
+class WrongGroupKindError(GroupError):
+    """A queue was used as a consumer group, or the reverse: use the other client or a new name."""
+
+
+class LockLostError(BrokerError):
+    """The consumer does not hold the queue record, so its acknowledgement changed nothing.
+
+    The record was acknowledged before, its lock expired, or the connection or the leader changed.
+    """
+
+
+class InvalidDelayError(BrokerError):
+    """A delay is malformed, or exceeds the topic's ``delay_ms_max`` or its retention."""
+
+
+class QueueLimitError(BrokerError):
+    """A queue delivers no new records until earlier ones finish; the message names the limit."""
+
+
+class AcknowledgeError(ClientError):
+    """Acknowledgements of queue records were not confirmed, so these records may return.
+
+    Attributes:
+        failures: the reason for each such record, by ``(topic, partition, offset)``.
+    """
+
+    def __init__(self, failures: Mapping[tuple[str, int, int], ClientError]) -> None:
+        self.failures = dict(failures)
+        (topic, partition, offset), reason = next(iter(failures.items()))
+        others = f" and {len(failures) - 1} more" if len(failures) > 1 else ""
+        super().__init__(
+            f"the acknowledgement of {topic}[{partition}] at offset {offset}{others} was not"
+            f" confirmed: {reason}"
+        )
+
+
 class TransactionAbortedError(BrokerError):
     """The transaction was aborted, and its records and offsets discarded. Begin a new one.
 
@@ -397,6 +433,10 @@ _TYPES: dict[ErrorCode, type[BrokerError]] = {
     ErrorCode.DUPLICATE_MEMBER: MemberExistsError,
     ErrorCode.CLAIM_LOST: PartitionLostError,
     ErrorCode.GROUP_NOT_EMPTY: GroupNotEmptyError,
+    ErrorCode.WRONG_GROUP_KIND: WrongGroupKindError,
+    ErrorCode.LOCK_LOST: LockLostError,
+    ErrorCode.INVALID_DELAY: InvalidDelayError,
+    ErrorCode.QUEUE_LIMIT_REACHED: QueueLimitError,
     ErrorCode.TRANSACTION_ENDED: TransactionAbortedError,
 }
 
