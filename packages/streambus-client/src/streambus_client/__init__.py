@@ -30,6 +30,12 @@ if TYPE_CHECKING:
     )
     from streambus_client._admin.imports import ImportPosition, LogSlice
     from streambus_client._admin.links import LinkStatus, LinkTopic
+    from streambus_client._admin.queues import (
+        QueueCounts,
+        QueueInfo,
+        QueuePartitionInfo,
+        RedriveResult,
+    )
     from streambus_client._admin.reassignments import (
         ClusterSetting,
         CopyProgress,
@@ -138,10 +144,14 @@ __all__ = [
     "PartitionOffsets",
     "PartitionTrouble",
     "Producer",
+    "QueueCounts",
+    "QueueInfo",
+    "QueuePartitionInfo",
     "Record",
     "RecordColumns",
     "RecordMetadata",
     "RecordRange",
+    "RedriveResult",
     "ReplayResult",
     "ReplicaCopy",
     "ReplicaDifference",
@@ -188,6 +198,10 @@ _HOMES = {
     "GroupPartitionInfo": "streambus_client._admin.groups",
     "GroupListing": "streambus_client._admin.groups",
     "GroupInfo": "streambus_client._admin.groups",
+    "QueueCounts": "streambus_client._admin.queues",
+    "QueueInfo": "streambus_client._admin.queues",
+    "QueuePartitionInfo": "streambus_client._admin.queues",
+    "RedriveResult": "streambus_client._admin.queues",
     "ConsumerHealth": "streambus_client._group.options",
     "Admin": "streambus_client._blocking._admin",
     "AsyncAdmin": "streambus_client._aio._admin",

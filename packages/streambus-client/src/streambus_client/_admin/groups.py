@@ -7,6 +7,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
+from streambus_client._admin.queue_leaders import fetch_statuses
 from streambus_client._arguments import (
     INT_64_MAX,
     validate_bool,
@@ -40,6 +41,7 @@ from streambus_protocol import (
     LATEST,
     NO_OFFSET,
     OFFSET_EXPIRED,
+    SHARE_KIND,
     AlterGroupRequest,
     BatchFlags,
     CountMarkersRequest,
@@ -57,7 +59,7 @@ from streambus_protocol.errors import BatchError
 
 if TYPE_CHECKING:
     from streambus_client._addresses import Address
-    from streambus_protocol import FetchResponse
+    from streambus_protocol import FetchResponse, GroupPartition
 
 STALLED_MS = 60_000
 _SKIPPED_MARKERS_MAX = 32
@@ -69,7 +71,7 @@ class GroupListing:
 
     Attributes:
         name: its name.
-        kind: the group's protocol type, such as ``consumer``.
+        kind: the group's protocol type, such as ``consumer``, or ``share`` for a queue.
         state: ``active``, or ``empty`` if the group has no members.
         member_count: how many members it has.
         partition_count: the number of partitions with an owner or an offset.
@@ -153,7 +155,7 @@ class GroupInfo:
 
     Attributes:
         name: its name.
-        kind: ``consumer``.
+        kind: ``consumer``, or ``share`` for a queue.
         state: ``active``, or ``empty`` if the group has no members.
         empty_since_ms: when the last member left; None while the group has members.
         members: its members, ordered by id.
@@ -237,6 +239,32 @@ def describe_group(
         ClientError: the responsible coordinator could not be reached before the deadline.
     """
     group = yield from fetch_description(session, name, deadline)
+    measure = _queue_partitions if group.kind == SHARE_KIND else _consumer_partitions
+    return GroupInfo(
+        name=group.group,
+        kind=group.kind,
+        state=_state(group),
+        empty_since_ms=None if group.empty_since_ms < 0 else group.empty_since_ms,
+        members=members_of(group),
+        partitions=(yield from measure(session, group, now_ms, deadline)),
+        partition_count=group.partition_count,
+    )
+
+
+def members_of(group: GroupDescription) -> tuple[MemberInfo, ...]:
+    """Convert the members of a description."""
+    return tuple(
+        MemberInfo(
+            each.member_id, each.member_name, each.client_id, each.host, each.rack, each.topics,
+            "stalled" if each.busy_ms >= STALLED_MS else "reading", each.busy_ms, each.silent_ms,
+        )
+        for each in group.members
+    )  # fmt: skip
+
+
+def _consumer_partitions(
+    session: Session, group: GroupDescription, now_ms: int, deadline: float
+) -> Operation[tuple[GroupPartitionInfo, ...]]:
     queries = {TopicPartition(each.topic, each.partition): LATEST for each in group.partitions}
     try:
         end_offsets = yield from list_offsets(session, queries, deadline)
@@ -251,37 +279,45 @@ def describe_group(
             if each.offset + each.finished_count + markers.get(where, 0) < end_offsets[where]:
                 first_ms = yield from _timestamp_at(session, where, each.offset, deadline)
                 ages_ms[where] = None if first_ms is None else max(now_ms - first_ms, 0)
-    return GroupInfo(
-        name=group.group,
-        kind=group.kind,
-        state=_state(group),
-        empty_since_ms=None if group.empty_since_ms < 0 else group.empty_since_ms,
-        members=tuple(
-            MemberInfo(
-                each.member_id, each.member_name, each.client_id, each.host, each.rack, each.topics,
-                "stalled" if each.busy_ms >= STALLED_MS else "reading", each.busy_ms,
-                each.silent_ms,
-            )
-            for each in group.members
-        ),
-        partitions=tuple(
-            GroupPartitionInfo(
-                topic=each.topic,
-                partition=each.partition,
-                member_id=each.member_id,
-                offset=None if each.offset < 0 else each.offset,
-                expired=each.offset == OFFSET_EXPIRED,
-                latest=end_offsets.get(TopicPartition(each.topic, each.partition)),
-                finished_beyond=each.finished_count,
-                committed_ms=None if each.committed_ms < 0 else each.committed_ms,
-                moving=each.moving,
-                markers=markers.get(TopicPartition(each.topic, each.partition), 0),
-                lag_ms=ages_ms.get(TopicPartition(each.topic, each.partition)),
-            )
-            for each in group.partitions
-        ),
-        partition_count=group.partition_count,
-    )  # fmt: skip
+    return tuple(
+        _partition_info(each, end_offsets.get(where), ages_ms.get(where), markers.get(where, 0))
+        for each, where in zip(group.partitions, queries, strict=True)
+    )
+
+
+def _queue_partitions(
+    session: Session, group: GroupDescription, now_ms: int, deadline: float
+) -> Operation[tuple[GroupPartitionInfo, ...]]:
+    """Only the leaders know which records after a queue's offsets are finished."""
+    try:
+        statuses, _ = yield from fetch_statuses(session, group, deadline)
+    except BrokerError:
+        return tuple(_partition_info(each, None, None) for each in group.partitions)
+    found = []
+    for each, status in zip(group.partitions, statuses, strict=True):
+        finished = status.end_offset - status.start_offset - status.unfinished
+        current = each._replace(offset=status.start_offset, finished_count=finished)
+        age_ms = None if status.oldest_ms < 0 else max(now_ms - status.oldest_ms, 0)
+        found.append(_partition_info(current, status.end_offset, status.unfinished and age_ms))
+    return tuple(found)
+
+
+def _partition_info(
+    stored: GroupPartition, latest: int | None, lag_ms: int | None, markers: int = 0
+) -> GroupPartitionInfo:
+    return GroupPartitionInfo(
+        topic=stored.topic,
+        partition=stored.partition,
+        member_id=stored.member_id,
+        offset=None if stored.offset < 0 else stored.offset,
+        expired=stored.offset == OFFSET_EXPIRED,
+        latest=latest,
+        finished_beyond=stored.finished_count,
+        committed_ms=None if stored.committed_ms < 0 else stored.committed_ms,
+        moving=stored.moving,
+        markers=markers,
+        lag_ms=lag_ms,
+    )
 
 
 def committed_offsets(

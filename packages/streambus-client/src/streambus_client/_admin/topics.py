@@ -86,7 +86,7 @@ def create_topic(
     request = CreateTopicsRequest((new,), timeout_ms, validate_bool("validate_only", validate_only))
     try:
         yield from request_controller(
-            session, request, f"topic {name!r}", _topic_error_of, deadline, repeatable=True
+            session, request, f"topic {name!r}", topic_error_of, deadline, repeatable=True
         )
     except TopicExistsError:
         if not if_not_exists:
@@ -111,7 +111,7 @@ def delete_topic(
     request = DeleteTopicsRequest((name,), _remaining_ms(session, deadline), validate_only, ids)
     done = None if validate_only or found is None else ErrorCode.UNKNOWN_TOPIC
     yield from request_controller(
-        session, request, f"topic {name!r}", _topic_error_of, deadline, done, repeatable=True
+        session, request, f"topic {name!r}", topic_error_of, deadline, done, repeatable=True
     )
     if not validate_only:
         session.cluster.topics.pop(name, None)
@@ -150,7 +150,7 @@ def alter_topic(
     validate_only = validate_bool("validate_only", validate_only)
     request = AlterTopicsRequest((change,), _remaining_ms(session, deadline), validate_only)
     yield from request_controller(
-        session, request, f"topic {name!r}", _topic_error_of, deadline, repeatable=True
+        session, request, f"topic {name!r}", topic_error_of, deadline, repeatable=True
     )
     session.cluster.mark_stale(name)
     session.cluster.prefer_controller()  # so that the next call sees the change
@@ -304,7 +304,8 @@ def _fetch_topic(session: Session, name: str, deadline: float) -> Operation[Topi
     return topic
 
 
-def _topic_error_of(response: Any) -> tuple[int, str | None]:
+def topic_error_of(response: Any) -> tuple[int, str | None]:
+    """The error code and the detail of a response about one topic."""
     result = _single_result(response.topics, "the topic")
     return result.error, result.detail
 

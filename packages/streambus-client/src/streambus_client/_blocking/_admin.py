@@ -36,6 +36,9 @@ from streambus_client._admin.links import (
     promote_link,
     wait_for_link,
 )
+from streambus_client._admin.queue_creation import create_queue
+from streambus_client._admin.queue_definition import define_queue
+from streambus_client._admin.queues import describe_queue, redrive_queue
 from streambus_client._admin.reassignments import (
     alter_broker_settings,
     alter_cluster,
@@ -76,6 +79,7 @@ from streambus_client._options import ClientOptions, wall_clock_ms
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
+    from datetime import timedelta
     from random import Random
 
     from streambus_client._admin.audit import AuditCheck
@@ -87,10 +91,12 @@ if TYPE_CHECKING:
     )
     from streambus_client._admin.groups import GroupInfo, GroupListing
     from streambus_client._admin.links import LinkStatus
+    from streambus_client._admin.queues import QueueInfo, RedriveResult
     from streambus_client._admin.reassignments import ClusterSetting, CopyProgress, ReplicaMove
     from streambus_client._admin.replica_check import ReplicaDifference
     from streambus_client._admin.transactions import TransactionInfo
     from streambus_client._admin.users import User
+    from streambus_client._group.retries import Retry
     from streambus_client._health.report import ClusterHealth
     from streambus_client._replay.result import ReplayResult
     from streambus_client._security import Security
@@ -478,7 +484,7 @@ class Admin(Client):
     # --- Groups -----------------------------------------------------------------------------------
 
     def list_groups(self) -> list[GroupListing]:
-        """List all consumer groups, sorted by name.
+        """List all consumer groups and queues, sorted by name.
 
         Raises:
             ClientError: a coordinator could not be reached.
@@ -487,6 +493,8 @@ class Admin(Client):
 
     def describe_group(self, name: str) -> GroupInfo:
         """Describe a group's members, offsets, and lag in records and in time.
+
+        A queue's offsets are its first unfinished ones, and its lag counts unfinished records.
 
         Raises:
             GroupNotFoundError: the group does not exist.
@@ -502,6 +510,8 @@ class Admin(Client):
         validate_only: bool = False,
     ) -> None:
         """Atomically set the offsets of an empty group.
+
+        In these partitions, a queue also forgets its acknowledgements, attempts and dead records.
 
         Args:
             name: the group's name; a group that does not exist yet will start at these offsets.
@@ -525,8 +535,8 @@ class Admin(Client):
 
         Args:
             name: the group, which need not exist. Its settings remain when it is deleted.
-            settings: ``session_timeout_ms``, ``heartbeat_interval_ms`` or
-                ``assignment_interval_ms``; None resets a setting.
+            settings: ``session_timeout_ms``, ``heartbeat_interval_ms``,
+                ``assignment_interval_ms``, or a queue's, such as ``attempts_max``; None resets one.
 
         Raises:
             InvalidSettingError: a setting is unknown or out of range.
@@ -536,7 +546,7 @@ class Admin(Client):
         return self._run(alter_group_settings(self._session, name, settings, deadline))
 
     def delete_group(self, name: str, *, validate_only: bool = False) -> None:
-        """Delete an empty group and its offsets.
+        """Delete an empty group and its offsets, or a queue and its state; topics remain.
 
         Raises:
             GroupNotFoundError: the group does not exist.
@@ -594,6 +604,95 @@ class Admin(Client):
             return self._run(replay.run())
         finally:
             self._run_cleanup(replay.close())
+
+    # --- Queues -----------------------------------------------------------------------------------
+
+    def create_queue(
+        self,
+        name: str,
+        topics: TopicLike | Sequence[TopicLike],
+        *,
+        retry: Retry | None = None,
+        dead_letters: TopicLike | None = None,
+        order: Literal["key", "none"] | None = None,
+        start: Literal["earliest", "latest"] | timedelta | None = None,
+        lock_duration_ms: int | None = None,
+        delay_ms_max: int | None = None,
+        settings: Mapping[str, object] | None = None,
+        validate_only: bool = False,
+    ) -> bool:
+        """Create a queue and its missing topics; return False if the queue existed.
+
+        A program may call this at every start, while members run. An existing queue takes the
+        given options and topics, and keeps its other settings, its other topics and its progress.
+
+        Args:
+            name: the queue's group.
+            topics: the topic or topics that hold the jobs.
+            retry: the attempts (up to 255) and the backoff; ``Retry()`` by default. Brokers see no
+                exceptions, so ``on`` is refused here.
+            dead_letters: the topic for copies of failed records; none by default, or if empty.
+            order: ``key`` delivers the records of each key one at a time; ``none`` by default.
+                Changing it ends all locks.
+            start: where the queue starts in topics that it does not read yet: ``earliest`` by
+                default, ``latest``, or at the records of this age.
+            lock_duration_ms: the time after which a lock expires unless renewed; 30 s by default.
+            delay_ms_max: the topics' longest delay; 0 disables delays. By default, a topic without
+                this setting gets half its retention, at most a year; a caller who may not alter
+                the topic gets a warning instead.
+            settings: further group settings, such as ``locks_max``.
+            validate_only: only check the request; change nothing.
+
+        Raises:
+            InvalidArgumentError, InvalidSettingError, InvalidTopicError: an argument is invalid, or
+                the queue reads ``dead_letters``. Nothing changed.
+            NotAllowedError: the caller may not make one of the changes.
+            WrongGroupKindError: a consumer group has this name.
+            ClientError: a request failed. Call again to complete the changes.
+        """
+        queue = define_queue(
+            name,
+            topics,
+            retry=retry,
+            dead_letters=dead_letters,
+            order=order,
+            start=start,
+            lock_duration_ms=lock_duration_ms,
+            delay_ms_max=delay_ms_max,
+            settings=settings,
+        )
+        deadline = self._deadline()
+        return self._run(create_queue(self._session, queue, deadline, dry_run=validate_only))
+
+    def describe_queue(self, name: str) -> QueueInfo:
+        """Describe a queue's members and settings, and count its records by state and outcome.
+
+        Raises:
+            GroupNotFoundError: the group does not exist.
+            WrongGroupKindError: the group is not a queue.
+            ClientError: its coordinator or the leader of a partition could not be reached.
+        """
+        deadline = self._deadline()
+        return self._run(describe_queue(self._session, name, wall_clock_ms(), deadline))
+
+    def redrive_queue(self, name: str, *, validate_only: bool = False) -> RedriveResult:
+        """Make a queue's dead records available again, with new attempts, to this queue only.
+
+        Nothing is written to any topic, and the dead letters remain. If a response is lost, the
+        result omits the records of that attempt.
+
+        Args:
+            name: the queue's group. It may be running.
+            validate_only: only count the records.
+
+        Raises:
+            GroupNotFoundError: the group does not exist.
+            WrongGroupKindError: the group is not a queue.
+            NotAllowedError: the caller may not manage the group, or not see all its topics.
+            ClientError: a request failed. Some records may be redriven; call again for the rest.
+        """
+        deadline = self._deadline()
+        return self._run(redrive_queue(self._session, name, deadline, dry_run=validate_only))
 
     # --- Users, grants, quotas and the audit log --------------------------------------------------
 

@@ -203,6 +203,11 @@ class QueuePartitionStatus(NamedTuple):
     limit: str
     problem: str | None
 
+    @property
+    def unfinished(self) -> int:
+        """The number of records without an outcome: the queue's lag."""
+        return self.available + self.acquired + self.waiting + self.blocked + self.failed
+
 
 class DescribeQueueResponse(NamedTuple):
     """The partitions in request order; the settings in effect, unless all partitions failed."""

@@ -1,0 +1,174 @@
+"""The operation that creates a queue with its topics, or updates one.
+
+The brokers validate all changes before the first is made. Each step is idempotent, so a repeat
+completes an interrupted call. The group is created last, because a leader chooses its start offset
+as soon as the group exists, by the settings that it has then.
+"""
+
+from __future__ import annotations
+
+from operator import attrgetter
+from typing import TYPE_CHECKING, Any
+
+from streambus_client._admin.queue_definition import default_delay_ms_max
+from streambus_client._admin.queue_leaders import by_leader, fetch_statuses
+from streambus_client._admin.queues import fetch_queue
+from streambus_client._admin.reassignments import alter_group_settings
+from streambus_client._admin.topics import alter_topic, create_topic, topic_error_of
+from streambus_client._arguments import validate_bool
+from streambus_client._group.requests import request_coordinator
+from streambus_client._network.controller import request_controller
+from streambus_client._network.operations import RetryDeadline, partition_count, request_leader
+from streambus_client._types import TopicPartition
+from streambus_client.errors import (
+    BrokerError,
+    GroupNotFoundError,
+    InvalidArgumentError,
+    NotAllowedError,
+    RequestTimedOutError,
+    TopicNotFoundError,
+)
+from streambus_protocol import (
+    QUEUE_KIND,
+    AlterSettingsRequest,
+    CreateQueueRequest,
+    DescribeTopicsRequest,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+    from streambus_client._admin.queue_definition import QueueDefinition
+    from streambus_client._network.operations import Operation, Session
+
+_error_of = attrgetter("error", "detail")
+
+
+def create_queue(
+    session: Session, queue: QueueDefinition, deadline: float, *, dry_run: bool
+) -> Operation[bool]:
+    """Create or update a queue; return whether it is new."""
+    name, dry_run = queue.name, validate_bool("validate_only", dry_run)
+    try:
+        group = yield from fetch_queue(session, name, deadline)
+        is_new, read = False, {each.topic for each in group.partitions}
+    except GroupNotFoundError:
+        is_new, read = True, set()
+    found = yield from alter_group_settings(session, name, None, deadline)
+    stored = {each.key: each.value for each in found if each.source == "group"}
+    changes = queue.changes(stored, is_new=is_new)
+    delays = dict.fromkeys(queue.topics, queue.delay_ms_max)
+    if (target := (stored | changes).get("dead_letter_topic")) in read.union(queue.topics):
+        problem = f"is {target!r}, which the queue reads: failed records would return forever"
+        raise InvalidArgumentError("dead_letters", problem)
+    if target := queue.settings.get("dead_letter_topic"):
+        delays[target] = None
+    for validate_only in (True,) if dry_run else (True, False):
+        for topic, delay_ms_max in delays.items():
+            yield from _prepare_topic(session, topic, delay_ms_max, validate_only, deadline)
+        request = AlterSettingsRequest("group", name, changes, validate_only)
+        yield from request_controller(session, request, f"queue {name!r}", _error_of, deadline)
+    if not dry_run:
+        yield from _start(session, queue, deadline)
+    return is_new
+
+
+def _prepare_topic(
+    session: Session, topic: str, delay_ms_max: int | None, validate_only: bool, deadline: float
+) -> Operation[None]:
+    """Create a topic if it is missing, and set ``delay_ms_max`` if it is given."""
+    config = {} if delay_ms_max is None else {"delay_ms_max": str(delay_ms_max)}
+    try:
+        _, own = yield from _topic_settings(session, topic, deadline)
+    except TopicNotFoundError:
+        if (yield from create_topic(session, topic, -1, -1, config, True, validate_only, deadline)):
+            return
+        own = {}
+    except NotAllowedError:  # using a topic does not require access to its settings
+        yield from partition_count(session, topic, deadline)
+        own = {}
+    if config.items() - own.items():
+        yield from alter_topic(session, topic, None, config, validate_only, deadline)
+
+
+def _topic_settings(
+    session: Session, topic: str, deadline: float
+) -> Operation[tuple[dict[str, str], dict[str, str]]]:
+    """A topic's settings in effect, and those among them that are set on the topic."""
+    request = DescribeTopicsRequest((topic,))
+    response = yield from request_controller(
+        session, request, f"topic {topic!r}", topic_error_of, deadline, repeatable=True
+    )
+    settings = response.topics[0].settings
+    own = {each.name: each.value for each in settings if each.source == "topic"}
+    return {each.name: each.value for each in settings}, own
+
+
+def _enable_delays(session: Session, topic: str, deadline: float) -> Operation[bool]:
+    """Give a topic a ``delay_ms_max`` unless it has one; return whether that succeeded.
+
+    A refusal is only a warning: the queue works, and a delayed record gets its own error.
+    """
+    try:
+        config, own = yield from _topic_settings(session, topic, deadline)
+        if config["delay_ms_max"] == "0" and "delay_ms_max" not in own:
+            change = {"delay_ms_max": str(default_delay_ms_max(config))}
+            yield from alter_topic(session, topic, None, change, False, deadline)
+    except BrokerError as error:
+        if error.retriable:
+            raise
+        session.warn(f"could not enable delays (delay_ms_max) for topic {topic!r}: {error}")
+        return False
+    return True
+
+
+def _start(session: Session, queue: QueueDefinition, deadline: float) -> Operation[None]:
+    """Create the group once the leaders have all settings, and have them store start offsets."""
+    read_settings = AlterSettingsRequest("group", queue.name, {}, validate_only=False)
+    for topic in queue.topics:
+        has_delays = yield from _enable_delays(session, topic, deadline)
+        session.cluster.invalidate(topic)
+        session.cluster.prefer_controller()  # another broker may not know a new topic yet
+        count = yield from partition_count(session, topic, deadline)
+        partitions = (TopicPartition(topic, number) for number in range(count))
+        led = [each[0] for each in (yield from by_leader(session, partitions, deadline)).values()]
+        yield from _await_leaders(session, led, read_settings, _error_of, _group_view, deadline)
+        if has_delays:
+            read = DescribeTopicsRequest((topic,))
+            yield from _await_leaders(session, led, read, topic_error_of, _delay_view, deadline)
+    request = CreateQueueRequest(queue.name, QUEUE_KIND, queue.topics)
+    yield from request_coordinator(session, queue.name, request, deadline)
+    group = yield from fetch_queue(session, queue.name, deadline)
+    yield from fetch_statuses(session, group, deadline)
+
+
+def _await_leaders(
+    session: Session,
+    partitions: Iterable[TopicPartition],
+    request: tuple[Any, ...],
+    code_of: Callable[[Any], tuple[int, str | None]],
+    view: Callable[[Any], object],
+    deadline: float,
+) -> Operation[None]:
+    """Wait until the ``view`` of each leader's response equals that of the controller's."""
+    with RetryDeadline(session, "the queue's settings", deadline) as retry:
+        for where in partitions:
+            while True:  # ask the controller each time, since others may change the settings too
+                current = yield from request_controller(
+                    session, request, str(where), code_of, deadline, repeatable=True
+                )
+                seen = yield from request_leader(
+                    session, where, request, code_of, deadline, repeatable=True
+                )
+                if view(seen) == view(current):
+                    break
+                problem = f"the leader of {where} does not have the queue's settings yet"
+                yield retry.pause(RequestTimedOutError(problem))
+
+
+def _group_view(response: Any) -> object:
+    return {each for each in response.settings if each.source == "group"}
+
+
+def _delay_view(response: Any) -> object:
+    return [each.value for each in response.topics[0].settings if each.name == "delay_ms_max"]
