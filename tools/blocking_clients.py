@@ -89,6 +89,7 @@ SENTENCES = {
     "_encoding": {
         "``str`` keys.": f"``str`` keys.\n\n{GENERATED}",
         "self._run_shared(topic, register)": "register()",
+        'self._run_shared(("delay", name), fetch)': "fetch()",
     },
     "_admin": _PLAIN,
     "_importer": _PLAIN,

@@ -22,8 +22,11 @@ from streambus_broker.config.table import (
     unknown_key_error,
 )
 from streambus_broker.config.topics import (
+    EXTENDED_LEVEL,
+    QUEUES_LEVEL,
     SINGLE_TOPIC_SETTINGS,
     TopicSettings,
+    level_of_key,
     parse_topic_setting,
 )
 from streambus_broker.errors import ConfigError, SettingError
@@ -175,6 +178,13 @@ class GroupSettings:
 
 TABLES: dict[str, type] = {BROKER: BrokerSettings, GROUP: GroupSettings}
 DEFAULT_GROUP_SETTINGS = GroupSettings()
+
+
+def level_of_scoped_key(key: str) -> int:
+    """The lowest cluster level at which every broker can store a broker's or group's setting."""
+    if key in QUEUE_SETTINGS:
+        return QUEUES_LEVEL
+    return max(EXTENDED_LEVEL, level_of_key(key.removeprefix(DEFAULT_PREFIX)))
 
 
 def check_key(scope: str, key: str) -> None:

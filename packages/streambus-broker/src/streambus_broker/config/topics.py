@@ -7,6 +7,7 @@ A topic stores only the settings that differ from the cluster's defaults
 from __future__ import annotations
 
 import dataclasses
+import math
 import re
 from dataclasses import dataclass
 from functools import lru_cache
@@ -42,12 +43,13 @@ MAX_MESSAGE_BYTES_MAX = INT32_MAX
 DELAY_MS_MAX = 3650 * DAY_MS
 QUEUES_LEVEL = 6
 EXTENDED_LEVEL = 5
-EXTENDED_SETTINGS = THROTTLE_SETTINGS | {
+_LEVEL_5_SETTINGS = THROTTLE_SETTINGS | {
     "decompressed_bytes_max", "flush_messages", "flush_ms", "min_cleanable_dirty_ratio",
     "segment_ms", "timestamp_after_ms_max", "timestamp_before_ms_max", "unclean_leader_election",
-    "delay_ms_max",
 }  # fmt: skip
-"""These settings need cluster level `EXTENDED_LEVEL`, and have no ``default_*`` flag."""
+_LEVELS = dict.fromkeys(_LEVEL_5_SETTINGS, EXTENDED_LEVEL) | {"delay_ms_max": QUEUES_LEVEL}
+EXTENDED_SETTINGS = frozenset(_LEVELS)
+"""These settings need a cluster level (`level_of_key`), and have no ``default_*`` flag."""
 _EARLIER_MESSAGE_BYTES_MAX = 15 * MIB
 _REPLICAS_CHARACTERS_MAX = 1_000_000
 
@@ -237,9 +239,15 @@ class TopicSettings:
 
     @property
     def limits_records(self) -> bool:
-        """Whether the timestamps or sizes of single records are limited."""
+        """Whether the timestamps, sizes or delays of single records are limited."""
         before_ms, after_ms = self.timestamp_before_ms_max, self.timestamp_after_ms_max
-        return max(before_ms, after_ms, self.decompressed_bytes_max) != -1
+        return max(before_ms, after_ms, self.decompressed_bytes_max) != -1 or self.delay_ms_max > 0
+
+    @property
+    def age_ms_max(self) -> float:
+        """The age at which retention deletes records; infinity if it does not apply."""
+        applies = "delete" in self.cleanup_policy and self.retention_ms != -1 and not self.importing
+        return self.retention_ms if applies else math.inf
 
     @property
     def moved_to(self) -> str:
@@ -260,21 +268,27 @@ class TopicSettings:
 
 def is_extended(key: str) -> bool:
     """Whether releases below `EXTENDED_LEVEL` do not know a topic setting."""
-    return key in EXTENDED_SETTINGS or key.startswith(KAFKA_PREFIX)
+    return level_of_key(key) >= EXTENDED_LEVEL
+
+
+def level_of_key(key: str) -> int:
+    """The lowest cluster level at which every broker knows a topic setting."""
+    return EXTENDED_LEVEL if key.startswith(KAFKA_PREFIX) else _LEVELS.get(key, 1)
 
 
 def level_of_value(key: str, value: int | bool | str) -> int:
     """The lowest cluster level at which every broker accepts a topic setting."""
-    return 1 if restrict_to_level({key: value}, 1) == {key: value} else EXTENDED_LEVEL
+    is_basic = restrict_to_level({key: value}, 1) == {key: value}
+    return 1 if is_basic else max(EXTENDED_LEVEL, level_of_key(key))
 
 
 def restrict_to_level(
     values: Mapping[str, int | bool | str], level: int
 ) -> dict[str, int | bool | str]:
     """The closest topic settings that a cluster of this level supports."""
+    known = {key: value for key, value in values.items() if level_of_key(key) <= max(1, level)}
     if level >= EXTENDED_LEVEL:
-        return dict(values)
-    known = {key: value for key, value in values.items() if not is_extended(key)}
+        return known
     if isinstance(size_bytes := known.get("max_message_bytes"), int):
         known["max_message_bytes"] = min(max(size_bytes, KIB), _EARLIER_MESSAGE_BYTES_MAX)
     if known.get("cleanup_policy") == "none":

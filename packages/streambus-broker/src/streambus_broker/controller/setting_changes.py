@@ -10,6 +10,7 @@ from streambus_broker.config.scoped import (
     DEFAULT_MIN_IN_SYNC,
     DEFAULT_PREFIX,
     GROUP,
+    level_of_scoped_key,
 )
 from streambus_broker.config.topics import level_of_value
 from streambus_broker.controller import commands as c
@@ -26,6 +27,11 @@ if TYPE_CHECKING:
 
 _NAMES_MAX = 10_000
 _NAME_CHARACTERS_MAX = 1_000
+_UNIFORM_DEFAULTS = {
+    DEFAULT_MIN_IN_SYNC: "the minimum of in-sync replicas",
+    DEFAULT_PREFIX + "delay_ms_max": "the longest delay",
+}
+"""A new leader with another value would break a guarantee."""
 _CLUSTER_KEYS = tuple(DEFAULT_PREFIX + key for key in BUILT_IN if key != CREATION_TIME_SETTING)
 """Set for all brokers, these are the cluster settings of the same names."""
 
@@ -79,9 +85,10 @@ def alter(state: ClusterState, command: c.AlterSettings) -> MetadataDelta:
         check_values(scope, values)
     except (SettingError, ConfigError) as error:
         raise RefusedError(ErrorCode.INVALID_CONFIG, str(error)) from error
-    if DEFAULT_MIN_IN_SYNC in values and name != ALL_BROKERS:
-        detail = "the minimum of in-sync replicas can be set for a topic or for all brokers only"
-        raise RefusedError(ErrorCode.INVALID_CONFIG, detail)
+    for key, meaning in _UNIFORM_DEFAULTS.items():
+        if key in values and name != ALL_BROKERS:
+            detail = f"{meaning} can be set for a topic or for all brokers only"
+            raise RefusedError(ErrorCode.INVALID_CONFIG, detail)
     shared = _cluster_keys(scope, name)
     settings = {key: value for key, value in state.settings.items() if key not in shared}
     settings |= {key: values.pop(key) for key in shared if key in values}
@@ -109,6 +116,8 @@ def level_of_command(command: c.Command) -> int:
             values = command.settings
         case c.ReportTopicDefaults():
             values = command.flags
+        case c.AlterSettings():
+            levels += map(level_of_scoped_key, command.changes)
         case c.SetClusterSettings():
             values = {key: value for key, value in command.settings if value is not None}
             levels += map(level_of_setting, values)

@@ -18,7 +18,12 @@ from streambus_broker.kafka.offsets_topic import map_topic_name
 from streambus_broker.kafka.ordered_call import OrderedCall
 from streambus_broker.kafka.topic_ids import UNKNOWN, names_by_id
 from streambus_broker.kafka.translation import kafka_code
-from streambus_broker.log.record_limits import RecordSizeError, TimestampError, check_limits
+from streambus_broker.log.record_limits import (
+    DelayError,
+    RecordSizeError,
+    TimestampError,
+    check_limits,
+)
 from streambus_broker.network.calls import TIME_SLICE_S, Call, run_in_thread
 from streambus_broker.requests.authorizer import Resource
 from streambus_protocol import (
@@ -81,6 +86,10 @@ _INLINE_BYTES_MAX = 4 * MIB  # of decompressed records that are validated on the
 _AHEAD_KEY = "timestamp_after_ms_max"
 _AHEAD_MS_MAX = HOUR_MS  # Kafka's default for it
 _OVERSIZE_BYTES = 12  # a batch that is further over its limit is refused before it is unpacked
+_MISTIMED_TEXTS: dict[int, str] = {
+    KafkaErrorCode.INVALID_TIMESTAMP: "the timestamp is out of range",
+    KafkaErrorCode.INVALID_RECORD: "the delivery time is malformed or too late",
+}
 _RECORD_ERRORS_MAX = 10_000  # the records of a full batch of librdkafka
 
 
@@ -209,6 +218,9 @@ class ProduceCall(OrderedCall):
                 batch = self._validate_and_wrap(index, topic, partition, log, records)
             except TimestampError as error:
                 self._refused[index] = (KafkaErrorCode.INVALID_TIMESTAMP, str(error))
+                self._mistimed[index] = error.indexes[:_RECORD_ERRORS_MAX]
+            except DelayError as error:
+                self._refused[index] = (KafkaErrorCode.INVALID_RECORD, str(error))
                 self._mistimed[index] = error.indexes[:_RECORD_ERRORS_MAX]
             except RecordSizeError as error:
                 self._refused[index] = (KafkaErrorCode.INVALID_RECORD, str(error))
@@ -374,8 +386,7 @@ class ProduceCall(OrderedCall):
                 return one
             code, detail = self._refused.get(index) or (self._code_of(topic, error), detail)
             failed = PartitionProduceResponse(one.partition_index, code, -1, error_message=detail)
-            if code == KafkaErrorCode.INVALID_TIMESTAMP and index in self._mistimed:
-                text = "the timestamp is out of range"
+            if (text := _MISTIMED_TEXTS.get(code)) and index in self._mistimed:
                 errors = tuple(BatchIndexAndErrorMessage(at, text) for at in self._mistimed[index])
                 failed = failed._replace(record_errors=errors)
             if error == ErrorCode.MISSING_KEY and index in self._keyed:

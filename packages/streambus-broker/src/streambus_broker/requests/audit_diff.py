@@ -148,6 +148,20 @@ def _group_changed(request: Any, _: ClusterState) -> dict[str, Any] | None:
     return {"group": request.group, "to": offsets, "partitions": len(request.offsets)}
 
 
+def _queue_created(request: Any, _: ClusterState) -> dict[str, Any] | None:
+    """The queue that a request creates or extends, and its topics."""
+    topics = [name[:300] for name in request.topics[:_PARTITIONS_MAX]]
+    return {"group": request.group[:300], "topics": topics}
+
+
+def _queue_redriven(request: Any, _: ClusterState) -> dict[str, Any] | None:
+    """The partitions in which a queue's dead records become available again."""
+    if request.validate_only:
+        return None
+    listed = [f"{topic:.300}[{number}]" for topic, number in request.partitions[:_PARTITIONS_MAX]]
+    return {"group": request.group[:300], "redrive": listed, "partitions": len(request.partitions)}
+
+
 def _import_changed(request: Any, _: ClusterState) -> dict[str, Any] | None:
     """Describe the partition being imported; only an import's first request is audited."""
     if request.start_offset != 0:
@@ -211,6 +225,8 @@ _DESCRIBERS: dict[ApiKey, DescribeChanges] = {
     ApiKey.ALTER_TOPICS: _topics_changed,
     ApiKey.DELETE_TOPICS: _topics_changed,
     ApiKey.ALTER_GROUP: _group_changed,
+    ApiKey.CREATE_QUEUE: _queue_created,
+    ApiKey.REDRIVE_QUEUE: _queue_redriven,
     ApiKey.ALTER_MEMBER: _member_changed,
     ApiKey.REPLACE_BROKER: _replacement_changed,
     ApiKey.REASSIGN: _moves_changed,

@@ -4,10 +4,16 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from streambus_broker.config.scoped import ALL_BROKERS, TABLES, parse_scoped_setting
+from streambus_broker.config.scoped import (
+    ALL_BROKERS,
+    TABLES,
+    level_of_scoped_key,
+    parse_scoped_setting,
+)
 from streambus_broker.config.table import format_setting, settings_of
 from streambus_broker.controller import state_machine
-from streambus_broker.controller.commands import LEVEL_OF, AlterSettings
+from streambus_broker.controller.acl_checks import is_allowed
+from streambus_broker.controller.commands import AlterSettings
 from streambus_broker.controller.setting_changes import check_level, check_name, stored_values
 from streambus_broker.errors import RefusedError, SettingError
 from streambus_protocol import AlterSettingsResponse, ClusterSetting, ErrorCode
@@ -26,11 +32,10 @@ async def alter_settings(
     node: Node, call: Call, request: AlterSettingsRequest, expected: ExpectedSettings = ()
 ) -> AlterSettingsResponse:
     """Apply the changes atomically, and list the settings in effect."""
-    del call
     scope, name = request.scope, request.name
     try:
         check_name(node.state, scope, name)
-        await _change(node, request, expected)
+        await _change(node, call, request, expected)
     except SettingError as error:
         return AlterSettingsResponse(ErrorCode.INVALID_CONFIG, f"{error!s:.1000}", ())
     except RefusedError as error:
@@ -48,17 +53,31 @@ async def alter_settings(
     return AlterSettingsResponse(0, None, tuple(found.values()))
 
 
-async def _change(node: Node, request: AlterSettingsRequest, expected: ExpectedSettings) -> None:
+async def _change(
+    node: Node, call: Call, request: AlterSettingsRequest, expected: ExpectedSettings
+) -> None:
     state, scope, texts = node.state, request.scope, request.changes
     if len(texts) > _CHANGES_MAX or any(len(key) > _KEY_CHARACTERS_MAX for key in texts):
         raise RefusedError(ErrorCode.INVALID_CONFIG, "too many settings, or too long a name")
     changes = {key: parse_scoped_setting(scope, key, text) for key, text in texts.items()}
-    if state.cluster.level < LEVEL_OF[AlterSettings]:  # resetting an unset value needs no command
-        stored = stored_values(state, scope, request.name)
-        changes = {key: value for key, value in changes.items() if stored.get(key) != value}
+    stored = stored_values(state, scope, request.name)
+    changes = {  # resetting an unset value needs no cluster level
+        key: value
+        for key, value in changes.items()
+        if level_of_scoped_key(key) <= state.cluster.level or stored.get(key) != value
+    }
+    if target := changes.get("dead_letter_topic"):
+        _check_dead_letter_access(node, call, "write", str(target))
     if changes:
         command = AlterSettings(scope, request.name, changes, expected)
         check_level(state, command)
         state_machine.plan(state, command)
         if not request.validate_only:
             await node.propose(command)
+
+
+def _check_dead_letter_access(node: Node, call: Call, operation: str, topic: str) -> None:
+    caller = call.connection.principal
+    if caller is not None and not is_allowed(node.state, caller, operation, "topic", topic):
+        detail = f"{caller.name} may not {operation} topic {topic}, as dead_letter_topic requires"
+        raise RefusedError(ErrorCode.NOT_ALLOWED, detail)

@@ -12,7 +12,11 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from streambus_broker.config.table import KAFKA_PREFIX, format_setting, settings_of
-from streambus_broker.config.topics import EXTENDED_LEVEL, is_extended, parse_topic_settings
+from streambus_broker.config.topics import (
+    EXTENDED_LEVEL,
+    level_of_key,
+    parse_topic_settings,
+)
 from streambus_broker.config.topics import TopicSettings as EffectiveSettings
 from streambus_broker.controller import state_machine
 from streambus_broker.controller.commands import AlterTopic, CreateTopic, DeleteTopic
@@ -42,12 +46,14 @@ if TYPE_CHECKING:
     from collections.abc import Coroutine, Iterable, Mapping
 
     from streambus_broker.controller.commands import ExpectedSettings
+    from streambus_broker.controller.records import TopicRecord
     from streambus_broker.network.calls import Call
     from streambus_broker.partitions.node import Node
     from streambus_broker.quorum.metadata import MetadataQuorum
     from streambus_protocol import NewTopic, TopicAlteration
 
 _SETTINGS_MAX = 100
+_DELAY_KEYS = frozenset({"delay_ms_max", "retention_ms", "cleanup_policy"})
 _BUILT_IN = EffectiveSettings()
 _CommandT = TypeVar("_CommandT", CreateTopic, AlterTopic)
 
@@ -169,11 +175,27 @@ class TopicsApi:
             RefusedError: The command would be refused.
         """
         state = self._node.state
-        state_machine.plan(state, command)
+        planned = state_machine.plan(state, command)
         if state.cluster.level < EXTENDED_LEVEL and len(state.brokers) == 1:
             command = replace(command, assignments=())  # there is only one valid assignment
         check_level(state, command)
+        if _DELAY_KEYS.intersection((*command.overrides, *getattr(command, "reset", ()))):
+            for topic in planned.topics:
+                self._check_delay(topic)
         return command
+
+    def _check_delay(self, topic: TopicRecord) -> None:
+        """Refuse a ``delay_ms_max`` at which retention would delete records before they are due.
+
+        Defaults can change later, so the leader also checks each delay against the retention.
+        """
+        settings = self._node.topic_settings(topic)
+        if topic.overrides.get("delay_ms_max") and settings.delay_ms_max >= settings.age_ms_max:
+            raise RefusedError(
+                ErrorCode.INVALID_CONFIG,
+                f"delay_ms_max ({settings.delay_ms_max}) must be below retention_ms"
+                f" ({settings.retention_ms}), or records would be deleted before they are due",
+            )
 
     def _new_topic_id(self, topic: NewTopic) -> bytes:
         """The id for a new topic.
@@ -210,8 +232,8 @@ class TopicsApi:
         reset = tuple(key for key, value in alteration.config.items() if value is None)
         overrides = _parse_config(changed)
         _check_config_keys(reset)
-        if node.state.cluster.level < EXTENDED_LEVEL:  # they cannot be set yet
-            reset = tuple(key for key in reset if not is_extended(key))
+        level = max(1, node.state.cluster.level)
+        reset = tuple(key for key in reset if level_of_key(key) <= level)  # others are never set
         command = AlterTopic(
             alteration.name,
             alteration.partitions,

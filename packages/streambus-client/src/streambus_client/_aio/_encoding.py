@@ -1,4 +1,4 @@
-"""The async producer's encoding of typed topics and of ``str`` keys."""
+"""The async producer's encoding of typed topics, of delays and of ``str`` keys."""
 
 from __future__ import annotations
 
@@ -6,13 +6,22 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from streambus_client._aio._driver import AsyncClient
-from streambus_client._arguments import check_column, encode_str
+from streambus_client._arguments import (
+    INT_64_MAX,
+    check_column,
+    check_topic,
+    encode_str,
+    topic_name,
+    validate_int,
+)
+from streambus_client._producer.delays import DelayLimits, check_delay, with_delay
 from streambus_client._types import ReadableTopic
 
 if TYPE_CHECKING:
     from streambus_client._codecs.base import Schema
     from streambus_client._options import ClientOptions, ProducerOptions
     from streambus_client._typed.encoder import Encoder
+    from streambus_client._types import HeadersLike
 
 
 class AsyncEncodingClient(AsyncClient):
@@ -23,6 +32,7 @@ class AsyncEncodingClient(AsyncClient):
     def __init__(self, options: ClientOptions) -> None:
         self._encoders: dict[str, Encoder] = {}
         self._frames: dict[tuple[str, Schema], bytes] = {}
+        self._delay_limits = DelayLimits()
         super().__init__(options)
 
     async def _encode(self, topic: Any, value: Any, key: Any) -> tuple[str, Any, Any]:
@@ -42,6 +52,20 @@ class AsyncEncodingClient(AsyncClient):
             check_column("keys", keys)
             keys = list(map(encoder.key.encode, keys))
         return topic.name, list(map(encoder.value.encode, values)), keys
+
+    async def _delayed(self, topic: Any, headers: HeadersLike | None, delay_ms: int) -> HeadersLike:
+        """Check a delay against its topic's limit, and add it to a record's headers."""
+        check_topic(name := topic_name(topic))
+        delay_ms = validate_int("delay_ms", delay_ms, 0, INT_64_MAX)
+        headers = with_delay(headers, self._options.now_ms(), delay_ms)
+        if delay_ms and not self._delay_limits.allows(self._session, name, delay_ms):
+            fetch = partial(self._fetch_delay_limit, name)
+            check_delay(name, delay_ms, await self._run_shared(("delay", name), fetch))
+        return headers
+
+    async def _fetch_delay_limit(self, topic: str) -> int:
+        deadline = self._deadline(self._options.delivery_timeout_s)
+        return await self._run(self._delay_limits.refresh(self._session, topic, deadline))
 
     async def _encoder(self, topic: Any) -> Encoder:
         encoder = self._encoders.get(topic.name)

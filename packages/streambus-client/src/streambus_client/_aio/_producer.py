@@ -154,6 +154,7 @@ class AsyncProducer(AsyncSendingClient):
         partition: int | None = None,
         headers: HeadersLike | None = None,
         timestamp_ms: int | None = None,
+        delay_ms: int | None = None,
     ) -> RecordMetadata: ...
     @overload
     async def send(
@@ -165,6 +166,7 @@ class AsyncProducer(AsyncSendingClient):
         partition: int | None = None,
         headers: HeadersLike | None = None,
         timestamp_ms: int | None = None,
+        delay_ms: int | None = None,
     ) -> RecordMetadata: ...
     async def send(
         self,
@@ -175,6 +177,7 @@ class AsyncProducer(AsyncSendingClient):
         partition: int | None = None,
         headers: HeadersLike | None = None,
         timestamp_ms: int | None = None,
+        delay_ms: int | None = None,
     ) -> RecordMetadata:
         """Send one record and wait for its acknowledgement.
 
@@ -188,12 +191,15 @@ class AsyncProducer(AsyncSendingClient):
             partition: overrides the partitioner.
             headers: pairs of a name and str, bytes or None, in the order to be kept; or a dict.
             timestamp_ms: milliseconds since 1970-01-01 UTC; now by default.
+            delay_ms: queues deliver the record only after this time, by this producer's clock.
+                At most the topic's ``delay_ms_max``. Other consumers get the record at once.
 
         Returns:
             The record's partition and offset. With ``acks=0`` the offset is -1.
 
         Raises:
             InvalidArgumentError: value, key, headers or timestamp are of a wrong type.
+            InvalidDelayError: the topic does not allow the delay; nothing was written.
             SchemaRegistryError: the registry refused the schema of a ``Topic``.
             TopicNotFoundError, PartitionNotFoundError, RecordTooLargeError: the topic or the
                 partition does not exist, or the record exceeds a size limit.
@@ -208,6 +214,8 @@ class AsyncProducer(AsyncSendingClient):
             self._plain_sends.check(topic)
         if type(topic) is not str or (key is not None and isinstance(key, str)):
             topic, value, key = await self._encode(topic, value, key)
+        if delay_ms is not None:
+            headers = await self._delayed(topic, headers, delay_ms)
         return await self._send(topic, value, key, partition, headers, timestamp_ms)
 
     # --- Many records -----------------------------------------------------------------------------
@@ -222,6 +230,7 @@ class AsyncProducer(AsyncSendingClient):
         partition: int | None = None,
         headers: HeadersLike | None = None,
         timestamp_ms: int | None = None,
+        delay_ms: int | None = None,
     ) -> AsyncSendFuture: ...
     @overload
     async def submit(
@@ -233,6 +242,7 @@ class AsyncProducer(AsyncSendingClient):
         partition: int | None = None,
         headers: HeadersLike | None = None,
         timestamp_ms: int | None = None,
+        delay_ms: int | None = None,
     ) -> AsyncSendFuture: ...
     async def submit(
         self,
@@ -243,6 +253,7 @@ class AsyncProducer(AsyncSendingClient):
         partition: int | None = None,
         headers: HeadersLike | None = None,
         timestamp_ms: int | None = None,
+        delay_ms: int | None = None,
     ) -> AsyncSendFuture:
         """Queue one record to be sent in a batch in the background.
 
@@ -254,9 +265,12 @@ class AsyncProducer(AsyncSendingClient):
         Raises:
             InvalidArgumentError, TopicNotFoundError, PartitionNotFoundError, RecordTooLargeError:
                 found before the record was queued; nothing was submitted.
+            InvalidDelayError: the delay exceeds ``delay_ms_max``; nothing was submitted.
         """
         if self._plain_sends.block is not None:
             self._plain_sends.check(topic)
+        if delay_ms is not None:
+            headers = await self._delayed(topic, headers, delay_ms)
         if partition is None and timestamp_ms is None and type(topic) is str:
             burst = self._core.bursts.get(topic)
             if burst is not None:

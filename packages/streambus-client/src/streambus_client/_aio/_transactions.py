@@ -205,6 +205,7 @@ class AsyncTransaction:
         partition: int | None = None,
         headers: HeadersLike | None = None,
         timestamp_ms: int | None = None,
+        delay_ms: int | None = None,
     ) -> None: ...
     @overload
     async def send(
@@ -216,6 +217,7 @@ class AsyncTransaction:
         partition: int | None = None,
         headers: HeadersLike | None = None,
         timestamp_ms: int | None = None,
+        delay_ms: int | None = None,
     ) -> None: ...
     @counted
     async def send(
@@ -227,6 +229,7 @@ class AsyncTransaction:
         partition: int | None = None,
         headers: HeadersLike | None = None,
         timestamp_ms: int | None = None,
+        delay_ms: int | None = None,
     ) -> None:
         """Add a record; it is written by the end of the transaction.
 
@@ -235,12 +238,14 @@ class AsyncTransaction:
         Raises:
             TransactionStateError: the transaction ended before or during this call.
             InvalidArgumentError, RecordTooLargeError: the record is invalid, and was not added.
-            TopicNotFoundError, PartitionNotFoundError: the record was not added.
+            TopicNotFoundError, PartitionNotFoundError, InvalidDelayError: the record was not added.
         """
         try:
             self._check()
             if type(topic) is not str or (key is not None and isinstance(key, str)):
                 topic, value, key = await self._client._encode(topic, value, key)
+            if delay_ms is not None:
+                headers = await self._client._delayed(topic, headers, delay_ms)
             # Checked again after every wait: a late record would join the next transaction.
             await self._client._submit(
                 topic, value, key, partition, headers, timestamp_ms, self._check

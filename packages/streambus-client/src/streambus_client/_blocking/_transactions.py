@@ -225,6 +225,7 @@ class Transaction:
         partition: int | None = None,
         headers: HeadersLike | None = None,
         timestamp_ms: int | None = None,
+        delay_ms: int | None = None,
     ) -> None: ...
     @overload
     def send(
@@ -236,6 +237,7 @@ class Transaction:
         partition: int | None = None,
         headers: HeadersLike | None = None,
         timestamp_ms: int | None = None,
+        delay_ms: int | None = None,
     ) -> None: ...
     def send(
         self,
@@ -246,6 +248,7 @@ class Transaction:
         partition: int | None = None,
         headers: HeadersLike | None = None,
         timestamp_ms: int | None = None,
+        delay_ms: int | None = None,
     ) -> None:
         """Add a record; it is written by the end of the transaction.
 
@@ -255,12 +258,14 @@ class Transaction:
             TransactionStateError: the transaction has ended, or belongs to another thread.
             OtherProcessError: the parent process began the transaction before a fork.
             InvalidArgumentError, RecordTooLargeError: the record is invalid, and was not added.
-            TopicNotFoundError, PartitionNotFoundError: the record was not added.
+            TopicNotFoundError, PartitionNotFoundError, InvalidDelayError: the record was not added.
         """
         self._check()
         self._calls += 1
         if type(topic) is not str or (key is not None and isinstance(key, str)):
             topic, value, key = self._client._encode(topic, value, key)
+        if delay_ms is not None:
+            headers = self._client._delayed(topic, headers, delay_ms)
         self._client._submit(topic, value, key, partition, headers, timestamp_ms)
 
     def _check(self) -> None:

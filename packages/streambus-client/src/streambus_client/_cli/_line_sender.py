@@ -112,6 +112,7 @@ class LineSender:
         headers: the headers of all records.
         partition: the partition of all records; None uses the partitioner.
         partitioner: the name of the producer's partitioner.
+        delay_ms: the delay of all records for queues, or None.
 
     Attributes:
         keyless: the number of lines that lacked the separator.
@@ -131,6 +132,7 @@ class LineSender:
         headers: Headers = (),
         partition: int | None = None,
         partitioner: str = "xxhash",
+        delay_ms: int | None = None,
     ) -> None:
         self._producer = producer
         self._topic = topic
@@ -141,6 +143,7 @@ class LineSender:
         self._split = split
         self.keyless = 0
         self._null = null
+        self._delay_ms = delay_ms
         self._headers = headers
         self._partition = partition
         self._partitioner = make_partitioner(partitioner, Random())  # noqa: S311 - spread
@@ -167,7 +170,7 @@ class LineSender:
         if self._null:
             values = [value or None for value in values]
             keys = keys and [key or None for key in keys]
-        if not self._headers and not open_ended:
+        if not (self._headers or self._delay_ms or open_ended):
             for partition, numbers, some_keys, some_values in self._group_by_partition(
                 lines.numbers, keys, values
             ):
@@ -267,6 +270,7 @@ class LineSender:
                 headers=headers or None,
                 partition=partition,
                 timestamp_ms=timestamp_ms,
+                delay_ms=self._delay_ms,
             )
         except RecordTooLargeError as error:
             self._tracker.fail(source, (number,), size_bytes, error)

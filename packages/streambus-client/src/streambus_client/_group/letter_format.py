@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from xxhash import xxh3_128_digest
 
 from streambus_client._types import TopicPartition
-from streambus_protocol import HEADERS_MAX, Codec
+from streambus_protocol import DELIVER_AT_HEADER, HEADERS_MAX, Codec
 
 if TYPE_CHECKING:
     from streambus_client._types import Record
@@ -25,6 +25,8 @@ _TIMESTAMP = "streambus.timestamp"
 _POINTER = "streambus.pointer"
 _REPLAY_GROUP = "streambus.replay.group"
 _REPLAY_TIMESTAMP = "streambus.replay.timestamp"
+_RENAMED = {DELIVER_AT_HEADER: "streambus.original.deliver_at"}
+"""A failed record was delivered already, and the next topic might refuse its delivery time."""
 _ERROR_CHARACTERS_MAX = 1000
 _POINTER_KEY_BYTES_MAX = 1024
 
@@ -83,6 +85,8 @@ def _encodings(content: Content) -> list[Content]:
     """The ways to write a record. Compression comes last: some Kafka consumers lack zstd."""
     if len(content.headers) > HEADERS_MAX:
         return []
+    headers = tuple((_RENAMED.get(name, name), value) for name, value in content.headers)
+    content = content._replace(headers=headers)
     return [content, content._replace(codec=int(Codec.ZSTD))]
 
 

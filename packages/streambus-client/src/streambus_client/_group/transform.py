@@ -42,7 +42,12 @@ if TYPE_CHECKING:
 
 COMMIT_INTERVAL_S = 0.1
 """How long a transaction takes further records; Kafka Streams' default with exactly-once."""
-_REFUSALS = (ErrorCode.MISSING_KEY, ErrorCode.INVALID_TIMESTAMP, ErrorCode.UNKNOWN_SCHEMA)
+_REFUSALS = (
+    ErrorCode.MISSING_KEY,
+    ErrorCode.INVALID_DELAY,
+    ErrorCode.INVALID_TIMESTAMP,
+    ErrorCode.UNKNOWN_SCHEMA,
+)
 
 
 class _Decoder(Protocol):

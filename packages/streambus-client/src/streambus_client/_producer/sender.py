@@ -367,6 +367,9 @@ class Sender:
             elif result.error == ErrorCode.MESSAGE_TOO_LARGE and batch.count > 1:
                 self._reset_sequences(batch)
                 self._accumulator.split_and_reenqueue(batch)
+            elif result.error == ErrorCode.INVALID_DELAY and batch.count > 1:
+                self._reset_sequences(batch)
+                self._accumulator.replace(batch, *batch.split())  # only the bad records fail
             elif result.error == ErrorCode.MISSING_KEY and batch.is_partly_keyed:
                 self._reset_sequences(batch)
                 keyed, keyless = batch.split_keyless()

@@ -1,5 +1,6 @@
 """``streambus produce``: lines, files, CSV rows and JSON objects become records."""
 
+import math
 import sys
 from collections.abc import Iterator
 from contextlib import suppress
@@ -119,6 +120,15 @@ def produce(
             "--header", "-H", metavar="NAME=VALUE", help="Header for every record; repeatable."
         ),
     ] = None,
+    delay_s: Annotated[
+        float | None,
+        typer.Option(
+            "--delay",
+            parser=options.seconds(),
+            metavar="DURATION",
+            help="Queues deliver each record only after this time, such as 30s or 2h.",
+        ),
+    ] = None,
     partition: Annotated[
         int | None,
         typer.Option(
@@ -198,6 +208,7 @@ def produce(
             headers=headers,
             partition=partition,
             partitioner=partitioner.value,
+            delay_ms=None if delay_s is None else math.ceil(round(delay_s * 1000, 3)),
         )
         producer.partition_count(topic)  # report a missing topic before reading any input
         try:
