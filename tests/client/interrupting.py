@@ -6,8 +6,10 @@ Real signals rarely arrive at the worst moment, so tests try every line in turn.
 from __future__ import annotations
 
 import ast
+import dis
 import sys
 from functools import cache
+from itertools import count
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -109,4 +111,59 @@ def interrupted(
         pass
     finally:
         sys.settrace(before)
+    return place[0] if place else None
+
+
+def signalled(
+    call: Callable[[], object],
+    step: int,
+    handler: Callable[[], object],
+    counts: Callable[[FrameType], bool],
+) -> str | None:
+    """Run ``call``, and ``handler`` at the ``step``-th check for signals in the client.
+
+    Unlike `interrupted`, this reaches the checks within a line. CPython checks when a function
+    starts, after ``yield``, when a built-in function returns, and when a loop repeats. Checks
+    in frames that ``counts`` rejects are skipped.
+
+    Returns:
+        Where the handler ran; None if the call ended before.
+    """
+    steps, place = count(1), list[str]()
+
+    def check(frame: FrameType, kind: str) -> None:
+        path = frame.f_code.co_filename
+        if path.startswith(_HOME) and counts(frame) and next(steps) == step:
+            place.append(f"{path[len(_HOME) :]}:{frame.f_lineno} ({kind})")
+            handler()
+
+    def profile(frame: FrameType, event: str, _: Any) -> None:
+        if event == "c_return":
+            check(frame, "after a call")
+
+    def trace(frame: FrameType, *_: Any) -> Any:
+        if place or not frame.f_code.co_filename.startswith(_HOME):
+            return None
+        previous = frame.f_lasti
+        opcode, argument = frame.f_code.co_code[previous : previous + 2]
+        if opcode == dis.opmap["RESUME"] and argument % 4 < 2:  # not after `yield from` or `await`
+            check(frame, "on entry")
+
+        def trace_lines(frame: FrameType, event: str, _: Any) -> Any:
+            nonlocal previous
+            if event == "line" and frame.f_lasti <= previous:
+                check(frame, "in a loop")
+            previous = frame.f_lasti
+            return trace_lines
+
+        return trace_lines
+
+    before = sys.gettrace(), sys.getprofile()
+    sys.settrace(trace)
+    sys.setprofile(profile)
+    try:
+        call()
+    finally:
+        sys.settrace(before[0])
+        sys.setprofile(before[1])
     return place[0] if place else None

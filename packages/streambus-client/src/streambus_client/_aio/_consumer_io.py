@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Any, Self
+from typing import TYPE_CHECKING, Self
 
 import anyio
 
@@ -144,31 +144,22 @@ class AsyncFetchingClient(AsyncDecodingClient):
     def _on_loop_end(self) -> None:
         self._core.stopped = False
 
-    def __aiter__(self) -> Self:
-        """Iterate over records until ``stop``. No record is lost by ``break``."""
-        self._on_loop_start()
-        return self
-
-    async def __anext__(self) -> Record[Any, Any]:
+    async def _next_record(self) -> Record | None:
+        """Wait for the next record, and return it; None after ``stop``."""
         fetcher = self._core.fetcher
         while not self._core.stopped:
             self._check_open()
+            fetcher.undo.clear()
             try:
                 record = fetcher.take_one()
             except BaseException as error:
                 self._rewind_if_interrupted(error)
                 raise
-            if record is None:
-                await self._wait_for_records(
-                    self._session.options.request_timeout_s, stoppable=True
-                )
-                await self._send_prefetch()
-            elif self._decoder is None:
+            if record is not None:
                 return record
-            elif decoded := await self._decode_taken([record]):
-                return decoded[0]
-        self._on_loop_end()
-        raise StopAsyncIteration
+            await self._wait_for_records(self._session.options.request_timeout_s, stoppable=True)
+            await self._send_prefetch()
+        return None
 
     async def _next_columns(self, timeout: float | None) -> RecordColumns | None:
         """Return the next batch, or None if no record arrives within ``timeout`` seconds."""

@@ -2,6 +2,9 @@
 
 The fetcher and the group handle only bytes. Records are decoded just before they are returned.
 Records that cannot be returned yet are *unread*: put back as if they had never been taken.
+
+A signal handler may raise at any call. So the function that takes records makes no call outside a
+``try`` block until it returns them, and passes them to ``_redeliver`` if it is interrupted.
 """
 
 from __future__ import annotations
@@ -60,11 +63,16 @@ class AsyncDecodingClient(AsyncClient):
         """Put back the last of the records that the current call has taken."""
         raise NotImplementedError
 
+    def _redeliver(self, records: list[Record[Any, Any]]) -> None:
+        """Fetch again from these records on, even if they are decoded or partly unread."""
+        raise NotImplementedError
+
     async def _decode_taken(self, records: list[Record]) -> list[Record[Any, Any]]:
         """Decode records in place up to the first obstacle, unread the rest, and return the list.
 
         If the first record needs a schema, that is fetched and the result is empty. No record is
         held during the request, so neither a cancellation nor a concurrent commit can lose one.
+        After an exception, the list holds the records that the caller must pass to `_redeliver`.
 
         Raises:
             DecodeError: the first record is invalid. It alone counts as delivered.
@@ -73,13 +81,14 @@ class AsyncDecodingClient(AsyncClient):
         raw = records[:]
         try:
             decoded = self._decoder.decode_prefix(raw)
-        except BaseException as error:
-            del records[1 if isinstance(error, DecodeError) else 0 :]
-            self._unread(raw[len(records) :])
+        except DecodeError:
+            self._unread(raw[1:])
+            del records[:]
             raise
-        records[:] = [] if isinstance(decoded, int) else decoded
-        if len(records) < len(raw):
-            self._unread(raw[len(records) :])
+        kept = [] if isinstance(decoded, int) else decoded
+        if len(kept) < len(raw):
+            self._unread(raw[len(kept) :])
+        records[:] = kept
         if isinstance(decoded, int):
             await self._fetch_schema(decoded, raw[0])
         return records
@@ -88,15 +97,14 @@ class AsyncDecodingClient(AsyncClient):
         """Poll and decode; return no records if the registry stays unavailable."""
         deadline = self._deadline() + timeout
         while True:
-            records = raw = list[Any]()
+            records: list[Record] = []
             try:
-                records = raw = await self._poll(records_max, timeout)
-                raw = records[:]
+                records = await self._poll(records_max, timeout)
                 if not records or await self._decode_taken(records):
                     return records
-            except BaseException as error:
-                if records and not isinstance(error, DecodeError):  # a signal handler raised it
-                    self._unread(raw[: len(records)])
+            except BaseException:
+                if records:
+                    self._redeliver(records)
                 raise
             if self._session.clock() >= deadline:
                 return records
@@ -129,10 +137,9 @@ class AsyncDecodedBatches:
                 if await client._decode_taken(records):
                     return columns_of(records)
                 columns = records = None  # they are unread already
-        except BaseException as error:
-            if columns is not None and records != [] and not isinstance(error, DecodeError):
-                raw = list(columns.records())  # a signal handler raised the error
-                client._unread(raw[: len(records or raw)])
+        except BaseException:
+            if columns is not None and records != []:
+                client._redeliver(list(columns.records()))
             raise
         client._on_loop_end()
         raise StopAsyncIteration

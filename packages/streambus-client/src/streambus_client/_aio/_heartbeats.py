@@ -25,7 +25,7 @@ from streambus_client._group.core import GroupCore
 from streambus_client._group.dead_letter_topic import check_dead_letter_topic
 from streambus_client._group.failure_log import log_failed_run
 from streambus_client._group.workers import Workers, already_running_error, check_start
-from streambus_client.errors import ClientClosedError
+from streambus_client.errors import ClientClosedError, ClientError
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -159,10 +159,7 @@ class AsyncHeartbeats:
             group.sync_positions()
             if client._options.prefetch_bytes_max and fetcher.has_records():
                 await client._send_fetches()
-            fetcher.undo.clear()
-            taken = take(clock())
-            if taken:
-                group.is_delivering = False
+            if taken := self._take(take, clock()):
                 return taken
             left_s = min(max(deadline - clock(), 0.0), ASSIGNMENT_CHECK_S)
             if polled and not left_s:
@@ -182,11 +179,24 @@ class AsyncHeartbeats:
         group, now = self.group, self._session.clock()
         if now < self._yield_at and not (self._core.stopped or group.has_updates()):
             group.on_poll(now)  # the usual case: nothing is awaited
-            record = group.take_one(now)
-            group.is_delivering = False
+            record = self._take(group.take_one, now)
             if record is not None:
                 return record
         return await self.poll(group.take_one, None, stoppable=True)
+
+    def _take(self, take: Callable[[float], T | None], now: float) -> T | None:
+        """Take records; if a signal handler raises meanwhile, they are delivered again."""
+        self._core.fetcher.undo.clear()
+        try:
+            return take(now)
+        except ClientError:  # our own errors leave a consistent state
+            raise
+        except BaseException as error:
+            self.group.recover(now)
+            self._client._rewind_if_interrupted(error)
+            raise
+        finally:
+            self.group.is_delivering = False
 
     async def _maybe_yield(self) -> float:
         """Yield to the event loop periodically; return the time of the next yield."""

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from contextlib import asynccontextmanager, suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Self
 
 import anyio
 
@@ -106,6 +106,11 @@ class AsyncMemberClient(AsyncFetchingClient):
         if self._member is not None:
             self._member.group.on_unread(positions, self._session.clock())
 
+    def _redeliver(self, records: list[Record[Any, Any]]) -> None:
+        positions = self._core.fetcher.rewind_to(records)
+        if self._member is not None:
+            self._member.group.on_unread(positions, self._session.clock())
+
     async def _poll(self, records_max: int, timeout: float) -> list[Record]:
         if self._member is None:
             return await super()._poll(records_max, timeout)
@@ -118,20 +123,31 @@ class AsyncMemberClient(AsyncFetchingClient):
         if self._member is not None:
             self._member.group.on_loop_start()
 
+    def __aiter__(self) -> Self:
+        """Iterate over records until ``stop``. No record is lost by ``break``."""
+        self._on_loop_start()
+        return self
+
     async def __anext__(self) -> Record[Any, Any]:
-        if self._member is None:
-            return await super().__anext__()
-        self._check_open()
-        self._member.check_not_running()
+        member = self._member
+        if member is not None:
+            self._check_open()
+            member.check_not_running()
         while True:
-            record = await self._member.next_record()
+            record = await (self._next_record() if member is None else member.next_record())
             if record is None:
                 self._on_loop_end()
                 raise StopAsyncIteration
             if self._decoder is None:
                 return record
-            if decoded := await self._decode_taken([record]):
-                return decoded[0]
+            records = [record]
+            try:
+                if await self._decode_taken(records):
+                    return records[0]
+            except BaseException:
+                if records:
+                    self._redeliver(records)
+                raise
 
     async def _next_columns(self, timeout: float | None) -> RecordColumns | None:
         if self._member is None:
@@ -147,11 +163,14 @@ class AsyncMemberClient(AsyncFetchingClient):
         """Return the next batch of a bounded read, or None at its end."""
         if not read.is_resolved:
             await self._run(read.resolve(self._deadline()))
+        read.restart_timeout()
         while True:
-            with read:
+            try:  # not a context manager: a signal handler could raise in its `__exit__`
+                self._core.fetcher.end_of = read.end_of
                 columns = await self._next_columns(read.wait_s())
+            finally:
+                self._core.fetcher.end_of = None
             if columns is not None:
-                read.on_batch()
                 return columns
             if self._core.stopped:
                 return None

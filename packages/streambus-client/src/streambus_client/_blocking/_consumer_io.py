@@ -139,19 +139,25 @@ class FetchingClient(DecodingClient):
         return records
 
     def _batches(self, timeout: float | None) -> Iterator[RecordColumns]:
+        # Not a generator, which an exception would end.
+        return iter(partial(self._next_columns, timeout), None)
+
+    def _next_columns(self, timeout: float | None) -> RecordColumns | None:
+        """Return the next batch, or None if no record arrives within ``timeout`` seconds."""
         wait_limit_s = self._session.options.request_timeout_s if timeout is None else timeout
         while not self._core.stopped:
             if not self._run_guarded(partial(self._wait_and_prefetch, wait_limit_s)):
                 if timeout is None:
                     continue
-                return
+                return None
             fetcher = self._core.fetcher
             fetcher.undo.clear()
             self._in_call = True
             columns = fetcher.take_columns()
             self._in_call = False
             if columns is not None:
-                yield columns
+                return columns
+        return None
 
     def _on_loop_end(self) -> None:
         self._core.stopped = False
@@ -177,7 +183,14 @@ class FetchingClient(DecodingClient):
 
     def _decode_run(self, run: Iterator[Record]) -> Iterator[Record[Any, Any]]:
         for record in run:
-            yield from self._decode_taken([record])
+            records = [record]
+            try:
+                self._decode_taken(records)
+            except BaseException:
+                if records:
+                    self._redeliver(records)
+                raise
+            yield from records
 
     def _wait_and_prefetch(self, wait_limit_s: float) -> bool:
         """Wait until records are available, and prefetch the following records."""

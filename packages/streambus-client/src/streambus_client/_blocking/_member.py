@@ -167,6 +167,12 @@ class MemberClient(FetchingClient):
             if self._member is not None:
                 self._member.group.on_unread(positions, self._session.clock())
 
+    def _redeliver(self, records: list[Record[Any, Any]]) -> None:
+        with self._lock:
+            positions = self._core.fetcher.rewind_to(records)
+            if self._member is not None:
+                self._member.group.on_unread(positions, self._session.clock())
+
     def _poll(self, records_max: int, timeout: float) -> list[Record]:
         member = self._member
         if member is None:
@@ -175,20 +181,12 @@ class MemberClient(FetchingClient):
         take = partial(group.take, records_max)
         return self._run_guarded(partial(self._poll_group, member, take, timeout)) or []
 
-    def _batches(self, timeout: float | None) -> Iterator[RecordColumns]:
-        if self._member is None:
-            yield from super()._batches(timeout)
-            return
-        while True:
-            member = self._require_member()
-            columns = self._run_guarded(
-                partial(
-                    self._poll_group, member, member.group.take_columns, timeout, stoppable=True
-                )
-            )
-            if columns is None:
-                return
-            yield columns
+    def _next_columns(self, timeout: float | None) -> RecordColumns | None:
+        member = self._member
+        if member is None:
+            return super()._next_columns(timeout)
+        take = member.group.take_columns
+        return self._run_guarded(partial(self._poll_group, member, take, timeout, stoppable=True))
 
     def _batches_until(self, until: Until, timeout: float | None) -> Iterator[RecordColumns]:
         return iter(partial(self._next_bounded, BoundedRead(self._core, until, timeout)), None)
@@ -197,11 +195,14 @@ class MemberClient(FetchingClient):
         """Return the next batch of a bounded read, or None at its end."""
         if not read.is_resolved:
             self._run(read.resolve(self._deadline()))
+        read.restart_timeout()
         while True:
-            with read:
-                columns = next(self._batches(read.wait_s()), None)
+            try:  # not a context manager: a signal handler could raise in its `__exit__`
+                self._core.fetcher.end_of = read.end_of
+                columns = self._next_columns(read.wait_s())
+            finally:
+                self._core.fetcher.end_of = None
             if columns is not None:
-                read.on_batch()
                 return columns
             if self._core.stopped:
                 return None
@@ -236,21 +237,32 @@ class MemberClient(FetchingClient):
             if record is None:
                 self._on_loop_end()
                 return
-            while record is not None:
+            while True:  # a signal handler may raise when a loop repeats, so no record is held then
+                if record is None:
+                    fetcher.undo.clear()  # the previous record was delivered
+                    self._in_call = True
+                    now = clock()
+                    with lock:
+                        group.on_poll(now)
+                        record = None if group.has_updates() else group.take_one(now)
+                    self._in_call = False
+                    group.is_delivering = False
+                    if record is None:
+                        break
                 if self._decoder is None:
                     yield record
                 else:
-                    yield from self._decode_taken([record])
+                    records = [record]
+                    try:
+                        self._decode_taken(records)
+                    except BaseException:
+                        if records:
+                            self._redeliver(records)
+                        raise
+                    yield from records
                 if self._closed or self._core.stopped or self._member is not member:
                     break  # a forked child is another member
-                fetcher.undo.clear()  # the previous record was delivered
-                self._in_call = True
-                now = clock()
-                with lock:
-                    group.on_poll(now)
-                    record = None if group.has_updates() else group.take_one(now)
-                self._in_call = False
-                group.is_delivering = False
+                record = None
 
     def _poll_group(
         self,

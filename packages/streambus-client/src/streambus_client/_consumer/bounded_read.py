@@ -71,7 +71,7 @@ def deleted_error(topic: str) -> ClientError:
 
 
 class BoundedRead:
-    """One iteration up to end offsets. Inside a ``with`` block, the fetcher stops at them.
+    """One iteration up to end offsets.
 
     Args:
         core: the consumer's core.
@@ -154,13 +154,8 @@ class BoundedRead:
                 )
         return list(behind)
 
-    def __enter__(self) -> None:
-        self._core.fetcher.end_of = self._end_of
-
-    def __exit__(self, *exc_info: object) -> None:
-        self._core.fetcher.end_of = None
-
-    def _end_of(self, reader: PartitionReader) -> int:
+    def end_of(self, reader: PartitionReader) -> int:
+        """The offset at which the fetcher must stop."""
         return 0 if self._is_recreated(reader.where.topic) else self.ends.get(reader.where, 0)
 
     def _is_recreated(self, topic: str) -> bool:
@@ -193,8 +188,8 @@ class BoundedRead:
             return self.ends[where]
         return reader.position if reader.start is None else -1
 
-    def on_batch(self) -> None:
-        """Restart the timeout."""
+    def restart_timeout(self) -> None:
+        """Begin the wait for the next batch."""
         self._idle = None
 
     def needs_commits(self) -> bool:

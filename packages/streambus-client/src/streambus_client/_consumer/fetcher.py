@@ -31,7 +31,7 @@ from streambus_client._consumer.partition_reader import PartitionReader
 from streambus_client._consumer.read_replica import ReadReplica
 from streambus_client._network.metadata import NO_NODE, STALE_METADATA_CODES
 from streambus_client._network.operations import OVERDUE_S, connect_timeout_s, response_timeout_s
-from streambus_client._types import Record
+from streambus_client._types import Record, TopicPartition
 from streambus_client.errors import (
     BrokerError,
     ClientError,
@@ -57,7 +57,6 @@ if TYPE_CHECKING:
     from streambus_client._backoff import Backoff
     from streambus_client._network.operations import Session
     from streambus_client._options import ConsumerOptions, Start
-    from streambus_client._types import TopicPartition
 
 REMINDER_S = 60.0
 """How often a missing topic is reported to a caller that reads other topics."""
@@ -150,6 +149,14 @@ class Fetcher(FetchBuffer):
         self.undo = [each for each in self.undo if each[0] is not reader]
         reader.rewind(offset)
         self.changes += 1
+
+    def rewind_to(self, records: list[Record]) -> dict[TopicPartition, int]:
+        """Rewind each partition to the first of these records; return the new positions."""
+        self.end_run()
+        positions = {TopicPartition(*each[:2]): each.offset for each in reversed(records)}
+        for where in positions.keys() & self._readers.keys():
+            self.rewind(self._readers[where], positions[where])
+        return positions
 
     def resume_from(self, other: Fetcher) -> None:
         """Adopt another fetcher's assigned partitions and positions."""

@@ -386,12 +386,13 @@ class GroupCore:
             self.check_loop(with_current=True)
         if not self.has_passed_records and self._in_progress:
             self.has_passed_records = self.has_unfinished()
-        for claim, start, stop in self._in_progress:
-            claim.end_processing(now)
+        while self._in_progress:
+            claim, start, stop = self._in_progress[0]
             if not self.options.manual:
                 self.hazards.check_output()
                 claim.progress.mark_done(start, stop)
-        self._in_progress.clear()
+            claim.end_processing(now)
+            del self._in_progress[0]  # no call in between, at which a signal handler could raise
         self._polled = None
 
     @property
@@ -476,16 +477,15 @@ class GroupCore:
 
     def on_unread(self, positions: dict[TopicPartition, int], now: float) -> None:
         """Undo the delivery of the records from these offsets on, which the fetcher took back."""
-        kept = []
-        for claim, start, stop in self._in_progress:
+        for index, (claim, start, stop) in reversed(list(enumerate(self._in_progress))):
             if claim.where in positions:
                 claim.progress.undo_delivery(positions[claim.where])
                 stop = min(stop, positions[claim.where])
             if start < stop:
-                kept.append(Span(claim, start, stop))
+                self._in_progress[index] = Span(claim, start, stop)
             else:
                 claim.end_processing(now)
-        self._in_progress = kept
+                del self._in_progress[index]  # at once, because an interrupted call is repeated
 
     def recover(self, now: float) -> None:
         """Redeliver the records that an interrupted call had taken."""
@@ -569,9 +569,10 @@ class GroupCore:
         claim.progress.deliver(offsets)
         if not claim.in_progress:
             claim.delivered_from = start
+        span = _new_tuple(Span, (claim, start, stop))
         claim.begin_processing(now)
         self.is_delivering = True
-        self._in_progress.append(_new_tuple(Span, (claim, start, stop)))
+        self._in_progress.append(span)
 
     # --- Workers ----------------------------------------------------------------------------------
 
