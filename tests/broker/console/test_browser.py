@@ -21,6 +21,8 @@ from streambus_client import Admin, Producer
 from tests.broker.conftest import config_for
 from tests.broker.console.chromium import CHROMIUM, FLAGS
 from tests.broker.console.conftest import HOSTILE, LONG_NAME, ConsoleClient
+from tests.broker.console.test_dead_letters import broker_with_letter
+from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -199,6 +201,31 @@ def test_a_topic_is_created_with_the_keyboard_alone(page: Page, tmp_path: Path) 
         expect(page.locator("h1")).to_have_text("made-here")
         expect(page.locator(".empty").first).to_contain_text("The topic is empty")
         page.goto("about:blank")  # else its next refresh may find the broker gone, and log an error
+
+
+def test_a_dead_letter_is_traced_and_replayed_once(browser: Browser, tmp_path: Path) -> None:
+    with broker_with_letter(tmp_path) as broker, browser.new_context() as context:
+        context.add_init_script(path=AXE_FILE_PATH)
+        page = context.new_page()
+        page.goto(ConsoleClient(broker.http_address).url("topic", name="dead"))
+        page.locator("#records tr", has_text="poison").click()
+        expect(page.locator("#record .bad")).to_have_text(f"ValueError: {HOSTILE}")
+        assert violations(page) == []
+        letter_url = page.url
+        page.get_by_role("link", name="orders[1] at offset 0").click()
+        expect(page.locator("#record h2")).to_contain_text("1:0")
+        page.go_back()
+        page.get_by_role("link", name="Replay this record").click()
+        page.get_by_role("button", name="Preview").click()
+        expect(page.locator(".verdict")).to_contain_text("Every consumer of orders")
+        page.get_by_role("button", name="Apply").click()
+        expect(page.locator("h1")).to_have_text("orders")
+        rows = page.locator("#records tr", has_text="poison")
+        wait_until(lambda: page.reload() and rows.count() == 2)  # the commit marker may be late
+        page.goto(letter_url)
+        page.get_by_role("link", name="Replay this record").click()
+        page.get_by_role("button", name="Preview").click()
+        expect(page.get_by_role("alert")).to_contain_text("replayed or discarded before")
 
 
 def test_pages_fit_a_phone_screen(browser: Browser, site: ConsoleClient) -> None:

@@ -1,5 +1,6 @@
 """A dead letter links to its origin, and is replayed once."""
 
+from contextlib import contextmanager
 from itertools import islice
 from urllib.parse import parse_qsl
 
@@ -7,7 +8,7 @@ import pytest
 
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_broker.http.console.dead_letters import origin_of
-from streambus_client import Admin, Consumer, Producer
+from streambus_client import Admin, Consumer, Producer, Record
 from tests.broker.conftest import config_for
 from tests.broker.console.conftest import HOSTILE, ConsoleClient
 from tests.broker.console.test_changes import Browser, command_of
@@ -18,8 +19,8 @@ from tests.support.waiting import wait_until
 LETTER = {"name": "dead", "group": "billing", "partition": "0", "offset": "0"}
 
 
-@pytest.fixture
-def broker(tmp_path):
+@contextmanager
+def broker_with_letter(tmp_path):
     """A broker with one dead letter from a worker."""
 
     def fail(_):
@@ -35,6 +36,12 @@ def broker(tmp_path):
             consumer.run(fail, dead_letters="dead")
         site = ConsoleClient(broker.http_address)
         wait_until(lambda: "poison" in site.get("topic", name="dead").text)
+        yield broker
+
+
+@pytest.fixture
+def broker(tmp_path):
+    with broker_with_letter(tmp_path) as broker:
         yield broker
 
 
@@ -76,7 +83,13 @@ def test_replay_of_anything_else_is_refused(broker):
 
 
 def test_origin_is_that_of_the_last_failure():
-    origin = origin_of(letter_headers() + letter_headers(None, "retries", 3))
-    assert (origin.topic, origin.partition, origin.group) == ("retries", 3, "")
-    assert origin_of(letter_headers(partition="x")) is None
-    assert origin_of([("streambus.topic", None)]) is None
+    def origin(headers):
+        return origin_of(Record("dead", 0, 0, 0, None, b"", tuple(headers)))
+
+    nested = letter_headers() + letter_headers(None, "retries", 3)
+    assert origin(nested) == ("retries", 3, 0, None, "E: e", False)
+    assert origin([*nested, ("streambus.pointer", b"00")]).is_pointer
+    assert origin([*nested, ("streambus.error", b"a\n\xff")]).error == "a \ufffd"
+    assert origin([*nested, ("streambus.offset", b"-1")]) is None
+    assert origin(letter_headers(partition="x")) is None
+    assert origin([("streambus.topic", None)]) is None

@@ -7,7 +7,7 @@ has only the key and those headers, and replay reads the record from its topic.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from xxhash import xxh3_128_digest
 
@@ -20,6 +20,7 @@ if TYPE_CHECKING:
 _TOPIC = "streambus.topic"
 _PARTITION = "streambus.partition"
 _OFFSET = "streambus.offset"
+_ERROR = "streambus.error"
 _GROUP = "streambus.group"
 _TIMESTAMP = "streambus.timestamp"
 _POINTER = "streambus.pointer"
@@ -50,6 +51,7 @@ class DeadLetter(NamedTuple):
         timestamp_ms: The failed record's timestamp; None in letters of older releases.
         content: The failed record, unless the letter is a pointer.
         digest: In a pointer, the `value_digest` of the failed record; otherwise None.
+        error: The type and message of the last exception.
     """
 
     source: TopicPartition
@@ -58,6 +60,27 @@ class DeadLetter(NamedTuple):
     timestamp_ms: int | None
     content: Content
     digest: bytes | None
+    error: str
+
+
+class DeadLetterOrigin(NamedTuple):
+    """What a dead letter's headers say about the failed record. Any producer can write them.
+
+    Attributes:
+        topic: The failed record's topic.
+        partition: The failed record's partition.
+        offset: The failed record's offset.
+        group: The group whose handler failed; None in letters of older releases.
+        error: The type and message of the last exception.
+        is_pointer: Whether the letter omits the value, which was too large.
+    """
+
+    topic: str
+    partition: int
+    offset: int
+    group: str | None
+    error: str
+    is_pointer: bool
 
 
 def letter_forms(record: Record, group: str, attempts: int, error: BaseException) -> list[Content]:
@@ -67,7 +90,7 @@ def letter_forms(record: Record, group: str, attempts: int, error: BaseException
         _PARTITION: str(record.partition),
         _OFFSET: str(record.offset),
         "streambus.attempts": str(attempts),
-        "streambus.error": f"{type(error).__name__}: {error}"[:_ERROR_CHARACTERS_MAX],
+        _ERROR: f"{type(error).__name__}: {error}"[:_ERROR_CHARACTERS_MAX],
         _GROUP: group,
         _TIMESTAMP: str(record.timestamp_ms),
     }
@@ -110,10 +133,20 @@ def parse_letter(record: Record) -> DeadLetter | None:
             timestamp_ms=int(details[_TIMESTAMP]) if _TIMESTAMP in details else None,
             content=Content(record.key, record.value, record.headers[:start]),
             digest=details.get(_POINTER),
+            error=details.get(_ERROR, b"").decode(errors="replace"),
         )
     except (KeyError, ValueError):
         return None
     return letter if 0 <= letter.offset < 2**63 else None
+
+
+def dead_letter_origin(record: Record[Any, Any]) -> DeadLetterOrigin | None:
+    """Return where and why a dead letter's record last failed; None for any other record."""
+    letter = parse_letter(record)
+    if letter is None:
+        return None
+    is_pointer = letter.digest is not None
+    return DeadLetterOrigin(*letter.source, letter.offset, letter.group, letter.error, is_pointer)
 
 
 def replay_forms(original: Content, group: str, timestamp_ms: int | None) -> list[Content]:

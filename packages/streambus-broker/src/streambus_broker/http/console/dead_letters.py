@@ -15,55 +15,21 @@ from streambus_broker.http.console.form_fields import (
 )
 from streambus_broker.http.console.formatting import shell_quote
 from streambus_broker.http.console.render import preview
-from streambus_protocol import NamedTuple
+from streambus_client import DeadLetterOrigin, Record, dead_letter_origin
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Mapping
 
     from streambus_broker.http.console.page_request import PageRequest
 
-_PREFIX = "streambus."
 
-
-class Origin(NamedTuple):
-    """What a dead letter's headers say about the failed record. Any producer can write them.
-
-    Attributes:
-        topic: The failed record's topic.
-        partition: Its partition.
-        offset: Its offset.
-        group: The group whose handler failed; empty in letters of older releases.
-        error: The beginning of the handler's error.
-        is_pointer: Whether the letter omits the value, which was too large.
-    """
-
-    topic: str
-    partition: int
-    offset: int
-    group: str
-    error: str
-    is_pointer: bool
-
-
-def origin_of(headers: Sequence[tuple[str, bytes | None]]) -> Origin | None:
-    """Read a dead letter's headers; None if the record is not a dead letter."""
-    details: dict[str, bytes] = {}
-    for name, value in headers:
-        if name == f"{_PREFIX}topic":  # the failed record may have been a dead letter itself
-            details.clear()
-        if name.startswith(_PREFIX) and value is not None:
-            details[name.removeprefix(_PREFIX)] = value
-    try:
-        return Origin(
-            preview(details["topic"]).text,
-            int(details["partition"]),
-            int(details["offset"]),
-            details.get("group", b"").decode(),
-            preview(details.get("error", b"")).text,
-            "pointer" in details,
-        )
-    except (KeyError, ValueError):
+def origin_of(record: Record) -> DeadLetterOrigin | None:
+    """A dead letter's origin, with texts shortened for display; None for any other record."""
+    origin = dead_letter_origin(record)
+    if origin is None:
         return None
+    topic, error = (preview(each.encode()).text for each in (origin.topic, origin.error))
+    return origin._replace(topic=topic, error=error)
 
 
 async def _replay(page: PageRequest, form: Mapping[str, str], sure: bool) -> Outcome:

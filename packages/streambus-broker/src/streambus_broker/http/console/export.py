@@ -23,7 +23,7 @@ from streambus_broker.http.console.render import as_text
 from streambus_broker.http.console.search import Budget, find
 from streambus_broker.http.console.topic_page import decode_subjects, read_search, resolve_bounds
 from streambus_broker.network.calls import run_in_thread
-from streambus_client import Record, record_as_json
+from streambus_client import record_as_json
 from streambus_protocol import ErrorCode
 
 if TYPE_CHECKING:
@@ -116,10 +116,7 @@ async def _collect_rows(
 def _encode_rows(topic: str, subjects: Sequence[Subject], kind: str) -> list[bytes]:
     if kind == "xlsx":
         return [workbook.encode_row(_cells(each)) for each in subjects]
-    records = (
-        Record(topic, e.partition, e.offset, e.timestamp_ms, e.key, e.value, e.header_pairs)
-        for e in subjects
-    )
+    records = (each.as_record(topic) for each in subjects)
     return [f"{record_as_json(each)}\n".encode() for each in records]
 
 

@@ -16,6 +16,7 @@ from streambus_broker.http.console.query import (
     TimeRange,
     read_number,
 )
+from streambus_client import Record
 from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
@@ -83,6 +84,11 @@ class Subject:
     def header_pairs(self) -> tuple[tuple[str, bytes | None], ...]:
         """The name and value of each header."""
         return tuple(zip(self.headers[::2], self.headers[1::2], strict=True))  # type: ignore[arg-type]  # they alternate
+
+    def as_record(self, topic: str) -> Record:
+        """The record as a consumer of ``topic`` receives it."""
+        position = topic, self.partition, self.offset
+        return Record(*position, self.timestamp_ms, self.key, self.value, self.header_pairs)
 
     def json(self, root: str) -> Any:
         """The key or value parsed as JSON; `_NOT_JSON` if it is not JSON."""

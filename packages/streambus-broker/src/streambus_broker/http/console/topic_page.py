@@ -284,7 +284,7 @@ async def record_context(
         "at": at,
         "problem": "",
         "subject": record,
-        **await run_in_thread(_render_fields, record, form),
+        **await run_in_thread(_render_fields, topic, record, form),
         "schema": value,
         "key_schema": key,
         "named_id": schema_id_of(record.value),
@@ -308,12 +308,12 @@ async def _adjacent_offset(
     return offset
 
 
-def _render_fields(record: Subject, form: DisplayFormat | None) -> Context:
+def _render_fields(topic: str, record: Subject, form: DisplayFormat | None) -> Context:
     """Render a record's key, value and headers."""
     return {
         "key": None if record.key is None else render_value(record.key, None, record.decoded_key),
         "value": None if record.value is None else render_value(record.value, form, record.decoded),
-        "origin": origin_of(record.header_pairs),
+        "origin": origin_of(record.as_record(topic)),
         "headers": [
             (
                 escape_controls(name),
