@@ -58,6 +58,7 @@ class Reader:
         source = self.consumer if self.way == "iterate" else self.batches
         if self.way == "poll":
             records = await maybe_await(self.consumer.poll(timeout=30))
+            assert records, "the last record was lost"
             self.seen += [each.offset for each in records[:]]
         elif isinstance(self.consumer, Consumer):
             assert any(map(self.receive, source)), "the iteration ended early"
