@@ -143,6 +143,7 @@ class World:
 
     async def send(self, count, key=None, due_ms=None, value=b"v"):
         """Write records; ``key`` and ``due_ms`` are functions of a record's number."""
+        link = await self.link(self.leader())
         for first in range(0, count, 1000):
             numbers = range(first, min(count, first + 1000))
             batch = encode_batch(
@@ -152,8 +153,9 @@ class World:
                 base_timestamp_ms=self.now_ms,
             )
             request = ProduceRequest(ACKS_ALL, 30_000, (ProducePartition("jobs", 0, batch),))
-            [result] = (await self.ask(self.leader(), request)).partitions
+            [result] = (await ask(link, request)).partitions
             assert not result.error, result
+        link.close()
 
     async def status(self):
         for _ in range(100):

@@ -115,13 +115,14 @@ async def test_defaults_follow_the_client_that_created_the_group(world):
     async with AsyncProducer(world.cluster.address) as producer:
         with pytest.raises(KeyError):
             async with producer.transaction() as transaction:
-                await transaction.send("jobs", b"aborted")
-                await asyncio.sleep(1)
+                while (await world.status()).end_offset == 1:  # until the buffer is sent
+                    await transaction.send("jobs", b"x" * 400_000)
                 raise KeyError
     await asyncio.sleep(1)
     await world.send(1)
-    assert await native.drain() == [0, 3]
-    assert await kafka.drain() == [1, 3]
+    last = (await world.status()).end_offset - 1
+    assert await native.drain() == [0, last]
+    assert await kafka.drain() == [*range(1, last - 1), last]
 
 
 @simulated()

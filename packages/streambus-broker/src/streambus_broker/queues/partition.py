@@ -125,7 +125,12 @@ class SharePartition:
             self.close(*self._node.storage.record_failure("read", error))
         else:
             self._node.cluster_logger.error(
-                "queue", "a queue failed", group=self.owner.group, error=error, sparse=True
+                "queue",
+                "a queue failed",
+                category="internal",
+                group=self.owner.group,
+                error=error,
+                sparse=True,
             )
             self.close(ErrorCode.INTERNAL, ErrorCode.INTERNAL.advice)
 

@@ -193,7 +193,7 @@ class QueueService:
                 statuses.append(partition.status())
                 settings = partition.state.settings
             else:
-                statuses.append(QueuePartitionStatus(*where, *partition, *_NO_STATUS))
+                statuses.append(QueuePartitionStatus._make((*where, *partition, *_NO_STATUS)))
         texts = {key: format_setting(getattr(settings, key)) for key in QUEUE_SETTINGS if settings}
         return DescribeQueueResponse(tuple(statuses), texts)
 
