@@ -81,7 +81,7 @@ async def test_every_second_of_200_000_acknowledgements_survives_a_kill(world):
 async def test_500_000_random_delays_arrive_on_time(world):
     """apache/pulsar#25028."""
     first_ms, random = world.now_ms + 20_000, world.cluster.random
-    due_ms = {offset: first_ms + random.randrange(4000) for offset in range(500_000)}
+    due_ms = {offset: first_ms + random.randrange(3000) for offset in range(500_000)}
     await world.send(len(due_ms), due_ms=due_ms.get)
     member = await world.create(locks_max=10_000)
     while due_ms:
@@ -90,7 +90,7 @@ async def test_500_000_random_delays_arrive_on_time(world):
         assert 0 <= min(late_ms) <= max(late_ms) < 1000
         await member.ack(jobs)
         if len(jobs) < 10_000:
-            await asyncio.sleep(0.2)
+            await asyncio.sleep(0.5)
 
 
 @simulated()

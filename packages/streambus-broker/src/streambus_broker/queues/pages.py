@@ -69,6 +69,8 @@ class Page:
 
     def run_length(self, index: int, count_max: int) -> int:
         """The number of consecutive offsets from ``index`` on with equal state and failures."""
+        if self.states.find(self.states[index], index + 1, index + 2) < 0:
+            return 1
         bits = self.bitmap >> self.slots[index]
         count = min(count_max, (~bits & bits + 1).bit_length() - 1)
         for column in (self.states, self.failures):
@@ -119,6 +121,7 @@ class PageTable:
         self.counts = [0] * len(_STATES)
         self.by_state: list[dict[int, Page]] = [{} for _ in _STATES]
         self.dirty: dict[int, bool] = {}
+        self._last_found = [0] * len(_STATES)
         self._unfinished: dict[int, Page] = {}  # ``pages`` without leading pages of dead records
         self._due: list[tuple[int, int]] = []  # heap of (earliest due time, base); may be stale
 
@@ -194,11 +197,19 @@ class PageTable:
                     yield page, first, last
 
     def first(self, state: int) -> tuple[Page, int]:
-        """Find a record of a state that has records: the first of the longest-waiting page."""
-        pages = self.by_state[state]
-        while (index := (page := next(iter(pages.values()))).states.find(state)) < 0:
+        """Find a record of a state that has records.
+
+        The search continues in the last result's page and its successor, which often share a batch.
+        Then it takes the page that has waited longest.
+        """
+        pages, base = self.by_state[state], self._last_found[state]
+        while True:
+            page = pages.get(base) or next(iter(pages.values()))
+            if (index := page.states.find(state)) >= 0:
+                self._last_found[state] = page.base
+                return page, index
             del pages[page.base]
-        return page, index
+            base = page.base + PAGE_OFFSETS
 
     def first_unfinished(self) -> int | None:
         """The lowest offset that is not `DEAD`."""
