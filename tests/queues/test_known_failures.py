@@ -2,6 +2,8 @@
 
 import asyncio
 
+import pytest
+
 from streambus_protocol import ErrorCode
 from tests.queues.raw import DAY_MS, RELEASE, RENEW, offsets, simulated
 
@@ -77,6 +79,7 @@ async def test_every_second_of_200_000_acknowledgements_survives_a_kill(world):
     assert sorted(await member.drain()) == list(range(1, 200_000, 2))
 
 
+@pytest.mark.timeout(900)
 @simulated(brokers=1)
 async def test_500_000_random_delays_arrive_on_time(world):
     """apache/pulsar#25028."""

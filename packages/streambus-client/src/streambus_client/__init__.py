@@ -66,7 +66,11 @@ if TYPE_CHECKING:
     from streambus_client._codecs.json import Json
     from streambus_client._codecs.topic import Nullable, Topic
     from streambus_client._frames.api import TopicRows, read_topic, write_topic
-    from streambus_client._group.letter_format import DeadLetterOrigin, dead_letter_origin
+    from streambus_client._group.letter_format import (
+        DeadLetterOrigin,
+        dead_letter_forms,
+        dead_letter_origin,
+    )
     from streambus_client._group.options import ConsumerHealth
     from streambus_client._group.retries import GiveUp, Retry, RetryAfter, current_attempt
     from streambus_client._health.assessment import assess_cluster
@@ -176,6 +180,7 @@ __all__ = [
     "__version__",
     "assess_cluster",
     "current_attempt",
+    "dead_letter_forms",
     "dead_letter_origin",
     "parse_time",
     "partition_for_key",
@@ -206,6 +211,7 @@ _HOMES = {
     "QueuePartitionInfo": "streambus_client._admin.queues",
     "RedriveResult": "streambus_client._admin.queues",
     "DeadLetterOrigin": "streambus_client._group.letter_format",
+    "dead_letter_forms": "streambus_client._group.letter_format",
     "dead_letter_origin": "streambus_client._group.letter_format",
     "ConsumerHealth": "streambus_client._group.options",
     "Admin": "streambus_client._blocking._admin",

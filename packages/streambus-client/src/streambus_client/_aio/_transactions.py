@@ -21,7 +21,7 @@ from streambus_client._group.dead_letters import (
     DeadLetterInput,
     dead_letter_options,
 )
-from streambus_client._group.letter_format import letter_forms
+from streambus_client._group.letter_format import dead_letter_forms
 from streambus_client._group.transaction_input import TransactionInput, check_may_wait
 from streambus_client._producer.transactions import (
     NO_OFFSETS,
@@ -340,7 +340,7 @@ class AsyncDeadLetterProducer(AsyncSendingClient):
             ClientError: the write failed; the record will be redelivered.
         """
         consumer = self._consumer
-        forms = letter_forms(task.record, self._group.options.group, task.failures, error)
+        forms = dead_letter_forms(task.record, self._group.options.group, task.failures, error)
         consume = partial(DeadLetterInput, task=task)
         async with self._transaction_lock:
             while self._group.membership.owns(task.claim):

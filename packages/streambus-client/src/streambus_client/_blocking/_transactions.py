@@ -21,7 +21,7 @@ from streambus_client._group.dead_letters import (
     DeadLetterInput,
     dead_letter_options,
 )
-from streambus_client._group.letter_format import letter_forms
+from streambus_client._group.letter_format import dead_letter_forms
 from streambus_client._group.transaction_input import TransactionInput, check_may_wait
 from streambus_client._producer.transactions import (
     NO_OFFSETS,
@@ -383,7 +383,7 @@ class DeadLetterProducer(SendingClient):
         """
         consumer = self._consumer
         member = consumer._require_member()
-        forms = letter_forms(task.record, member.group.options.group, task.failures, error)
+        forms = dead_letter_forms(task.record, member.group.options.group, task.failures, error)
         consume = partial(DeadLetterInput, task=task)
         with self._transaction_lock:
             while True:

@@ -83,14 +83,20 @@ class DeadLetterOrigin(NamedTuple):
     is_pointer: bool
 
 
-def letter_forms(record: Record, group: str, attempts: int, error: BaseException) -> list[Content]:
-    """The forms of a record's dead letter, to be tried in order until one is small enough."""
+def dead_letter_forms(
+    record: Record, group: str, attempts: int, error: BaseException | str
+) -> list[Content]:
+    """The forms of a record's dead letter, to be tried in order until one is small enough.
+
+    Workers and brokers call this. Each form has ``key``, ``value``, ``headers`` and ``codec``.
+    """
+    reason = error if isinstance(error, str) else f"{type(error).__name__}: {error}"
     texts = {
         _TOPIC: record.topic,
         _PARTITION: str(record.partition),
         _OFFSET: str(record.offset),
         "streambus.attempts": str(attempts),
-        _ERROR: f"{type(error).__name__}: {error}"[:_ERROR_CHARACTERS_MAX],
+        _ERROR: reason[:_ERROR_CHARACTERS_MAX],
         _GROUP: group,
         _TIMESTAMP: str(record.timestamp_ms),
     }
