@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import json
 import os
+import re
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
+import confluent_kafka
 import pytest
 
 from streambus_broker.security.authority import write_files
@@ -15,8 +17,16 @@ from streambus_client.errors import ClientError, NotAllowedError
 from streambus_operator.access import files_of, secret_of
 from streambus_operator.resources import CLUSTER, GRANT, GROUP, TOPIC, USER, VERSION, plural
 from tests.cluster import background_load
-from tests.deploy.kubernetes.control_plane import CORE, NAMESPACE, ControlPlane, eventually
+from tests.deploy.kubernetes.control_plane import (
+    CORE,
+    NAMESPACE,
+    WAIT_S_MAX,
+    ControlPlane,
+    eventually,
+)
 from tests.deploy.kubernetes.nodes import CLAIMS, MISSING_IMAGE, VOLUMES, Nodes
+from tests.repository.conftest import ROOT
+from tests.repository.test_deploy import CONTAINER
 from tests.support.guides import commands
 
 if TYPE_CHECKING:
@@ -147,14 +157,72 @@ def test_the_operator_passes_its_liveness_probe(site: Site) -> None:
     eventually(lambda: site.operator.probe("livenessProbe"), "the probe")
 
 
+def test_the_images_health_check_passes_with_tls(site: Site) -> None:
+    (check,) = re.findall(r"^HEALTHCHECK .*? CMD (.*)$", CONTAINER, re.MULTILINE)
+    pod = site.container("bus-0")
+    eventually(lambda: pod.execute(["sh", "-c", check]).wait() == 0, "the health check")
+
+
+@pytest.fixture(scope="module")
+def pod_services(site: Site) -> None:
+    """The guide's Service ``kafka-ORDINAL`` for each pod."""
+    guide = (ROOT / "docs/operations/kubernetes.md").read_text(encoding="utf-8")
+    (block,) = (each for each in guide.split("```") if "type: LoadBalancer" in each)
+    service = block.removeprefix("yaml\n").replace("streambus-0", "bus-0")
+    for ordinal in range(3):
+        site.plane.run(f"echo '{service.replace('-0', f'-{ordinal}')}' | kubectl apply -f -")
+
+
+@pytest.mark.usefixtures("pod_services")
+@pytest.mark.parametrize(
+    ("advertise", "host"),
+    [("kafka-{ordinal}:9094", "kafka-{}"), (None, "bus-{}.bus-brokers.default.svc")],
+    ids=["advertised", "pod DNS"],
+)
+def test_a_kafka_client_reaches_each_pod_with_a_users_secret(
+    site: Site, admin: Admin, advertise: str | None, host: str
+) -> None:
+    site.change(kafka=True, kafkaAdvertise=advertise)
+    site.reaches("Ready")
+    admin.create_topic("spread", partitions=3, replication_factor=1)
+    admin.reassign({TopicPartition("spread", index): [index + 1] for index in range(3)})
+    eventually(
+        lambda: [each.leader for each in admin.describe_topic("spread").partitions] == [1, 2, 3],
+        "one partition on each pod",
+    )
+    secret = files_of(site.plane.call("GET", f"{CORE}/secrets/owner-streambus"))
+    config = {
+        "bootstrap.servers": "bus:9094",
+        "security.protocol": "SASL_SSL",
+        "ssl.ca.pem": secret["ca.crt"].decode(),
+        "sasl.mechanism": "SCRAM-SHA-512",
+        "sasl.username": secret["username"].decode(),
+        "sasl.password": secret["password"].decode(),
+    }
+    with confluent_kafka.Producer(config | {"enable.idempotence": True}) as producer:
+        for partition in range(3):
+            producer.produce("spread", b"%d" % partition, partition=partition)
+        assert producer.flush(WAIT_S_MAX) == 0
+        brokers = producer.list_topics(timeout=WAIT_S_MAX).brokers
+    assert {node_id: (each.host, each.port) for node_id, each in brokers.items()} == {
+        ordinal + 1: (host.format(ordinal), 9094) for ordinal in range(3)
+    }
+    group = {"group.id": host.format(0), "auto.offset.reset": "earliest"}
+    with confluent_kafka.Consumer(config | group) as consumer:
+        consumer.subscribe(["spread"])
+        assert {each.value() for each in consumer.consume(3, WAIT_S_MAX)} == {b"0", b"1", b"2"}
+    admin.delete_topic("spread")
+
+
 def test_a_topic_is_deleted_only_by_its_policy(site: Site, admin: Admin) -> None:
+    before = {each.name for each in admin.list_topics()}
     site.create(TOPIC, "kept")
     site.create(TOPIC, "gone", deletionPolicy="Delete")
     site.create(TOPIC, "rival", name="orders", deletionPolicy="Delete")
     for name, state in (("kept", "Ready"), ("gone", "Ready"), ("rival", "Blocked")):
         site.reaches(state, TOPIC, name)
         site.delete(TOPIC, name)
-    assert {each.name for each in admin.list_topics()} == {"kept", "orders", background_load.TOPIC}
+    assert {each.name for each in admin.list_topics()} == before | {"kept", "orders"}
 
 
 def test_a_user_follows_its_secret_and_its_grants(site: Site, admin: Admin) -> None:
