@@ -1,5 +1,6 @@
 """A short slice of `simulate cluster --combined`, and a seeded bug for each of its checks."""
 
+import time
 from collections import Counter
 
 import pytest
@@ -17,8 +18,11 @@ def test_every_run_variant_passes():
     assert work["faults held"] == 2
 
 
-def test_a_seed_repeats_exactly():
-    assert CombinedScenario(4, 1.0).run() == CombinedScenario(4, 1.0).run()
+def test_a_seed_repeats_exactly(monkeypatch):
+    first, clock = CombinedScenario(4, 1.0).run(), time.monotonic
+    with monkeypatch.context() as patch:
+        patch.setattr(time, "monotonic", lambda: 1000 * clock())  # as on a much slower machine
+        assert CombinedScenario(4, 1.0).run() == first
 
 
 @pytest.mark.parametrize("message", FREQUENT, ids=lambda message: FREQUENT[message].name)

@@ -177,12 +177,12 @@ class Broker(BrokerAliases):
         self.address = ""
         self.http_address: str | None = None
         self.kafka_address: str | None = None
-        self.lag = LoopLag()
         self.failure: Exception | None = None
         self.failed = asyncio.Event()
         self.serving = False
-        self.started_s = 0.0
+        self.started_s = self._started_steady_s = 0.0
         self._environment = doors or Environment(steady_s=steady_clock_s)
+        self.lag = LoopLag(self._environment.steady_s or time.monotonic)
         self._directory = DataDirectory(config, self._environment)
         self._sink = LogSink(log_stream, self._environment.clock_ms)
         self._logger = self.logger("broker")
@@ -239,6 +239,7 @@ class Broker(BrokerAliases):
             await self._create_components(server)
         stack.callback(self.schemas.close)
         self.started_s = time.monotonic()
+        self._started_steady_s = self.node.steady_s()
         self.address = await server.listen()
         stack.callback(server.stop_listening)
         listener = None
@@ -617,7 +618,7 @@ class Broker(BrokerAliases):
         error = node.storage.error or self.data_tree.background_error
         return evaluate_health(
             HealthInputs(
-                uptime_ms=int((time.monotonic() - self.started_s) * 1000),
+                uptime_ms=int((node.steady_s() - self._started_steady_s) * 1000),
                 serving=self.serving,
                 closing=node.closing,
                 storage_error=None if error is None else str(error),

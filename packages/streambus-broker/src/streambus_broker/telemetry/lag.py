@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
@@ -26,16 +25,17 @@ class LoopLag:
         recent_max_s: The maximum lag of the last ten to twenty seconds.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, steady_s: Callable[[], float]) -> None:
+        self._steady_s = steady_s
         self.ticks = 0
         self.total_s = 0.0
         self.recent_max_s = 0.0
         self._window_max_s = 0.0
-        self._last_tick_s = time.monotonic()
+        self._last_tick_s = self._steady_s()
 
     def since_tick_s(self) -> float:
         """Seconds since the timer last fired; callable from any thread."""
-        return time.monotonic() - self._last_tick_s
+        return self._steady_s() - self._last_tick_s
 
     async def watch(
         self, received_bytes: Callable[[], int], each_second: Callable[[], None]
@@ -55,7 +55,7 @@ class LoopLag:
             await asyncio.sleep(interval_s)
             now_s = loop.time()
             lag_s = max(0.0, now_s - due_s)
-            self._last_tick_s = time.monotonic()
+            self._last_tick_s = self._steady_s()
             self.ticks += 1
             self.total_s += lag_s
             self._window_max_s = max(self._window_max_s, lag_s)
