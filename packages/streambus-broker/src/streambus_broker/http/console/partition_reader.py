@@ -10,7 +10,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Self, TypeAlias, TypeVar
 
 from streambus_broker.errors import RefusedError
-from streambus_broker.network.peers import PeerConnection, PeerError, connect
+from streambus_broker.http.peer_pool import PeerPool
+from streambus_broker.network.peers import PeerError
 from streambus_broker.schemas.permissions import Permissions
 from streambus_protocol import (
     EARLIEST,
@@ -97,8 +98,7 @@ class PartitionReader:
         self._node = broker.node
         self._schemas = broker.schemas
         self._connection = connection
-        self._peers: dict[int, asyncio.Task[PeerConnection]] = {}
-        self._retry_at_s: dict[int, float] = {}  # when to retry a failed connection
+        self._peers = PeerPool(broker.node, _RETRY_S)
 
     async def __aenter__(self) -> Self:
         return self
@@ -109,11 +109,7 @@ class PartitionReader:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        for task in self._peers.values():
-            task.cancel()
-        for link in await asyncio.gather(*self._peers.values(), return_exceptions=True):
-            if isinstance(link, PeerConnection):
-                link.close()
+        await self._peers.close()
 
     # --- other brokers ---------------------------------------------------------------------------
 
@@ -127,7 +123,7 @@ class PartitionReader:
         """
         began_s = self._node.loop.time()
         try:
-            link = await asyncio.shield(self._link(broker_id))
+            link = await self._peers.get(broker_id)
             return await link.request(request, response, _TIMEOUT_S)
         except PeerError as error:
             if error.code == ErrorCode.INTERNAL:  # no response, so the wait caused no load
@@ -147,36 +143,6 @@ class PartitionReader:
         """
         return await self._connection.delegate(
             request, partial(self.request_as_broker, broker_id, request, response)
-        )
-
-    def _link(self, broker_id: int) -> asyncio.Task[PeerConnection]:
-        """Return the connection to a broker, reconnecting if it was lost."""
-        known, now_s = self._peers.get(broker_id), self._node.loop.time()
-        if known is not None and known.done():
-            has_failed = known.cancelled() or known.exception() is not None
-            if (
-                now_s >= self._retry_at_s[broker_id]
-                if has_failed
-                else known.result().closed.is_set()
-            ):
-                known = None
-        if known is None:
-            known = self._peers[broker_id] = asyncio.create_task(self._connect(broker_id))
-            self._retry_at_s[broker_id] = now_s + _RETRY_S
-        return known
-
-    async def _connect(self, broker_id: int) -> PeerConnection:
-        node = self._node
-        record = node.state.brokers.get(broker_id)
-        if record is None or record.fenced:
-            raise PeerError(f"broker {broker_id} is offline")
-        return await connect(
-            record.host,
-            record.port,
-            cluster_id=node.state.cluster.cluster_id,
-            expect=broker_id,
-            timeout_s=_TIMEOUT_S,
-            credentials=node.server.credentials,
         )
 
     # --- partitions ------------------------------------------------------------------------------
