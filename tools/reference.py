@@ -14,6 +14,7 @@ MODULES = (
     "streambus_client.inputs.paths",
     "streambus_client.inputs.pem",
     "streambus_client.inputs.quantities",
+    "streambus_client.inputs.records",
     "streambus_client.inputs.text",
     "streambus_client.inputs.times",
     "streambus_broker",

@@ -28,6 +28,7 @@ APPLICATIONS = ["streambus_broker", "streambus_migrate"]
 METRIC_PAGES = ["/metrics", "/metrics/detail", "/metrics/kafka"]
 ROUTES = [
     *METRIC_PAGES,
+    *["/v1/openapi.json", "/v1/topics/t/records"],
     *["/", "/console/", "/health", "/health/live", "/health/ready", "/health/started"],
     *["/subjects", "/subjects/t-value/versions", "/subjects/t-value/versions/1", "/schemas"],
     *[
@@ -187,6 +188,7 @@ def broker():
         address, http = (f"127.0.0.1:{each.getsockname()[1]}" for each in (a, b))
     command = [str(Path(sys.executable).with_name("streambus")), "serve", "--data-dir", "data"]
     command += ["--listen", address, "--http", http, "--voters", f"1@{address}", "--node-id", "1"]
+    command += ["--http-api"] if "http_api" in settings()["broker"] else []
     with subprocess.Popen(command, stdout=sys.stderr) as process:
         try:
             deadline = time.monotonic() + WAIT_S_MAX

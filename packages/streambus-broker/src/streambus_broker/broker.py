@@ -31,6 +31,7 @@ from streambus_broker.coordinators.txn.markers import MarkerSender
 from streambus_broker.data_directory import DataDirectory
 from streambus_broker.environment import Environment, steady_clock_s
 from streambus_broker.errors import DataDirectoryError, RefusedError, StoredStateError
+from streambus_broker.http.api_counters import ApiCounters
 from streambus_broker.http.history import History
 from streambus_broker.jobs import Jobs
 from streambus_broker.liveness.control import ControllerService
@@ -134,6 +135,7 @@ class Broker(BrokerAliases):
         status: Supplies this broker's part of the cluster health report.
         jobs: The background work.
         history: Samples of the broker's recent activity; present only if HTTP is enabled.
+        http_counters: The activity of the HTTP API for records.
         failed: Set when the broker cannot continue and must be stopped.
         failure: The error that set `failed`, or None.
 
@@ -177,6 +179,7 @@ class Broker(BrokerAliases):
         self.address = ""
         self.http_address: str | None = None
         self.kafka_address: str | None = None
+        self.http_counters = ApiCounters()
         self.failure: Exception | None = None
         self.failed = asyncio.Event()
         self.serving = False
@@ -495,6 +498,7 @@ class Broker(BrokerAliases):
         with anyio.move_on_after(self.config.shutdown_timeout_ms / 1000):
             # Do not wait for followers' long polls: new ones would keep coming.
             await _poll_until(lambda: server.pending <= node.fetch_sessions.waiting_count)
+            await _poll_until(lambda: not self.http_counters.pending_writes)
             server.close_connections()
             await _poll_until(lambda: not server.connections)
             if not self.failed.is_set():

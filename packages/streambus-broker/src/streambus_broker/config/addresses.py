@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ipaddress
+import re
 
 OFF = "off"
 
@@ -93,4 +94,18 @@ def check_voters(text: str) -> str:
             parse_voters(text)
     except ValueError as problem:
         return str(problem)
+    return ""
+
+
+def parse_origins(text: str) -> list[str]:
+    """Split a list of web origins, and spell each as a browser's ``Origin`` header does."""
+    origins = (each.removesuffix("/") for each in text.lower().replace(",", " ").split())
+    return [each.removesuffix(":443" if each.startswith("https:") else ":80") for each in origins]
+
+
+def check_origins(text: str) -> str:
+    """Return the problem with a list of web origins; empty if it is valid."""
+    for origin in parse_origins(text):
+        if not re.fullmatch(r"https?://([a-z0-9._-]+|\[[0-9a-f:]+\])(:[0-9]{1,5})?", origin):
+            return f"has {origin!r}, which is not http(s)://HOST[:PORT] without a path or wildcard"
     return ""

@@ -9,6 +9,7 @@ from streambus_broker.config.addresses import (
     OFF,
     check_address,
     check_optional_address,
+    check_origins,
     check_voters,
     is_loopback,
     parse_voters,
@@ -146,6 +147,18 @@ class BrokerConfig(ConfigAliases):
         DefaultString("127.0.0.1:9192"),
         "HOST:PORT for health and metrics, or 'off'; port 0 picks a free port",
         check=check_optional_address,
+    )
+    http_api: bool = setting(
+        False, "serve the API that writes, reads and follows records, under /v1 on the HTTP port"
+    )
+    http_api_origins: str = setting(
+        "",
+        "origins of the web pages that may use the HTTP API, as "
+        "https://app.example.com,http://localhost:3000",
+        check=check_origins,
+    )
+    http_api_streams_max: int = setting(
+        256, "maximum open event streams of the HTTP API", minimum=1, maximum=10_000
     )
     console_name: str = setting(
         "",

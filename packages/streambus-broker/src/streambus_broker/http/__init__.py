@@ -1,1 +1,1 @@
-"""The HTTP port: health, metrics, the console and the schema registry."""
+"""The HTTP port: health, metrics, the console, the schema registry and the API for records."""

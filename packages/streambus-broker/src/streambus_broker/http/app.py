@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+from importlib import import_module
 from ipaddress import ip_address
 from typing import TYPE_CHECKING, Any
 
@@ -16,7 +17,8 @@ import anyio
 import uvicorn
 from starlette.applications import Starlette
 from starlette.requests import ClientDisconnect
-from starlette.responses import Response
+from starlette.responses import JSONResponse, Response
+from starlette.routing import Route
 
 from streambus_broker.config.addresses import split_address
 from streambus_broker.http.auth import make_auth_protocol
@@ -38,10 +40,17 @@ if TYPE_CHECKING:
     from starlette.requests import Request
     from starlette.types import ASGIApp
 
+    from streambus_broker.http.api.app import RecordsApi
     from streambus_broker.http.view import BrokerView, Mount
 
 
 _TICK_S = 1.0
+_CONNECTIONS_MAX = 100
+"""The limit on connections, to which the limit on the API's event streams is added."""
+_API_IS_OFF = {
+    "error": "UNSUPPORTED_API",
+    "message": "the HTTP API is off; start the broker with http_api = true (--http-api)",
+}
 
 
 class _Server(uvicorn.Server):
@@ -83,16 +92,32 @@ def _on_disconnect(request: Request, error: Exception) -> Response:
     return Response(status_code=400)
 
 
+async def _load_api(broker: BrokerView) -> RecordsApi | None:
+    """Import and create the API for records, if it is enabled."""
+    if not broker.node.config.http_api:
+        return None
+    module = await anyio.to_thread.run_sync(import_module, "streambus_broker.http.api.app")
+    api: RecordsApi = module.RecordsApi(broker)
+    return api
+
+
 async def serve_http(broker: BrokerView, listener: socket.socket) -> None:
     """Serve until cancelled."""
     credentials, audit = broker.node.server.credentials, broker.node.server.audit
+    api = await _load_api(broker)
+    api_route = Route("/v1/{path:path}", api or JSONResponse(_API_IS_OFF, 404))
+
+    def check_origin(inner: ASGIApp) -> ASGIApp:
+        return api.check_origin(inner) if api else inner
+
     app: ASGIApp = Starlette(
-        routes=[route for mount in MOUNTS for route in mount(broker)],
+        routes=[api_route, *(route for mount in MOUNTS for route in mount(broker))],
         exception_handlers={ClientDisconnect: _on_disconnect},
     )
     app = SchemaRegistryMiddleware(app, broker)
     if allows_anonymous(broker):
         credentials = None  # a cluster that is migrating to TLS secures this port last
+        app = check_origin(app)
         if ip_address(listener.getsockname()[0]).is_loopback:
             app = HostCheck(app, split_address(broker.node.config.advertise or "localhost:0")[:1])
     config = uvicorn.Config(
@@ -103,8 +128,9 @@ async def serve_http(broker: BrokerView, listener: socket.socket) -> None:
         ws="none",
         http=HttpProtocol
         if credentials is None
-        else make_auth_protocol(credentials, broker.node.state, audit, broker.logins),
-        limit_concurrency=100,
+        else make_auth_protocol(credentials, broker.node.state, audit, broker.logins, check_origin),
+        limit_concurrency=_CONNECTIONS_MAX
+        + (broker.node.config.http_api_streams_max if api else 0),
         timeout_keep_alive=5,
         server_header=False,
         proxy_headers=False,  # any local caller could choose its address in the audit log
@@ -133,4 +159,6 @@ async def serve_http(broker: BrokerView, listener: socket.socket) -> None:
             for connection in list(server.server_state.connections):
                 connection.transport.abort()  # a TLS shutdown could wait forever for the client
             await asyncio.sleep(0)
+            if api:
+                await api.close()
         logger.removeHandler(handler)

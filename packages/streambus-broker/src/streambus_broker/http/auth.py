@@ -17,6 +17,7 @@ from streambus_broker.http.protocol import PROBE_PATHS, HttpProtocol
 
 if TYPE_CHECKING:
     import asyncio
+    from collections.abc import Callable
 
     from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
@@ -28,7 +29,18 @@ if TYPE_CHECKING:
     from streambus_broker.security.principal import Principal
 
 SELF_AUTHORIZING = frozenset(
-    {"", "compatibility", "config", "console", "contexts", "decode", "mode", "schemas", "subjects"}
+    {
+        "",
+        "compatibility",
+        "config",
+        "console",
+        "contexts",
+        "decode",
+        "mode",
+        "schemas",
+        "subjects",
+        "v1",
+    }
 )
 """Paths with these prefixes check permissions themselves: ``scope["state"]["caller"]`` names the
 caller."""
@@ -143,9 +155,13 @@ class AuthMiddleware:
 
 
 def make_auth_protocol(
-    credentials: Credentials, state: ClusterState, audit: AuditLog | None, logins: Authenticator
+    credentials: Credentials,
+    state: ClusterState,
+    audit: AuditLog | None,
+    logins: Authenticator,
+    outer: Callable[[ASGIApp], ASGIApp],
 ) -> type[HttpProtocol]:
-    """Create a protocol class that wraps each connection in `AuthMiddleware`."""
+    """Create a protocol class that wraps each connection in `AuthMiddleware`, then in ``outer``."""
 
     class Gated(HttpProtocol):
         """HTTP/1.1 with access control."""
@@ -153,8 +169,7 @@ def make_auth_protocol(
         def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]  # as uvicorn's
             """Install the middleware for this connection."""
             super().connection_made(transport)
-            self.app = cast(
-                "ASGIApp", AuthMiddleware(self.app, credentials, state, transport, audit, logins)
-            )
+            app = cast("ASGIApp", self.app)
+            self.app = outer(AuthMiddleware(app, credentials, state, transport, audit, logins))
 
     return Gated

@@ -44,6 +44,7 @@ class HttpProtocol(BoundedProtocol):
         """Evict an idle or stalled connection if the port is full."""
         super().connection_made(transport)
         self._opened_s = self.loop.time()
+        self.app_state = {**self.app_state, "abort": transport.abort}  # ASGI has no such message
         limit, self.limit_concurrency = self.limit_concurrency, None  # uvicorn would reject probes
         if limit is None or len(self.connections) < limit:
             return

@@ -15,6 +15,7 @@ if TYPE_CHECKING:
     from streambus_broker.backup.coordinator import BackupCoordinator
     from streambus_broker.coordinators.end_offsets import LagTracker
     from streambus_broker.coordinators.service import CoordinatorService
+    from streambus_broker.http.api_counters import ApiCounters
     from streambus_broker.http.history import History
     from streambus_broker.jobs import Jobs
     from streambus_broker.liveness.control import ControllerService
@@ -54,6 +55,7 @@ class BrokerView(Protocol):
         scrubber: Looks for damage on the disk.
         lag: The event loop's delay.
         history: The broker's activity in the last ten minutes.
+        http_counters: The activity of the HTTP API for records.
     """
 
     node: Node
@@ -72,6 +74,7 @@ class BrokerView(Protocol):
     scrubber: Scrubber | None
     lag: LoopLag
     history: History
+    http_counters: ApiCounters
 
     @property
     def api_stats(self) -> Mapping[str, ApiStats]:

@@ -4,10 +4,7 @@ from __future__ import annotations
 
 import base64
 import binascii
-from typing import TYPE_CHECKING, Any, NamedTuple
-
-if TYPE_CHECKING:
-    from streambus_client._types import Headers
+from typing import Any, NamedTuple
 
 _NAMES = frozenset({"topic", "partition", "offset", "timestamp_ms", "key", "value", "headers"})
 
@@ -17,7 +14,7 @@ class ParsedRecord(NamedTuple):
 
     key: bytes | None
     value: bytes | None
-    headers: Headers
+    headers: list[tuple[str, bytes | None]]
     timestamp_ms: int | None
     partition: int | None
 

@@ -68,6 +68,7 @@ class _SummaryCollector:
         yield from _requests(self._broker)
         yield from _network(self._broker)
         yield from _records(self._broker)
+        yield from _http_api(self._broker)
         yield from _storage(self._broker)
         yield from _broker(self._broker)
         yield from transaction_metrics(self._broker)
@@ -260,6 +261,16 @@ def _buckets(stats: ApiStats) -> list[tuple[str, float]]:
         rows.append((f"{2**bit / 1e9:g}", cumulated))
     rows.append(("+Inf", sum(stats.buckets)))
     return rows
+
+
+def _http_api(broker: BrokerView) -> Iterator[Metric]:
+    counters = broker.http_counters
+    yield _labelled(
+        "http_api_responses", "Responses of the HTTP API.", "status", counters.responses
+    )
+    records = {"in": counters.records_in, "out": counters.records_out}
+    yield _labelled("http_api_records", "Records written and read over HTTP.", "direction", records)
+    yield _gauge("http_api_streams", "Open event streams of the HTTP API.", counters.streams)
 
 
 def _network(broker: BrokerView) -> Iterator[Metric]:

@@ -1,0 +1,190 @@
+"""The API's routes, and its limits on request bodies and streams."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import re
+from contextlib import closing
+from typing import TYPE_CHECKING
+
+import anyio
+from starlette.datastructures import Headers
+from starlette.requests import Request
+from starlette.responses import Response
+
+from streambus_broker.config.addresses import parse_origins
+from streambus_broker.errors import RefusedError
+from streambus_broker.http.api.batches import BINARY, JSON, JSON_LINES
+from streambus_broker.http.api.following import MEDIA_TYPE, EventStream, problem_event
+from streambus_broker.http.api.gateway import RETRY_S, Gateway
+from streambus_broker.http.api.openapi import DOCUMENT
+from streambus_broker.http.api.origins import OriginCheck
+from streambus_broker.http.api.parameters import FOLLOW, READ, WRITE, parse_query
+from streambus_broker.http.api.problems import (
+    TEMPORARY_STATUSES,
+    InvalidRequestError,
+    describe,
+    status_of,
+)
+from streambus_broker.http.api.reading import open_cursor, read_page
+from streambus_broker.http.api.writing import Write
+from streambus_broker.http.peer_pool import PeerPool
+from streambus_protocol import ErrorCode, ProtocolError
+
+if TYPE_CHECKING:
+    from starlette.types import ASGIApp, Receive, Scope, Send
+
+    from streambus_broker.http.view import BrokerView
+
+_JSON_BYTES_MAX = 4 * 1024 * 1024
+"""The size limit of a JSON body, whose parsed form can take 30 times as much memory."""
+_TOPIC_PATH = re.compile(r"/v1/topics/([^/]+)/(records|events)")
+_HEADERS = {"Cache-Control": "no-store", "X-Content-Type-Options": "nosniff"}
+_STREAM_HEADERS = {**_HEADERS, "Content-Type": MEDIA_TYPE, "X-Accel-Buffering": "no"}
+
+
+class RecordsApi:
+    """The ASGI application for the paths under ``/v1``."""
+
+    def __init__(self, broker: BrokerView) -> None:
+        self._broker = broker
+        self._config = broker.node.config
+        self._counters = broker.http_counters
+        self._peers = PeerPool(broker.node, RETRY_S)
+        self._requests: set[anyio.CancelScope] = set()
+        self._body_bytes = 0  # of all POST requests in progress
+
+    def check_origin(self, app: ASGIApp) -> ASGIApp:
+        """Wrap the port's application in the API's rules for browsers."""
+        return OriginCheck(app, parse_origins(self._config.http_api_origins), self._counters)
+
+    async def close(self) -> None:
+        """End the remaining requests, after their connections were closed."""
+        while self._requests:
+            for each in self._requests:
+                each.cancel()
+            await asyncio.sleep(0)
+        await self._peers.close()
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Serve one request."""
+        request = Request(scope, receive)
+        with anyio.CancelScope() as cancel_scope:
+            self._requests.add(cancel_scope)
+            try:
+                response = await self._route(request, send)
+            except (RefusedError, ProtocolError) as error:
+                response = _json_response(status_of(error), describe(error))
+            finally:
+                self._requests.discard(cancel_scope)
+            if response is not None:
+                await response(scope, receive, send)
+
+    async def _route(self, request: Request, send: Send) -> Response | None:
+        """Return the response; None if it was streamed."""
+        path = request.scope["path"]
+        found = _TOPIC_PATH.fullmatch(path)
+        if found is None and path != "/v1/openapi.json":
+            raise RefusedError(ErrorCode.UNSUPPORTED_API, "unknown path; see /v1/openapi.json")
+        methods = ("GET", "POST") if found and found[2] == "records" else ("GET",)
+        if request.method not in methods:
+            error = InvalidRequestError(f"use {' or '.join(methods)}")
+            return _json_response(405, describe(error), Allow=", ".join(methods))
+        if found is None:
+            return _json_response(200, DOCUMENT)
+        schemas = WRITE if request.method == "POST" else READ if found[2] == "records" else FOLLOW
+        query = parse_query(request.scope["query_string"], schemas, self._broker.node.clock_ms())
+        gateway = Gateway(self._broker, self._peers, request, found[1], query)
+        if schemas is WRITE:
+            return await self._write(gateway, request)
+        if schemas is READ:
+            return Response(await read_page(gateway), 200, _HEADERS, JSON)
+        query["cursor"] = request.headers.get("last-event-id") or query["cursor"]
+        try:
+            await self._follow(gateway, request, send)
+        except RefusedError as refusal:
+            # EventSource gives up after any status but 200, and reconnects after a stream's end.
+            is_temporary = status_of(refusal) in TEMPORARY_STATUSES
+            if is_temporary and MEDIA_TYPE in request.headers.get("accept", ""):
+                return Response(problem_event(refusal), 200, _STREAM_HEADERS)
+            raise
+        return None
+
+    async def _write(self, gateway: Gateway, request: Request) -> Response:
+        write, config = Write(gateway), self._config
+        media_type = _media_type(request.headers)
+        bytes_max = config.request_bytes_max
+        if media_type != BINARY:
+            bytes_max = min(bytes_max, _JSON_BYTES_MAX)
+        _check_size(int(request.headers.get("content-length", 0)), bytes_max)
+        body = bytearray()
+        try:
+            with anyio.move_on_after(config.frame_timeout_ms / 1000) as deadline:
+                async for chunk in request.stream():
+                    body += chunk
+                    self._body_bytes += len(chunk)
+                    _check_size(len(body), bytes_max)
+                    if self._body_bytes > max(config.queued_bytes_max, len(body)):
+                        detail = "the requests in progress exceed queued_bytes_max; try again"
+                        raise RefusedError(ErrorCode.TOO_BUSY, detail)
+            if deadline.cancelled_caught:
+                raise InvalidRequestError("the body did not arrive within frame_timeout_ms", 408)
+            return _json_response(*await write.run(bytes(body), media_type))
+        finally:
+            self._body_bytes -= len(body)
+
+    async def _follow(self, gateway: Gateway, request: Request, send: Send) -> None:
+        if self._counters.streams >= self._config.http_api_streams_max:
+            raise RefusedError(ErrorCode.TOO_BUSY, "this broker has reached http_api_streams_max")
+        self._counters.streams += 1
+        try:
+            with closing(EventStream(gateway, await open_cursor(gateway, "latest"))) as stream:
+                await stream.open()
+                await _send_events(stream, request, send, self._config.idle_timeout_ms / 1000)
+        finally:
+            self._counters.streams -= 1
+
+
+async def _send_events(stream: EventStream, request: Request, send: Send, stall_s: float) -> None:
+    """Run a stream until it ends, or until its client leaves or reads nothing for ``stall_s``."""
+
+    async def emit(data: bytes) -> None:
+        timer = asyncio.get_running_loop().call_later(stall_s, request.scope["state"]["abort"])
+        try:
+            await send({"type": "http.response.body", "body": data, "more_body": bool(data)})
+        finally:
+            timer.cancel()
+
+    async def respond() -> None:
+        headers = Headers(_STREAM_HEADERS).raw
+        await send({"type": "http.response.start", "status": 200, "headers": headers})
+        await stream.run(emit)
+        await emit(b"")
+
+    async with anyio.create_task_group() as group:
+        group.start_soon(respond)
+        while (await request.receive())["type"] != "http.disconnect":  # or the response is complete
+            pass
+        group.cancel_scope.cancel()
+
+
+def _media_type(headers: Headers) -> str:
+    """The type of a POST's body. None of the accepted types can come from an HTML form."""
+    media_type = headers.get("content-type", "").partition(";")[0].strip().lower()
+    if media_type not in (JSON, JSON_LINES, BINARY):
+        raise InvalidRequestError(f"set Content-Type to {JSON}, {JSON_LINES} or {BINARY}", 415)
+    if headers.get("content-encoding", "identity").lower() != "identity":
+        raise InvalidRequestError("send the body without a Content-Encoding", 415)
+    return media_type
+
+
+def _check_size(size_bytes: int, bytes_max: int) -> None:
+    if size_bytes > bytes_max:
+        raise RefusedError(ErrorCode.FRAME_TOO_LARGE, f"the body has more than {bytes_max:,} bytes")
+
+
+def _json_response(status: int, document: object, **headers: str) -> Response:
+    if status in TEMPORARY_STATUSES:
+        headers["Retry-After"] = "1"
+    return Response(json.dumps(document, separators=(",", ":")), status, _HEADERS | headers, JSON)

@@ -1,0 +1,153 @@
+"""Follows a topic as server-sent events.
+
+Rules:
+
+- Each leader has at most one fetch, and the next begins only when the last is sent to the client.
+  So a slow reader holds one response per leader, one decoded batch and one chunk of events.
+- An event's id is the cursor just past its record, so a reconnect neither skips nor repeats.
+- An unavailable partition is retried, and does not stop the others.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from functools import partial
+from typing import TYPE_CHECKING
+
+from streambus_broker.errors import RefusedError
+from streambus_broker.http.api.gateway import RETRY_S
+from streambus_broker.http.api.problems import describe
+from streambus_broker.http.api.reading import fetch_error, fetch_request, read_permission
+from streambus_broker.http.api.rendering import decoded_bytes_max, render_records, take
+from streambus_protocol import FetchedPartition, FetchResponse, NamedTuple, ProtocolError
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
+    from streambus_broker.http.api.cursor import Cursor
+    from streambus_broker.http.api.gateway import Gateway
+    from streambus_protocol import FetchPartition, FetchRequest
+
+    Emit = Callable[[bytes], Awaitable[None]]
+    _Results = list[tuple[FetchPartition, FetchedPartition]]
+
+MEDIA_TYPE = "text/event-stream"
+_FETCH_WAIT_MS = 5_000
+_METADATA_CHECK_S = 1.0
+_KEEPALIVE_S = 15.0
+_CHUNK_BYTES = 64 * 1024
+
+
+def problem_event(error: RefusedError | ProtocolError) -> bytes:
+    """Encode an error as an event. The name ``error`` is taken by ``EventSource`` itself."""
+    return b"event: problem\ndata: %b\n\n" % json.dumps(describe(error)).encode()
+
+
+class _Fetch(NamedTuple):
+    partitions: frozenset[int]
+    task: asyncio.Task[_Results]
+
+
+class EventStream:
+    """One client's stream; call `close` at its end."""
+
+    def __init__(self, gateway: Gateway, cursor: Cursor) -> None:
+        self._gateway = gateway
+        self._cursor = cursor
+        self._now_s = gateway.node.loop.time
+        self._fetches: dict[int, _Fetch] = {}  # by leader
+        self._report_at_s: dict[int, float] = {}  # when to report each unavailable partition
+
+    async def open(self) -> None:
+        """Fetch once without waiting, so that a bad position can be refused by the HTTP status.
+
+        Raises:
+            RefusedError: The stream cannot begin.
+        """
+        self._start_fetches(0)
+        for fetch in self._fetches.values():
+            for wanted, fetched in await fetch.task:
+                if fetched.error and not (error := fetch_error(wanted, fetched)).code.retriable:
+                    raise error
+
+    def close(self) -> None:
+        """Cancel the fetches."""
+        while self._fetches:
+            self._fetches.popitem()[1].task.cancel()
+
+    async def run(self, emit: Emit) -> None:
+        """Send events until cancelled, or until a final ``problem`` event."""
+        keepalive_at_s = self._now_s()
+        try:
+            while True:
+                if self._now_s() >= keepalive_at_s:
+                    # The id also lets a client resume that has not received a record yet.
+                    await emit(b"retry: 1000\nid: %b\n\n" % str(self._cursor).encode())
+                    keepalive_at_s = self._now_s() + _KEEPALIVE_S
+                for leader in [at for at, each in self._fetches.items() if each.task.done()]:
+                    await self._deliver(self._fetches.pop(leader).task.result(), emit)
+                self._start_fetches(_FETCH_WAIT_MS)
+                await asyncio.wait(
+                    [each.task for each in self._fetches.values()],
+                    timeout=_METADATA_CHECK_S,
+                    return_when=asyncio.FIRST_COMPLETED,
+                )
+        except (RefusedError, ProtocolError) as error:
+            await emit(problem_event(error))
+
+    def _start_fetches(self, wait_ms: int) -> None:
+        """Ensure that each leader has a fetch for exactly the partitions that it leads now."""
+        gateway = self._gateway
+        self._cursor.reconcile(gateway.topic(), gateway.node.state.truncations)
+        groups = gateway.by_leader(self._cursor.positions)
+        for leader, fetch in list(self._fetches.items()):
+            if fetch.partitions != frozenset(groups.get(leader, ())):
+                self._fetches.pop(leader).task.cancel()
+        for leader, partitions in groups.items():
+            if leader not in self._fetches:
+                request = fetch_request(gateway, self._cursor, partitions, wait_ms)
+                task = asyncio.create_task(self._fetch(leader, request))
+                self._fetches[leader] = _Fetch(frozenset(partitions), task)
+
+    async def _fetch(self, leader: int, request: FetchRequest) -> _Results:
+        retry_at_s, wait_ms = self._now_s() + RETRY_S, request.wait_max_ms
+        try:
+            found = (await self._gateway.send(leader, request, FetchResponse, wait_ms)).partitions
+        except RefusedError as error:
+            failed = FetchedPartition(error.code, error.detail, -1, -1, b"")
+            found = (failed,) * len(request.partitions)
+        has_progress = any(
+            not each.error and (each.batches or each.next_offset >= 0) for each in found
+        )
+        if wait_ms and not has_progress:
+            await asyncio.sleep(retry_at_s - self._now_s())
+        return list(zip(request.partitions, found, strict=True))
+
+    async def _deliver(self, results: _Results, emit: Emit) -> None:
+        gateway, cursor = self._gateway, self._cursor
+        if any(fetched.batches for _, fetched in results):
+            # The grant or the topic may have been removed while the fetch waited.
+            gateway.connection.authorize(read_permission(gateway.name))
+            cursor.reconcile(gateway.topic(), gateway.node.state.truncations)
+        for wanted, fetched in results:
+            if fetched.error:
+                await self._report(wanted.partition, fetch_error(wanted, fetched), emit)
+                continue
+            self._report_at_s.pop(wanted.partition, None)
+            lines = render_records(cursor, wanted, fetched, gateway.query["format"])
+            events = (b"id: %b\ndata: %b\n\n" % (str(cursor).encode(), line) for line in lines)
+            size_bytes = decoded_bytes_max(fetched.batches)
+            while chunk := await gateway.compute(partial(take, events, _CHUNK_BYTES), size_bytes):
+                await emit(b"".join(chunk))
+                gateway.counters.records_out += len(chunk)
+                await asyncio.sleep(0)  # a send to a fast reader does not yield
+
+    async def _report(self, partition: int, error: RefusedError, emit: Emit) -> None:
+        """Raise a permanent error; report a temporary one once it has lasted for ``timeout_ms``."""
+        if not error.code.retriable:
+            raise error
+        now_s, timeout_s = self._now_s(), self._gateway.query["timeout_ms"] / 1000
+        if now_s >= self._report_at_s.setdefault(partition, now_s + timeout_s):
+            self._report_at_s[partition] = now_s + _KEEPALIVE_S
+            await emit(problem_event(error))

@@ -1,0 +1,176 @@
+"""GET: find a reader's starting position, and read a range of committed records."""
+
+from __future__ import annotations
+
+import asyncio
+from functools import partial
+from typing import TYPE_CHECKING
+
+from streambus_broker.errors import RefusedError
+from streambus_broker.http.api.cursor import (
+    Cursor,
+    Position,
+    check_partition_count,
+    parse_cursor,
+    tag_of,
+)
+from streambus_broker.http.api.problems import InvalidRequestError, check_partition, leader_error
+from streambus_broker.http.api.rendering import decoded_bytes_max, render_records, take
+from streambus_broker.requests.meters import BYTES_OUT
+from streambus_protocol import (
+    EARLIEST,
+    LATEST,
+    ErrorCode,
+    FetchedPartition,
+    FetchPartition,
+    FetchRequest,
+    FetchResponse,
+    ListOffsetsRequest,
+    ListOffsetsResponse,
+    OffsetQuery,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Iterable
+
+    from streambus_broker.http.api.gateway import Gateway
+
+_FETCH_BYTES = 128 * 1024
+_PAGE_BYTES = 1024 * 1024
+
+
+def read_permission(topic: str) -> FetchRequest:
+    """A request that needs the permission to read a topic."""
+    return FetchRequest(0, 0, 0, (FetchPartition(topic, 0, 0, -1, 0),))
+
+
+async def open_cursor(gateway: Gateway, default_start: str) -> Cursor:
+    """Find the position that a request's parameters describe.
+
+    Raises:
+        RefusedError: The caller may not read there, or a leader is unavailable.
+    """
+    query = gateway.query
+    gateway.admit(read_permission(gateway.name), BYTES_OUT)
+    topic = await gateway.retry(partial(gateway.find_topic, create=False))
+    if query["cursor"] is not None:
+        cursor = parse_cursor(query["cursor"])
+        cursor.reconcile(topic, gateway.node.state.truncations)
+        return cursor
+    count, reads_all = len(topic.partitions), query["partition"] is None
+    partitions = list(range(count)) if reads_all else [query["partition"]]
+    check_partition(partitions[0], count)
+    check_partition_count(len(partitions))
+    if query["offset"] is not None:
+        offsets = {_only(partitions, "offset"): query["offset"]}
+    else:
+        end = EARLIEST if (query["start"] or default_start) == "earliest" else LATEST
+        at_ms = end if query["since"] is None else query["since"]
+        offsets = await gateway.retry(partial(_find_offsets, gateway, partitions, at_ms))
+    positions = {
+        number: Position(offsets[number], topic.partitions[number].leader_epoch)
+        for number in partitions
+    }
+    return Cursor(tag_of(topic), reads_all, positions)
+
+
+def fetch_request(
+    gateway: Gateway, cursor: Cursor, partitions: Iterable[int], wait_ms: int
+) -> FetchRequest:
+    """Build a fetch for a cursor that was just reconciled.
+
+    It names the leader epochs, so a leader refuses it if this broker has missed a truncation.
+    """
+    known, positions = gateway.topic().partitions, cursor.positions
+    wanted = tuple(
+        FetchPartition(gateway.name, at, positions[at].offset, known[at].leader_epoch, _FETCH_BYTES)
+        for at in partitions
+    )
+    return FetchRequest(wait_ms, 1, _FETCH_BYTES, wanted, committed=True)
+
+
+def fetch_error(wanted: FetchPartition, fetched: FetchedPartition) -> RefusedError:
+    """The error of a partition that could not be fetched."""
+    return leader_error(fetched.error, f"partition {wanted.partition}: {fetched.detail}")
+
+
+async def read_page(gateway: Gateway) -> bytes:
+    """Return the JSON of the next records in a range.
+
+    Raises:
+        RefusedError: As for `open_cursor`, or a position is out of range.
+        ProtocolError: A batch is corrupt.
+    """
+    query, cursor = gateway.query, await open_cursor(gateway, "earliest")
+    stops = await _find_stops(gateway, list(cursor.positions))
+    records: list[bytes] = []
+    room_bytes = _PAGE_BYTES
+    # A position beyond its stop is fetched too, so that the leader checks its range.
+    unread = [at for at, stop in stops.items() if cursor.positions[at].offset != stop]
+    while unread and room_bytes > 0 and len(records) < query["limit"]:
+        partition = unread[0]
+        try:
+            wanted, fetched = await gateway.retry(partial(_fetch, gateway, cursor, partition))
+        except RefusedError as error:
+            if records and error.code is ErrorCode.TOO_BUSY:
+                break  # otherwise a reader with a small quota would never get a page
+            raise
+        lines = render_records(cursor, wanted, fetched, query["format"], stops[partition])
+        work = partial(take, lines, room_bytes, query["limit"] - len(records))
+        taken = await gateway.compute(work, decoded_bytes_max(fetched.batches))
+        records += taken
+        room_bytes -= sum(map(len, taken))
+        if not wanted.offset < cursor.positions[partition].offset < stops[partition]:
+            del unread[0]
+        await asyncio.sleep(0)  # local fetches do not yield
+    gateway.counters.records_out += len(records)
+    has_more = any(cursor.positions[at].offset < stop for at, stop in stops.items())
+    parts = (b",".join(records), str(cursor).encode(), b"true" if has_more else b"false")
+    return b'{"records":[%b],"cursor":"%b","more":%b}' % parts
+
+
+async def _find_stops(gateway: Gateway, partitions: list[int]) -> dict[int, int]:
+    """Find the exclusive end of the range in each partition, in the given order."""
+    until_ms, end_offset = gateway.query["until"], gateway.query["end_offset"]
+    at_ms = LATEST if until_ms is None else until_ms
+    stops = await gateway.retry(partial(_find_offsets, gateway, partitions, at_ms))
+    if end_offset is not None:
+        partition = _only(partitions, "end_offset")
+        return {partition: min(stops[partition], end_offset)}
+    return {each: stops[each] for each in partitions}
+
+
+async def _fetch(
+    gateway: Gateway, cursor: Cursor, partition: int
+) -> tuple[FetchPartition, FetchedPartition]:
+    cursor.reconcile(gateway.topic(), gateway.node.state.truncations)
+    request = fetch_request(gateway, cursor, (partition,), 0)
+    response = await gateway.send(gateway.leader_of(partition), request, FetchResponse)
+    [wanted], [fetched] = request.partitions, response.partitions
+    if fetched.error:
+        raise fetch_error(wanted, fetched)
+    return wanted, fetched
+
+
+async def _find_offsets(
+    gateway: Gateway, partitions: Collection[int], at_ms: int
+) -> dict[int, int]:
+    """Look up EARLIEST, LATEST or a time; a time after the last record gives the end offset."""
+    # The ends come first, or a record that arrives between the two lookups would be skipped.
+    offsets = await _find_offsets(gateway, partitions, LATEST) if at_ms >= 0 else {}
+    for leader, numbers in gateway.by_leader(partitions).items():
+        queries = tuple(OffsetQuery(gateway.name, each, at_ms) for each in numbers)
+        request = ListOffsetsRequest(queries, committed=True)
+        response = await gateway.send(leader, request, ListOffsetsResponse)
+        for number, found in zip(numbers, response.partitions, strict=True):
+            if found.error:
+                raise leader_error(found.error, found.detail)
+            if found.offset >= 0:
+                offsets[number] = found.offset
+    return offsets
+
+
+def _only(partitions: list[int], parameter: str) -> int:
+    if len(partitions) > 1:
+        raise InvalidRequestError(f"{parameter} needs partition=, because the topic has several")
+    return partitions[0]

@@ -1,0 +1,146 @@
+"""POST: write records, and report the outcome of each.
+
+Rules:
+
+- All records are validated before the first is written.
+- A partition's batches are sent one at a time, and none is sent after a failure. So the written
+  records of a partition are a prefix of its posted records.
+- The batches have no producer id, so one is sent again only if it certainly was not appended.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from functools import partial
+from typing import TYPE_CHECKING
+
+from streambus_broker.coordinators.topic import check_not_internal
+from streambus_broker.errors import RefusedError
+from streambus_broker.http.api.batches import encode_batches, parse_body, place
+from streambus_broker.http.api.problems import describe, leader_error, status_of
+from streambus_broker.network.calls import TimeSlice
+from streambus_broker.partitions.append import check_settings
+from streambus_broker.requests.meters import BYTES_IN
+from streambus_protocol import (
+    ACKS_ALL,
+    ErrorCode,
+    ProducePartition,
+    ProduceRequest,
+    ProduceResponse,
+)
+
+if TYPE_CHECKING:
+    from streambus_broker.http.api.batches import Batch
+    from streambus_broker.http.api.gateway import Gateway
+
+_ENVELOPE_BYTES = 512  # of a request around one batch, with the longest topic name
+_SAFE_TO_RETRY = (
+    ErrorCode.LEADER_NOT_AVAILABLE,
+    ErrorCode.BROKER_SHUTTING_DOWN,
+    ErrorCode.NOT_ENOUGH_REPLICAS,
+    ErrorCode.NO_QUORUM,
+)
+_MAYBE_WRITTEN = (
+    ErrorCode.NOT_LEADER,  # also the response of a leader that was deposed after the append
+    ErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND,
+    ErrorCode.REQUEST_TIMED_OUT,
+    ErrorCode.STORAGE_FAILED,
+    ErrorCode.INTERNAL,
+)
+
+
+class Write:
+    """One POST.
+
+    Raises:
+        RefusedError: The caller may not write to the topic.
+    """
+
+    def __init__(self, gateway: Gateway) -> None:
+        self._gateway = gateway
+        self._results: dict[int, dict[str, object]] = {}
+        self._failures: list[tuple[int, dict[str, object]]] = []
+        gateway.admit(self._request(0, b""), BYTES_IN)
+        check_not_internal(gateway.name)
+
+    async def run(self, body: bytes, media_type: str) -> tuple[int, dict[str, object]]:
+        """Write the body's records; return the response's status and JSON.
+
+        Raises:
+            RefusedError, ProtocolError: The request is refused as a whole; nothing was written.
+        """
+        counters = self._gateway.counters
+        prepared = await self._prepare(body, media_type)
+        counters.pending_writes += 1
+        try:
+            async with asyncio.TaskGroup() as group:
+                for partition, batches in prepared.items():
+                    group.create_task(self._write_partition(partition, batches))
+                    await asyncio.sleep(0)  # thousands of appends must not block the event loop
+        finally:
+            counters.pending_writes -= 1
+        status, problem = max(self._failures, key=lambda each: each[0], default=(200, {}))
+        return status, {**problem, "records": [each for _, each in sorted(self._results.items())]}
+
+    async def _prepare(self, body: bytes, media_type: str) -> dict[int, list[Batch]]:
+        gateway, node, query = self._gateway, self._gateway.node, self._gateway.query
+        parse = partial(parse_body, body, media_type, query, node.arrival_ms())
+        records = await gateway.compute(parse, len(body))
+        size_bytes = len(body) + len(records) * len((query["key"] or "").encode())
+        if size_bytes > node.config.request_bytes_max:
+            detail = "with the key in each record, the request exceeds request_bytes_max"
+            raise RefusedError(ErrorCode.FRAME_TOO_LARGE, detail)
+        topic = await gateway.retry(partial(gateway.find_topic, create=True))
+        available = [number for number, each in enumerate(topic.partitions) if each.leader >= 0]
+        keyless, now_ms = node.random.choice(available or [0]), node.clock_ms()
+        bytes_max = min(
+            node.topic_settings(topic).max_message_bytes,
+            node.config.request_bytes_max - _ENVELOPE_BYTES,
+        )
+
+        def encode() -> dict[int, list[Batch]]:
+            placed = place(records, len(topic.partitions), query["partitioner"], keyless)
+            return {
+                partition: list(encode_batches(records, indexes, bytes_max, now_ms))
+                for partition, indexes in placed.items()
+            }
+
+        prepared = await gateway.compute(encode, size_bytes)
+        time_slice = TimeSlice(node.server, node.steady_s)
+        for batches in prepared.values():
+            for batch in batches:
+                await time_slice.yield_if_expired()
+                check_settings(node, topic, batch.data)
+        return prepared
+
+    async def _write_partition(self, partition: int, batches: list[Batch]) -> None:
+        for number, (indexes, data) in enumerate(batches):
+            try:
+                attempt = partial(self._append, partition, data)
+                base_offset = await self._gateway.retry(attempt, _SAFE_TO_RETRY)
+            except RefusedError as error:
+                self._fail(partition, batches[number:], error)
+                return
+            self._gateway.counters.records_in += len(indexes)
+            for offset, at in enumerate(indexes, base_offset):
+                self._results[at] = {"status": "written", "partition": partition, "offset": offset}
+
+    def _fail(self, partition: int, batches: list[Batch], error: RefusedError) -> None:
+        """Report the batch that failed, and the unsent batches after it."""
+        self._failures.append((status_of(error), describe(error)))
+        for batch in batches:
+            is_unknown = batch is batches[0] and error.code in _MAYBE_WRITTEN
+            result = {"status": "unknown" if is_unknown else "failed", "partition": partition}
+            self._results |= dict.fromkeys(batch.indexes, result | describe(error))
+
+    async def _append(self, partition: int, batch: bytes) -> int:
+        leader, request = self._gateway.leader_of(partition), self._request(partition, batch)
+        response = await self._gateway.send(leader, request, ProduceResponse, request.timeout_ms)
+        [result] = response.partitions
+        if result.error:
+            raise leader_error(result.error, result.detail)
+        return result.base_offset
+
+    def _request(self, partition: int, batch: bytes) -> ProduceRequest:
+        entry = ProducePartition(self._gateway.name, partition, batch)
+        return ProduceRequest(ACKS_ALL, self._gateway.query["timeout_ms"], (entry,))

@@ -1,0 +1,184 @@
+"""Logins, permissions, quotas, the audit log and origins."""
+
+import json
+import time
+from base64 import b64encode
+from contextlib import suppress
+from http.client import IncompleteRead
+from itertools import count
+
+import pytest
+
+from streambus_broker import EmbeddedBroker
+from streambus_client import Admin, Security, TopicPartition
+from tests.broker.http.api.conftest import API, BINARY, ORIGIN, Client, values
+from tests.broker.secured import Certificates
+from tests.broker.security.test_tokens import jwks, settings_of, token_of
+from tests.support.waiting import wait_until
+
+PASSWORD = "correct-horse-battery-staple"
+RECORD = {"value": "x"}
+_numbers = count()
+
+
+@pytest.fixture(scope="module")
+def certificates(tmp_path_factory):
+    return Certificates(tmp_path_factory.mktemp("certificates") / "all")
+
+
+@pytest.fixture(scope="module")
+def broker(certificates, tmp_path_factory):
+    keys = tmp_path_factory.mktemp("issuer") / "keys.json"
+    keys.write_text(jwks())
+    settings = API | settings_of(keys) | {"http_api_origins": ORIGIN, "console_writes": True}
+    patient = {"broker_timeout_ms": 30_000}
+    with (
+        EmbeddedBroker(security=certificates.broker(1), **settings, **patient) as first,
+        EmbeddedBroker(security=certificates.broker(2), node_id=2, join=first.address, **patient),
+    ):
+        wait_until(lambda: len(first.broker.node.state.live_brokers) == 2)
+        yield first
+
+
+@pytest.fixture(scope="module")
+def admin(broker, certificates):
+    with Admin(broker.address, security=certificates.user("admin")) as connected:
+        yield connected
+
+
+@pytest.fixture
+def api(broker, certificates):
+    return Client(broker.http_address, certificates.user("admin").context())
+
+
+@pytest.fixture(params=[1, 2], ids=["local", "forwarded"])
+def name(request, admin, api, broker):
+    """The name of a new user, and of a new topic on the contacted or on the other broker."""
+    name = f"name-{next(_numbers)}"
+    admin.add_user(name, PASSWORD)
+    admin.create_topic(name, replication_factor=1)
+    admin.reassign({TopicPartition(name, 0): [request.param]})
+    state = broker.broker.node.state
+    wait_until(lambda: state.topics[name].partitions[0].replicas == (request.param,))
+    assert api.read(name) == []
+    return name
+
+
+@pytest.fixture
+def login(broker, certificates, admin):
+    context = Security(certificates.path / "user-admin" / "ca.crt").context()
+
+    def client(user=None, password=PASSWORD, token=None):
+        basic = b64encode(f"{user}:{password}".encode()).decode()
+        headers = {"Authorization": f"Bearer {token}" if token else f"Basic {basic}"}
+        return Client(broker.http_address, context, headers if user or token else {})
+
+    return client
+
+
+def statuses(client, topic):
+    with client.open("GET", f"/v1/topics/{topic}/events") as stream:
+        return client.post(topic, RECORD)[0], client.get(topic)[0], stream.status
+
+
+def test_each_login_has_its_users_permissions(admin, api, login, name):
+    assert statuses(login(), name) == (401, 401, 401)
+    assert login(name, "wrong").post(name, RECORD)[0] == 401
+    user, bearer = login(name), login(token=token_of(sub=name))
+    assert statuses(user, name) == statuses(user, "missing") == (403, 403, 403)
+    admin.alter_grants(name, add=[f"write {name}"])
+    assert statuses(user, name) == statuses(bearer, name) == (200, 403, 403)
+    admin.alter_grants(name, add=[f"read {name}"], remove=[f"write {name}"])
+    assert statuses(user, name) == statuses(bearer, name) == (403, 200, 200)
+    assert len(api.read(name)) == 2
+    entries = [text for text in map(json.dumps, admin.audit_log(1000)) if name in text]
+    for words in (
+        ("login", "http"),
+        ("refusal", f"produce topic {name}"),
+        ("refusal", f"fetch topic {name}"),
+    ):
+        assert any(all(word in entry for word in words) for entry in entries), words
+
+
+def test_a_revoked_grant_ends_an_open_stream(admin, api, login, name):
+    admin.alter_grants(name, add=[f"read {name}"])
+    with login(name).follow(name) as events:
+        api.write(name, RECORD)
+        assert values(events.records(1)) == ["x"]
+        admin.alter_grants(name, remove=[f"read {name}"])
+        api.write(name, {"value": "secret"})
+        assert events.problem()["error"] == "NOT_ALLOWED"
+        assert events.response.read() == b""
+
+
+def test_a_changed_password_ends_an_open_stream(admin, api, login, name):
+    admin.alter_grants(name, add=[f"read {name}"])
+    with login(name).follow(name) as events:
+        events.block()
+        admin.change_password(name, PASSWORD[::-1])
+        api.write(name, {"value": "secret"})
+        with suppress(ConnectionError, IncompleteRead):
+            for line in events.response:
+                assert b"secret" not in line
+
+
+def test_the_write_quota_delays_and_then_refuses(admin, api, login, name):
+    admin.alter_grants(name, add=[f"write {name}"])
+    admin.alter_quota(name, {"bytes_in_per_s": 2000})
+    user, began_s = login(token=token_of(sub=name)), time.monotonic()
+    user.write(name, bytes(5000), BINARY)
+    assert time.monotonic() - began_s > 1
+    with user.connect() as impatient:
+        headers = BINARY | {"Authorization": f"Bearer {token_of(sub=name)}"}
+        impatient.request("POST", f"/v1/topics/{name}/records", b"x" * 900_000, headers)
+        wait_until(lambda: len(api.read(name)) == 2)
+    assert user.post(name, RECORD)[0] == 429
+    assert len(api.read(name)) == 2
+
+
+def test_the_read_quota_withholds_records(admin, api, login, name):
+    admin.alter_grants(name, add=[f"read {name}"])
+    for _ in range(2):
+        api.write(name, b"x" * 500_000, BINARY)
+    admin.alter_quota(name, {"bytes_out_per_s": 2000})
+    page = login(name).get(name)[1]
+    assert (len(page["records"]), page["more"]) == (1, True)
+    assert statuses(login(name), name) == (403, 429, 429)
+    admin.alter_quota(name, {"bytes_out_per_s": 2001})  # clears the debt
+    with login(name).follow(name, offset=0, timeout_ms=1) as events:
+        assert events.records(1)[0]["offset"] == 0
+        assert events.problem()["error"] == "TOO_BUSY"
+        admin.alter_quota(name, {"bytes_out_per_s": None})
+        assert events.records(1)[0]["offset"] == 1
+
+
+def test_other_sites_cannot_use_a_console_users_credentials(api, login, new_topic):
+    topic = new_topic()
+    with api.open("GET", f"/console/change?do=write&name={topic}") as response:
+        cookie = {"Cookie": response.headers["Set-Cookie"].partition(";")[0]}
+    assert login().post(topic, RECORD, cookie)[0] == 401
+    for headers in (
+        {"Origin": f"{ORIGIN}.other.example"},
+        {"Origin": "null"},
+        {"Origin": f"{ORIGIN}:8443", "Sec-Fetch-Site": "same-site"},
+        {"Sec-Fetch-Site": "cross-site"},
+    ):
+        assert api.post(topic, RECORD, cookie | headers)[0] == 403
+        assert api.call("GET", topic, "events", {}, None, cookie | headers)[0] == 403
+    assert api.read(topic) == []
+    api.write(topic, RECORD, {"Origin": ORIGIN, "Sec-Fetch-Site": "cross-site"})
+
+
+def test_a_listed_origin_gets_cors_headers_only_from_the_api(api, login):
+    headers = {"Origin": ORIGIN, "Access-Control-Request-Method": "POST"}
+    headers["Access-Control-Request-Headers"] = "authorization,content-type"
+    for client, method, path, expected in (
+        (login(), "OPTIONS", "/v1/topics/t/records", (200, ORIGIN)),
+        (login(), "GET", "/v1/topics/t/records", (401, ORIGIN)),
+        (login(), "OPTIONS", "/console/change", (401, None)),
+        (api, "GET", "/console/", (200, None)),
+        (api, "GET", "/v1/../console/", (404, ORIGIN)),
+        (api, "GET", "/subjects", (200, None)),
+    ):
+        with client.open(method, path, None, headers) as response:
+            assert (response.status, response.headers["Access-Control-Allow-Origin"]) == expected
