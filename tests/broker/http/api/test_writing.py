@@ -51,7 +51,7 @@ def test_keys_go_where_a_producer_sends_them(api, broker, new_topic, options):
 
 
 def test_delay_sets_the_delivery_time(api, broker, new_topic):
-    topic, before_ms = new_topic(), time.time() * 1000 - 1000
+    topic, before_ms = new_topic(delay_ms_max=600_000), time.time() * 1000 - 1000
     api.write(topic, {"value": "", "delay_ms": 600_000, "timestamp_ms": 5, "headers": {"a": "b"}})
     api.write(topic, b"", BINARY, delay_ms=600_000)
     first, second = broker.records(topic)
@@ -59,6 +59,22 @@ def test_delay_sets_the_delivery_time(api, broker, new_topic):
         posted_ms = int(record.header("streambus.deliver_at")) - 600_000
         assert before_ms <= posted_ms <= time.time() * 1000 + 1000
     assert first.header("a") == "b"
+
+
+@pytest.mark.parametrize(
+    ("limit_ms", "delay"),
+    [
+        (0, {"delay_ms": 1}),
+        (60_000, {"delay_ms": 60_001}),
+        (60_000, {"headers": {"streambus.deliver_at": "9" * 15}}),  # refused by the leader
+    ],
+)
+def test_an_excessive_delay_is_refused(api, new_topic, limit_ms, delay):
+    topic = new_topic(delay_ms_max=limit_ms)
+    status, problem = api.post(topic, {"value": "x", **delay})
+    assert (status, problem["error"]) == (400, "INVALID_DELAY")
+    assert api.read(topic) == []
+    api.write(topic, {"value": "x", "delay_ms": limit_ms})
 
 
 @pytest.mark.parametrize(

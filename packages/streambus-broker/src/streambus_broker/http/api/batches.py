@@ -41,14 +41,17 @@ class Batch(NamedTuple):
     data: bytes
 
 
-def parse_body(body: bytes, media_type: str, query: Query, now_ms: int) -> list[ParsedRecord]:
+def parse_body(
+    body: bytes, media_type: str, query: Query, now_ms: int, delay_ms_max: int
+) -> list[ParsedRecord]:
     """Parse the records of a request, and apply the query's defaults to them.
 
     Raises:
         InvalidRequestError: The body or one of its records is invalid.
+        RefusedError: A delay exceeds the topic's ``delay_ms_max``.
     """
     if media_type == BINARY:
-        return [_parse_object({"value": None}, query, now_ms)._replace(value=body)]
+        return [_parse_object({"value": None}, query, now_ms, delay_ms_max)._replace(value=body)]
     try:
         objects = parse_json_values(body.decode("utf-8-sig"), "the body")
     except UnicodeDecodeError:
@@ -64,13 +67,13 @@ def parse_body(body: bytes, media_type: str, query: Query, now_ms: int) -> list[
     records = []
     for index, each in enumerate(objects):
         try:
-            records.append(_parse_object(each, query, now_ms))
+            records.append(_parse_object(each, query, now_ms, delay_ms_max))
         except ValueError as error:
             raise InvalidRequestError(f"record {index} {error!s:.300}") from error
     return records
 
 
-def _parse_object(given: Any, query: Query, now_ms: int) -> ParsedRecord:
+def _parse_object(given: Any, query: Query, now_ms: int, delay_ms_max: int) -> ParsedRecord:
     if not isinstance(given, dict) or "value" not in given:
         raise ValueError('is not an object with a "value"')
     fields = {name: query[name] for name in ("key", "partition", "delay_ms")} | given
@@ -94,6 +97,9 @@ def _parse_object(given: Any, query: Query, now_ms: int) -> ParsedRecord:
         return record
     if any(name == DELIVER_AT_HEADER for name, _ in record.headers):
         raise ValueError(f"has both delay_ms and the header {DELIVER_AT_HEADER}")
+    if delay_ms > delay_ms_max:  # at a limit of 0, the leader would ignore the header
+        detail = f"delay_ms is {delay_ms}, but the topic's delay_ms_max is {delay_ms_max}"
+        raise RefusedError(ErrorCode.INVALID_DELAY, detail)
     due = (DELIVER_AT_HEADER, b"%d" % (now_ms + delay_ms))
     return record._replace(headers=[*record.headers, due])
 

@@ -127,7 +127,7 @@ class EventStream:
     async def _deliver(self, results: _Results, emit: Emit) -> None:
         gateway, cursor = self._gateway, self._cursor
         if any(fetched.batches for _, fetched in results):
-            # The grant or the topic may have been removed while the fetch waited.
+            # The grant or the topic may be gone by now, and a remote leader may not know yet.
             gateway.connection.authorize(read_permission(gateway.name))
             cursor.reconcile(gateway.topic(), gateway.node.state.truncations)
         for wanted, fetched in results:

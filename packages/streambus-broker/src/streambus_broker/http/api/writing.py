@@ -84,17 +84,20 @@ class Write:
 
     async def _prepare(self, body: bytes, media_type: str) -> dict[int, list[Batch]]:
         gateway, node, query = self._gateway, self._gateway.node, self._gateway.query
-        parse = partial(parse_body, body, media_type, query, node.arrival_ms())
+        topic = await gateway.retry(partial(gateway.find_topic, create=True))
+        settings = node.topic_settings(topic)
+        parse = partial(
+            parse_body, body, media_type, query, node.arrival_ms(), settings.delay_ms_max
+        )
         records = await gateway.compute(parse, len(body))
         size_bytes = len(body) + len(records) * len((query["key"] or "").encode())
         if size_bytes > node.config.request_bytes_max:
             detail = "with the key in each record, the request exceeds request_bytes_max"
             raise RefusedError(ErrorCode.FRAME_TOO_LARGE, detail)
-        topic = await gateway.retry(partial(gateway.find_topic, create=True))
         available = [number for number, each in enumerate(topic.partitions) if each.leader >= 0]
         keyless, now_ms = node.random.choice(available or [0]), node.clock_ms()
         bytes_max = min(
-            node.topic_settings(topic).max_message_bytes,
+            settings.max_message_bytes,
             node.config.request_bytes_max - _ENVELOPE_BYTES,
         )
 
