@@ -53,11 +53,12 @@ async def ask(link, request):
 class Member:
     """One session at the partition's leader."""
 
-    def __init__(self, link, group):
+    def __init__(self, link, group, topic="jobs"):
+        self.where = QueuePartition(topic, 0)
         self.link, self.group, self.errors, self.fetched_bytes = link, group, [], 0
 
     async def fetch(self, count=2000, wait_ms=200):
-        request = QueueFetchRequest(self.group, "m", JOBS, count, 1 << 20, wait_ms)
+        request = QueueFetchRequest(self.group, "m", (self.where,), count, 1 << 20, wait_ms)
         partitions = (await ask(self.link, request)).partitions
         self.errors, jobs = [each.error for each in partitions if each.error], []
         for partition in partitions:
@@ -81,7 +82,7 @@ class Member:
             else:
                 runs.append([offset, offset + 1, attempt])
         acks = tuple(
-            Acknowledgement("jobs", 0, start, stop, int(kind), attempt, delay_ms, reason)
+            Acknowledgement(*self.where, start, stop, int(kind), attempt, delay_ms, reason)
             for start, stop, attempt in runs
         )
         response = await ask(self.link, QueueAcknowledgeRequest(self.group, "m", acks, closing))

@@ -1,10 +1,12 @@
 """Producers set delays, and the leader refuses those that its topic cannot honour."""
 
 import asyncio
+from itertools import islice
 
 import pytest
 
-from streambus_client import AsyncProducer, Topic
+from streambus_broker.embedded import EmbeddedBroker
+from streambus_client import Admin, AsyncProducer, Consumer, Producer, Topic
 from streambus_client.errors import (
     BrokerError,
     InvalidArgumentError,
@@ -12,6 +14,7 @@ from streambus_client.errors import (
     TopicNotFoundError,
 )
 from streambus_protocol import DELIVER_AT_HEADER, AlterSettingsRequest, ErrorCode
+from tests.client.cli.test_command_line import streambus
 from tests.queues.raw import DAY_MS, REJECT, offsets, simulate, simulated
 
 
@@ -120,3 +123,38 @@ async def test_dead_letters_and_replays_with_bad_delays_are_accepted(world):
     await world.admin.alter_topic("jobs", config={"delay_ms_max": 1000})
     await world.admin.replay_dead_letters("dead")
     assert len(await member.drain()) == 3
+
+
+@simulated(brokers=1)
+async def test_shared_writes_check_delays(world):
+    async def send(number):
+        async with producer_of(world) as producer:
+            for _ in range(5):
+                await producer.send("jobs", b"x")
+                if number % 4 == 0:
+                    with pytest.raises(InvalidDelayError):
+                        await producer.send("jobs", b"x", headers={DELIVER_AT_HEADER: "soon"})
+
+    await asyncio.gather(*map(send, range(40)))
+    assert (await world.admin.offsets("jobs"))[0].latest == 200
+
+
+def test_blocking_producer_and_command_line():
+    with EmbeddedBroker() as broker, Admin(broker.address) as admin:
+        admin.create_topic("jobs", config={"delay_ms_max": 60_000})
+        with Producer(broker.address, now_ms=lambda: 1000) as producer:
+            producer.send("jobs", b"x", delay_ms=1)
+            producer.submit("jobs", b"x", delay_ms=2).result()
+            with producer.transaction() as transaction:
+                with pytest.raises(InvalidDelayError):
+                    transaction.send("jobs", b"x", delay_ms=60_001)
+                transaction.send("jobs", b"x", delay_ms=3)
+        refused = streambus("produce", "jobs", "--delay", "2m", address=broker.address, data=b"a\n")
+        assert refused.returncode
+        assert b"delay_ms_max is 60000" in refused.stderr
+        sent = streambus("produce", "jobs", "--delay", "1m", address=broker.address, data=b"b\n")
+        assert sent.returncode == 0
+        with Consumer(broker.address, "jobs", start="earliest") as consumer:
+            *records, last = islice(consumer, 4)
+    assert [each.header(DELIVER_AT_HEADER) for each in records] == ["1002", "1003", "1004"]
+    assert 30_000 < int(last.header(DELIVER_AT_HEADER)) - last.timestamp_ms <= 60_001

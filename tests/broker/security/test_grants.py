@@ -16,6 +16,7 @@ from streambus_client.errors import BrokerError, NotAllowedError
 from streambus_protocol import (
     COORDINATION_TOPIC,
     AbortTransactionRequest,
+    Acknowledgement,
     AlterAclsRequest,
     AlterClientQuotasRequest,
     AlterClusterRequest,
@@ -32,11 +33,13 @@ from streambus_protocol import (
     BrokerStatusRequest,
     CommitOffsetsRequest,
     CountMarkersRequest,
+    CreateQueueRequest,
     CreateTopicsRequest,
     DeleteTopicsRequest,
     DescribeClusterRequest,
     DescribeGroupsRequest,
     DescribeLinksRequest,
+    DescribeQueueRequest,
     DescribeReplicasRequest,
     DescribeTopicsRequest,
     DescribeTransactionsRequest,
@@ -63,9 +66,13 @@ from streambus_protocol import (
     OffsetQuery,
     ProducePartition,
     ProduceRequest,
+    QueueAcknowledgeRequest,
+    QueueFetchRequest,
+    QueuePartition,
     ReadAuditRequest,
     ReassignRequest,
     RebalanceRequest,
+    RedriveQueueRequest,
     ReplaceBrokerRequest,
     ReplicaDigestRequest,
     RestoreRequest,
@@ -109,6 +116,7 @@ if TYPE_CHECKING:
 GROUP = GroupHeartbeatRequest(
     "g", "consumer", "m", 1, True, False, None, "c", None, ("t",), (), (), (), True, 0, 0
 )
+QUEUED = (QueuePartition("t", 0),)
 TABLE: dict[ApiKey, tuple[Any, tuple[str, ...]]] = {
     ApiKey.METADATA: (MetadataRequest(("t",)), ("read t",)),
     ApiKey.PRODUCE: (ProduceRequest(1, 100, (ProducePartition("t", 0, b""),)), ("write t",)),
@@ -132,6 +140,14 @@ TABLE: dict[ApiKey, tuple[Any, tuple[str, ...]]] = {
     ApiKey.COMMIT_OFFSETS: (CommitOffsetsRequest("g", "m", ()), ("read group:g",)),
     ApiKey.DESCRIBE_GROUPS: (DescribeGroupsRequest(("g",), False), ("read group:g",)),
     ApiKey.ALTER_GROUP: (AlterGroupRequest("g", (), True, True), ("manage group:g",)),
+    ApiKey.QUEUE_FETCH: (QueueFetchRequest("g", "m", QUEUED, 1, 1, 0), ("read group:g", "read t")),
+    ApiKey.QUEUE_ACKNOWLEDGE: (
+        QueueAcknowledgeRequest("g", "m", (Acknowledgement("t", 0, 0, 1, 1, 0, -1, None),), False),
+        ("read group:g", "read t"),
+    ),
+    ApiKey.CREATE_QUEUE: (CreateQueueRequest("g", "queue", ("none",)), ("manage group:g",)),
+    ApiKey.DESCRIBE_QUEUE: (DescribeQueueRequest("g", QUEUED), ("read group:g", "read t")),
+    ApiKey.REDRIVE_QUEUE: (RedriveQueueRequest("g", QUEUED, True), ("manage group:g",)),
     ApiKey.END_TRANSACTION: (
         EndTransactionRequest(0, False, False, "g", "m", ()),
         ("read group:g",),
@@ -243,7 +259,9 @@ def secured(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Secured]:
 def test_each_api_is_served_with_its_grant_and_with_no_other(secured: Secured, api: ApiKey) -> None:
     request, wanted = TABLE[api]
     enough = {"admin", *wanted}
-    if len(wanted) > 1:
+    if api is ApiKey.DESCRIBE_QUEUE:
+        enough = {"admin", "monitor", "operate"}
+    elif len(wanted) > 1:
         enough = {"admin"}
     elif api in DESCRIBING:
         enough |= ALSO[wanted[0]]

@@ -15,6 +15,7 @@ from streambus_broker.backup.restored_metadata import (
     intersect_access,
     skip_ids,
 )
+from streambus_broker.config.scoped import ALL_BROKERS, BROKER
 from streambus_broker.config.table import format_setting, parse_setting
 from streambus_broker.config.topics import TopicSettings
 from streambus_broker.controller.backup import (
@@ -198,6 +199,7 @@ async def _apply_source_defaults(
     saved = ClusterState()
     saved.load(plan.metadata)
     defaults = filter_topic_settings(effective_defaults(saved.settings, saved.topic_defaults))
+    delay_ms_max = saved.scoped_settings.get(BROKER, ALL_BROKERS).get("default_delay_ms_max")
     for topic in plan.topics:
         present = (await admin.describe_topic(names[topic.name])).config
         config: dict[str, str | None] = {}
@@ -205,6 +207,8 @@ async def _apply_source_defaults(
             here = parse_setting(TopicSettings, key, present[key])
             if (value := restored_value(key, defaults[key], here)) != here:
                 config[key] = format_setting(value)
+        if delay_ms_max and "delay_ms_max" not in topic.overrides:  # or jobs would run early
+            config["delay_ms_max"] = format_setting(delay_ms_max)
         if config:
             await admin.alter_topic(names[topic.name], config=config)
 

@@ -30,6 +30,7 @@ DEFAULT_ENTITY = "*"
 
 The default applies to users without a user or role quota, except ``admin``.
 """
+HANDLER = "handler_percent"
 NO_LIMIT = -1
 
 

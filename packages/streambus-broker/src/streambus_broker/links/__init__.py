@@ -5,7 +5,7 @@
                                        the controller: create, stop, promote         `reconciler`
     leaders       ◄── LINK_FETCH ────  leaders: append as an import does             `fetcher`
     coordinators  ◄── LINK_GROUPS ───  the controller, which tells the coordinators  `offsets`
-    `source_handlers`
+    `source_handlers`                                                                `queues`
 
 Rules:
     1. The metadata log holds the state of a link, and each copy's log shows its progress. So a

@@ -73,7 +73,7 @@ class RunningLink:
         self._node = local.node
         self._name = name
         self._schemas = SchemaCopier(local.registry)
-        self._barrier = OffsetBarrier()
+        self._barriers = OffsetBarrier(), OffsetBarrier()
         self._spawn = begin
         self._link: Link | None = None
         self._listing: SourceMetadata | None = None
@@ -85,7 +85,7 @@ class RunningLink:
         link = None if record is None or self._node.closing else Link(self._name, record)
         if link != self._link:
             self._link, self._listing, self.problem, self.conflicts = link, None, None, {}
-            self._barrier = OffsetBarrier()
+            self._barriers = OffsetBarrier(), OffsetBarrier()
         wanted = {} if link is None else self._desired_tasks(link)
         for key in [each for each in self._tasks if each not in wanted]:
             self._tasks.pop(key).cancel()
@@ -195,7 +195,7 @@ class RunningLink:
                 if self._local.quorum.is_controller:
                     try:
                         current = Reconciliation(
-                            self._local, link, self._schemas, self._barrier, checkpointer
+                            self._local, link, self._schemas, self._barriers, checkpointer
                         )
                         group_count = await current.reconcile(client, listing)
                         pause_s = (
@@ -233,7 +233,7 @@ class RunningLink:
 
     async def _promote(self, link: Link) -> None:
         if self._local.quorum.is_controller:
-            await Reconciliation(self._local, link, self._schemas, self._barrier).promote()
+            await Reconciliation(self._local, link, self._schemas, self._barriers).promote()
         self._set_problem(None)
 
     async def _roll_back(self, link: Link) -> None:

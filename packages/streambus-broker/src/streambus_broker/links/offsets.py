@@ -21,6 +21,7 @@ from streambus_broker.coordinators.entries import (
     Key,
     Kind,
     group_key,
+    queue_key,
 )
 from streambus_broker.coordinators.group.offsets import LAST_USE_INTERVAL_MS
 from streambus_protocol import LinkOffset, OffsetRange
@@ -117,11 +118,15 @@ def clamp_offsets(group: Group, common: Mapping[int, int]) -> list[Entry]:
     """Build the log entries that rewind a group after a truncation, so it skips no new records.
 
     Args:
-        group: A consumer group in the cluster that was the source before the link was reversed.
+        group: A group or queue in the cluster that was the source before the link was reversed.
         common: For each truncated partition, by id, the offset up to which both clusters' logs
             agree.
     """
-    entries = []
+    entries = [
+        Entry(queue_key(group.name, partition_id), queue.clamp_to(common[partition_id]))
+        for partition_id, queue in group.queues.items()
+        if queue.cursor > common.get(partition_id, queue.cursor)
+    ]
     for partition_id, old in group.claims.items():
         end = common.get(partition_id)
         if end is not None:

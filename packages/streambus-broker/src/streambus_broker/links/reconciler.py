@@ -28,11 +28,13 @@ from streambus_broker.controller.link_records import (
     SEALED,
     STOPPED,
 )
+from streambus_broker.coordinators.group.share import check_level
 from streambus_broker.coordinators.topic import create_topic_command
 from streambus_broker.errors import RefusedError
 from streambus_broker.links.local import await_all
 from streambus_broker.links.offsets import clamp_offset
 from streambus_broker.links.planner import MISSING_TOPIC_MESSAGE, plan
+from streambus_broker.links.queues import DEAD_LETTER_TOPIC, limit_offsets
 from streambus_broker.links.source import RETRIABLE_ERRORS, TIMEOUT_S, format_address
 from streambus_protocol import (
     COORDINATION_TOPIC,
@@ -48,7 +50,7 @@ from streambus_protocol import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+    from collections.abc import Iterable, Mapping, Sequence
 
     from streambus_broker.controller.link_records import LinkRecord
     from streambus_broker.controller.records import TopicRecord
@@ -60,7 +62,7 @@ if TYPE_CHECKING:
     from streambus_broker.links.source import SourceMetadata
     from streambus_broker.partitions.node import Node
     from streambus_client import AsyncLinkClient
-    from streambus_protocol import LinkOffset, LogEnd, SourceTopic
+    from streambus_protocol import LinkOffset, LinkQueue, LogEnd, SourceTopic
 
 CLOSE_LAG_MS_MAX = 10_000
 """The maximum lag of any copy at which a promotion may close the source topics to producers."""
@@ -115,9 +117,9 @@ class Reconciliation:
         local: This cluster, of which this broker is the controller.
         link: The link.
         schemas: Copies the link's schemas.
-        barrier: Holds the offsets of transactional groups between rounds.
+        barriers: Hold the offsets of transactional groups, and those of queues, between rounds.
         checkpointer: Advances the checkpoint of an atomic link. Such a link does not use
-            ``barrier``.
+            the first barrier.
     """
 
     def __init__(
@@ -125,11 +127,11 @@ class Reconciliation:
         local: LocalCluster,
         link: Link,
         schemas: SchemaCopier,
-        barrier: OffsetBarrier,
+        barriers: tuple[OffsetBarrier, OffsetBarrier],
         checkpointer: Checkpointer | None = None,
     ) -> None:
         self._checkpointer = checkpointer
-        self._barrier = barrier
+        self._barrier, self._queue_barrier = barriers
         self._schemas = schemas
         self._local = local
         self._node = local.node
@@ -323,6 +325,7 @@ class Reconciliation:
     ) -> None:
         record = self._link.record
         waiting: list[LinkOffset] = []
+        queues: list[LinkQueue] = []
         ends = {
             (copy.source_id, number): survey.partitions[each.partition_id].high_watermark
             for topic, copy in self._link.mirror_topics(self._node.state)
@@ -335,6 +338,8 @@ class Reconciliation:
             address = listing.address(leader)
             response = await client.ask(request, LinkGroupsResponse, TIMEOUT_S, address)
             self._groups.update(each.group for each in response.offsets)
+            self._groups.update(each.group for each in response.queues)
+            queues.extend(response.queues)
             self._unstable |= response.unstable
             delayed = set(() if drained else response.transactional_groups)
             waiting.extend(each for each in response.offsets if each.group in delayed)
@@ -356,12 +361,58 @@ class Reconciliation:
         await store(checkpointer.stored.offsets if checkpointer else self._barrier.release(copied))
         await await_all(copy_from(*each) for each in _by_leader(listing.coordinators).items())
         if waiting and self._barrier.is_empty and not checkpointer:
-            found = await listing.fetch_end_offsets(client, outputs)
-            source_ends = {
-                (each.topic_id, n): found[each.name, n].high_watermark for each, n in outputs
-            }
-            self._barrier.hold(waiting, source_ends)
+            self._barrier.hold(waiting, await _source_ends(client, listing, outputs))
             await store(self._barrier.release(copied))
+        if queues:
+            targets = () if drained else {each.settings.get(DEAD_LETTER_TOPIC) for each in queues}
+            letters = [each for each in outputs if each[0].name in targets]
+            await self._store_queues(
+                await self._limit_queues(client, listing, queues, letters, ends)
+            )
+
+    async def _limit_queues(
+        self,
+        client: AsyncLinkClient,
+        listing: SourceMetadata,
+        queues: Sequence[LinkQueue],
+        letters: Sequence[tuple[SourceTopic, int]],
+        ends: Mapping[tuple[bytes, int], int],
+    ) -> list[LinkQueue]:
+        """Limit queues to the copied records, and to the copied dead letters in ``letters``."""
+        barrier, kept = self._queue_barrier, {}
+        for topic, number in letters:  # the records that a forced promotion would keep
+            end = ends.get((topic.topic_id, number), 0)
+            if self._checkpointer:
+                checkpoint = self._checkpointer.stored.topics.get(topic.name)
+                end = checkpoint.stable_offset(number) if checkpoint else 0
+            kept[topic.topic_id, number] = end
+        released = barrier.release(kept)
+        if letters and barrier.is_empty:
+            offsets = [offset for each in queues for offset in each.offsets]
+            barrier.hold(offsets, await _source_ends(client, listing, letters))
+            released = barrier.release(kept) or released
+        allowed = {each[:4]: each.offset for each in released}
+        by_target = {topic.name: allowed for topic, _ in letters}
+        return [
+            limit_offsets(each, ends, by_target.get(each.settings.get(DEAD_LETTER_TOPIC, "")))
+            for each in queues
+        ]
+
+    async def _store_queues(self, queues: Sequence[LinkQueue]) -> None:
+        """Send queues to their coordinators. A refusal also blocks a lossless promotion."""
+        node, state = self._node, self._node.state
+        check_level(state.cluster.level)
+        if COORDINATION_TOPIC not in state.topics:
+            await node.propose(create_topic_command(node))
+        request = LinkOffsetsRequest(node.config.node_id, state.index, (), (), ())
+        leaders = [each.leader for each in state.topics[COORDINATION_TOPIC].partitions]
+        await await_all(
+            self._local.request(leader, request._replace(queues=part), LinkResponse)
+            for leader, numbers in _by_leader(leaders).items()
+            for part in _split(
+                one for one in queues if coordination_partition(one.group) in numbers
+            )
+        )
 
     def _copied_partitions(self, listing: SourceMetadata) -> list[tuple[SourceTopic, int]]:
         """The source's partitions that this link copies, or is about to."""
@@ -396,6 +447,29 @@ class Reconciliation:
                 await self._local.request(leader, part, LinkResponse)
 
         await await_all(report(*each) for each in _by_leader(leaders).items())
+
+
+async def _source_ends(
+    client: AsyncLinkClient, listing: SourceMetadata, partitions: Sequence[tuple[SourceTopic, int]]
+) -> dict[tuple[bytes, int], int]:
+    """Fetch the source's high watermarks, by topic id and partition."""
+    found = await listing.fetch_end_offsets(client, partitions)
+    return {(each.topic_id, n): found[each.name, n].high_watermark for each, n in partitions}
+
+
+def _split(queues: Iterable[LinkQueue]) -> list[tuple[LinkQueue, ...]]:
+    """Divide queues among requests of at most `_OFFSETS_MAX` offsets."""
+    parts: list[list[LinkQueue]] = []
+    room = 0
+    for queue in queues:
+        for start in range(0, len(queue.offsets), _OFFSETS_MAX):
+            offsets = queue.offsets[start : start + _OFFSETS_MAX]
+            if len(offsets) > room:
+                parts.append([])
+                room = _OFFSETS_MAX
+            parts[-1].append(queue._replace(offsets=offsets))
+            room -= len(offsets)
+    return list(map(tuple, parts))
 
 
 def _by_leader(leaders: Sequence[int]) -> dict[int, tuple[int, ...]]:

@@ -4,14 +4,18 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from streambus_broker.config.scoped import GROUP
+from streambus_broker.controller.commands import AlterSettings
 from streambus_broker.controller.link_records import FOLLOWING, REWINDING
+from streambus_broker.coordinators.group.share import check_usable
 from streambus_broker.coordinators.shard import Group
 from streambus_broker.errors import RefusedError
 from streambus_broker.links.admin import alter_link, describe_link
 from streambus_broker.links.link import RunningLink
-from streambus_broker.links.local import LocalCluster
+from streambus_broker.links.local import LocalCluster, await_all
 from streambus_broker.links.offsets import clamp_offsets, sync_offsets
 from streambus_broker.links.planner import Link
+from streambus_broker.links.queues import setting_changes, sync_queue
 from streambus_broker.links.source_handlers import SourceHandlers
 from streambus_protocol import (
     AlterLinkRequest,
@@ -41,7 +45,7 @@ if TYPE_CHECKING:
     from streambus_broker.partitions.node import Node
     from streambus_broker.quorum.metadata import MetadataQuorum
     from streambus_broker.schemas.registry import Registry
-    from streambus_protocol import LinkOffset, LinkOffsetsRequest
+    from streambus_protocol import LinkOffset, LinkOffsetsRequest, LinkQueue
 
 
 class LinkService:
@@ -138,6 +142,7 @@ class LinkService:
                 self._clamp_offsets(coordinator, request.rewound)
                 self._sync_offsets(coordinator, own)
                 await coordinator.committed()
+        await await_all(map(self._sync_queue, request.queues))
         return LinkResponse(0, None)
 
     def _progress(self, name: str) -> LinkProgressResponse:
@@ -158,16 +163,39 @@ class LinkService:
         topic = self._node.state.topics.get(name)
         return topic if topic and topic.copy and topic.copy.state == state else None
 
-    def _sync_offsets(self, coordinator: Coordinator, offsets: Sequence[LinkOffset]) -> None:
+    def _by_group(self, offsets: Sequence[LinkOffset]) -> dict[str, dict[int, LinkOffset]]:
+        """Arrange the offsets of topics that are still copied, by group and partition id."""
         by_group: dict[str, dict[int, LinkOffset]] = {}
         for each in offsets:
             topic = self._topic(each.topic, FOLLOWING)
             if topic and topic.copy and topic.copy.source_id == each.topic_id:
                 partition_id = topic.partitions[each.partition].partition_id
                 by_group.setdefault(each.group, {})[partition_id] = each
-        for name, own in by_group.items():
+        return by_group
+
+    async def _sync_queue(self, queue: LinkQueue) -> None:
+        """Copy a queue's settings, and then its offsets, unless it has members here."""
+        node, name = self._node, queue.group
+        for are_settings_copied in (False, True):  # the checks are repeated after the proposal
+            coordinator = await self._coordinators.wait_loaded(coordination_partition(name))
+            check_usable(coordinator.shard, name, queue.kind, node.state.cluster.level)
             group = coordinator.shard.groups.get(name) or Group(name)
-            if not _has_members(coordinator, group):
+            offsets = self._by_group(queue.offsets).get(name)
+            if not offsets or _has_members(coordinator, group):
+                return
+            if are_settings_copied:
+                coordinator.store(sync_queue(group, queue.kind, offsets, node.local_time_ms()))
+                await coordinator.committed()
+            elif changes := setting_changes(node.state, group, queue):
+                await node.propose(AlterSettings(GROUP, name, changes))
+
+    def _sync_offsets(self, coordinator: Coordinator, offsets: Sequence[LinkOffset]) -> None:
+        for name, own in self._by_group(offsets).items():
+            group = coordinator.shard.groups.get(name) or Group(name)
+            if group.is_queue:
+                event = "the source's consumer group is not copied: a queue has its name here"
+                self._node.cluster_logger.warning("link", event, group=name, sparse=True)
+            elif not _has_members(coordinator, group):
                 coordinator.store(sync_offsets(group, own, self._node.local_time_ms()))
 
     def _clamp_offsets(self, coordinator: Coordinator, names: Sequence[str]) -> None:
@@ -183,7 +211,7 @@ class LinkService:
                         truncated[key] = common[key]
         for group in list(coordinator.shard.groups.values()):
             has_members = _has_members(coordinator, group)
-            if has_members and truncated.keys() & group.claims:
+            if has_members and truncated.keys() & (group.queues or group.claims):
                 detail = (
                     "a reversal has truncated records: stop the consumers of group"
                     f" {group.name!r} here"

@@ -16,6 +16,7 @@ from streambus_broker.links.continuity import common_offset
 from streambus_broker.links.header_scan import MarkerSearch
 from streambus_broker.links.offsets import committed_offsets
 from streambus_broker.links.planner import check_patterns, matches
+from streambus_broker.links.queues import source_queue
 from streambus_broker.links.source_checkpoint import SourceCheckpoints
 from streambus_broker.log.delayed_fetch import DelayedFetch
 from streambus_broker.log.transactions import filter_committed
@@ -51,6 +52,7 @@ if TYPE_CHECKING:
         LinkFetchRequest,
         LinkGroupsRequest,
         LinkPosition,
+        LinkQueue,
         LinkTopicsRequest,
     )
 
@@ -140,6 +142,7 @@ class SourceHandlers:
             for record in topic.partitions
         }
         offsets: list[LinkOffset] = []
+        queues: list[LinkQueue] = []
         unstable, transactional = False, set[str]()
         for number in dict.fromkeys(request.coordinators):
             coordinator = await self._coordinators.wait_loaded(number)
@@ -148,6 +151,8 @@ class SourceHandlers:
                     name, request.groups
                 ):
                     offsets += committed_offsets(group, readable)
+                    if queue := source_queue(self._node.state, group, readable):
+                        queues.append(queue)
             groups = coordinator.shard.groups.values()
             transactional |= {
                 each.name for each in groups if each.value and each.value.transactional
@@ -156,7 +161,7 @@ class SourceHandlers:
             unstable |= any(offset[0] in readable for each in held for offset in each.offsets)
             await coordinator.committed()
         visible = transactional.intersection(each.group for each in offsets)
-        return LinkGroupsResponse(tuple(offsets), unstable, tuple(sorted(visible)))
+        return LinkGroupsResponse(tuple(offsets), unstable, tuple(sorted(visible)), tuple(queues))
 
     async def checkpoint(
         self, call: Call, request: LinkCheckpointRequest

@@ -8,6 +8,7 @@ batches are decoded too, as may be those of a topic with `record_limits`. Others
 
 from __future__ import annotations
 
+from functools import lru_cache
 from typing import TYPE_CHECKING
 
 from streambus_broker.log.record_limits import check_limits
@@ -73,6 +74,16 @@ def rewrite_for(settings: TopicSettings) -> Callable[[bytes, BatchHeader, int], 
         return set_append_time(batch, now_ms) if append_time else batch
 
     return rewrite
+
+
+def allows_fast_paths(settings: TopicSettings) -> bool:
+    """Whether a batch without delays is stored unchanged, and without further checks."""
+    return rewrite_for(_without_delays(settings) if settings.delay_ms_max else settings) is None
+
+
+@lru_cache(maxsize=16)  # a topic's partitions have the same settings
+def _without_delays(settings: TopicSettings) -> TopicSettings:
+    return settings.overridden({"delay_ms_max": 0})
 
 
 def check_keys(batch: bytes) -> None:

@@ -12,6 +12,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from streambus_broker.errors import RefusedError
+from streambus_broker.log.delays import may_have_delays
 from streambus_broker.partitions.append import check_min_isr, require_leader
 from streambus_broker.partitions.node import after_append
 from streambus_protocol import (
@@ -84,6 +85,8 @@ class WriteGroup:
                 producer_id = header.producer_id
                 if header.flags or producer_id in log.transactions.open:
                     break
+                if log.rewrite is not None and may_have_delays(header, bytes(batch)):
+                    break
                 if producer_id != NO_PRODUCER_ID:
                     if producer_id in target.producers or log.producers.check(header) is not None:
                         break
@@ -106,7 +109,7 @@ class WriteGroup:
             return None
         replica = node.replicas[log.partition_id]
         leader_state, stored = require_leader(node, replica)
-        if log.settings.importing or log.rewrite is not None or not stored.has_current_epoch:
+        if log.settings.importing or not log.allows_fast_paths or not stored.has_current_epoch:
             return None
         if leader_state.followers:
             check_min_isr(node, replica, leader_state)

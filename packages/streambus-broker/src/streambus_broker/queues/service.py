@@ -286,7 +286,8 @@ class QueueService:
         for group in [each for each in self._coordinators.groups() if each.queues]:
             by_leader: dict[int, list[QueuePartition]] = {}
             for where in (QueuePartition(*each[:2]) for each in group.queues.values()):
-                if (topic := topics.get(where.topic)) and where.partition < len(topic.partitions):
+                topic = topics.get(where.topic)  # a link's copy has its backlog in the source
+                if topic and not topic.read_only_copy and where.partition < len(topic.partitions):
                     by_leader.setdefault(topic.partitions[where.partition].leader, []).append(where)
             for partitions in by_leader.values():
                 request = DescribeQueueRequest(group.name, tuple(partitions))

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from time import perf_counter
 from typing import TYPE_CHECKING
 
+from streambus_broker.controller.quotas import HANDLER
 from streambus_broker.queues.scanner import FetchBudget
 from streambus_protocol import AcquiredPartition, ErrorCode
 
@@ -119,7 +121,10 @@ class PendingFetch:
 
     def _serve(self, partition: SharePartition) -> None:
         if may_deliver := self._may_deliver():
+            began_s = perf_counter()
             self._acquire(partition)
+            if (meter := self._call.meter) is not None:  # this runs outside the request's task
+                meter.charge(HANDLER, perf_counter() - began_s, self._node.loop.time())
         if self.results or not may_deliver:
             self.complete()
 

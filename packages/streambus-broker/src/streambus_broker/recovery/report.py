@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 from streambus_broker.controller.backup import format_restore_point
 from streambus_broker.controller.votes import VOTERS_MIN
 from streambus_broker.coordinators.corrections import build_corrections
-from streambus_broker.coordinators.entries import ClaimValue, Kind
+from streambus_broker.coordinators.entries import ClaimValue, Kind, QueueValue
 from streambus_broker.coordinators.shard import Shard
 from streambus_broker.recovery.plan import default_replication_factor
 from streambus_broker.recovery.replicas import POSSIBLE_DATA_LOSS, Status
@@ -71,6 +71,10 @@ def _coordination(plan: RecoveryPlan) -> dict[str, list[Any]]:
                 where = {"group": name, "topic": value.topic, "partition": value.partition}
                 before = shard.groups[name].claims[int(part)].offset
                 rewound.append({**where, "from": before, "to": value.offset})
+            elif isinstance(value, QueueValue):
+                where = {"group": name, "topic": value.topic, "partition": value.partition}
+                before = shard.groups[name].queues[int(part)].cursor
+                rewound.append({**where, "from": before, "to": value.cursor})
             elif kind == Kind.TRANSACTION:
                 aborted.append(part)
             elif kind == Kind.PRODUCER:

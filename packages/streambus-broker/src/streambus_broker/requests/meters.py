@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any
 
 from streambus_broker.controller import client_quotas as kafka
 from streambus_broker.controller.client_quotas import Entity
-from streambus_broker.controller.quotas import effective_quota
+from streambus_broker.controller.quotas import HANDLER, effective_quota
 from streambus_broker.security.principal import BROKER
 from streambus_protocol import ApiKey, NamedTuple
 
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from streambus_broker.network.connection import Connection
 
 BYTES_IN, BYTES_OUT = "bytes_in_per_s", "bytes_out_per_s"
-HANDLER, CHANGES = "handler_percent", "changes_per_min"
+CHANGES = "changes_per_min"
 MUTATIONS = "mutations"
 """The usage that counts partitions created and deleted."""
 MUTATING_APIS = (ApiKey.CREATE_TOPICS, ApiKey.ALTER_TOPICS, ApiKey.DELETE_TOPICS)

@@ -16,12 +16,14 @@ Rules:
 
 from __future__ import annotations
 
+import types
 from contextlib import nullcontext
 from functools import partial
 from time import perf_counter
 from types import CoroutineType
 from typing import TYPE_CHECKING, Any
 
+from streambus_broker.controller.quotas import HANDLER
 from streambus_broker.errors import RefusedError, UncertainError
 from streambus_broker.network.calls import (
     Call,
@@ -31,7 +33,7 @@ from streambus_broker.network.calls import (
     encode_incrementally,
 )
 from streambus_broker.network.connection import ApiStats, Route
-from streambus_broker.requests.meters import BYTES_IN, CHANGES, HANDLER, MUTATING_APIS, MUTATIONS
+from streambus_broker.requests.meters import BYTES_IN, CHANGES, MUTATING_APIS, MUTATIONS
 from streambus_protocol import (
     ACKS_NONE,
     APIS,
@@ -44,12 +46,11 @@ from streambus_protocol import (
 
 if TYPE_CHECKING:
     import asyncio
-    from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
+    from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterable, Mapping
 
     from streambus_broker.network.calls import Meter
     from streambus_broker.network.connection import Connection
     from streambus_broker.network.server import DataServer
-    from streambus_broker.network.steps import Steps
     from streambus_broker.requests.authorizer import Authorizer, Callers, Operation, Resource
     from streambus_broker.requests.meters import Meters
     from streambus_broker.security.audit import AuditLog
@@ -406,17 +407,22 @@ class Pipeline:
         if meter is not None:
             meter.charge(HANDLER, perf_counter() - began_s, self._server.loop.time())
 
-    def metered(self, connection: Connection, steps: Steps[Any]) -> Steps[Any]:
-        """Charge each step of a computation to the handler quota."""
+    @types.coroutine
+    def _metered(self, meter: Meter, work: Coroutine[Any, Any, Any]) -> Generator[Any, Any, Any]:
+        """Await a handler, and charge the time that it runs, but not its waits, to the quota."""
+        resume: Callable[[], Any] = partial(work.send, None)
         while True:
             began_s = perf_counter()
             try:
-                next(steps)
+                awaited = resume()
             except StopIteration as done:
                 return done.value
             finally:
-                self.charge_time(connection, began_s)
-            yield
+                meter.charge(HANDLER, perf_counter() - began_s, self._server.loop.time())
+            try:
+                resume = partial(work.send, (yield awaited))
+            except BaseException as error:  # noqa: BLE001 - the handler receives it
+                resume = partial(work.throw, error)
 
     def stats_of(self, name: str) -> ApiStats:
         """The counters of a non-native API, by its name in metrics."""
@@ -463,7 +469,8 @@ class Pipeline:
         self, deferred: DeferredResponse, call: Call, coroutine: Coroutine[Any, Any, Any]
     ) -> None:
         try:
-            response = await coroutine
+            meter = call.meter
+            response = await (coroutine if meter is None else self._metered(meter, coroutine))
             await encode_incrementally(
                 response, call, TimeSlice(self._server, self._server.steady_s)
             )

@@ -229,7 +229,7 @@ class ProduceApi:
             batch = read_trailing_batch(body, fast_path.size)
             replica = fast_path.replica
             log = replica.stored.log
-            if batch is None or log.rewrite is not None:
+            if batch is None or not log.allows_fast_paths:
                 return serve(connection, version, correlation_id, body)
             try:
                 offset, end, _, count, size_bytes = append(node, replica, batch, fast_path.acks)

@@ -12,7 +12,6 @@ from streambus_broker.config.scoped import (
 )
 from streambus_broker.config.table import format_setting, settings_of
 from streambus_broker.controller import state_machine
-from streambus_broker.controller.acl_checks import is_allowed
 from streambus_broker.controller.commands import AlterSettings
 from streambus_broker.controller.setting_changes import check_level, check_name, stored_values
 from streambus_broker.errors import RefusedError, SettingError
@@ -22,6 +21,7 @@ if TYPE_CHECKING:
     from streambus_broker.controller.commands import ExpectedSettings
     from streambus_broker.network.calls import Call
     from streambus_broker.partitions.node import Node
+    from streambus_broker.requests.dead_letter_access import DeadLetterAccess
     from streambus_protocol import AlterSettingsRequest
 
 _CHANGES_MAX = 200
@@ -29,13 +29,17 @@ _KEY_CHARACTERS_MAX = 100
 
 
 async def alter_settings(
-    node: Node, call: Call, request: AlterSettingsRequest, expected: ExpectedSettings = ()
+    node: Node,
+    access: DeadLetterAccess,
+    call: Call,
+    request: AlterSettingsRequest,
+    expected: ExpectedSettings = (),
 ) -> AlterSettingsResponse:
     """Apply the changes atomically, and list the settings in effect."""
     scope, name = request.scope, request.name
     try:
         check_name(node.state, scope, name)
-        await _change(node, call, request, expected)
+        await _change(node, access, call, request, expected)
     except SettingError as error:
         return AlterSettingsResponse(ErrorCode.INVALID_CONFIG, f"{error!s:.1000}", ())
     except RefusedError as error:
@@ -54,7 +58,11 @@ async def alter_settings(
 
 
 async def _change(
-    node: Node, call: Call, request: AlterSettingsRequest, expected: ExpectedSettings
+    node: Node,
+    access: DeadLetterAccess,
+    call: Call,
+    request: AlterSettingsRequest,
+    expected: ExpectedSettings,
 ) -> None:
     state, scope, texts = node.state, request.scope, request.changes
     if len(texts) > _CHANGES_MAX or any(len(key) > _KEY_CHARACTERS_MAX for key in texts):
@@ -66,18 +74,10 @@ async def _change(
         for key, value in changes.items()
         if level_of_scoped_key(key) <= state.cluster.level or stored.get(key) != value
     }
-    if target := changes.get("dead_letter_topic"):
-        _check_dead_letter_access(node, call, "write", str(target))
     if changes:
         command = AlterSettings(scope, request.name, changes, expected)
         check_level(state, command)
+        await access.check(call, request.name, changes)
         state_machine.plan(state, command)
         if not request.validate_only:
             await node.propose(command)
-
-
-def _check_dead_letter_access(node: Node, call: Call, operation: str, topic: str) -> None:
-    caller = call.connection.principal
-    if caller is not None and not is_allowed(node.state, caller, operation, "topic", topic):
-        detail = f"{caller.name} may not {operation} topic {topic}, as dead_letter_topic requires"
-        raise RefusedError(ErrorCode.NOT_ALLOWED, detail)

@@ -24,6 +24,7 @@ from streambus_broker.requests.authorizer import (
 )
 from streambus_broker.requests.backup import BackupApi
 from streambus_broker.requests.certificates import CertificatesApi
+from streambus_broker.requests.dead_letter_access import DeadLetterAccess
 from streambus_broker.requests.enrollment import EnrollmentApi
 from streambus_broker.requests.fetch import FetchApi, encode_fetched
 from streambus_broker.requests.grants import GrantsApi
@@ -115,6 +116,7 @@ def build_api_table(
     operations = OperationsApi(node, quorum)
     certificates = CertificatesApi(node, quorum)
     groups = GroupsApi(node, coordinators)
+    settings = partial(alter_settings, node, DeadLetterAccess(node, quorum, groups))
     transactions = TransactionsApi(node, coordinators, add_partitions)
     users = UsersApi(node, quorum, logins)
     enrollment = EnrollmentApi(node, quorum, logins)
@@ -182,7 +184,7 @@ def build_api_table(
         ),
         ApiHandler(key.ELECT_LEADERS, operations.elect, client, operate, _cluster),
         ApiHandler(key.REBALANCE, operations.rebalance, client, operate, _cluster),
-        ApiHandler(key.ALTER_SETTINGS, partial(alter_settings, node), client, manage, _scope),
+        ApiHandler(key.ALTER_SETTINGS, settings, client, manage, _scope),
         ApiHandler(key.ALTER_CLUSTER, operations.settings, client, operate, _cluster),
         ApiHandler(key.ALTER_GRANTS, grants.alter, client, manage, _access),
         ApiHandler(key.ALTER_QUOTA, quotas.alter, client, operate, _cluster),

@@ -220,7 +220,7 @@ APIS: dict[int, Api] = {
         Api(ApiKey.DESCRIBE_LINKS, 0, 1, km.DescribeLinksRequest, km.DescribeLinksResponse),
         Api(ApiKey.LINK_TOPICS, 0, 1, km.LinkTopicsRequest, km.LinkTopicsResponse),
         Api(ApiKey.LINK_FETCH, 0, 1, km.LinkFetchRequest, km.LinkFetchResponse),
-        Api(ApiKey.LINK_GROUPS, 0, 1, km.LinkGroupsRequest, km.LinkGroupsResponse),
+        Api(ApiKey.LINK_GROUPS, 0, 2, km.LinkGroupsRequest, km.LinkGroupsResponse),
         Api(ApiKey.LINK_CHECKPOINT, 0, 0, km.LinkCheckpointRequest, km.LinkCheckpointResponse),
         Api(ApiKey.QUEUE_FETCH, 0, 0, qm.QueueFetchRequest, qm.QueueFetchResponse),
         Api(
@@ -248,7 +248,7 @@ APIS: dict[int, Api] = {
         Api(ApiKey.BACKUP_CHECK, 0, 0, bm.BackupCheckRequest, bm.BackupCheckResponse),
         Api(ApiKey.BACKUP_PAUSE, 0, 0, bm.BackupPauseRequest, bm.BackupPauseResponse),
         Api(ApiKey.LINK_PROGRESS, 0, 1, km.LinkProgressRequest, km.LinkProgressResponse),
-        Api(ApiKey.LINK_OFFSETS, 0, 0, km.LinkOffsetsRequest, km.LinkResponse),
+        Api(ApiKey.LINK_OFFSETS, 0, 1, km.LinkOffsetsRequest, km.LinkResponse),
         Api(ApiKey.LINK_PAUSE, 0, 0, km.LinkPauseRequest, km.LinkCheckpointResponse),
         Api(ApiKey.READ_QUEUE_STATE, 0, 0, qm.ReadQueueStateRequest, qm.ReadQueueStateResponse),
         Api(ApiKey.WRITE_QUEUE_STATE, 0, 0, qm.WriteQueueStateRequest, qm.WriteQueueStateResponse),

@@ -258,17 +258,32 @@ class LinkOffset(NamedTuple):
     committed_ms: Int64
 
 
+class LinkQueue(NamedTuple):
+    """A queue: the kind that created it, its own settings, and its first unfinished offsets.
+
+    In the target, an offset of -1 leaves a partition unchanged, or adds it from its start.
+    """
+
+    group: str
+    kind: str
+    settings: dict[str, str]
+    offsets: tuple[LinkOffset, ...]
+
+
 class LinkGroupsResponse(NamedTuple):
     """The committed offsets of the source cluster's groups.
 
     ``unstable``: whether a transaction may still change some of these offsets.
 
     ``transactional_groups``: the groups that have committed offsets in a transaction.
+
+    ``queues`` are never among ``offsets``: an earlier release would store them as consumer groups.
     """
 
     offsets: tuple[LinkOffset, ...]
     unstable: bool
     transactional_groups: Annotated[tuple[str, ...], Since(1)] = ()
+    queues: Annotated[tuple[LinkQueue, ...], Since(2)] = ()
 
 
 class LinkCheckpointRequest(NamedTuple):
@@ -391,3 +406,4 @@ class LinkOffsetsRequest(NamedTuple):
     coordinators: tuple[Int32, ...]
     offsets: tuple[LinkOffset, ...]
     rewound: tuple[str, ...]
+    queues: Annotated[tuple[LinkQueue, ...], Since(1)] = ()

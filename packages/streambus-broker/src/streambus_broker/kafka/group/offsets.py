@@ -155,7 +155,7 @@ class OffsetCommit(DirectHandler):
         try:
             await turn.wait()  # decoding has used up the first time slice
             steps = self._store_large(call, coordinator)
-            codes = await turn.run(self.pipeline.metered(call.connection, steps))
+            codes = await turn.run(steps)
         finally:
             self.node.loop.call_soon(call.connection.release_requests)
         try:
