@@ -14,8 +14,10 @@ from streambus_client.errors import (
     TopicNotFoundError,
 )
 from streambus_protocol import DELIVER_AT_HEADER, AlterSettingsRequest, ErrorCode
+from streambus_protocol.kafka import KafkaErrorCode, encode_record_batch
 from tests.client.cli.test_command_line import streambus
 from tests.queues.raw import DAY_MS, REJECT, offsets, simulate, simulated
+from tests.support.kafka_client import KafkaClient
 
 
 def producer_of(world, skew_ms=0, **options):
@@ -121,7 +123,7 @@ async def test_dead_letters_and_replays_with_bad_delays_are_accepted(world):
     letters = await world.letters()
     assert [dict(each.headers)["streambus.original.deliver_at"] for each in letters] == texts
     await world.admin.alter_topic("jobs", config={"delay_ms_max": 1000})
-    await world.admin.replay_dead_letters("dead")
+    await world.admin.replay_dead_letters(world.group, "dead")
     assert len(await member.drain()) == 3
 
 
@@ -158,3 +160,17 @@ def test_blocking_producer_and_command_line():
             *records, last = islice(consumer, 4)
     assert [each.header(DELIVER_AT_HEADER) for each in records] == ["1002", "1003", "1004"]
     assert 30_000 < int(last.header(DELIVER_AT_HEADER)) - last.timestamp_ms <= 60_001
+
+
+def test_kafka_producer_learns_which_record_is_invalid():
+    headers = [[DELIVER_AT_HEADER, b"1"], [DELIVER_AT_HEADER, b"soon"], None]
+    batch = encode_record_batch([b"x"] * 3, base_timestamp_ms=1, flat_headers=headers)
+    with (
+        EmbeddedBroker(kafka=True) as broker,
+        Admin(broker.address) as admin,
+        KafkaClient(broker.kafka_address) as client,
+    ):
+        admin.create_topic("jobs", config={"delay_ms_max": 1000})
+        result = client.produce("jobs", batch)
+    assert result.error_code == KafkaErrorCode.INVALID_RECORD
+    assert [each.batch_index for each in result.record_errors] == [1]

@@ -11,7 +11,7 @@ from streambus_broker.backup.topics import restore_topics
 from streambus_broker.coordinators import shard
 from streambus_protocol import COORDINATION_TOPIC, AlterSettingsRequest, coordination_partition
 from tests.links.sites import TOPIC, two_sites
-from tests.queues.raw import DAY_MS, REJECT, RELEASE, World, simulate, simulated
+from tests.queues.raw import DAY_MS, REJECT, RELEASE, World, offsets, simulate, simulated
 from tests.queues.sites import QUEUE, create_queue, first_attempts, send_delayed, work
 from tests.recovery.recoveries import (
     AT_RISK,
@@ -147,18 +147,19 @@ async def test_recreated_topic_inherits_no_state(world):
 
 
 @simulated(brokers=1)
-async def test_full_disk_confirms_no_acknowledgement(world):
+async def test_full_disk_delays_acknowledgements_and_loses_none(world):
     member, disk = await world.create(), world.cluster.machines[1].disk
-    await world.send(10)
-    jobs = await member.fetch(5)
-    disk.capacity_bytes = disk.used_bytes
-    acknowledging = asyncio.ensure_future(member.ack(jobs))
-    await asyncio.sleep(2)
-    assert not acknowledging.done()
+    await world.send(2000)
+    jobs = await member.fetch()
+    while True:  # until the broker's reserve is used up
+        disk.capacity_bytes = min(disk.capacity_bytes or disk.used_bytes, disk.used_bytes)
+        acknowledging = asyncio.ensure_future(member.ack([jobs.pop()]))
+        if (await asyncio.wait([acknowledging], timeout=2))[1]:
+            break
     assert "cannot be stored" in (await world.status()).problem
     disk.capacity_bytes = None
     await acknowledging
-    assert await (await world.restart()).drain() == [5, 6, 7, 8, 9]
+    assert await (await world.restart()).drain() == offsets(jobs)
 
 
 def test_pages_survive_compaction_of_the_coordination_log(monkeypatch):

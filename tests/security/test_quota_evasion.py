@@ -10,7 +10,8 @@ from typing import TYPE_CHECKING
 import pytest
 from crc32c import crc32c
 
-from streambus_broker.requests.meters import BYTES_IN, BYTES_OUT, CHANGES, HANDLER
+from streambus_broker.controller.quotas import HANDLER
+from streambus_broker.requests.meters import BYTES_IN, BYTES_OUT, CHANGES
 from streambus_protocol import (
     AlterUserRequest,
     FetchPartition,

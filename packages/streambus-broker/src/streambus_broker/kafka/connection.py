@@ -17,6 +17,7 @@ from time import perf_counter, perf_counter_ns, thread_time
 from types import CoroutineType
 from typing import TYPE_CHECKING, Any
 
+from streambus_broker.controller.quotas import HANDLER
 from streambus_broker.errors import RefusedError
 from streambus_broker.kafka.admin.client_quotas import mutation_refusal
 from streambus_broker.kafka.authorization import (
@@ -46,7 +47,7 @@ from streambus_broker.kafka.table import (
 from streambus_broker.kafka.topic_ids import resolve_topic_ids
 from streambus_broker.network.calls import PAUSE_MS_MAX, TimeSlice, run_in_thread
 from streambus_broker.network.connection import ApiStats, Connection
-from streambus_broker.requests.meters import HANDLER, MUTATIONS
+from streambus_broker.requests.meters import MUTATIONS
 from streambus_protocol import ACKS_NONE, ApiKey, ErrorCode, ProtocolError, kafka
 from streambus_protocol.kafka.messages.sasl_authenticate import SaslAuthenticateRequest
 

@@ -86,12 +86,13 @@ class StateWriter:
             change = QueueStateChange(
                 *self._last[:2], progress, pages, self.transaction_id, bool(lettered)
             )
-            if change != self._last:
+            is_new = change != self._last
+            if is_new:
                 change = change._replace(sequence=change.sequence + 1)
             if lettered:
                 self.transaction_id = -1
             self._last = change._replace(pages=(), transaction_id=self.transaction_id, commit=False)
-            while problem := await self._try(change):
+            while problem := await self._try(change._replace(check_only=not is_new)):
                 self.problem = f"the queue's state cannot be stored: {problem}"
                 await asyncio.sleep(_RETRY_S)
             self.problem, self.stored_s = None, self._node.loop.time()

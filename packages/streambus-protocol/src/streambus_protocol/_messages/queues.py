@@ -301,6 +301,8 @@ class QueueStateChange(NamedTuple):
 
     ``transaction_id``: the transaction that writes dead letters, or -1. With ``commit`` it commits
     together with this change. A change that names another id aborts it.
+
+    ``check_only``: store nothing, and only confirm that the change ``sequence`` is the latest.
     """
 
     owner: QueueOwner
@@ -309,6 +311,7 @@ class QueueStateChange(NamedTuple):
     pages: tuple[QueuePage, ...]
     transaction_id: Int64
     commit: bool
+    check_only: bool = False
 
 
 class WriteQueueStateRequest(NamedTuple):

@@ -148,7 +148,7 @@ def write(group: Group, change: QueueStateChange) -> list[Entry]:
     value, partition_id = _value_of(group, change.owner), change.owner.partition_id
     if change.sequence == value.sequence:
         return []
-    if change.sequence != value.sequence + 1:
+    if change.check_only or change.sequence != value.sequence + 1:
         raise _stale_error(change.owner)
     transaction_id = -1 if change.commit else change.transaction_id
     value = QueueValue._make(
