@@ -13,7 +13,16 @@ from pathlib import Path
 import streambus_client
 
 HOME = Path(streambus_client.__file__).parent
-NAMES = ("_producer", "_consumer", "_admin", "_importer", "_decoding", "_encoding")
+NAMES = (
+    "_producer",
+    "_consumer",
+    "_admin",
+    "_importer",
+    "_decoding",
+    "_encoding",
+    "_queue_consumer",
+    "_queue_handling",
+)
 
 TITLE = " its options, its methods and their docstrings."
 GENERATED = """\
@@ -90,6 +99,33 @@ SENTENCES = {
         "``str`` keys.": f"``str`` keys.\n\n{GENERATED}",
         "self._run_shared(topic, register)": "register()",
         'self._run_shared(("delay", name), fetch)': "fetch()",
+    },
+    "_queue_consumer": {
+        "an ``async with`` block, or ``await close()`` it.": (
+            "a ``with`` block, or ``close`` it. In a forked child it becomes another member."
+        ),
+        ". A plain function runs in a thread.": ", from several threads.",
+        "Late handlers are cancelled,": "Late handlers are abandoned,",
+        "__aiter__": "__iter__",
+        "__anext__": "__next__",
+    },
+    "_queue_handling": {
+        "handler calls.": f"handler calls.\n\n{GENERATED}",
+        "import AsyncQueueClient\n": (
+            "import QueueClient\nfrom streambus_client._aio._worker_pool import acquire_contended\n"
+        ),
+        "lock.acquire()": "if not lock.acquire(False): acquire_contended(lock)",
+        """\
+                if now >= self._yield_at and task is not None:
+                    with lock:  # first, so that a cancellation cannot release it
+                        core.end_task(run, task, clock())
+                    await self._maybe_yield()
+""": "",
+        "        await self._maybe_yield()\n": "",
+        "Exception as error:  # noqa: BLE001 - raised": (
+            "BaseException as error:  # noqa: BLE001 - raised"
+        ),
+        "_run_shared((schema_id, record[:3]), lambda: self._run(fetch()))": "_run(fetch())",
     },
     "_admin": _PLAIN,
     "_importer": _PLAIN,

@@ -52,12 +52,14 @@ if TYPE_CHECKING:
     from streambus_client._aio._importer import AsyncImporter
     from streambus_client._aio._link_client import AsyncLinkClient
     from streambus_client._aio._producer import AsyncProducer
+    from streambus_client._aio._queue_consumer import AsyncQueueConsumer
     from streambus_client._aio._transactions import AsyncTransaction
     from streambus_client._blocking._admin import Admin
     from streambus_client._blocking._consumer import Consumer
     from streambus_client._blocking._futures import SendFuture, SendManyFuture
     from streambus_client._blocking._importer import Importer
     from streambus_client._blocking._producer import Producer
+    from streambus_client._blocking._queue_consumer import QueueConsumer
     from streambus_client._blocking._transactions import Transaction
     from streambus_client._cli._json_records import record_as_json
     from streambus_client._cli._positions import parse_time
@@ -108,6 +110,7 @@ __all__ = [
     "AsyncImporter",
     "AsyncLinkClient",
     "AsyncProducer",
+    "AsyncQueueConsumer",
     "AsyncSendFuture",
     "AsyncSendManyFuture",
     "AsyncTransaction",
@@ -150,6 +153,7 @@ __all__ = [
     "PartitionOffsets",
     "PartitionTrouble",
     "Producer",
+    "QueueConsumer",
     "QueueCounts",
     "QueueInfo",
     "QueuePartitionInfo",
@@ -219,6 +223,8 @@ _HOMES = {
     "AsyncConsumer": "streambus_client._aio._consumer",
     "AsyncImporter": "streambus_client._aio._importer",
     "AsyncProducer": "streambus_client._aio._producer",
+    "AsyncQueueConsumer": "streambus_client._aio._queue_consumer",
+    "QueueConsumer": "streambus_client._blocking._queue_consumer",
     "AsyncSendFuture": "streambus_client._aio._futures",
     "AsyncTransaction": "streambus_client._aio._transactions",
     "TransactionInfo": "streambus_client._admin.transactions",

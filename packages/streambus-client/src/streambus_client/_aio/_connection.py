@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import ipaddress
 import math
+import os
 import socket
 from typing import TYPE_CHECKING, Any
 
@@ -106,6 +107,7 @@ class AsyncConnection:
         self.name = str(address)
         self.core = ConnectionCore(self.name, session.options.client_id, session.cluster.cluster_id)
         self.closed = False
+        self.on_closed: Callable[[], None] | None = None
         self.session_s = math.inf  # seconds until the client must reauthenticate
         self._session = session
         self._replies: dict[int, ResponseFuture] = {}
@@ -314,9 +316,18 @@ class AsyncConnection:
         replies, self._replies = self._replies, {}
         for reply in replies.values():
             reply.end(None, ConnectionLostError(self.name, reason))
+        if self.on_closed is not None:
+            self.on_closed()
         stream, self._stream = self._stream, None
         if stream is not None:
             await anyio.aclose_forcefully(stream)
+
+    def close_after_fork(self) -> None:
+        """Give up a forked child's copy of the socket; the stream keeps its descriptor number."""
+        raw = self._stream and self._stream.extra(SocketAttribute.raw_socket, None)  # noqa: S610 - not Django's
+        if raw and raw.fileno() >= 0:
+            with socket.socket() as unconnected:
+                os.dup2(unconnected.fileno(), raw.fileno(), inheritable=False)
 
     async def read(self) -> None:
         """Read responses until the connection closes."""

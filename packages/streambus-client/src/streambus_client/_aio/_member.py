@@ -5,7 +5,7 @@ Without a group, all calls pass through to the fetching client.
 
 from __future__ import annotations
 
-from contextlib import asynccontextmanager, suppress
+from contextlib import AbstractAsyncContextManager, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Self
 
@@ -15,7 +15,7 @@ from streambus_client._admin.groups import committed_offsets
 from streambus_client._aio._callers import calling_task
 from streambus_client._aio._consumer_io import AsyncBatches, AsyncFetchingClient
 from streambus_client._aio._heartbeats import AsyncHeartbeats
-from streambus_client._aio._tasks import BackgroundTasks
+from streambus_client._aio._worker_pool import run_in_background
 from streambus_client._consumer.bounded_read import BoundedRead, Until
 from streambus_client._consumer.core import validate_topics
 from streambus_client._group.health import member_health, standalone_health
@@ -199,31 +199,8 @@ class AsyncMemberClient(AsyncFetchingClient):
             if self._closes_after_run:
                 await self.close()
 
-    @asynccontextmanager
-    async def _running(self, workers: Workers, open_sink: OpenSink) -> AsyncIterator[None]:
-        """Run the workers in a background task, so that any task may leave the block."""
-        started, errors = anyio.Event(), list[Exception]()
-
-        async def run() -> None:
-            try:
-                await self._run_workers(workers, open_sink, started.set)
-            except Exception as error:  # noqa: BLE001 - raised by the block
-                errors.append(error)
-            finally:
-                started.set()
-
-        tasks = BackgroundTasks()  # not the client's: `close` waits for those, and `run` may close
-        job = tasks.start(run)
-        try:
-            await started.wait()
-            if not errors:
-                yield
-        finally:
-            workers.stopping = True
-            with anyio.CancelScope(shield=True):
-                await job.finished.wait()
-        if errors:
-            raise errors.pop()
+    def _running(self, workers: Workers, open_sink: OpenSink) -> AbstractAsyncContextManager[None]:
+        return run_in_background(partial(self._run_workers, workers, open_sink), workers.stop)
 
     def _stop(self) -> None:
         if self._member is None:

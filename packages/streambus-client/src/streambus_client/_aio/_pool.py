@@ -111,3 +111,8 @@ class AsyncConnectionPool:
         self._closed = True
         for connection in list(self._connections.values()):
             await connection.close("the client was closed")
+
+    def close_after_fork(self) -> None:
+        """Give up a forked child's copies of the sockets; the parent's stay open."""
+        for connection in self._connections.values():
+            connection.close_after_fork()

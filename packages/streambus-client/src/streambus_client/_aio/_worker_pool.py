@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any
 
 import anyio
 
 from streambus_client._aio._signal import Signal
+from streambus_client._aio._tasks import BackgroundTasks
 from streambus_client._group.core import HANDLING
 from streambus_client._group.failure_log import log_unfinished, log_verdict, logging_callback_errors
 from streambus_client._group.retries import ATTEMPT
@@ -16,7 +18,7 @@ from streambus_client._group.workers import Action
 from streambus_client.errors import DecodeError
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
+    from collections.abc import AsyncIterator, Awaitable, Callable
 
     from streambus_client._aio._decoding import AsyncDecodingClient
     from streambus_client._group.core import GroupCore
@@ -163,3 +165,32 @@ async def await_handler(handling: Awaitable[object]) -> object:
         if worker is None or worker.cancelling():
             raise
         raise RuntimeError("the handler awaited something that was cancelled") from error
+
+
+@asynccontextmanager
+async def run_in_background(
+    work: Callable[[Callable[[], None]], Awaitable[None]], stop: Callable[[], None]
+) -> AsyncIterator[None]:
+    """Run the workers in a background task, so that any task may leave the block."""
+    started, errors = anyio.Event(), list[Exception]()
+
+    async def run() -> None:
+        try:
+            await work(started.set)
+        except Exception as error:  # noqa: BLE001 - raised by the block
+            errors.append(error)
+        finally:
+            started.set()
+
+    tasks = BackgroundTasks()  # not the client's: `close` waits for those, and `run` may close
+    job = tasks.start(run)
+    try:
+        await started.wait()
+        if not errors:
+            yield
+    finally:
+        stop()
+        with anyio.CancelScope(shield=True):
+            await job.finished.wait()
+    if errors:
+        raise errors.pop()

@@ -11,43 +11,22 @@ A signal handler may raise at any call. So the function that takes records makes
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from functools import partial
 from typing import TYPE_CHECKING, Any, Self
 
 from streambus_client._blocking._driver import Client
-from streambus_client._types import ReadableTopic, columns_of
+from streambus_client._typed.reader import TypedReader
+from streambus_client._types import columns_of
 from streambus_client.errors import DecodeError
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from streambus_client._typed.decoder import Decoder
     from streambus_client._types import Record, RecordColumns
 
 
-class DecodingClient(Client):
+class DecodingClient(Client, TypedReader):
     """Decodes records, and fetches the schemas that they need."""
-
-    _decoder: Decoder | None = None  # None until the consumer is given a `Topic`
-
-    def _declare_types(self, topics: Any) -> Any:
-        """Remember the types of the `Topic` objects in an argument; plain names change nothing.
-
-        The argument is a topic, several topics, or (topic, partition) pairs. It is returned for
-        validation, as a list if it was iterable.
-        """
-        if isinstance(topics, Iterable) and not isinstance(topics, str | bytes):
-            topics = list(topics)
-        items = topics if isinstance(topics, list) else [topics]
-        named = [each[0] if isinstance(each, tuple | list) and each else each for each in items]
-        typed: list[Any] = [each for each in named if isinstance(each, ReadableTopic)]
-        if typed:
-            from streambus_client._typed.decoder import Decoder  # only typed consumers need it
-
-            self._decoder = self._decoder or Decoder()
-            self._decoder.add(typed)
-        return topics
 
     def _poll(self, records_max: int, timeout: float) -> list[Record]:
         """Take records as bytes."""

@@ -11,7 +11,6 @@ import math
 import threading
 import time
 from functools import partial
-from queue import SimpleQueue
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from streambus_client._admin.groups import committed_offsets
@@ -19,7 +18,7 @@ from streambus_client._arguments import check_function, check_result
 from streambus_client._blocking._consumer_io import FetchingClient
 from streambus_client._blocking._heartbeats import Heartbeats
 from streambus_client._blocking._pending_fetch import Wakeup
-from streambus_client._blocking._worker_pool import WorkerThreads
+from streambus_client._blocking._worker_pool import WorkerThreads, run_in_background
 from streambus_client._callbacks import renotify_if_interrupted
 from streambus_client._consumer.bounded_read import BoundedRead, Until
 from streambus_client._consumer.core import validate_topics
@@ -428,30 +427,10 @@ class MemberClient(FetchingClient):
         if workers.failure is not None:
             raise workers.failure
 
-    @contextlib.contextmanager
-    def _running(self, workers: Workers, open_sink: OpenSink) -> Iterator[None]:
-        """Run the workers from a background thread."""
-        starts, errors = SimpleQueue[bool](), list[BaseException]()
-
-        def run() -> None:
-            try:
-                self._run_workers(workers, open_sink, partial(starts.put, True))
-            except BaseException as error:  # noqa: BLE001 - raised by the block
-                errors.append(error)
-            finally:
-                starts.put(not errors)
-
-        thread = threading.Thread(target=run, name="streambus-run", daemon=True)
-        try:
-            thread.start()
-            if starts.get():
-                yield
-        finally:
-            workers.stopping = True
-            if thread.ident is not None:
-                thread.join()
-        if errors:
-            raise errors.pop()
+    def _running(
+        self, workers: Workers, open_sink: OpenSink
+    ) -> contextlib.AbstractContextManager[None]:
+        return run_in_background(partial(self._run_workers, workers, open_sink), workers.stop)
 
     def _feed(
         self, member: Heartbeats, workers: Workers, threads: WorkerThreads, wakeup: Wakeup

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import contextlib
 import math
 import threading
 import time
+from functools import partial
 from queue import SimpleQueue
 from typing import TYPE_CHECKING, Any
 
@@ -16,7 +18,7 @@ from streambus_client._group.workers import Action
 from streambus_client.errors import DecodeError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator
 
     from streambus_client._blocking._decoding import DecodingClient
     from streambus_client._group.core import GroupCore
@@ -24,6 +26,16 @@ if TYPE_CHECKING:
     from streambus_client._typed.decoder import Decoder
 
 _LOCK_RETRY_S = 0.0002
+
+
+def acquire_contended(lock: threading.RLock) -> None:
+    """Acquire a lock that workers take for each record.
+
+    A thread that blocks on the lock gets it without the GIL. That starts a lock convoy, with a
+    thread switch for each record.
+    """
+    while not lock.acquire(False):
+        time.sleep(_LOCK_RETRY_S)
 
 
 class WorkerThreads:
@@ -115,10 +127,8 @@ class WorkerThreads:
         group, workers, lock = self._group, self.workers, self._lock
         tasks, handled = self._tasks, False
         while True:
-            # A thread that blocks on the lock gets it without the GIL. That starts a lock convoy,
-            # with a thread switch for each record.
-            while not lock.acquire(False):
-                time.sleep(_LOCK_RETRY_S)
+            if not lock.acquire(False):
+                acquire_contended(lock)
             try:
                 now = time.monotonic()
                 if (task := tasks[number]) is not None:
@@ -215,3 +225,31 @@ class WorkerThreads:
         with self._lock:
             self.workers.on_dead_letter(task)
         return True
+
+
+@contextlib.contextmanager
+def run_in_background(
+    work: Callable[[Callable[[], None]], None], stop: Callable[[], None]
+) -> Iterator[None]:
+    """Run the workers from a background thread."""
+    starts, errors = SimpleQueue[bool](), list[BaseException]()
+
+    def run() -> None:
+        try:
+            work(partial(starts.put, True))
+        except BaseException as error:  # noqa: BLE001 - raised by the block
+            errors.append(error)
+        finally:
+            starts.put(not errors)
+
+    thread = threading.Thread(target=run, name="streambus-run", daemon=True)
+    try:
+        thread.start()
+        if starts.get():
+            yield
+    finally:
+        stop()
+        if thread.ident is not None:
+            thread.join()
+    if errors:
+        raise errors.pop()

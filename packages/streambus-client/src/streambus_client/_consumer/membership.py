@@ -158,6 +158,7 @@ class Membership:
         leader_epoch_of: Returns the leader epoch in which a partition was read, for inclusion in
             commits.
         warn: Logs a warning.
+        kind: The group's kind. The members of a queue get no partitions.
 
     Attributes:
         topics: The subscription: names, and patterns with ``*``.
@@ -188,7 +189,9 @@ class Membership:
         handler_timeout_s: float,
         leader_epoch_of: Callable[[TopicPartition], int] = lambda _: -1,
         warn: Callable[[str], None] = lambda _: None,
+        kind: str = "consumer",
     ) -> None:
+        self._kind = kind
         self._warn = warn
         self.wanted_session_ms: int | None = None
         self.release_at = math.inf
@@ -248,7 +251,7 @@ class Membership:
             wait_ms = min(wait_ms, UNMATCHED_INTERVAL_MS)
         return GroupHeartbeatRequest(
             group=self.group,
-            kind="consumer",
+            kind=self._kind,
             member_id=self.member_id,
             sequence=self._sequence,
             joining=not self.joined,

@@ -12,13 +12,14 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from streambus_client._group.workers import Task, Verdict
+    from streambus_client._queue.tasks import QueueTask
 
 _log = logging.getLogger("streambus_client")
 
 
 def log_verdict(verdict: Verdict, error: Exception) -> None:
     """Log a failed attempt. Only a dead letter has a traceback: `log_failed_run` logs its own."""
-    if verdict.action is Action.DEAD_LETTER:
+    if verdict.action in (Action.DEAD_LETTER, Action.GIVE_UP):
         _log.error("%s", verdict.message, exc_info=error)
     else:
         _log.warning("%s", verdict.message)
@@ -30,7 +31,7 @@ def log_failed_run(group: str, error: BaseException | None) -> None:
         _log.error("the workers of group %r have failed", group, exc_info=error)
 
 
-def log_unfinished(task: Task) -> None:
+def log_unfinished(task: Task | QueueTask) -> None:
     """Log a handler that the shutdown did not wait for."""
     _log.warning("the handler of %s did not finish before shutdown; it will be redelivered", task)
 

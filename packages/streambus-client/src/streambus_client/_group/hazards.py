@@ -55,6 +55,10 @@ class Hazard(Enum):
         "the handler returned a future. Its record counts as processed although that work may"
         f" still fail. Wait for the result in the handler, or use {_USE_MANUAL}"
     )
+    FUTURE_ACCEPTED = (
+        "the handler returned a future. Its record is accepted although that work may still fail."
+        " Wait for the result in the handler, or use `poll` and `done(record)`"
+    )
     UNSENT_OUTPUT = (
         "a record counts as processed while records that this thread or task has submitted are not"
         " acknowledged. If they are its output, a crash loses them. Use `send`, call `flush` first,"
@@ -106,7 +110,7 @@ class Hazards:
             self._reported.add(hazard)
             self._warn(hazard.value)
 
-    def on_result(self, result: object) -> None:
+    def on_result(self, result: object, on_future: Hazard = Hazard.FUTURE_RETURNED) -> None:
         """Check that a handler's result is not unfinished work.
 
         Raises:
@@ -115,7 +119,7 @@ class Hazards:
         check_result("handler", result)
         kind = type(result)
         if not self._manual and hasattr(kind, "done") and hasattr(kind, "result"):
-            self.report(Hazard.FUTURE_RETURNED)
+            self.report(on_future)
 
     def check_output(self) -> None:
         """When the caller finishes a record, warn if it still has output in a producer's buffer."""

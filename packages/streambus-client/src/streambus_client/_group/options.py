@@ -92,9 +92,9 @@ class GroupOptions:
                     "group", "is missing: member_name, on_assigned and on_revoked require a group"
                 )
             return None
-        _check_name("group", group, _GROUP_CHARACTERS_MAX)
+        check_name("group", group, _GROUP_CHARACTERS_MAX)
         if member_name is not None:
-            _check_name("member_name", member_name, NAME_CHARACTERS_MAX)
+            check_name("member_name", member_name, NAME_CHARACTERS_MAX)
         return cls(
             group,
             member_name,
@@ -106,7 +106,8 @@ class GroupOptions:
         )
 
 
-def _check_name(argument: str, value: object, characters_max: int) -> None:
+def check_name(argument: str, value: object, characters_max: int) -> None:
+    """Reject a name that is empty, too long or not printable."""
     if type(value) is not str or not value.isprintable():
         raise InvalidArgumentError(argument, f"is {value!r}; use printable text")
     if not 1 <= len(value) <= characters_max:
@@ -190,7 +191,8 @@ class ConsumerHealth:
             ``stalled`` (the program has been processing one record for longer than a minute);
             ``cut off`` (the brokers do not respond, or reject the consumer's requests);
             ``failed`` (an error ended ``run``); or ``stopped`` (``run`` has returned, or the
-            consumer is closed).
+            consumer is closed). A queue consumer is ``waiting`` at a limit of its queue, and
+            ``stalled`` only after ``handler_timeout_ms``.
         reason: a human-readable explanation; empty while reading.
         partitions: the partitions that the consumer reads.
         busy_s: how long the program has been processing one record, in seconds.
@@ -199,8 +201,10 @@ class ConsumerHealth:
             why. The longest wait comes first.
         retrying: how many records, or batches, await a retry now.
         failures: how often a handler has failed since the consumer was opened.
-        dead_letters: how many dead letters the consumer has written.
+        dead_letters: how many dead letters the consumer has written. In a queue: how many records
+            it has given up after an error.
         last_error: the position and error of the latest failure; None if there was none.
+        unconfirmed: for how many queue records the acknowledgement has failed.
     """
 
     state: str
@@ -213,6 +217,7 @@ class ConsumerHealth:
     failures: int = 0
     dead_letters: int = 0
     last_error: str | None = None
+    unconfirmed: int = 0
 
     @property
     def ok(self) -> bool:

@@ -17,7 +17,7 @@ def current_attempt() -> int:
     """The number of the calling handler's attempt at its record: 1, then 2 for the first retry.
 
     The count is kept in memory, so it restarts when the partition moves to another consumer.
-    Outside a handler it is 1.
+    A queue's count is stored by the brokers. Outside a handler it is 1.
     """
     return ATTEMPT.get()
 
@@ -29,7 +29,8 @@ class GiveUp(Exception):  # noqa: N818 - an instruction, like StopIteration
 class RetryAfter(Exception):  # noqa: N818 - an instruction, like StopIteration
     """Raise this in a handler to choose the delay before its record is retried.
 
-    It counts as a failed attempt. Without a ``Retry`` policy, the limit is five attempts.
+    It counts as a failed attempt. Without a ``Retry`` policy, the limit is five attempts, or a
+    queue's ``attempts_max``.
 
     Attributes:
         seconds: the delay, 0 or more. ``Retry.wait_ms_max`` does not limit it.

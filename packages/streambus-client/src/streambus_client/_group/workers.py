@@ -92,6 +92,7 @@ class Action(Enum):
     RETRY = "retrying"
     SPLIT = "splitting the batch"
     DEAD_LETTER = "writing a dead letter"
+    GIVE_UP = "giving up"
     FAIL = "stopping the workers"
 
 
@@ -295,6 +296,10 @@ class Workers:
     def on_dead_letter(self, task: Task) -> None:
         """Count a dead letter, unless a rebalance prevented its commit."""
         self._status.dead_letters += task.claim.progress.is_finished(task.record.offset)
+
+    def stop(self) -> None:
+        """Let workers begin no further task."""
+        self.stopping = True
 
     def fail(self, error: BaseException) -> None:
         """End the run with an error; the first error wins."""

@@ -1,0 +1,222 @@
+"""The async queue consumer's polls, commits and handler calls."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from streambus_client._aio._queue_io import AsyncQueueClient
+from streambus_client._arguments import check_result
+from streambus_client._group.failure_log import (
+    log_failed_run,
+    log_unfinished,
+    log_verdict,
+    logging_callback_errors,
+)
+from streambus_client._group.hazards import Hazard
+from streambus_client._group.retries import ATTEMPT
+from streambus_client._group.workers import Action
+from streambus_client._queue.tasks import ACCEPT, CURRENT_TASK, RETURN
+from streambus_client._typed.reader import TypedReader
+from streambus_client._types import Record
+from streambus_client.errors import ClientClosedError, InvalidArgumentError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from streambus_client._queue.demand import Run
+    from streambus_client._queue.leader import Outcome
+    from streambus_client._queue.tasks import QueueTask
+
+
+class AsyncHandlingClient(AsyncQueueClient, TypedReader):
+    """Passes records to the program, and their outcomes to the core."""
+
+    # --- Polls ------------------------------------------------------------------------------------
+
+    async def _poll(
+        self, count_max: int | None, deadline: float, *, stoppable: bool = False
+    ) -> list[Record[Any, Any]]:
+        """Wait for records. An interruption returns those that were taken to the queue."""
+        core, lock, clock = self._core, self._network.lock, self._session.clock
+        await self._maybe_yield()
+        while not (stoppable and core.stopped):
+            task = None
+            try:
+                with lock:
+                    task = core.poll(count_max, clock())
+                if task is not None:
+                    if self._decoder is None:
+                        return task.records
+                    if records := await self._decode(task, None):
+                        return records
+            except BaseException:
+                if task is not None:
+                    self._finish(task, RETURN)
+                raise
+            if not await self._wait_for_records(count_max or 1, deadline, stoppable=stoppable):
+                break
+        return []
+
+    async def _wait_for_records(self, count: int, deadline: float, *, stoppable: bool) -> bool:
+        core, lock = self._core, self._network.lock
+        with lock:
+            core.polls.waiting.append(count)
+        try:
+            self._network.wake()
+            await self._wait(lambda: core.is_poll_due() or (stoppable and core.stopped), deadline)
+        finally:
+            with lock:
+                core.polls.waiting.remove(count)
+                if not (is_due := core.is_poll_due()):
+                    core.polls.on_timeout(count, self._session.clock())
+                limit = None if is_due or stoppable else core.limit_error()
+        if limit is not None:
+            raise limit.with_traceback(None)
+        return is_due
+
+    async def _decode(self, task: QueueTask, run: Run | None) -> list[Record[Any, Any]]:
+        """Decode a task's records, and reject the invalid ones.
+
+        If the registry is unavailable or denies access, the records return without an attempt.
+        """
+        decoder, decoded, asked = self._decoder, list[Record[Any, Any]](), None
+        assert decoder is not None
+        while (obstacle := task.decode(decoder, decoded)) is not None:
+            if not isinstance(obstacle, int):
+                await self._on_failure(run, *obstacle, obstacle[0].records)
+                continue
+            if asked == (needed := (obstacle, task.records[len(decoded)])):
+                self._finish(task, RETURN)
+                return []
+            asked = needed
+            try:
+                await self._fetch_schema(*needed)
+            except BaseException:
+                self._finish(task, RETURN)
+                raise
+        return decoded
+
+    async def _fetch_schema(self, schema_id: int, record: Record) -> None:
+        assert self._decoder is not None
+        fetch = partial(self._decoder.fetch, self._session, schema_id, record)
+        await self._run_shared((schema_id, record[:3]), lambda: self._run(fetch()))
+
+    def _finish(self, task: QueueTask, outcome: Outcome) -> None:
+        with self._network.lock:
+            self._core.ledger.finish(task, outcome)
+
+    def _acknowledge(self, record: Record[Any, Any], outcome: Outcome) -> None:
+        with self._network.lock:
+            self._check_record(record)
+            self._core.ledger.acknowledge(record, outcome)
+
+    def _check_record(self, record: object) -> None:
+        if self._core.closing:
+            raise ClientClosedError(f"this {type(self).__name__} is closed")
+        if not isinstance(record, Record):
+            raise InvalidArgumentError("record", f"is a {type(record).__name__}; pass one Record")
+
+    async def _commit(self, deadline: float) -> None:
+        with self._network.lock:
+            awaited = self._core.begin_commit(self._session.clock())
+        await self._wait(
+            lambda: not any(each in each.leader.in_flight for each in awaited), deadline
+        )
+        with self._network.lock:
+            self._core.end_commit(awaited)
+
+    # --- Workers ----------------------------------------------------------------------------------
+
+    def _stop_run(self, run: Run) -> None:
+        run.stopping = True
+        self._network.wake()
+
+    async def _serve(self, run: Run, on_started: Callable[[], None] = lambda: None) -> None:
+        core, lock = self._core, self._network.lock
+        self._start_network()
+        with lock:
+            core.begin_run(run)
+        try:
+            on_started()
+            await self._run_workers(run, self._work)
+        except BaseException as error:
+            run.fail(error)
+            raise
+        finally:
+            with lock:
+                unfinished = core.end_run(run)
+            for task in unfinished:
+                log_unfinished(task)
+            log_failed_run(core.membership.group, run.failure)
+            if self._closes_after_run:
+                await self.close()
+        if run.failure is not None:
+            raise run.failure
+
+    async def _work(self, run: Run) -> None:
+        core, lock, clock = self._core, self._network.lock, self._session.clock
+        signal, task = self._new_signal(), None
+        try:
+            while True:
+                lock.acquire()
+                try:
+                    now = clock()
+                    if task is not None:
+                        core.end_task(run, task, now)
+                    task = core.begin_task(run, signal, now)
+                finally:
+                    lock.release()
+                if task is not None:
+                    await self._handle(run, task)
+                elif run.stopping:
+                    return
+                else:
+                    await self._wait_on(signal, lambda: signal not in run.idle)
+                if now >= self._yield_at and task is not None:
+                    with lock:  # first, so that a cancellation cannot release it
+                        core.end_task(run, task, clock())
+                    await self._maybe_yield()
+        except Exception as error:  # noqa: BLE001 - raised by `run`
+            run.fail(error)
+        finally:
+            self._stop_run(run)
+
+    async def _handle(self, run: Run, task: QueueTask) -> None:
+        """Call the handler. The caller accepts the records that have no outcome afterwards."""
+        options = run.options
+        CURRENT_TASK.set((self._core, task))
+        if ATTEMPT.get() != (attempt := task.deliveries[0].attempt):
+            ATTEMPT.set(attempt)
+        records = task.records if self._decoder is None else await self._decode(task, run)
+        if not records:
+            return
+        try:
+            result = await options.handler(records.copy() if options.batch_size else records[0])
+        except Exception as error:  # noqa: BLE001 - user code may raise anything
+            action = await self._on_failure(run, task, error, records)
+        else:
+            if result is not None:
+                self._core.hazards.on_result(result, Hazard.FUTURE_ACCEPTED)
+            return
+        for half in task.halves() if action is Action.SPLIT else ():
+            if run.stopping:
+                self._finish(half, RETURN)
+            else:
+                await self._handle(run, half)
+                self._finish(half, ACCEPT)
+
+    async def _on_failure(
+        self, run: Run | None, task: QueueTask, error: Exception, records: list[Record[Any, Any]]
+    ) -> Action | None:
+        """Report a failed attempt, unless its run has ended; return what follows."""
+        with self._network.lock:
+            if run is not None and run is not self._core.run:
+                return None
+            verdict = self._core.on_failure(task, error, run.options.retry if run else None)
+        log_verdict(verdict, error)
+        if run is not None and (on_error := run.options.on_error) is not None:
+            argument = records.copy() if run.options.batch_size else records[0]
+            with logging_callback_errors():
+                check_result("on_error", await on_error(argument, error, verdict.attempt))
+        return verdict.action

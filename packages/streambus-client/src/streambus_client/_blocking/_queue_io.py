@@ -1,0 +1,164 @@
+"""The threads and waits of the blocking queue consumer."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import os
+import selectors
+import socket
+import threading
+import time
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+import anyio
+
+from streambus_client._aio._queue_network import QueueNetwork
+from streambus_client._arguments import check_function
+from streambus_client._blocking import _finalizers
+from streambus_client._blocking._driver import Client
+from streambus_client._blocking._signal import Signal, is_lock_owned
+from streambus_client._queue.demand import Run
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from streambus_client._group.options import RunOptions
+    from streambus_client._options import ClientOptions
+    from streambus_client._queue.core import QueueOptions
+
+_inherited: list[QueueNetwork] = []
+"""Keeps a forked child from finalizing its parent's tasks."""
+
+
+class _Loop(asyncio.SelectorEventLoop):
+    """An event loop without epoll, whose kernel state a forked child would share."""
+
+    def __init__(self) -> None:
+        super().__init__(getattr(selectors, "PollSelector", selectors.SelectSelector)())
+
+    async def getaddrinfo(self, *arguments: Any, **keywords: Any) -> Any:
+        """Avoid the default executor, which refuses work once the main thread has ended."""
+        resolve = partial(socket.getaddrinfo, *arguments, **keywords)
+        return await anyio.to_thread.run_sync(resolve, abandon_on_cancel=True)
+
+
+class _NetworkThread(threading.Thread):
+    """Runs a consumer's network, without keeping the consumer alive."""
+
+    def __init__(self, network: QueueNetwork) -> None:
+        super().__init__(name="streambus-queue", daemon=True)
+        self._network = network
+
+    def run(self) -> None:
+        with asyncio.Runner(loop_factory=_Loop) as runner:
+            runner.run(self._network.serve())
+
+    def request_stop(self) -> None:
+        self._network.request_close()
+
+    def finish(self, deadline: float) -> None:
+        self.request_stop()
+        if not is_lock_owned(self._network.lock):  # a signal handler must not wait for its thread
+            _join(self, deadline)
+
+
+def _join(thread: threading.Thread, deadline: float) -> None:
+    if thread.is_alive() and thread is not threading.current_thread():
+        thread.join(min(deadline - time.monotonic(), threading.TIMEOUT_MAX))
+
+
+class QueueClient(Client):
+    """Runs the network and the workers in threads."""
+
+    def __init__(self, client_options: ClientOptions, options: QueueOptions) -> None:
+        self._options = options
+        super().__init__(client_options)
+
+    def _init_process_state(self) -> None:
+        super()._init_process_state()
+        self._network = QueueNetwork(self._session, self._options, f"{os.getpid():x}-")
+        self._core = self._network.core
+        self._thread = _NetworkThread(self._network)
+        self._run_thread: threading.Thread | None = None
+        self._closes_after_run = False
+
+    def _threads(self) -> _finalizers.Threads:
+        return self._thread
+
+    def _reset_after_fork(self) -> None:
+        """After a fork: the parent keeps its records, and the child becomes another member."""
+        _inherited.append(self._network)
+        self._network.close_after_fork()
+        super()._reset_after_fork()
+
+    def _start_network(self) -> None:
+        self._check_open()
+        if self._thread.ident is None:
+            with self._network.lock:
+                if self._thread.ident is None:
+                    _finalizers.register_at_exit(self._thread)
+                    self._thread.start()
+
+    def _new_signal(self) -> Signal:
+        return Signal(self._network.lock)
+
+    def _wait_on(
+        self, signal: Signal, holds: Callable[[], bool], deadline: float = math.inf
+    ) -> None:
+        signal.wait_for(holds, deadline - time.monotonic())
+
+    def _wait(self, holds: Callable[[], bool], deadline: float = math.inf) -> None:
+        """Wait for a condition, which the network checks after each of its steps."""
+        network, signal = self._network, self._new_signal()
+        network.waiters[signal.notify] = holds
+        try:
+            self._wait_on(signal, lambda: holds() or network.has_ended, deadline)
+        finally:
+            del network.waiters[signal.notify]
+
+    def _new_run(self, options: RunOptions) -> Run:
+        check_function("handler", options.handler)
+        if options.on_error is not None:
+            check_function("on_error", options.on_error)
+        return Run(options)
+
+    def _run_workers(self, run: Run, work: Callable[[Run], None]) -> None:
+        """Run the workers until they must stop; abandon those that exceed the stop timeout."""
+        self._run_thread = threading.current_thread()
+        threads = [
+            threading.Thread(target=work, args=(run,), name=f"streambus-worker-{n}", daemon=True)
+            for n in range(run.options.workers)
+        ]
+        try:
+            for thread in threads:
+                thread.start()
+            self._wait(lambda: run.stopping)
+        finally:
+            with self._network.lock:
+                self._core.stop_workers(run)
+            timeout_s = run.options.stop_timeout
+            deadline = math.inf if timeout_s is None else self._deadline(timeout_s)
+            for thread in threads:
+                _join(thread, deadline)
+
+    def close(self) -> None:
+        """Wait for the acknowledgements, leave the group, and close the connections. Idempotent.
+
+        Prefetched records return without an attempt. Records that the program has received and not
+        acknowledged are released. Failures are logged; call ``commit`` first to have them raised.
+
+        During ``run``, the workers first finish their records, for up to the stop timeout plus the
+        request timeout. In a record handler or a signal handler, ``close`` returns at once, and
+        ``run`` closes the consumer.
+        """
+        if (run := self._core.run) is not None:
+            self._closes_after_run = run.stopping = True
+            self._network.wake()
+            if self._core.current_task() or self._run_thread is threading.current_thread():
+                return
+            deadline = self._deadline() + (run.options.stop_timeout or 0.0)
+            self._wait(lambda: self._core.run is None, deadline)
+        super().close()
+        self._thread.finish(math.inf)

@@ -1,0 +1,1 @@
+"""The decisions of the queue consumers, without I/O. Start with ``core``."""

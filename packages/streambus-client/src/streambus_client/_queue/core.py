@@ -1,0 +1,368 @@
+"""A queue consumer's state machine. Pure; its callers hold one lock.
+
+The program takes records from the ``ledger``, and gives them outcomes there. ``demand`` measures
+how many it needs. After every event the I/O layer calls `QueueCore.plan`, and sends the requests
+that the ``fetcher`` and the ledger have queued for each ``leader``.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import TYPE_CHECKING, NamedTuple, TypedDict
+
+from streambus_client._arguments import validate_duration
+from streambus_client._consumer.core import validate_topics
+from streambus_client._consumer.membership import Membership
+from streambus_client._group.hazards import Hazards
+from streambus_client._group.health import HandlerStatus, describe_error
+from streambus_client._group.options import NAME_CHARACTERS_MAX, ConsumerHealth, check_name
+from streambus_client._group.workers import Action, Verdict, already_running_error
+from streambus_client._queue.demand import HOLD_S, WINDOW_MAX, Polls, Window
+from streambus_client._queue.fetcher import QueueFetcher
+from streambus_client._queue.ledger import Ledger, acknowledgements_of, positions_of
+from streambus_client._queue.tasks import ACCEPT, CURRENT_TASK, GROUP_BACKOFF, outcome_of, released
+from streambus_client._types import TopicPartition
+from streambus_client.errors import (
+    AcknowledgeError,
+    ClientClosedError,
+    InvalidArgumentError,
+    QueueLimitError,
+    RequestTimedOutError,
+    error_for,
+)
+from streambus_protocol import QUEUE_KIND, AcknowledgeType, ErrorCode, QueueAcknowledgeRequest
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from streambus_client._group.options import OnError
+    from streambus_client._group.retries import Retry
+    from streambus_client._network.operations import Session
+    from streambus_client._queue.demand import Run, Waiter
+    from streambus_client._queue.leader import Exchange
+    from streambus_client._queue.tasks import QueueTask
+
+_LINGER_S = 0.005
+"""How long an acknowledgement waits for others while the program is busy."""
+
+
+class QueueOptions(NamedTuple):
+    """A queue consumer's options in addition to ``ClientOptions``."""
+
+    topics: tuple[str, ...]
+    group: str
+    handler_timeout_s: float
+
+    @classmethod
+    def make(cls, topics: object, group: str, handler_timeout_ms: float) -> QueueOptions:
+        """Validate and convert the options.
+
+        Raises:
+            InvalidArgumentError: an argument is invalid.
+        """
+        names = validate_topics(topics)
+        if any("*" in name for name in names):
+            raise InvalidArgumentError("topics", "has a pattern; name each topic of a queue")
+        check_name("group", group, NAME_CHARACTERS_MAX)
+        return cls(names, group, validate_duration("handler_timeout_ms", handler_timeout_ms) / 1000)
+
+
+class QueueWorkerArguments(TypedDict, total=False):
+    """The arguments that the overloads of ``run`` and ``running`` have in common."""
+
+    workers: int
+    retry: Retry | None
+    on_error: OnError | None
+    stop_timeout: float | None
+
+
+class QueueCore:
+    """One member of a queue.
+
+    Args:
+        session: The session of the member's requests.
+        options: The member's options.
+        id_prefix: Distinguishes the ids of members that have the same random seed.
+        wake: Asks the I/O layer to call `plan` soon.
+
+    Attributes:
+        run: The run in progress.
+        stopped: Whether ``stop`` was called, and no run or loop has ended since.
+        closing: Whether the member must give up its records. Both may be set without the lock.
+    """
+
+    def __init__(
+        self, session: Session, options: QueueOptions, id_prefix: str, wake: Callable[[], None]
+    ) -> None:
+        random, timeout_s = session.options.random, options.handler_timeout_s
+        self.membership = Membership(
+            options.group, name=None, client_id=session.options.client_id, rack=None,
+            draw_id=lambda: f"{id_prefix}{random.getrandbits(64):016x}",
+            handler_timeout_s=timeout_s, kind=QUEUE_KIND,
+        )  # fmt: skip
+        self.membership.topics = options.topics
+        self._status, self._window = HandlerStatus(), Window()
+        self.ledger = Ledger(options.group, timeout_s, self._status, session.warn, wake)
+        self.fetcher = QueueFetcher(session, self.membership, self.ledger)
+        self.polls = Polls(self._window, timeout_s)
+        self.hazards = Hazards(session.warn, manual=False)
+        self.run: Run | None = None
+        self.stopped = self.closing = False
+        self._session = session
+        self._wake = wake
+        self._stalled_s = timeout_s
+        self._flush_at = math.inf
+        self._has_closed_sessions = False
+
+    # --- Planning ---------------------------------------------------------------------------------
+
+    def plan(self, now: float) -> float | None:
+        """Queue the requests that are due; return when to plan again, or None after the close."""
+        ledger, run, window = self.ledger, self.run, self._window
+        due_at = self.fetcher.expire(now)
+        ledger.log_failures()
+        if self.closing:
+            return due_at if self._plan_close(now) else None
+        window.update(1 if run is None else run.options.workers)
+        free, hold_s = self.polls.free_count(now), self.polls.hold_s
+        if run is not None:
+            due_at = min(due_at, self._supervise(run, now))
+            free = None if run.stopping else run.free_count
+            hold_s = 0 if run.stopping else HOLD_S + run.options.batch_wait_ms / 1000
+        if ledger.return_unstarted(lambda each: each.arrived_at + hold_s <= now):
+            window.size = 0
+        if now >= ledger.check_at:
+            ledger.check(now)
+        unstarted = ledger.unstarted_count
+        is_starved = free is not None and unstarted < free
+        if free is not None and self.membership.joined and unstarted <= free + window.size // 2:
+            self.fetcher.plan(max(free, min(free + window.size, WINDOW_MAX)) - unstarted, now)
+        if is_starved or now >= self._flush_at:
+            ledger.flush(now, is_forced=False)
+            self._flush_at = math.inf
+        self._flush_at = min(self._flush_at, now + _LINGER_S) if ledger.unsent else math.inf
+        return_at = ledger.ready[0].arrived_at + hold_s if ledger.ready else math.inf
+        return min(due_at, return_at, ledger.check_at, self._flush_at)
+
+    def _plan_close(self, now: float) -> bool:
+        """End the sessions, which returns the unstarted records; False once that is confirmed."""
+        leaders = [each for each in self.fetcher.leaders.values() if each.has_connected]
+        if not self._has_closed_sessions:
+            self._has_closed_sessions = True
+            self.ledger.release_started(math.inf, "the consumer was closed before `done`")
+            self.ledger.flush(now)
+            group = self.membership.group
+            for leader in leaders:
+                leader.send(QueueAcknowledgeRequest(group, leader.member_id, (), closing=True), now)
+        return any(leader.in_flight for leader in leaders)
+
+    def on_heartbeat(self) -> None:
+        """Fail the next read if a topic has never existed. A deleted topic may come back."""
+        membership, waits = self.membership, self._session.waits
+        for topic in membership.topics:
+            subject = f"topic {topic!r}"
+            if topic not in membership.unmatched:
+                self.fetcher.fatal.pop(subject, None)
+                waits.finish(subject)
+            elif topic in membership.matched:
+                waits.record(subject, "it was deleted")
+            else:
+                self.fetcher.fatal[subject] = error_for(ErrorCode.UNKNOWN_TOPIC, subject)
+
+    # --- Polls ------------------------------------------------------------------------------------
+
+    def poll(self, count_max: int | None, now: float) -> QueueTask | None:
+        """Start the available records; with None, as many as the program will soon process.
+
+        Raises:
+            ClientError: The program must not read, or a broker has refused it.
+        """
+        if self.run is not None:
+            raise already_running_error()
+        if self.closing:
+            raise ClientClosedError("the client was closed while this call waited")
+        if self.fetcher.fatal:
+            raise self.fetcher.fatal.popitem()[1]
+        self._status.ended = None
+        self.polls.on_call(now)
+        if count_max is None:
+            self._window.update(1)
+        task = self.ledger.take(count_max or self._window.size + 1, now, is_mixed=True)
+        if task is not None:
+            self.polls.on_records(len(task.records), now)
+        if not self.ledger.ready:
+            self._wake()
+        return task
+
+    def is_poll_due(self) -> bool:
+        """Whether `poll` would return records or raise."""
+        return bool(self.ledger.ready or self.fetcher.fatal or self.closing or self.run)
+
+    def limit_error(self) -> QueueLimitError | None:
+        """The limit that a partition has reported in its last fetch."""
+        problems = self.fetcher.problems.values()
+        return next((each for each in problems if isinstance(each, QueueLimitError)), None)
+
+    def current_task(self) -> QueueTask | None:
+        """The caller's task, if the caller is a handler of this consumer."""
+        current = CURRENT_TASK.get()
+        return current[1] if current is not None and current[0] is self else None
+
+    def begin_commit(self, now: float) -> list[Exchange]:
+        """Send all acknowledgements; return the requests to wait for."""
+        self.polls.on_call(now)
+        self.ledger.flush(now)
+        self._wake()
+        leaders = self.fetcher.leaders.values()
+        return [each for leader in leaders for each in leader.in_flight if each.deliveries]
+
+    def end_commit(self, awaited: list[Exchange]) -> None:
+        """Report the failures since the last commit; to a handler, only those of its own records.
+
+        Raises:
+            AcknowledgeError: Acknowledgements have failed, or still have no response.
+        """
+        failures = self.ledger.failures.copy()
+        for exchange in awaited:
+            if exchange in exchange.leader.in_flight:
+                late = RequestTimedOutError(f"{exchange.leader.address} has not responded yet")
+                failures |= dict.fromkeys(positions_of(acknowledgements_of(exchange)), late)
+        if (task := self.current_task()) is not None:
+            own = (record[:3] for record in task.records)
+            failures = {each: failures[each] for each in own if each in failures}
+        for position in failures:
+            self.ledger.failures.pop(position, None)
+        if failures:
+            raise AcknowledgeError(failures)
+
+    # --- Workers ----------------------------------------------------------------------------------
+
+    def begin_run(self, run: Run) -> None:
+        """Start to fetch for workers.
+
+        Raises:
+            InvalidArgumentError: Another run is in progress.
+        """
+        if self.run is not None:
+            raise already_running_error()
+        self.run, self._status.ended, self._window.size = run, None, 0
+        if self.stopped:
+            run.stopping = True
+        self._wake()
+
+    def _supervise(self, run: Run, now: float) -> float:
+        """Wake the workers that have something to do; return when a batch's wait ends."""
+        retry, limit = run.options.retry, self.fetcher.attempts_max
+        if retry is not None and limit != run.checked_attempts and limit < retry.attempts:
+            self._session.warn(
+                f"retry= asks for {retry.attempts} attempts, but queue {self.membership.group!r}"
+                f" gives up after {limit}: raise its attempts_max with `streambus group settings`"
+            )
+        run.checked_attempts = limit
+        if self.fetcher.fatal and not run.stopping:
+            run.fail(self.fetcher.fatal.popitem()[1])
+        if run.idle and self.ledger.ready:
+            if (due_at := self._batch_due_at(run)) > now:
+                return due_at
+            run.idle.popitem()[0].notify()
+        return math.inf
+
+    def _batch_due_at(self, run: Run) -> float:
+        if 0 < self.ledger.unstarted_count < run.batch_size:
+            return self.ledger.ready[0].arrived_at + run.options.batch_wait_ms / 1000
+        return -math.inf
+
+    def begin_task(self, run: Run, worker: Waiter, now: float) -> QueueTask | None:
+        """Start a worker's next task, and wake another worker; or else list the worker as idle."""
+        ledger = self.ledger
+        must_wait = run.stopping or (run.options.batch_wait_ms and self._batch_due_at(run) > now)
+        task = None if must_wait else ledger.take(run.batch_size, now)
+        if task is None:
+            run.idle[worker] = None
+            self._wake()
+            return None
+        run.active[task] = now
+        for record in task.records if ledger.failures else ():
+            ledger.failures.pop(record[:3], None)  # a commit in this attempt must not report it
+        if run.idle and ledger.ready:
+            run.idle.popitem()[0].notify()
+        return task
+
+    def end_task(self, run: Run, task: QueueTask, now: float) -> None:
+        """Accept a task's records that have no outcome, unless the run has ended."""
+        if (started_at := run.active.pop(task, None)) is not None:
+            self.ledger.finish(task, ACCEPT)
+            self._window.finished += len(task.records)
+            self._window.busy_s += now - started_at
+
+    def on_failure(self, task: QueueTask, error: Exception, retry: Retry | None) -> Verdict:
+        """Release or reject the records of a failed attempt.
+
+        A batch without a further attempt must be split instead, so that only its bad records fail.
+        """
+        attempt = task.deliveries[0].attempt
+        kind, delay_ms, reason = outcome = outcome_of(error, attempt, retry)
+        action, when = (
+            Action.RETRY,
+            "" if delay_ms == GROUP_BACKOFF else f" in {delay_ms / 1e3:g} s",
+        )
+        if kind == AcknowledgeType.REJECT or attempt >= self.fetcher.attempts_max:
+            action, when = Action.SPLIT if len(task.records) > 1 else Action.GIVE_UP, ""
+        if action is not Action.SPLIT:
+            self.ledger.finish(task, outcome)
+        self._status.failures += 1
+        self._status.dead_letters += action is Action.GIVE_UP
+        self._status.last_error = summary = f"{task}, attempt {attempt}: {reason}"
+        return Verdict(action, attempt, f"failed to handle {summary}; {action.value}{when}")
+
+    def stop_workers(self, run: Run) -> None:
+        """Make each worker end after its current task."""
+        run.stopping = True
+        while run.idle:
+            run.idle.popitem()[0].notify()
+        self._wake()
+
+    def end_run(self, run: Run) -> list[QueueTask]:
+        """Return the unstarted records; release the unfinished tasks, and list them."""
+        unfinished, run.active = [task for task in run.active if task.records], {}
+        self.run, self.stopped = None, False
+        for task in unfinished:
+            self.ledger.finish(task, released("the handler did not finish before shutdown"))
+        self.ledger.return_unstarted(lambda _: True)
+        self._status.ended = "stopped", "run has returned"
+        if isinstance(run.failure, Exception):
+            self._status.ended = "failed", describe_error(run.failure)
+        self._wake()
+        return unfinished
+
+    # --- Health -----------------------------------------------------------------------------------
+
+    def health(self, now: float) -> ConsumerHealth:
+        """The member's health."""
+        status, known = self._status, self._session.health()
+        starts = () if self.run is None else self.run.active.values()
+        busy_s = now - min(now, self.ledger.oldest_start(), *starts)
+        routes = () if self.closing else self.fetcher.routes.values()
+        partitions = sorted(TopicPartition(*each) for route in routes for each in route)
+        return ConsumerHealth(
+            *self._state(busy_s), tuple(partitions), busy_s, known.brokers, known.waiting,
+            failures=status.failures, dead_letters=status.dead_letters,
+            last_error=status.last_error, unconfirmed=self.ledger.unconfirmed,
+        )  # fmt: skip
+
+    def _state(self, busy_s: float) -> tuple[str, str]:
+        membership, problems = self.membership, self.fetcher.problems.values()
+        errors = [each for each in problems if not isinstance(each, QueueLimitError)]
+        if self._status.ended is not None or self.closing:
+            return self._status.ended or ("stopped", "the consumer is closed")
+        if membership.problem is not None or errors:
+            return "cut off" if membership.joined else "joining", membership.problem or str(
+                errors[0]
+            )
+        if busy_s >= self._stalled_s:
+            return "stalled", f"a handler has been processing one record for {busy_s:.0f} s"
+        if (limit := self.limit_error()) is not None:
+            return "waiting", str(limit)
+        if membership.unmatched:
+            return "waiting", f"no topic matches {', '.join(membership.unmatched)}"
+        return "reading", ""

@@ -1,0 +1,129 @@
+"""How many records a queue consumer should lock. Pure.
+
+A locked record is unavailable to other members. So a consumer asks for the records that it can
+start now, plus a *window* of those that it will start within `HORIZON_S` at its measured speed.
+The window starts empty, and grows by at most the number of finished records, like TCP's slow start.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import TYPE_CHECKING, Protocol
+
+if TYPE_CHECKING:
+    from streambus_client._group.options import RunOptions
+    from streambus_client._queue.tasks import QueueTask
+
+HORIZON_S = 0.025
+HOLD_S = 0.2
+"""A fetched record that has not started after this time goes back to the queue."""
+WINDOW_MAX = 1_000
+"""Half of a partition's default ``locks_max``."""
+
+
+class Window:
+    """The number of records to prefetch.
+
+    Attributes:
+        size: The current number.
+        finished: The records that the program has processed since the last `update`.
+        busy_s: The time that they took, summed over all workers.
+    """
+
+    def __init__(self) -> None:
+        self.size = self.finished = 0
+        self.busy_s = self._record_s = 0.0
+
+    def update(self, workers: int) -> None:
+        """Apply the latest measurements."""
+        if self.finished:
+            weight = max(self.finished / (self.finished + self.size), 0.1)
+            self._record_s += (self.busy_s / self.finished - self._record_s) * weight
+            startable = workers * HORIZON_S / max(self._record_s, 1e-9)
+            self.size = int(min(startable, self.size + self.finished, WINDOW_MAX))
+            self.finished, self.busy_s = 0, 0.0
+
+
+class Waiter(Protocol):
+    """The signal on which a thread or task waits."""
+
+    def notify(self) -> None:
+        """Wake the thread or task."""
+
+
+class Run:
+    """The workers of one ``run``.
+
+    Attributes:
+        options: The arguments of the run.
+        batch_size: The most records in a task.
+        active: The start time of each task in progress.
+        idle: The workers that wait for a task.
+        stopping: Whether workers must begin no further task. It may be set without the lock.
+        failure: The error that ends the run.
+        checked_attempts: The group's ``attempts_max`` that ``retry`` was last compared with.
+    """
+
+    def __init__(self, options: RunOptions) -> None:
+        self.options = options
+        self.batch_size = options.batch_size or 1
+        self.active: dict[QueueTask, float] = {}
+        self.idle: dict[Waiter, None] = {}
+        self.stopping = False
+        self.failure: BaseException | None = None
+        self.checked_attempts = 0
+
+    @property
+    def free_count(self) -> int:
+        """How many records the workers could start now."""
+        return (self.options.workers - len(self.active)) * self.batch_size
+
+    def fail(self, error: BaseException) -> None:
+        """End the run with an error; the first error wins."""
+        if self.failure is None:
+            self.failure = error
+        self.stopping = True
+
+
+class Polls:
+    """The demand of a program that polls or iterates.
+
+    An empty poll leaves its demand in place until the next poll is expected. Otherwise a program
+    that pauses between polls with a zero timeout would never get a record.
+
+    Attributes:
+        waiting: The number of records that each waiting poll asks for.
+        hold_s: How long fetched records wait for the next poll.
+    """
+
+    def __init__(self, window: Window, hold_s_max: float) -> None:
+        self.waiting: list[int] = []
+        self.hold_s = self._pause_s = HOLD_S
+        self._window = window
+        self._hold_s_max = max(hold_s_max, HOLD_S)
+        self._returned_at = -math.inf
+        self._unmeasured = self._unmet = 0
+
+    def on_call(self, now: float) -> None:
+        """Note that the program polls or commits, so it has processed the last poll's records."""
+        if self._unmeasured:
+            self._window.finished += self._unmeasured
+            self._window.busy_s += now - self._returned_at
+            self._unmeasured = 0
+        elif self._unmet:
+            self._pause_s = now - self._returned_at
+
+    def on_records(self, count: int, now: float) -> None:
+        """Note that a poll returns records."""
+        self._unmeasured, self._unmet, self._returned_at, self.hold_s = count, 0, now, HOLD_S
+
+    def on_timeout(self, wanted: int, now: float) -> None:
+        """Note that a poll returns nothing."""
+        self._unmet, self._returned_at = wanted, now
+        self.hold_s = min(HOLD_S + 2 * self._pause_s, self._hold_s_max)
+
+    def free_count(self, now: float) -> int | None:
+        """How many records the program could start now; None if it has stopped polling."""
+        if self.waiting:
+            return sum(self.waiting)
+        return self._unmet if now < self._returned_at + self.hold_s else None

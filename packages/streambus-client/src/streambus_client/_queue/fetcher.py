@@ -1,0 +1,248 @@
+"""Decides which leaders a queue consumer fetches from, and how much. Pure.
+
+Rules:
+    1. Each connection has at most one fetch in flight; acknowledgements do not wait for it.
+    2. Leaders with a backlog share the demand, and the one served least recently goes first. All
+       other leaders get a long poll, so a new record arrives at once wherever it is written.
+    3. A partition that has failed is left out for a backoff, so it cannot delay the others.
+"""
+
+from __future__ import annotations
+
+import math
+from operator import attrgetter
+from typing import TYPE_CHECKING
+
+from streambus_client._network.metadata import STALE_METADATA_CODES
+from streambus_client._network.operations import OVERDUE_S, refresh_metadata
+from streambus_client._queue.demand import HOLD_S
+from streambus_client._queue.leader import Leader
+from streambus_client._queue.ledger import acknowledgements_of
+from streambus_client._types import TopicPartition
+from streambus_client.errors import (
+    ClientError,
+    ProtocolViolationError,
+    QueueLimitError,
+    RequestTimedOutError,
+    error_for,
+)
+from streambus_protocol import ErrorCode, QueueFetchRequest, QueueFetchResponse, QueuePartition
+from streambus_protocol.errors import BatchError
+
+if TYPE_CHECKING:
+    from collections.abc import Hashable
+
+    from streambus_client._addresses import Address
+    from streambus_client._backoff import Backoff
+    from streambus_client._consumer.membership import Membership
+    from streambus_client._network.operations import Operation, Session
+    from streambus_client._queue.leader import Exchange
+    from streambus_client._queue.ledger import Ledger
+    from streambus_protocol import QueueAcknowledgeResponse
+
+_WAIT_S = 0.5
+_FETCH_BYTES_MAX = 4 * 1024 * 1024
+_FETCH_RECORDS_MAX = 100_000
+_TEMPORARY_CODES = STALE_METADATA_CODES | {
+    ErrorCode.UNKNOWN_GROUP, ErrorCode.STORAGE_FAILED, ErrorCode.STORAGE_FULL, ErrorCode.INTERNAL,
+}  # fmt: skip
+"""Codes that are not retriable, but that a failover, a rejoin or new metadata may resolve."""
+
+
+class QueueFetcher:
+    """Keeps a connection to each leader, and plans its fetches.
+
+    Attributes:
+        leaders: The connections that the I/O layer must keep open.
+        routes: The partitions that each broker leads.
+        problems: The last error of each partition, broker or activity that is failing.
+        fatal: Those of the problems that the program's next read must raise.
+        attempts_max: The group's limit; 0 until a broker has reported it.
+    """
+
+    def __init__(self, session: Session, membership: Membership, ledger: Ledger) -> None:
+        self.leaders: dict[Address, Leader] = {}
+        self.routes: dict[Address, list[QueuePartition]] = {}
+        self.problems: dict[Hashable, ClientError] = {}
+        self.fatal: dict[Hashable, ClientError] = {}
+        self.attempts_max = 0
+        self._session = session
+        self._membership = membership
+        self._ledger = ledger
+        self._retries: dict[Hashable, tuple[float, Backoff]] = {}  # with the time of the next one
+        self._is_stale = True
+        self._refreshed_at = -math.inf
+
+    # --- Problems ---------------------------------------------------------------------------------
+
+    def on_problem(self, source: Hashable, error: ClientError, now: float) -> float:
+        """Note a failure; return the seconds until the next attempt."""
+        backoff = self._retries[source][1] if source in self._retries else self._session.backoff()
+        wait_s = 0.0 if isinstance(error, QueueLimitError) else backoff.next_wait_s()
+        self.problems[source], self._retries[source] = error, (now + wait_s, backoff)
+        if error.retriable or error.code in _TEMPORARY_CODES:
+            self._session.waits.record(str(source), error)
+        else:
+            self.fatal[source] = error
+        return wait_s
+
+    def on_success(self, source: Hashable) -> None:
+        """Forget the failures of a partition, broker or activity."""
+        if self.problems.pop(source, None):
+            del self._retries[source]
+            self.fatal.pop(source, None)
+            self._session.waits.finish(str(source))
+
+    def _may_try(self, source: Hashable, now: float) -> bool:
+        return source not in self._retries or self._retries[source][0] <= now
+
+    # --- Metadata ---------------------------------------------------------------------------------
+
+    def _silent(self, now: float) -> list[Leader]:
+        since = now - _WAIT_S - OVERDUE_S
+        return [each for each in self.leaders.values() if each.waiting_since() < since]
+
+    def needs_metadata(self, now: float) -> bool:
+        """Whether `fetch_metadata` is due."""
+        age_s = now - self._refreshed_at
+        if self._is_stale or age_s >= self._session.options.metadata_age_s_max:
+            return True
+        return age_s >= _WAIT_S and bool(self._silent(now) or self._session.cluster.missing)
+
+    def fetch_metadata(self, now: float) -> Operation[object]:
+        """Ask a responsive broker for the leaders; `on_metadata` must follow a success."""
+        for leader in self._silent(now):
+            self._session.cluster.note_response(leader.address, came=False)
+        deadline = now + self._session.options.request_timeout_s
+        return refresh_metadata(self._session, self._membership.topics, deadline)
+
+    def on_metadata(self, now: float) -> None:
+        """Route the partitions, and give up on silent brokers that lead none any more."""
+        cluster, known = self._session.cluster, set[object]()
+        self.routes, self._is_stale, self._refreshed_at = {}, False, now
+        for topic in self._membership.topics:
+            for number in range(cluster.partition_count(topic) or 0):
+                known.add(where := TopicPartition(topic, number))
+                if (node := cluster.leader(where)) is not None:
+                    self.routes.setdefault(cluster.brokers[node], []).append(QueuePartition(*where))
+                else:
+                    self._is_stale = True
+                    error = error_for(ErrorCode.LEADER_NOT_AVAILABLE, str(where))
+                    self.on_problem(where, error, now)
+        for leader in self._silent(now):
+            if leader.address not in self.routes:
+                reason = f"{leader.address} is unresponsive and no longer the leader"
+                self.on_disconnect(leader, RequestTimedOutError(reason), now)
+        for source in list(self.problems):
+            if isinstance(source, tuple) and source not in known and source not in self.routes:
+                self.on_success(source)
+
+    # --- Requests ---------------------------------------------------------------------------------
+
+    def expire(self, now: float) -> float:
+        """End the connections whose requests have timed out; return when to plan again."""
+        timeout_s = self._session.options.request_timeout_s + _WAIT_S
+        for leader in list(self.leaders.values()):
+            if now - leader.waiting_since() > timeout_s:
+                error = RequestTimedOutError(f"{leader.address} did not respond in time")
+                self.on_disconnect(leader, error, now)
+        times = [at for at, _ in self._retries.values()]
+        times += [each.fetch_at for each in self.leaders.values()]
+        return min([now + _WAIT_S, *(at for at in times if at > now)])
+
+    def plan(self, wanted: int, now: float) -> None:
+        """Open connections, and queue fetches for about ``wanted`` records."""
+        for address in self.routes:
+            if address not in self.leaders and self._may_try(address, now):
+                failures = self._retries[address][1].failures if address in self._retries else 0
+                self.leaders[address] = Leader(address, self._membership.member_id, failures)
+        usable = [each for each in self.leaders.values() if each.address in self.routes]
+        backlogs = [each for each in usable if each.has_backlog and len(usable) > 1]
+        share = min(math.ceil(wanted / max(len(backlogs), 1)), _FETCH_RECORDS_MAX)
+        for fetch in filter(None, (each.fetch for each in backlogs)):
+            assert isinstance(fetch.request, QueueFetchRequest)
+            wanted -= fetch.request.records_max if now < fetch.sent_at + HOLD_S else 0
+        for leader in sorted(usable, key=attrgetter("started_at")):
+            if (
+                wanted > 0
+                and leader.has_connected
+                and leader.fetch is None
+                and leader.fetch_at <= now
+            ):
+                if leader not in backlogs:
+                    # A lock's age counts from the request, so the wait must be a small part of it.
+                    self._fetch(leader, share, min(_WAIT_S, self._ledger.lock_s / 4), now)
+                elif self._fetch(leader, min(share, wanted), 0, now):
+                    wanted -= share
+
+    def _fetch(self, leader: Leader, count: int, wait_s: float, now: float) -> bool:
+        partitions = self.routes[leader.address]
+        if self._retries:
+            partitions = [each for each in partitions if self._may_try(each, now)]
+        if partitions:
+            self._ledger.flush(now, is_forced=False)  # free the locks first
+            request = QueueFetchRequest(
+                self._membership.group, leader.member_id, tuple(partitions), count,
+                _FETCH_BYTES_MAX, int(wait_s * 1000),
+            )  # fmt: skip
+            leader.fetch = leader.send(request, now)
+        return bool(partitions)
+
+    def on_response(
+        self,
+        exchange: Exchange,
+        response: QueueFetchResponse | QueueAcknowledgeResponse | ClientError,
+        now: float,
+    ) -> None:
+        """Apply a response, or a broker's refusal of the whole request."""
+        leader = exchange.leader
+        if exchange not in leader.in_flight:
+            return
+        del leader.in_flight[exchange]
+        if leader.fetch is exchange:
+            leader.fetch, leader.has_backlog = None, False
+        if isinstance(response, ClientError):
+            self._ledger.fail(acknowledgements_of(exchange), response)
+            leader.fetch_at = now + self.on_problem(leader.address, response, now)
+            self._is_stale = True
+            return
+        self.on_success(leader.address)
+        leader.fetch_at = max(leader.fetch_at, now + response.throttle_ms / 1000)
+        if not isinstance(response, QueueFetchResponse):
+            self._ledger.on_response(exchange, response)
+            return
+        try:
+            self._on_fetched(exchange, response, now)
+        except BatchError as error:
+            self.on_disconnect(leader, ProtocolViolationError(f"{leader.address}: {error}"), now)
+
+    def _on_fetched(self, fetch: Exchange, response: QueueFetchResponse, now: float) -> None:
+        assert isinstance(fetch.request, QueueFetchRequest)
+        self._ledger.lock_s, self.attempts_max = response.lock_ms / 1000, response.attempts_max
+        failed, moved = set(), set()
+        for part in response.partitions:
+            if not part.error:
+                fetch.leader.has_backlog = True
+                self._ledger.add(fetch, part, now)
+                continue
+            failed.add(where := TopicPartition(part.topic, part.partition))
+            self.on_problem(where, error_for(part.error, str(where), part.detail or ""), now)
+            if part.error != ErrorCode.QUEUE_LIMIT_REACHED:
+                moved.add(where)
+        if moved:
+            self._is_stale = True
+            self._ledger.return_unstarted(lambda each: each.where in moved)
+        for each in fetch.request.partitions if self.problems else ():
+            if (where := TopicPartition(*each)) not in failed:
+                self.on_success(where)
+
+    def on_disconnect(self, leader: Leader, error: ClientError, now: float) -> None:
+        """End a connection and its locks; a second call does nothing."""
+        if leader.error is None:
+            leader.error, self._is_stale = error, True
+            del self.leaders[leader.address]
+            self._ledger.on_disconnect(leader, error)
+            if leader.in_flight or not leader.has_connected:  # brokers close idle connections
+                self._session.cluster.note_response(leader.address, came=False)
+                self.on_problem(leader.address, error, now)
+            leader.in_flight.clear()

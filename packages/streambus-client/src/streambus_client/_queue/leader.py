@@ -1,0 +1,164 @@
+"""One connection to a leader: its requests, and the deliveries that end with it. Pure."""
+
+from __future__ import annotations
+
+import math
+from bisect import bisect_left
+from collections import deque
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
+
+from streambus_client._consumer.open_batch import OpenBatch
+from streambus_client._types import TopicPartition
+from streambus_protocol import Acknowledgement, decode_columns, iterate_batches
+from streambus_protocol.errors import BatchError
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+
+    from streambus_client._addresses import Address
+    from streambus_client._types import Record
+    from streambus_client.errors import ClientError
+    from streambus_protocol import AcquiredPartition, QueueAcknowledgeRequest, QueueFetchRequest
+
+Outcome = tuple[int, int, str | None]
+"""An acknowledgement's type, delay and reason."""
+
+
+@dataclass(slots=True, eq=False)
+class Exchange:
+    """A request without a response yet.
+
+    Attributes:
+        leader: The connection that carries it.
+        request: The message.
+        sent_at: When it was queued for sending, in seconds.
+        deliveries: The delivery of each acknowledgement.
+    """
+
+    leader: Leader
+    request: QueueFetchRequest | QueueAcknowledgeRequest
+    sent_at: float
+    deliveries: tuple[Delivery, ...] = ()
+
+
+@dataclass(slots=True, eq=False)
+class Leader:
+    """One connection to a broker. A reconnect creates a new object.
+
+    Attributes:
+        address: The broker's address.
+        member_id: Names the session, even after the member has rejoined with another id.
+        failures: How many earlier connections have failed in a row.
+        has_connected: Whether the connection was opened.
+        error: Why the connection has ended, or must be closed.
+        unsent: The requests that the I/O layer must send, in order.
+        in_flight: The requests without a response, the oldest first.
+        fetch: The fetch among them.
+        fetch_at: The earliest time for the next fetch.
+        has_backlog: Whether the last fetch returned records.
+        started_at: When the program last started a record from this connection.
+    """
+
+    address: Address
+    member_id: str
+    failures: int = 0
+    has_connected: bool = False
+    error: ClientError | None = None
+    unsent: deque[Exchange] = field(default_factory=deque)
+    in_flight: dict[Exchange, None] = field(default_factory=dict)
+    fetch: Exchange | None = None
+    fetch_at: float = -math.inf
+    has_backlog: bool = False
+    started_at: float = -math.inf
+
+    def send(
+        self,
+        request: QueueFetchRequest | QueueAcknowledgeRequest,
+        now: float,
+        deliveries: tuple[Delivery, ...] = (),
+    ) -> Exchange:
+        """Queue a request."""
+        exchange = Exchange(self, request, now, deliveries)
+        self.in_flight[exchange] = None
+        self.unsent.append(exchange)
+        return exchange
+
+    def waiting_since(self) -> float:
+        """The send time of the oldest request without a response; infinite without one."""
+        return next(iter(self.in_flight)).sent_at if self.in_flight else math.inf
+
+
+@dataclass(slots=True, eq=False)
+class Delivery:
+    """The records of one partition and attempt that one fetch has locked.
+
+    Attributes:
+        leader: The connection that owns the locks.
+        where: The partition.
+        attempt: The attempt's number, from 1.
+        unstarted: The records that the program has not received.
+        arrived_at: When the response arrived.
+        renewed_at: When the fetch or the last renewal was sent.
+        expires_at: The locks last at least until this time.
+        started: When the program received each unacknowledged record, by offset; oldest first.
+        outcomes: The offsets whose acknowledgements are not sent yet.
+    """
+
+    leader: Leader
+    where: TopicPartition
+    attempt: int
+    unstarted: deque[Record]
+    arrived_at: float
+    renewed_at: float
+    expires_at: float
+    started: dict[int, float] = field(default_factory=dict)
+    outcomes: dict[Outcome, list[int]] = field(default_factory=dict)
+
+    def held(self) -> list[int]:
+        """The offsets that have no outcome yet."""
+        return [*self.started, *(record.offset for record in self.unstarted)]
+
+    def acknowledgements(self) -> Iterator[Acknowledgement]:
+        """The unsent outcomes, with consecutive offsets merged."""
+        for (kind, delay_ms, reason), offsets in self.outcomes.items():
+            for start, stop in _ranges(offsets):
+                yield Acknowledgement(
+                    *self.where, start, stop, kind, self.attempt, delay_ms, reason
+                )
+
+
+def _ranges(offsets: Iterable[int]) -> Iterator[tuple[int, int]]:
+    ordered, first = sorted(offsets), 0
+    if ordered and ordered[-1] - ordered[0] == len(ordered) - 1:
+        yield ordered[0], ordered[-1] + 1
+        return
+    for index, offset in enumerate(ordered, 1):
+        if index == len(ordered) or ordered[index] != offset + 1:
+            yield ordered[first], offset + 1
+            first = index
+
+
+def read_acquired(part: AcquiredPartition) -> Iterator[tuple[int, list[Record], list[int], str]]:
+    """For each attempt, yield its number, its records, its unreadable offsets and their error."""
+    where, ranges = TopicPartition(part.topic, part.partition), part.acquired
+    found: dict[int, list[Record]] = {each.attempt: [] for each in ranges}
+    problem, stops = "the response lacks the record", [each.stop for each in ranges]
+    for header, data in iterate_batches(part.batches):
+        try:
+            batch = OpenBatch(decode_columns(data), 0)
+        except BatchError as error:
+            problem = str(error)
+            continue
+        for start, stop, attempt in ranges[bisect_left(stops, header.base_offset + 1) :]:
+            if start >= header.next_offset:
+                break
+            batch.index = bisect_left(batch.offsets, start)
+            found[attempt] += batch.records(where, bisect_left(batch.offsets, stop) - batch.index)
+    for attempt, records in found.items():
+        locked = [range(each.start, each.stop) for each in ranges if each.attempt == attempt]
+        unreadable = []
+        if len(records) < sum(map(len, locked)):
+            read = {record.offset for record in records}
+            unreadable = [offset for run in locked for offset in run if offset not in read]
+        yield attempt, records, unreadable, problem

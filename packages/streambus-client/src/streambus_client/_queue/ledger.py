@@ -1,0 +1,370 @@
+"""The records that a queue consumer holds, from their fetch to their confirmation. Pure.
+
+Rules:
+    1. A record is accepted only by an explicit call, so an interruption anywhere can at worst
+       cause a redelivery.
+    2. An acknowledgement goes only to the connection that fetched the record, and is never resent.
+    3. A record starts only while its lock is known to be valid.
+    4. Locks are renewed until the record has an outcome, or the handler timeout releases it.
+    5. Every outcome that the program chose is confirmed, or else logged and kept for ``commit``.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import deque
+from itertools import islice, repeat, starmap
+from operator import itemgetter
+from typing import TYPE_CHECKING
+
+from streambus_client._queue.leader import Delivery, read_acquired
+from streambus_client._queue.tasks import RENEW, RETURN, QueueTask, rejected, released
+from streambus_client._types import TopicPartition
+from streambus_client.errors import AcknowledgeError, ClientError, error_for
+from streambus_protocol import ErrorCode, QueueAcknowledgeRequest
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+    from streambus_client._group.health import HandlerStatus
+    from streambus_client._queue.leader import Exchange, Leader, Outcome
+    from streambus_client._types import Record
+    from streambus_protocol import Acknowledgement, AcquiredPartition, QueueAcknowledgeResponse
+
+Position = tuple[str, int, int]
+
+_RENEW_S_MAX = 3.0
+"""Long locks are renewed this often too, which also detects a dead connection."""
+_ALONE_FROM_ATTEMPT = 3
+"""From this attempt on the broker delivers a record alone, so that it cannot fail others."""
+_REQUEST_RANGES_MAX = 500
+_IN_FLIGHT_MAX = 16
+_REMEMBERED_MAX = 100_000
+_UNSTORED = RENEW[0], RETURN[0]
+_offset_of = itemgetter(2)
+
+
+class Ledger:
+    """Tracks locks and acknowledgements.
+
+    Args:
+        group: The queue's name.
+        timeout_s: How long the program may hold a record.
+        status: Receives the counts that ``health`` reports.
+        warn: Logs a warning.
+        wake: Asks the I/O layer to plan again.
+
+    Attributes:
+        ready: The deliveries with unstarted records, the oldest first.
+        unsent: The deliveries with unsent outcomes.
+        failures: The unconfirmed acknowledgements that no commit has reported yet.
+        unconfirmed: How many acknowledgements have failed in total.
+        lock_s: The group's lock duration; 0 until a broker has reported it.
+        check_at: When `check` is due.
+    """
+
+    def __init__(
+        self,
+        group: str,
+        timeout_s: float,
+        status: HandlerStatus,
+        warn: Callable[[str], None],
+        wake: Callable[[], None],
+    ) -> None:
+        self.ready: deque[Delivery] = deque()
+        self.unsent: dict[Delivery, None] = {}
+        self.failures: dict[Position, ClientError] = {}
+        self.unconfirmed = 0
+        self.lock_s = 0.0
+        self.check_at = math.inf
+        self._group = group
+        self._timeout_s = timeout_s
+        self._status = status
+        self._warn = warn
+        self._wake = wake
+        self._deliveries: dict[Delivery, None] = {}
+        self._owners: dict[tuple[str, int], dict[int, Delivery]] = {}  # by partition and offset
+        self._lost: dict[Position, ClientError] = {}  # started records whose locks have ended
+        self._unlogged: dict[Position, ClientError] = {}
+
+    @property
+    def unstarted_count(self) -> int:
+        """How many records wait for the program."""
+        return sum(len(each.unstarted) for each in self.ready)
+
+    def oldest_start(self) -> float:
+        """When the program received its oldest unacknowledged record; infinite without one."""
+        return min(map(_oldest_start, self._deliveries), default=math.inf)
+
+    # --- Deliveries -------------------------------------------------------------------------------
+
+    def add(self, fetch: Exchange, part: AcquiredPartition, now: float) -> None:
+        """Take in fetched records, and reject those of corrupt batches."""
+        where, sent_at = TopicPartition(part.topic, part.partition), fetch.sent_at
+        owners = self._owners.setdefault(where, {})
+        for attempt, records, unreadable, problem in read_acquired(part):
+            delivery = Delivery(
+                fetch.leader, where, attempt, deque(records), now, sent_at, sent_at + self.lock_s
+            )
+            added = dict.fromkeys(map(_offset_of, records), delivery)
+            for offset in sorted(owners.keys() & added.keys()):
+                if offset in owners:
+                    self._lose(owners[offset], "it was delivered again")
+            owners.update(added)
+            self._deliveries[delivery] = None
+            if records:
+                self.ready.append(delivery)
+            if unreadable:
+                reason = f"cannot decode the batch of {where} at offset {unreadable[0]}: {problem}"
+                self._note(delivery, unreadable, rejected(reason))
+                self._count_failure(f"{reason}; rejecting {len(unreadable)} record(s)")
+        self.check_at = min(self.check_at, now + 0.01)
+
+    def take(self, count_max: int, now: float, *, is_mixed: bool = False) -> QueueTask | None:
+        """Start the next records. Unless ``is_mixed``, they have the same topic and attempt."""
+        ready = self.ready
+        while ready and (now >= ready[0].expires_at or not ready[0].unstarted):
+            self._return_unstarted(ready[0])
+        if not ready:
+            return None
+        first = ready[0]
+        first.leader.started_at = now
+        if count_max == 1 or first.attempt >= _ALONE_FROM_ATTEMPT:
+            record = first.unstarted.popleft()
+            first.started[record[2]] = now
+            if not first.unstarted:
+                ready.popleft()
+            return QueueTask([record], [first])
+        task = QueueTask([], [])
+        for each in list(ready):
+            is_alike = each.attempt == first.attempt and each.where.topic == first.where.topic
+            fits = is_alike or (is_mixed and each.attempt < _ALONE_FROM_ATTEMPT)
+            count = min(count_max - len(task.records), len(each.unstarted))
+            if count and fits and now < each.expires_at:
+                records = list(starmap(each.unstarted.popleft, repeat((), count)))
+                each.started.update(dict.fromkeys(map(_offset_of, records), now))
+                task.records += records
+                task.deliveries += [each] * count
+                if not each.unstarted:
+                    ready.remove(each)
+        return task
+
+    def delivery_of(self, record: Record) -> Delivery:
+        """The delivery of a record that the program holds.
+
+        Raises:
+            LockLostError: It does not hold the record.
+        """
+        try:
+            delivery = self._owners[record[:2]][record[2]]
+            if record[2] in delivery.started:
+                return delivery
+        except KeyError:
+            pass
+        subject = f"{record.topic}[{record.partition}] at offset {record.offset}"
+        detail = "this consumer does not hold the record: it is acknowledged, or its lock has ended"
+        raise error_for(ErrorCode.LOCK_LOST, subject, detail)
+
+    # --- Outcomes ---------------------------------------------------------------------------------
+
+    def acknowledge(self, record: Record, outcome: Outcome) -> None:
+        """Set a record's outcome. A lost lock is left to ``commit``, whenever it is noticed.
+
+        Raises:
+            LockLostError: The program has not received the record, or has acknowledged it.
+        """
+        try:
+            delivery = self.delivery_of(record)
+        except ClientError:
+            if not self._fail_lost(record):
+                raise
+        else:
+            self._settle(delivery, record[2], outcome)
+
+    def finish(self, task: QueueTask, outcome: Outcome) -> None:
+        """Set the outcome of a task's records that have none."""
+        for index, record in enumerate(task.records):
+            if record[2] in (delivery := task.deliveries[index]).started:
+                self._settle(delivery, record[2], outcome)
+            elif self._lost and outcome is not RETURN:
+                self._fail_lost(record)
+
+    def _settle(self, delivery: Delivery, offset: int, outcome: Outcome) -> None:
+        del delivery.started[offset], self._owners[delivery.where][offset]
+        if (offsets := delivery.outcomes.get(outcome)) is None:
+            self._note(delivery, (offset,), outcome)
+        else:
+            offsets.append(offset)
+
+    def _note(self, delivery: Delivery, offsets: Iterable[int], outcome: Outcome) -> None:
+        if not self.unsent:
+            self._wake()
+        self.unsent[delivery] = None
+        delivery.outcomes.setdefault(outcome, []).extend(offsets)
+
+    def _return_unstarted(self, delivery: Delivery) -> None:
+        offsets = list(map(_offset_of, delivery.unstarted))
+        delivery.unstarted.clear()
+        self.ready.remove(delivery)
+        for offset in offsets:
+            del self._owners[delivery.where][offset]
+        self._note(delivery, offsets, RETURN)
+
+    def return_unstarted(self, is_affected: Callable[[Delivery], bool]) -> bool:
+        """Give unstarted records back without an attempt; return whether there were any."""
+        affected = list(filter(is_affected, self.ready))
+        for delivery in affected:
+            self._return_unstarted(delivery)
+        return bool(affected)
+
+    def release_started(self, until: float, reason: str) -> None:
+        """Fail the attempts that started up to a time."""
+        for delivery in self._deliveries:
+            if delivery.started and _oldest_start(delivery) <= until:
+                offsets = [offset for offset, at in delivery.started.items() if at <= until]
+                self._mark_lost(delivery, offsets, reason)
+                for offset in offsets:
+                    self._settle(delivery, offset, released(reason))
+                self._count_failure(
+                    f"releasing {len(offsets)} record(s) of {delivery.where} from offset"
+                    f" {offsets[0]}: {reason}"
+                )
+
+    def check(self, now: float) -> None:
+        """Apply the handler timeout, and renew the locks that are due."""
+        reason = f"not finished within handler_timeout_ms ({self._timeout_s:g} s)"
+        self.release_started(now - self._timeout_s, reason)
+        interval_s, must_flush = min(self.lock_s / 3, _RENEW_S_MAX), False
+        self._deliveries = {
+            each: None for each in self._deliveries
+            if each.started or each.unstarted or each.outcomes
+        }  # fmt: skip
+        for delivery in self._deliveries:
+            if now - delivery.renewed_at >= interval_s * 0.75:
+                delivery.renewed_at, must_flush = now, True
+                self._note(delivery, delivery.held(), RENEW)
+        if must_flush:
+            self.flush(now)
+        pause_s = max(min(interval_s, self._timeout_s) / 4, 0.005)
+        self.check_at = now + pause_s if self._deliveries else math.inf
+
+    # --- Requests ---------------------------------------------------------------------------------
+
+    def flush(self, now: float, *, is_forced: bool = True) -> None:
+        """Queue the unsent outcomes; unless forced, only on connections with few requests.
+
+        Renewals get their own request, because their response must not wait for a commit.
+        """
+        requests: dict[tuple[Leader, bool], list[tuple[Acknowledgement, Delivery]]] = {}
+        due = [
+            each for each in self.unsent if is_forced or len(each.leader.in_flight) < _IN_FLIGHT_MAX
+        ]
+        for delivery in due:
+            for ack in delivery.acknowledgements():
+                key = delivery.leader, ack.type in _UNSTORED
+                requests.setdefault(key, []).append((ack, delivery))
+        for (leader, _), items in requests.items():
+            for first in range(0, len(items), _REQUEST_RANGES_MAX):
+                acks, deliveries = zip(*items[first : first + _REQUEST_RANGES_MAX], strict=True)
+                request = QueueAcknowledgeRequest(
+                    self._group, leader.member_id, acks, closing=False
+                )
+                leader.send(request, now, deliveries)
+        for delivery in due:
+            delivery.outcomes = {}
+            del self.unsent[delivery]
+
+    def on_response(self, exchange: Exchange, response: QueueAcknowledgeResponse) -> None:
+        """Apply the results of acknowledgements."""
+        self.lock_s = response.lock_ms / 1000
+        rows = zip(
+            acknowledgements_of(exchange), exchange.deliveries, response.results, strict=True
+        )
+        for ack, delivery, (code, detail) in rows:
+            if ack.type == RENEW[0] and code:
+                self._lose(delivery, detail or "its renewal was refused")
+            elif ack.type == RENEW[0]:
+                delivery.expires_at = exchange.sent_at + self.lock_s
+            elif code:
+                self.fail((ack,), error_for(code, detail=detail or ""))
+            if code == ErrorCode.INVALID_DELAY:  # the records are still locked
+                self._note(delivery, range(ack.start, ack.stop), released(ack.reason))
+
+    # --- Failures ---------------------------------------------------------------------------------
+
+    def on_disconnect(self, leader: Leader, error: ClientError) -> None:
+        """End the locks and the acknowledgements of a connection."""
+        for exchange in leader.in_flight:
+            self.fail(acknowledgements_of(exchange), error)
+        for delivery in self._deliveries | self.unsent:
+            if delivery.leader is leader:
+                self._lose(delivery, str(error))
+
+    def _lose(self, delivery: Delivery, reason: str) -> None:
+        self.fail(delivery.acknowledgements(), self._mark_lost(delivery, delivery.started, reason))
+        owners = self._owners[delivery.where]
+        for offset in [offset for offset, owner in owners.items() if owner is delivery]:
+            del owners[offset]
+        if delivery in self.ready:
+            self.ready.remove(delivery)
+        delivery.started, delivery.unstarted, delivery.outcomes = {}, deque(), {}
+        self.unsent.pop(delivery, None)
+
+    def _mark_lost(self, delivery: Delivery, offsets: Iterable[int], reason: str) -> ClientError:
+        error = error_for(ErrorCode.LOCK_LOST, detail=f"the lock has ended: {reason}")
+        _remember(self._lost, {(*delivery.where, offset): error for offset in offsets})
+        return error
+
+    def _fail_lost(self, record: Record) -> bool:
+        if (error := self._lost.pop(record[:3], None)) is not None:
+            self._add_failures({record[:3]: error})
+        return error is not None
+
+    def fail(self, acks: Iterable[Acknowledgement], error: ClientError) -> None:
+        """Note acknowledgements that will not be confirmed."""
+        self._add_failures(dict.fromkeys(positions_of(acks), error))
+
+    def _add_failures(self, failures: dict[Position, ClientError]) -> None:
+        _remember(self.failures, failures)
+        self._unlogged |= failures
+        self.unconfirmed += len(failures)
+        self._wake()
+
+    def log_failures(self) -> None:
+        """Log the failed acknowledgements since the last call, in one line."""
+        if self._unlogged:
+            self._status.last_error = message = str(AcknowledgeError(self._unlogged))
+            self._unlogged = {}
+            self._warn(message)
+
+    def _count_failure(self, message: str) -> None:
+        self._status.failures += 1
+        self._status.last_error = message
+        self._warn(message)
+
+
+def acknowledgements_of(exchange: Exchange) -> tuple[Acknowledgement, ...]:
+    """The acknowledgements of a request; a fetch has none."""
+    request = exchange.request
+    return request.acknowledgements if isinstance(request, QueueAcknowledgeRequest) else ()
+
+
+def positions_of(acks: Iterable[Acknowledgement]) -> list[Position]:
+    """The records that acknowledgements accept, release or reject."""
+    return [
+        (ack.topic, ack.partition, offset)
+        for ack in acks
+        if ack.type not in _UNSTORED
+        for offset in range(ack.start, ack.stop)
+    ]
+
+
+def _oldest_start(delivery: Delivery) -> float:
+    return next(iter(delivery.started.values()), math.inf)
+
+
+def _remember(known: dict[Position, ClientError], added: dict[Position, ClientError]) -> None:
+    """Keep only the latest entries, because a program may never ask for them."""
+    known.update(added)
+    for position in list(islice(known, max(0, len(known) - _REMEMBERED_MAX))):
+        del known[position]
