@@ -43,7 +43,7 @@ ROUTES = [
 JSON_COMMANDS = [
     *(f"topic {words}" for words in ("list", "describe t", "offsets t")),
     *(f"cluster {word}" for word in ("info", "health", "members", "settings", "upgrade")),
-    *(f"group {words}" for words in ("list", "describe g", "offsets g")),
+    *(f"group {words}" for words in ("list", "describe g", "offsets g", "describe q", "redrive q")),
     *("schema list", "schema show t-value", "transaction list", "link list"),
     *("consume t --exit", "bench --records 5 --sends 2"),
 ]
@@ -208,6 +208,8 @@ def use(address, url):
     with Admin(address) as admin, Producer(address) as producer:
         admin.create_topic("t")
         producer.send("t", b"value", key=b"key", headers=[("header", b"value")])
+        if hasattr(admin, "create_queue"):
+            admin.create_queue("q", "t")
     if "group" in inspect.signature(Consumer).parameters:
         with Consumer(address, "t", group="g", start="earliest") as consumer:
             assert consumer.poll(timeout=WAIT_S_MAX)

@@ -23,7 +23,7 @@ BUILT_IN = {
     ),
     "group": (
         "streambus_client._cli.commands.group:app",
-        "List, describe, reset and delete consumer groups.",
+        "Manage consumer groups and queues.",
     ),
     "transaction": (
         "streambus_client._cli.commands.transaction:app",

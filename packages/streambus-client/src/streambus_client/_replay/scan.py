@@ -46,6 +46,7 @@ from streambus_protocol import (
     EARLIEST,
     LATEST,
     OFFSET_EXPIRED,
+    SHARE_KIND,
     BatchFlags,
     ErrorCode,
     decode_columns,
@@ -70,6 +71,10 @@ _UNSTABLE_WAIT_S = 3.0
 _UNSTABLE_POLL_S = 0.05
 _CLOCK_SKEW_MS = 3_600_000
 """The assumed maximum difference between the clocks of workers and brokers."""
+_QUEUE_WARNING = (
+    "This group is a queue: `streambus group redrive` retries its dead records without copying"
+    " them. A record that is both replayed and redriven runs twice."
+)
 _RECORD_REJECTIONS = {
     ErrorCode.MESSAGE_TOO_LARGE: "is too large for",
     ErrorCode.FRAME_TOO_LARGE: "is too large for",
@@ -147,6 +152,8 @@ class Replay:
             yield from self._replay_partition(where, end)
         topics = sorted(self._replayed)
         warnings = yield from side_effects(session, self._group, topics, self._deadline())
+        if topics and group.kind == SHARE_KIND:
+            warnings += (_QUEUE_WARNING,)
         return ReplayResult(dict(self._replayed), dict(self._skipped), self._has_more, warnings)
 
     def close(self) -> Operation[None]:

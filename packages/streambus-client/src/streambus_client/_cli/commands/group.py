@@ -1,4 +1,4 @@
-"""``streambus group``: list, describe, offsets, reset, replay, settings, delete."""
+"""``streambus group``: the commands for consumer groups and queues."""
 
 import datetime as dt
 from collections.abc import Iterable
@@ -28,18 +28,23 @@ from streambus_client._cli._options import (
 from streambus_client._cli._output import format_duration, write_object, write_rows, write_settings
 from streambus_client._cli._positions import LastRecords
 from streambus_client._cli._runner import ExitCode, print_message
+from streambus_client._cli.commands.queue import create, redrive, write_queue
 from streambus_client._types import Timestamp
 from streambus_client.errors import GroupNotFoundError
 from streambus_client.inputs import options
+from streambus_protocol import SHARE_KIND
 
 app = typer.Typer(
-    help="List, describe, reset and delete consumer groups.",
+    help="Manage consumer groups and queues.",
     no_args_is_help=True,
     add_completion=False,
     rich_markup_mode=None,
 )
 
 Name = Annotated[str, typer.Argument(metavar="GROUP", help="The group.")]
+
+app.command()(create)
+app.command()(redrive)
 
 
 @app.command(name="list")
@@ -48,7 +53,7 @@ def list_(
     brokers: Brokers = DEFAULT_BROKERS,
     timeout_s: TimeoutS = 10.0,
 ) -> None:
-    """List the groups."""
+    """List the consumer groups and the queues."""
     with open_admin(brokers, timeout_s) as admin:
         groups = admin.list_groups()
     rows = [
@@ -57,6 +62,7 @@ def list_(
             "state": each.state,
             "members": each.member_count,
             "partitions": each.partition_count,
+            "kind": "queue" if each.kind == SHARE_KIND and output is Output.table else each.kind,
         }
         for each in groups
     ]
@@ -70,9 +76,10 @@ def describe(
     brokers: Brokers = DEFAULT_BROKERS,
     timeout_s: TimeoutS = 10.0,
 ) -> None:
-    """Show a group's members, assignments, offsets and lag."""
+    """Show a group's members, assignments, offsets and lag, or a queue's records by state."""
     with open_admin(brokers, timeout_s) as admin:
         group = _describe_group(admin, name)
+        queue = admin.describe_queue(name) if group.kind == SHARE_KIND else None
     members = [
         {
             "member": each.member_id,
@@ -87,16 +94,19 @@ def describe(
         for each in group.members
     ]
     partitions = _rows(group, with_member=True)
+    facts = {
+        "group": group.name,
+        "kind": group.kind,
+        "state": group.state,
+        "empty_since_ms": group.empty_since_ms,
+        "lag": group.lag,
+        "members": members,
+        "partitions": partitions,
+    }
+    if queue is not None:
+        write_queue(queue, facts, output)
+        return
     if output is not Output.table:
-        facts = {
-            "group": group.name,
-            "kind": group.kind,
-            "state": group.state,
-            "empty_since_ms": group.empty_since_ms,
-            "lag": group.lag,
-            "members": members,
-            "partitions": partitions,
-        }
         write_object(facts, output)
         return
     write_object({"group": group.name, "state": group.state, "lag": group.lag}, output)
@@ -198,7 +208,7 @@ def reset(
     if (to is None) == (from_file is None):
         raise typer.BadParameter("pass either --to or --from-file")
     with open_admin(brokers, timeout_s) as admin:
-        before, is_complete = _offsets_of(admin, name)
+        before, is_complete, is_queue = _offsets_of(admin, name)
         if from_file is not None:
             wanted = _read(from_file, topic)
             if not wanted:
@@ -230,6 +240,11 @@ def reset(
             ],
             output,
         )
+        if is_queue:
+            print_message(
+                "a queue forgets its acknowledgements, attempts and dead records in these"
+                " partitions: every record from the new offset on is delivered again"
+            )
         if dry_run:
             print_message(f"group {name} could be reset")
             return
@@ -238,17 +253,17 @@ def reset(
     print_message(f"group {name} reset")
 
 
-def _offsets_of(admin: Admin, name: str) -> tuple[dict[TopicPartition, int | None], bool]:
-    """Return a group's offsets, and whether the caller is authorized to see all of them.
+def _offsets_of(admin: Admin, name: str) -> tuple[dict[TopicPartition, int | None], bool, bool]:
+    """Return a group's offsets, whether the caller may see all of them, and whether it is a queue.
 
     A group that does not exist yet has no offsets.
     """
     try:
         group = admin.describe_group(name)
     except GroupNotFoundError:
-        return {}, True
+        return {}, True, False
     seen = {TopicPartition(each.topic, each.partition): each.offset for each in group.partitions}
-    return seen, len(seen) == group.partition_count
+    return seen, len(seen) == group.partition_count, group.kind == SHARE_KIND
 
 
 def _parse_partitions(admin: Admin, topics: list[str]) -> Iterable[TopicPartition]:
@@ -338,7 +353,8 @@ def replay(
 ) -> None:
     """Write a group's dead letters back to their topics, once each.
 
-    Every consumer of those topics receives the records, not only this group.
+    Every consumer of those topics receives the records, not only this group. For a queue, prefer
+    `group redrive`.
     """
     with open_admin(brokers, timeout_s) as admin:
         run = partial(
@@ -402,7 +418,7 @@ def delete(
     brokers: Brokers = DEFAULT_BROKERS,
     timeout_s: TimeoutS = 10.0,
 ) -> None:
-    """Delete an empty group and its offsets."""
+    """Delete an empty group and its offsets, or a queue and its state; topics remain."""
     with open_admin(brokers, timeout_s) as admin:
         admin.delete_group(name, validate_only=True)
         if dry_run:
