@@ -79,8 +79,11 @@ def dashboard(name: str) -> str:
 
 def scope_to_cluster(expression: str) -> str:
     """Restrict a query to the selected cluster, and match its rate windows to the graph's step."""
-    expression = re.sub(r"\b(streambus|process)_\w+", r'\g<0>{job="$cluster"}', expression)
-    expression = re.sub(r"\bkafka_\w+", r'\g<0>{job="${cluster}-groups"}', expression)
+    for prefixes, job in (
+        ("streambus(?!_queue_)|process", "$cluster"),
+        ("kafka|streambus_queue", "${cluster}-groups"),
+    ):
+        expression = re.sub(rf"\b({prefixes})_\w+", rf'\g<0>{{job="{job}"}}', expression)
     return expression.replace("[1m]", "[$__rate_interval]")
 
 

@@ -55,6 +55,7 @@ _HANDLING = (
     "sum by (api) (rate(streambus_request_handling_seconds_sum[1m]))"
     " / (sum by (api) (rate(streambus_request_handling_seconds_count[1m])) > 0)"
 )
+_AVAILABLE = 'sum by (job, group) (streambus_queue_records{state="available"})'
 _SEE_HEALTH = "streambus cluster health names the cause and the remedy."
 TABLE = (
     Panel(
@@ -232,6 +233,51 @@ TABLE = (
                 "See streambus group describe: add members, or find out why they are slow.",
             ),
         ),
+    ),
+    Panel(
+        TRAFFIC, "Queues: records by state", "short",
+        (("sum by (group, state) (streambus_queue_records)", "{{group}} {{state}}"),),
+        (
+            AlertRule(
+                "StreambusQueueFallsBehind",
+                f"min_over_time({_AVAILABLE}[1h:1m]) > 1000 and delta({_AVAILABLE}[1h:1m]) > 0",
+                "1h", False, "Queue {{ $labels.group }} falls behind.",
+                "See streambus group describe: add workers, or find out why they are slow.",
+            ),
+            AlertRule(
+                "StreambusQueueStopped",
+                'max by (job, code) (streambus_cluster_problems{code=~"queue_.+"}) > 0',
+                "5m", True, "A queue of {{ $labels.job }} has the problem {{ $labels.code }}.",
+                _SEE_HEALTH,
+            ),
+            AlertRule(
+                "StreambusQueueOutOfLocks",
+                'max by (job) (streambus_cluster_warnings{code="queue_locks_limit"}) > 0',
+                "30m", False, "A queue of {{ $labels.job }} holds all locks and finishes nothing.",
+                _SEE_HEALTH,
+            ),
+        ),
+    ),
+    Panel(
+        TRAFFIC, "Queues: outcomes", "cps",
+        (("sum by (group, outcome) (rate(streambus_queue_finished_total[1m]))",
+          "{{group}} {{outcome}}"),),
+        (
+            AlertRule(
+                "StreambusQueueRecordsExpired",
+                'max by (job) (streambus_cluster_warnings{code="queue_records_expired"}) > 0',
+                "0m", True, "A queue of {{ $labels.job }} lost unfinished records to retention.",
+                _SEE_HEALTH,
+            ),
+        ),
+    ),
+    Panel(
+        TRAFFIC, "Queues: oldest unfinished record", "s",
+        (("max by (group) (streambus_queue_oldest_age_seconds)", "{{group}}"),),
+    ),
+    Panel(
+        TRAFFIC, "Queues: partitions at a limit", "short",
+        (("sum by (group, limit) (streambus_queue_limit_reached)", "{{group}} {{limit}}"),),
     ),
     Panel(
         TRAFFIC, "Time to handle a request", "s",

@@ -128,6 +128,34 @@ groups:
         annotations:
           summary: "{{ $labels.consumergroup }} falls behind in {{ $labels.topic }}."
           description: "See streambus group describe: add members, or find out why they are slow."
+      - alert: StreambusQueueFallsBehind
+        expr: "min_over_time(sum by (job, group) (streambus_queue_records{state=\"available\"})[1h:1m]) > 1000 and delta(sum by (job, group) (streambus_queue_records{state=\"available\"})[1h:1m]) > 0"
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "Queue {{ $labels.group }} falls behind."
+          description: "See streambus group describe: add workers, or find out why they are slow."
+      - alert: StreambusQueueStopped
+        expr: "max by (job, code) (streambus_cluster_problems{code=~\"queue_.+\"}) > 0"
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "A queue of {{ $labels.job }} has the problem {{ $labels.code }}."
+          description: "streambus cluster health names the cause and the remedy."
+      - alert: StreambusQueueOutOfLocks
+        expr: "max by (job) (streambus_cluster_warnings{code=\"queue_locks_limit\"}) > 0"
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "A queue of {{ $labels.job }} holds all locks and finishes nothing."
+          description: "streambus cluster health names the cause and the remedy."
+      - alert: StreambusQueueRecordsExpired
+        expr: "max by (job) (streambus_cluster_warnings{code=\"queue_records_expired\"}) > 0"
+        for: 0m
+        labels: {severity: critical}
+        annotations:
+          summary: "A queue of {{ $labels.job }} lost unfinished records to retention."
+          description: "streambus cluster health names the cause and the remedy."
       - alert: StreambusTransactionHangs
         expr: "streambus_transaction_open_seconds_max > 3600"
         for: 5m

@@ -5,7 +5,7 @@ from contextlib import contextmanager
 
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_broker.network.steps import run_to_completion
-from streambus_broker.status.reporter import redact_topics
+from streambus_broker.status.reporter import redact
 from streambus_client import Admin, ClusterFacts, assess_cluster
 from streambus_protocol import BrokerStatusRequest
 from tests.broker.conftest import config_for
@@ -36,7 +36,7 @@ def test_a_user_without_monitor_sees_only_own_topics(tmp_path):
         )
     assert (health.healthy, health.partition_count, health.ca_key_holders) == (True, 1, None)
     assert "limited_view" in {each.code for each in health.warnings}
-    down = assess_cluster(ClusterFacts(redact_topics(status, "mine".__eq__).layout, {}))
+    down = assess_cluster(ClusterFacts(redact(status, lambda _, name: name == "mine").layout, {}))
     assert "mine[0] and 2 more" in str(down)
     assert "secret" not in str(down)
 

@@ -123,6 +123,34 @@ async def test_start_is_fixed_when_the_call_returns(world):
 
 
 @simulated()
+async def test_creation_waits_for_a_leader_with_late_metadata(world):
+    machines, controller = world.cluster.machines, (await world.admin.cluster()).controller
+    late, other = set(machines) - {controller}
+    await world.admin.reassign({("jobs", 0): [late]})
+    name = next(f"q{n}" for n in range(99) if world.coordinator(f"q{n}") == other)
+    await asyncio.sleep(10)
+    await world.send(3)
+    world.cluster.simulation.network.slow(machines[controller].name, machines[late].name, 0.4)
+    await world.admin.create_queue(name, "jobs", start="latest")
+    assert (await world.admin.describe_queue(name)).available == 0
+    for number in range(6):  # some of these topics get the late leader
+        assert await world.admin.create_queue(f"new{number}", f"new{number}")
+
+
+@simulated(brokers=1)
+async def test_replay_reads_the_brokers_letters_and_mentions_redrive(world):
+    member = await create(world, dead_letters="dead")
+    for copy in ("true", "false"):
+        await world.configure(dead_letter_copy=copy)
+        await world.send(1, value=copy.encode(), due_ms=lambda _: world.now_ms)
+        await member.drain(REJECT)
+    assert len(await world.letters()) == 2
+    result = await world.admin.replay_dead_letters("mail", "dead")
+    assert "group redrive" in result.warnings[-1]
+    assert [job.value for job in await member.fetch()] == [b"true", b"false"]
+
+
+@simulated()
 async def test_counts_lag_redrive_and_reset(world):
     admin, member = world.admin, await create(world)
     await world.send(15)

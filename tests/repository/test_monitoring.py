@@ -74,6 +74,20 @@ tests:
             exp_annotations:
               summary: three would not survive the loss of a broker.
               description: streambus cluster health names the cause and the remedy.
+  - interval: 1m
+    input_series:
+      - {series: 'streambus_queue_records{group="slow", state="available"}', values: 2000+9x130}
+      - {series: 'streambus_queue_records{group="busy", state="available"}', values: 9000-9x130}
+      - {series: 'streambus_queue_records{group="later", state="waiting"}', values: 2000+9x130}
+    alert_rule_test:
+      - eval_time: 125m
+        alertname: StreambusQueueFallsBehind
+        exp_alerts:
+          - exp_labels: {severity: warning, group: slow}
+            exp_annotations:
+              summary: Queue slow falls behind.
+              description: >-
+                See streambus group describe: add workers, or find out why they are slow.
 """
 
 
@@ -125,6 +139,11 @@ def test_every_cluster_check_has_alert() -> None:
     for problem in (*PROBLEMS, "fenced", "read_only"):
         assert f'"{problem}"' in alarms
     assert "streambus_damaged_places" in alarms  # replicas that differ
+
+
+def test_queue_panels_read_the_job_that_scrapes_them() -> None:
+    scoped = monitoring_files.scope_to_cluster("streambus_queue_records")
+    assert scoped == 'streambus_queue_records{job="${cluster}-groups"}'
 
 
 def test_dashboards_can_be_read() -> None:

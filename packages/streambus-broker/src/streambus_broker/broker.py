@@ -374,7 +374,7 @@ class Broker(BrokerAliases):
         self.links = LinksApi(node, quorum, self.coordinators, self.schemas, self._environment)
         self.queues = QueuesApi(node, quorum, self.coordinators, self.jobs)
         self.status = StatusReporter(
-            node, quorum, StallDetector(node, self.coordinators), self.health
+            node, quorum, StallDetector(node, self.coordinators), self.health, self.queues.statuses
         )
         table = build_api_table(
             self.handlers,
@@ -426,7 +426,7 @@ class Broker(BrokerAliases):
         jobs.every(ACTIVATE_S, "activate_queues", self.queues.activate)
         jobs.every(LAG_REFRESH_INTERVAL_S, "group_lag", self.ends.refresh)
         jobs.every(CHECK_INTERVAL_S, "watch_storage", storage.check)
-        jobs.every(STALLS_S, "watch_stalls", self.status.stalls.check)
+        jobs.every(STALLS_S, "watch_stalls", self.status.check)
         jobs.every(STAMP_S, "stamp_directory", node.stamps.check)
         jobs.every(COMPARE_S, "compare_logs", LogComparison(node, quorum).check)
         jobs.every(REPORT_S, "topic_defaults", DefaultsReporter(node, quorum).check)

@@ -12,7 +12,7 @@ from streambus_broker.errors import RefusedError
 from streambus_broker.http.local_connection import LocalConnection
 from streambus_broker.network.calls import TimeSlice
 from streambus_broker.network.peers import PeerError
-from streambus_broker.status.reporter import redact_topics
+from streambus_broker.status.reporter import redact
 from streambus_client import ClusterFacts, assess_cluster
 from streambus_protocol import (
     BrokerStatusRequest,
@@ -38,20 +38,20 @@ _REQUEST_TIMEOUT_S = 3.0
 
 async def cluster_health(
     broker: BrokerView,
-    may_describe: Callable[[str], bool] = lambda _: True,
+    may_describe: Callable[[str, str], bool] = lambda *_: True,
     topics: Collection[str] | None = None,
 ) -> ClusterHealth:
     """Request the status of all other brokers concurrently, and assess the cluster's health.
 
     Args:
         broker: This broker.
-        may_describe: Returns whether the caller may see a given topic's name in the report.
+        may_describe: Returns whether the caller may see a resource, given its kind and its name.
         topics: The only topics to assess; None for all.
     """
     turn = TimeSlice(broker.node.server, broker.node.steady_s)
     own = await turn.run(broker.status.status(BrokerStatusRequest(with_layout=True)))
     await turn.yield_if_expired()
-    own = redact_topics(own, may_describe)
+    own = redact(own, may_describe)
     await turn.yield_if_expired()
     layout = own.layout
     assert layout is not None
@@ -73,7 +73,7 @@ async def cluster_health(
 
 
 async def _fetch_status(
-    broker: BrokerView, node_id: int, may_describe: Callable[[str], bool]
+    broker: BrokerView, node_id: int, may_describe: Callable[[str, str], bool]
 ) -> BrokerStatusResponse | HealthResponse:
     transport = broker.quorum.transport
     # A broker that has just registered may not be connected yet.
@@ -90,7 +90,7 @@ async def _fetch_status(
         if error.code != ErrorCode.UNSUPPORTED_VERSION:
             raise
         return await link.request(HealthRequest(), HealthResponse, _REQUEST_TIMEOUT_S)
-    return redact_topics(status, may_describe)
+    return redact(status, may_describe)
 
 
 async def _describe_links(broker: BrokerView) -> tuple[LinkDescription, ...] | None:

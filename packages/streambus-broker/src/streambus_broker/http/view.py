@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from streambus_broker.requests.links import LinksApi
     from streambus_broker.requests.logins import Authenticator
     from streambus_broker.requests.pipeline import Pipeline
+    from streambus_broker.requests.queues import QueuesApi
     from streambus_broker.requests.table import Handlers
     from streambus_broker.schemas.registry import Registry
     from streambus_broker.scrubbing.scrubber import Scrubber
@@ -50,6 +51,7 @@ class BrokerView(Protocol):
         schemas: The schema registry.
         conductor: The backup coordinator.
         links: The service that runs links between clusters.
+        queues: The queue partitions that this broker leads.
         status: Reports this broker's share of the cluster's health.
         jobs: The background work.
         scrubber: Looks for damage on the disk.
@@ -69,6 +71,7 @@ class BrokerView(Protocol):
     schemas: Registry
     conductor: BackupCoordinator
     links: LinksApi
+    queues: QueuesApi
     status: StatusReporter
     jobs: Jobs
     scrubber: Scrubber | None

@@ -42,7 +42,7 @@ from streambus_broker.requests.settings import alter_settings
 from streambus_broker.requests.topics import TopicsApi
 from streambus_broker.requests.transactions import TransactionsApi
 from streambus_broker.requests.users import UsersApi
-from streambus_broker.status.reporter import redact_topics
+from streambus_broker.status.reporter import redact
 from streambus_protocol import AlterGrantsRequest, ApiKey, NamedTuple
 
 if TYPE_CHECKING:
@@ -383,7 +383,7 @@ def _filter_health(response: Any, is_visible: Callable[[Resource], bool]) -> Any
 
 
 def _filter_status(response: Any, is_visible: Callable[[Resource], bool]) -> Any:
-    return redact_topics(response, lambda topic: is_visible(Resource("topic", topic)))
+    return redact(response, lambda kind, name: is_visible(Resource(kind, name)))
 
 
 def _cluster(_: Any) -> Iterable[Resource]:

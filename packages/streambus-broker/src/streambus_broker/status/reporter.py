@@ -11,6 +11,7 @@ from streambus_broker.controller.election import min_in_sync_of
 from streambus_broker.controller.topic_defaults import SETTING_NAMES
 from streambus_broker.network.calls import TimeSlice
 from streambus_broker.quorum.describe import describe_cluster
+from streambus_broker.status.queues import QueueMonitor
 from streambus_protocol import (
     BrokerCondition,
     BrokerStatusResponse,
@@ -24,7 +25,7 @@ from streambus_raft import NodeId
 from streambus_storage import DiskFullError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine, Iterator
+    from collections.abc import Callable, Coroutine, Iterable, Iterator
 
     from streambus_broker.controller.state import ClusterState
     from streambus_broker.network.steps import Steps
@@ -32,7 +33,7 @@ if TYPE_CHECKING:
     from streambus_broker.quorum.metadata import MetadataQuorum
     from streambus_broker.status.stalls import StallDetector
     from streambus_broker.telemetry.health import Health
-    from streambus_protocol import BrokerStatusRequest
+    from streambus_protocol import BrokerStatusRequest, QueuePartitionStatus
 
 _SLOW_SYNC_S = 1.0
 
@@ -45,6 +46,7 @@ class StatusReporter:
         quorum: The metadata quorum.
         stalls: Watches the partitions that this broker leads.
         health: Returns the health of each of this broker's components.
+        queues: Returns the group and the status of each queue partition that this broker leads.
     """
 
     def __init__(
@@ -53,11 +55,21 @@ class StatusReporter:
         quorum: MetadataQuorum,
         stalls: StallDetector,
         health: Callable[[], Health],
+        queues: Callable[[], Iterable[tuple[str, QueuePartitionStatus]]],
     ) -> None:
         self.stalls = stalls
         self._node = node
         self._quorum = quorum
         self._health = health
+        self._queues = queues
+        self._queue_monitor = QueueMonitor()
+
+    def check(self) -> Coroutine[Any, Any, None] | None:
+        """Sample the conditions that count only if they last; a periodic job."""
+        node = self._node
+        self.stalls.check()
+        steps = self._queue_monitor.check(self._queues(), node.loop.time(), node.clock_ms())
+        return TimeSlice(node.server, node.steady_s).start(steps)
 
     def health(self) -> HealthResponse:
         """The response to HEALTH."""
@@ -80,7 +92,12 @@ class StatusReporter:
             self.health(),
             node.registration is not None and not node.is_lease_expired() and not node.closing,
             None if credentials is None else credentials.has_authority,
-            (*own, *self._peer_conditions(), *self.stalls.conditions()),
+            (
+                *own,
+                *self._peer_conditions(),
+                *self.stalls.conditions(),
+                *self._queue_monitor.conditions,
+            ),
             layout,
         )
 
@@ -143,19 +160,21 @@ def _placements(state: ClusterState) -> Steps[tuple[PartitionPlacement, ...]]:
     return tuple(each._replace(partitions=tuple(names)) for each, names in grouped.items())
 
 
-def redact_topics(
-    status: BrokerStatusResponse, may_describe: Callable[[str], bool]
+def redact(
+    status: BrokerStatusResponse, may_describe: Callable[[str, str], bool]
 ) -> BrokerStatusResponse:
-    """Blank the names of topics for which the caller lacks the Describe permission.
+    """Blank the names of topics and groups for which the caller lacks the Describe permission.
 
-    The partitions of those topics remain in the status.
+    ``may_describe`` takes a kind of resource and a name. Partitions and conditions remain.
     """
     is_shown, hidden = cache(may_describe), PartitionName("", -1)
 
     def redacted(groups: tuple[Any, ...]) -> tuple[Any, ...]:
         return tuple(
             group._replace(
-                partitions=tuple(e if is_shown(e.topic) else hidden for e in group.partitions)
+                partitions=tuple(
+                    e if is_shown("topic", e.topic) else hidden for e in group.partitions
+                )
             )
             for group in groups
         )
@@ -163,4 +182,8 @@ def redact_topics(
     layout = status.layout
     if layout is not None:
         layout = layout._replace(placements=redacted(layout.placements))
-    return status._replace(conditions=redacted(status.conditions), layout=layout)
+    conditions = tuple(
+        e._replace(detail="") if e.is_about_queue and not is_shown("group", e.detail) else e
+        for e in redacted(status.conditions)
+    )
+    return status._replace(conditions=conditions, layout=layout)

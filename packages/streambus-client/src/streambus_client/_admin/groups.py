@@ -297,7 +297,7 @@ def _queue_partitions(
     for each, status in zip(group.partitions, statuses, strict=True):
         finished = status.end_offset - status.start_offset - status.unfinished
         current = each._replace(offset=status.start_offset, finished_count=finished)
-        age_ms = None if status.oldest_ms < 0 else max(now_ms - status.oldest_ms, 0)
+        age_ms = status.oldest_age_ms(now_ms)
         found.append(_partition_info(current, status.end_offset, status.unfinished and age_ms))
     return tuple(found)
 

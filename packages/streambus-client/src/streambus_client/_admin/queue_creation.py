@@ -57,7 +57,7 @@ def create_queue(
     found = yield from alter_group_settings(session, name, None, deadline)
     stored = {each.key: each.value for each in found if each.source == "group"}
     changes = queue.changes(stored, is_new=is_new)
-    delays = dict.fromkeys(queue.topics, queue.delay_ms_max)
+    delays: dict[str, int | None] = dict.fromkeys(queue.topics, queue.delay_ms_max)
     if (target := (stored | changes).get("dead_letter_topic")) in read.union(queue.topics):
         problem = f"is {target!r}, which the queue reads: failed records would return forever"
         raise InvalidArgumentError("dead_letters", problem)

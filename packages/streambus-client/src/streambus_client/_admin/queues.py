@@ -155,7 +155,7 @@ def _partition_info(status: QueuePartitionStatus, now_ms: int) -> QueuePartition
         partition=status.partition,
         offset=status.start_offset,
         latest=status.end_offset,
-        oldest_age_ms=None if status.oldest_ms < 0 else max(now_ms - status.oldest_ms, 0),
+        oldest_age_ms=status.oldest_age_ms(now_ms),
         limit=status.limit or None,
         problem=status.problem,
     )

@@ -212,7 +212,10 @@ def _check_broker(
     explained = {"partitions"}
     if facts.topics is not None or any(_check_links(facts)):
         explained.add("links")
-    for code, detail, names, peer in status.conditions:
+    for condition in status.conditions:
+        code, detail, names, peer = condition
+        if condition.is_about_queue and not detail and facts.topics is not None:
+            continue  # another user's queue is not a problem of the topic
         explained.update(_EXPLAINED_COMPONENTS.get(code, ()))
         partitions = [TopicPartition(*each) for each in _filter_partitions(facts, names)]
         is_covered = code == "second_cluster" or (peer >= 0 and peer not in facts.statuses)

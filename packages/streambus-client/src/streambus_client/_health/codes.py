@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from dataclasses import replace
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -148,6 +149,40 @@ KINDS = {
         " `streambus link promote NAME --now` makes the copies writable, without the records that"
         " they still lack.",
     ),
+    "queue_state_failing": Kind(
+        "{queue} cannot store its state in {partitions}, and delivers nothing there",
+        "Restore its coordinator, and the network between the brokers;"
+        " `streambus group describe {group}` gives the reason.",
+    ),
+    "queue_dead_letters_failing": Kind(
+        "{queue} cannot write the dead letters of {partitions}, so those records stay unfinished",
+        "`streambus group describe {group}` gives the reason. Create or repair the topic, or choose"
+        " another with `streambus group settings {group} -c dead_letter_topic=TOPIC`.",
+    ),
+    "queue_waiting_limit": Kind(
+        "{queue} reads no new records of {partitions}: too many records on {brokers} are delayed"
+        " or in backoff",
+        "Raise the broker's queue_waiting_records_max, or spread the partitions over more brokers."
+        " Reading resumes as records become due.",
+    ),
+    "queue_blocked_limit": Kind(
+        "{queue} reads no new records of {partitions}: too many are blocked by key, and none has"
+        " finished for a minute",
+        "Repair the handlers that hang or fail, or give up the order with"
+        " `streambus group settings {group} -c order=none`.",
+    ),
+    "queue_locks_limit": Kind(
+        "{queue} has no free lock in {partitions}, and no record has finished for a minute",
+        "Restart members that hang. If the jobs are just long, allow more at once with"
+        " `streambus group settings {group} -c locks_max=N`.",
+        is_warning=True,
+    ),
+    "queue_records_expired": Kind(
+        "{queue} has lost unfinished records of {partitions} to retention within the last hour",
+        "Add workers, or keep records longer with `streambus topic alter {topic} -c"
+        " retention_ms=TIME`. `streambus group describe {group}` counts them as expired.",
+        is_warning=True,
+    ),
     "broker_degraded": Kind(
         "{brokers}, {detail}",
         "Check the broker's log and load; `streambus diagnose` collects the details.",
@@ -205,7 +240,7 @@ KINDS = {
         is_warning=True,
     ),
     "limited_view": Kind(
-        "only your own topics were checked, and not the voters, links or transactions",
+        "only your own topics were checked, and not the voters, links, queues or transactions",
         "Ask an administrator for `streambus grant USER monitor`.",
         (LOSE_BROKER,),
         is_warning=True,
@@ -229,6 +264,8 @@ def describe(
         listed += f" and {len(found) - len(named)} more" if named else "(hidden)"
     values = {
         "detail": detail,
+        "queue": f"queue {detail!r}" if detail else "a hidden queue",
+        "group": shlex.quote(detail) if detail and detail.isprintable() else "GROUP",
         "broker": nodes[0] if nodes else "ID",
         "brokers": name_brokers(nodes),
         "partitions": f"{'partition' if is_one else 'partitions'} {listed}",

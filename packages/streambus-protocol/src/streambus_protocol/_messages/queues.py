@@ -208,6 +208,10 @@ class QueuePartitionStatus(NamedTuple):
         """The number of records without an outcome: the queue's lag."""
         return self.available + self.acquired + self.waiting + self.blocked + self.failed
 
+    def oldest_age_ms(self, now_ms: int) -> int | None:
+        """The age of the first unfinished record at a wall-clock time; None for none."""
+        return None if self.oldest_ms < 0 else max(now_ms - self.oldest_ms, 0)
+
 
 class DescribeQueueResponse(NamedTuple):
     """The partitions in request order; the settings in effect, unless all partitions failed."""

@@ -23,12 +23,18 @@ class BrokerCondition(NamedTuple):
     """An abnormal condition that only this broker can observe.
 
     ``code`` is a problem code of the health guide. ``peer`` is the other broker concerned, or -1.
+    If ``code`` begins with ``queue_``, ``detail`` is the group, or empty if the group is hidden.
     """
 
     code: str
     detail: str
     partitions: tuple[PartitionName, ...]
     peer: Int32
+
+    @property
+    def is_about_queue(self) -> bool:
+        """Whether ``detail`` is the name of a group."""
+        return self.code.startswith("queue_")
 
 
 class PartitionPlacement(NamedTuple):

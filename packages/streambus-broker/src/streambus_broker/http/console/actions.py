@@ -24,11 +24,14 @@ from streambus_broker.http.console.form_fields import (
     raise_if_failed,
 )
 from streambus_broker.http.console.formatting import counted, shell_quote
+from streambus_broker.http.console.groups import describe_groups
 from streambus_broker.http.console.query import parse_time_ms
+from streambus_broker.http.console.queue_page import REDRIVE
 from streambus_broker.http.console.write_action import WRITE_RECORD
 from streambus_client.errors import InputError
 from streambus_protocol import (
     COORDINATION_TOPIC,
+    SHARE_KIND,
     AlterGrantsRequest,
     AlterGrantsResponse,
     AlterGroupRequest,
@@ -166,6 +169,8 @@ async def _reset_group(page: PageRequest, form: Mapping[str, str], sure: bool) -
     if partition is not None:
         where, chosen = f"{topic.name}[{partition}]", f"{topic.name}:{partition}"
     summary = f"Resets the group {name} to {goal} in {where}."
+    if not sure and any(e.kind == SHARE_KIND for e in (await describe_groups(page, name))[0]):
+        summary += " The queue forgets its acknowledgements, attempts and dead records there."
     words = ["streambus group reset", shell_quote(name), "--to", shell_quote(to)]
     command = " ".join((*words, "-t", shell_quote(chosen)))
     return Outcome(summary, command, f"group?{urlencode({'name': name})}")
@@ -262,6 +267,7 @@ ACTIONS: dict[str, Action] = {
     "delete-topic": Action("Delete topic", (), _delete_topic, is_final=True),
     "write": WRITE_RECORD,
     "replay": REPLAY,
+    "redrive-group": REDRIVE,
     "reset-group": Action(
         "Reset offsets",
         (

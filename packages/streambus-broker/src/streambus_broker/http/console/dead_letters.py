@@ -32,6 +32,14 @@ def origin_of(record: Record) -> DeadLetterOrigin | None:
     return origin._replace(topic=topic, error=error)
 
 
+def is_from_queue(record: Record) -> bool:
+    """Whether a broker wrote a dead letter for a queue: only then Kafka's header has its group."""
+    origin = dead_letter_origin(record)
+    if origin is None or not origin.group:
+        return False
+    return ("__dlq.errors.group", origin.group.encode()) in record.headers
+
+
 async def _replay(page: PageRequest, form: Mapping[str, str], sure: bool) -> Outcome:
     topic, group = page.topic_of(form["name"]).name, form["group"]
     partition = parse_int(form["partition"], "the partition")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import asynccontextmanager
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -20,6 +21,8 @@ from streambus_protocol import (
 )
 
 if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
+
     from streambus_broker.http.console.page_request import PageRequest
     from streambus_client import ReplayResult
 
@@ -37,13 +40,20 @@ async def replay_letter(
     Raises:
         RefusedError: The caller lacks a permission, or the replay failed.
     """
+    async with delegated_admin(page) as admin:
+        return await admin.replay_dead_letters(
+            group, topic, letter=letter, validate_only=validate_only
+        )
+
+
+@asynccontextmanager
+async def delegated_admin(page: PageRequest) -> AsyncIterator[AsyncDelegatedAdmin]:
+    """Open an admin client for a page's caller; its errors leave the block as `RefusedError`."""
     try:
         async with AsyncDelegatedAdmin(
             partial(_send, page), client_id="streambus-console", request_timeout_ms=_TIMEOUT_MS
         ) as admin:
-            return await admin.replay_dead_letters(
-                group, topic, letter=letter, validate_only=validate_only
-            )
+            yield admin
     except ClientError as error:
         raise RefusedError(error.code or ErrorCode.INVALID_REQUEST, str(error)) from error
 

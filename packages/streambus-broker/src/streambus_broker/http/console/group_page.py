@@ -1,4 +1,4 @@
-"""A consumer group's page: its lag, and the member and record at which it is stalled."""
+"""A group's page: its lag, and the member and record at which it is stalled."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from streambus_broker.errors import RefusedError
 from streambus_broker.http.console.formatting import counted, format_duration, number, shell_quote
 from streambus_broker.http.console.groups import compute_lag, describe_groups
 from streambus_broker.http.console.page_request import NotFoundError
+from streambus_broker.http.console.queue_page import queue_context
 from streambus_broker.http.console.render import preview
 from streambus_broker.http.console.topic_page import read_record
 from streambus_protocol import NamedTuple
@@ -131,7 +132,7 @@ async def group_page(page: PageRequest) -> Context:
     return {
         "title": name,
         "group": group,
-        "verdict": verdict(group),
+        **(queue_context(group, group.queue) if group.queue else {"verdict": verdict(group)}),
         "in_hand": len(in_progress),
         "held_up": await _read_pending_records(page, in_progress or _first_waiting(group)),
         "all": page.param("all"),

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.errors import RefusedError
 from streambus_broker.http.console.formatting import format_duration
+from streambus_broker.http.console.queue_status import QueueStatus, fetch_queues
 from streambus_broker.network.calls import free_gradually
 from streambus_broker.network.peers import PeerError
 from streambus_broker.network.steps import collect_in_steps, sort_in_steps
@@ -17,6 +18,7 @@ from streambus_protocol import (
     COORDINATION_TOPIC,
     NO_OFFSET,
     OFFSET_EXPIRED,
+    SHARE_KIND,
     BatchFlags,
     CountMarkersRequest,
     CountMarkersResponse,
@@ -121,10 +123,12 @@ class Group(NamedTuple):
     Attributes:
         known: The state that the coordinator reports, without hidden topics.
         partitions: Its partitions that the caller may see, the furthest behind first.
+        queue: What the leaders report if the group is a queue; otherwise None.
     """
 
     known: GroupDescription
     partitions: tuple[Progress, ...]
+    queue: QueueStatus | None = None
 
     @property
     def lag(self) -> int:
@@ -169,11 +173,22 @@ class Group(NamedTuple):
     @property
     def is_stalled(self) -> bool:
         """Whether a stalled member is blocking the group's progress."""
+        if self.queue is not None:  # other members continue, and the cluster's health has limits
+            return False
         return bool(self.stalled and self.lag) or any(each.is_stalled for each in self.partitions)
+
+    @property
+    def needs_attention(self) -> bool:
+        """Whether the group is stalled, or is a queue that cannot write state or dead letters."""
+        if self.queue is None:
+            return self.is_stalled
+        return any(each.problem for each in self.queue.partitions.values())
 
     @property
     def state(self) -> str:
         """The group's state, for display."""
+        if self.queue is not None and self.needs_attention:
+            return "failing"
         if not self.known.member_count:
             return "no members"
         return "stalled" if self.is_stalled else "reading"
@@ -278,8 +293,13 @@ async def compute_lag(
         )
     )
     wanted: dict[str, set[int]] = {}
-    for _, partitions in chosen:
+    queues, consumers = [], []
+    for group, partitions in chosen:
         await turn.yield_if_expired()
+        if group.kind == SHARE_KIND:
+            queues.append((group, partitions))
+            continue
+        consumers.append((group, partitions))
         for each in partitions:
             wanted.setdefault(each.topic, set()).add(each.partition)
     ends: dict[tuple[str, int], PartitionRange] = {}
@@ -289,9 +309,9 @@ async def compute_lag(
         if record is not None:
             for one in await page.reader.fetch_ranges(record, numbers):
                 ends[name, one.partition] = one
-    markers = await _count_markers(page, (e for _, partitions in chosen for e in partitions), ends)
+    markers = await _count_markers(page, (e for _, own in consumers for e in own), ends)
     found = []
-    for group, partitions in chosen:
+    for group, partitions in consumers:
         if topic is None or partitions:
             members = {each.member_id: each for each in group.members}
             rows = await turn.run(
@@ -300,10 +320,31 @@ async def compute_lag(
                     for each in partitions
                 )
             )
-            rows.sort(key=lambda row: (-(row.lag or 0), row.known.topic, row.known.partition))
-            found.append(Group(group, tuple(rows)))
+            found.append(Group(group, _by_lag(rows)))
     free_gradually(chosen)
-    return await _add_time_lags(page, found, ends)
+    free_gradually(consumers)
+    found = await _add_time_lags(page, found, ends)
+    statuses = await fetch_queues(page, queues)
+    for group, partitions in queues:
+        if topic is None or partitions:
+            convert = partial(_queue_progress, statuses[group.group], page.now_ms)
+            rows = await turn.run(collect_in_steps(map(convert, partitions)))
+            found.append(Group(group, _by_lag(rows), statuses[group.group]))
+    return found
+
+
+def _by_lag(rows: Iterable[Progress]) -> tuple[Progress, ...]:
+    return tuple(sorted(rows, key=lambda e: (-(e.lag or 0), e.known.topic, e.known.partition)))
+
+
+def _queue_progress(queue: QueueStatus, now_ms: int, known: GroupPartition) -> Progress:
+    if (status := queue.partitions.get((known.topic, known.partition))) is None:
+        return Progress(known, None, None, None, None)
+    lag = status.unfinished
+    first = status.start_offset if lag else None
+    return Progress(
+        known, status.end_offset, lag, lag and status.oldest_age_ms(now_ms), None, first
+    )
 
 
 def _marker_queries(

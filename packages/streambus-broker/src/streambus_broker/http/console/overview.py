@@ -77,7 +77,7 @@ async def overview(page: PageRequest) -> Context:
     chosen = None if sees_cluster else {each.name for each in topics}
     await page.turn.yield_if_expired()
     began_s = broker.node.loop.time()
-    health = await cluster_health(broker, partial(page.is_authorized, "describe", "topic"), chosen)
+    health = await cluster_health(broker, partial(page.is_authorized, "describe"), chosen)
     if any(each.code == "broker_down" for each in health.problems) or not all(
         each.live for each in health.brokers
     ):

@@ -10,7 +10,7 @@ from starlette.requests import ClientDisconnect
 
 from streambus_broker.errors import RefusedError
 from streambus_broker.http.console.consume_command import consume_command
-from streambus_broker.http.console.dead_letters import origin_of
+from streambus_broker.http.console.dead_letters import is_from_queue, origin_of
 from streambus_broker.http.console.formatting import shell_quote
 from streambus_broker.http.console.groups import list_groups
 from streambus_broker.http.console.positions import (
@@ -314,6 +314,7 @@ def _render_fields(topic: str, record: Subject, form: DisplayFormat | None) -> C
         "key": None if record.key is None else render_value(record.key, None, record.decoded_key),
         "value": None if record.value is None else render_value(record.value, form, record.decoded),
         "origin": origin_of(record.as_record(topic)),
+        "is_from_queue": is_from_queue(record.as_record(topic)),
         "headers": [
             (
                 escape_controls(name),

@@ -38,6 +38,7 @@ from streambus_broker.http.metrics.backup import backup_metrics
 from streambus_broker.http.metrics.cluster import cluster_metrics, partition_metrics
 from streambus_broker.http.metrics.groups import group_metrics
 from streambus_broker.http.metrics.links import link_metrics
+from streambus_broker.http.metrics.queues import queue_metrics
 from streambus_broker.http.metrics.security import security_metrics
 from streambus_broker.http.metrics.transactions import transaction_metrics
 from streambus_broker.network.calls import TimeSlice
@@ -160,6 +161,7 @@ class _KafkaExporterCollector:
         yield counts
         yield from families.values()
         yield from (yield from group_metrics(self._broker))
+        yield from (yield from queue_metrics(self._broker))
 
 
 class _StaticCollector:

@@ -1,0 +1,65 @@
+"""Decides which states of queues are health findings. Pure.
+
+A busy queue often reaches its limits on locks and on blocked records, so those count only while no
+record finishes. A condition's detail is just the group's name: the reason for a failed write may
+name other topics, and DESCRIBE_QUEUE gives it to callers who may see the group.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from streambus_protocol import BrokerCondition, PartitionName
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+
+    from streambus_broker.network.steps import Steps
+    from streambus_protocol import QueuePartitionStatus
+
+_LASTING_S = 15.0
+"""Longer than a failover."""
+_NO_PROGRESS_S = 60.0
+_RECENT_MS = 3_600_000
+
+
+class QueueMonitor:
+    """Measures how long the queue partitions of one broker have been in an abnormal state.
+
+    Attributes:
+        conditions: The findings of the last check, one for each code and group.
+    """
+
+    def __init__(self) -> None:
+        self.conditions: tuple[BrokerCondition, ...] = ()
+        self._since_s: dict[tuple[str, PartitionName, str, int], float] = {}
+
+    def check(
+        self, statuses: Iterable[tuple[str, QueuePartitionStatus]], now_s: float, now_ms: int
+    ) -> Steps[None]:
+        """Update `conditions`; ``now_s`` is monotonic time, and ``now_ms`` wall-clock time."""
+        since_s = {}
+        found: dict[tuple[str, str], list[PartitionName]] = {}
+        for group, status in statuses:
+            yield
+            where = PartitionName(status.topic, status.partition)
+            for code, after_s, progress in _symptoms(status, now_ms):
+                key = group, where, code, progress
+                since_s[key] = self._since_s.get(key, now_s)
+                if now_s - since_s[key] >= after_s:
+                    found.setdefault((code, group), []).append(where)
+        self._since_s = since_s
+        self.conditions = tuple(BrokerCondition(*key, tuple(found[key]), -1) for key in found)
+
+
+def _symptoms(status: QueuePartitionStatus, now_ms: int) -> Iterator[tuple[str, float, int]]:
+    """Yield codes, each with the time that it must last, and a count whose change restarts it."""
+    if status.problem:  # the limit on failed records lasts only with a problem
+        what = "dead_letters" if status.problem.startswith("dead letters") else "state"
+        yield f"queue_{what}_failing", _LASTING_S, 0
+    elif status.limit == "waiting":
+        yield "queue_waiting_limit", _LASTING_S, 0
+    elif status.limit in ("locks", "blocked"):
+        yield f"queue_{status.limit}_limit", _NO_PROGRESS_S, sum(status.totals)
+    if status.expired_ms >= 0 and now_ms - status.expired_ms < _RECENT_MS:
+        yield "queue_records_expired", 0.0, 0

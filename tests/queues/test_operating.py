@@ -1,0 +1,148 @@
+"""Queues on the command line and in the console, on real brokers."""
+
+import asyncio
+import json
+import re
+
+import pytest
+
+from streambus_broker import EmbeddedBroker
+from streambus_broker.network.peers import connect
+from streambus_client import Admin, Producer
+from streambus_client.errors import NotAllowedError
+from tests.broker.conftest import config_for
+from tests.broker.console.conftest import HOSTILE, ConsoleClient
+from tests.broker.console.test_changes import Browser, command_of
+from tests.broker.secured import Certificates
+from tests.client.cli.test_command_line import streambus
+from tests.queues.raw import DAY_MS, REJECT, RELEASE, Member
+from tests.repository.conftest import ROOT
+from tests.repository.test_command_guide import run_line
+from tests.support.waiting import wait_until
+
+GUIDE = (ROOT / "docs/operations/queues.md").read_text(encoding="utf-8")
+CREATE, *COMMANDS = re.findall(r"^streambus .*$", GUIDE, re.MULTILINE)
+CONSOLE = {"http": "127.0.0.1:0", "console_writes": True}
+
+
+async def work(address, *outcomes):
+    """Acknowledge one record for each tuple of a type and an optional delay."""
+    host, port = address.split(":")
+    link = await connect(host, int(port), cluster_id=None, expect=None, timeout_s=60)
+    member = Member(link, "mail")
+    for outcome in outcomes:
+        while not (jobs := await member.fetch(1)):
+            pass
+        await member.ack(jobs, *outcome)
+    link.close()
+
+
+def as_json(broker, words):
+    return json.loads(run_line(f"streambus {words} -o json", broker.address).stdout)
+
+
+@pytest.fixture
+def broker(tmp_path):
+    """A broker whose queue has one waiting, two dead and four available records."""
+    with EmbeddedBroker(config_for(tmp_path, retention_check_ms=100, **CONSOLE)) as broker:
+        run_line(CREATE, broker.address)
+        with Producer(broker.address) as producer:
+            for _ in range(7):
+                producer.send("jobs", b"job")
+        asyncio.run(work(broker.address, (RELEASE, DAY_MS), (REJECT,), (REJECT,)))
+        broker.records("jobs.dead", count=2)
+        yield broker
+
+
+def test_commands_show_and_change_a_queue(broker):
+    def run(words):
+        done = run_line(f"streambus group {words}", broker.address)
+        return " ".join((done.stdout + done.stderr).decode().split())
+
+    assert "available 4 acquired 0 waiting 1 blocked 0 failed 0 dead 2" in run("describe mail")
+    assert "mail empty 0 1 queue" in run("list")
+    queue = as_json(broker, "group describe mail")
+    assert (queue["lag"], queue["settings"]["attempts_max"]) == (5, 8)
+    assert queue["partitions"][0]["dead"] == 2
+    assert as_json(broker, "top --every 0.2")["groups"][0]["lag"] == 5
+    assert streambus("group", "redrive", "mail", address=broker.address).returncode
+    assert as_json(broker, "group redrive mail --dry-run")["redriven"] == 2
+    for line in COMMANDS:
+        run_line(line, broker.address)
+    assert as_json(broker, "group describe mail")["available"] == 6
+    assert "updated" in run("create mail --queue jobs --order key --from 2h --delay-max 1d")
+    assert "forgets its acknowledgements" in run("reset mail --to end --yes")
+    assert as_json(broker, "group offsets mail")[0]["lag"] == 0
+    run("delete mail --yes")
+    for wrong in ("--attempts 0", "--order x", "--from soon", "--delay-max inf", "-c x=1"):
+        words = f"group create mail --queue jobs {wrong}".split()
+        assert streambus(*words, address=broker.address).returncode == 2, wrong
+    assert as_json(broker, "group list") == []
+
+
+def test_problems_and_lost_records_are_shown(broker):
+    run_line("streambus topic delete jobs.dead --yes", broker.address)
+    asyncio.run(work(broker.address, (REJECT,)))
+    site, problem = ConsoleClient(broker.http_address), "dead letters cannot be written"
+    wait_until(lambda: problem in site.get("group", name="mail").text)
+    assert "mail queue failing" in site.get("").text
+    assert problem in run_line("streambus group describe mail", broker.address).stdout.decode()
+    run_line("streambus topic alter jobs -c retention_ms=1 -c delay_ms_max=0", broker.address)
+    wait_until(lambda: as_json(broker, "group describe mail")["expired"] == 5)
+    done = run_line("streambus group redrive mail --dry-run", broker.address)
+    assert b"2 failed record(s) are no longer retained" in done.stderr
+
+
+def test_console_shows_and_redrives_a_queue(broker):
+    site, browser = ConsoleClient(broker.http_address), Browser(broker.http_address)
+    assert "mail queue no members 0 5" in site.get("").text
+    assert "mail queue no members 5" in site.get("topic", name="jobs").text
+    page = site.get("group", name="mail", only="progress")
+    assert "5 unfinished records, and no members. 2 dead records can be redriven." in page.text
+    assert "jobs[0] 4 0 1 0 0 2" in page.text
+    for each in (page, site.get("topic", name="jobs.dead", at="0-0")):
+        assert "change?do=redrive-group&name=mail" in each.links
+    preview = browser.open("redrive-group", "mail")
+    assert "Makes 2 dead records available" in preview.text
+    assert command_of(preview) == "streambus group redrive mail"
+    assert "queue forgets" in browser.send("reset-group", name="mail", topic="jobs", to="end").text
+    assert browser.send("redrive-group", name="mail", sure="1").status == 303
+    assert "jobs[0] 6 0 1 0 0 0" in site.get("group", name="mail").text
+    assert browser.send("redrive-group", name="none", sure="1").status == 400
+    with Admin(broker.address) as admin:
+        admin.create_queue(HOSTILE, "jobs")
+    page = site.get("group", name=HOSTILE)
+    assert (page.status, "img" in page.tags) == (200, False)
+
+
+def test_permissions_apply_to_admin_and_to_another_brokers_console(tmp_path, caplog):
+    certificates = Certificates(tmp_path / "certificates")
+    with (
+        EmbeddedBroker(config_for(tmp_path / "1", security=certificates.broker(1))) as leader,
+        Admin(leader.address, security=certificates.user("admin")) as admin,
+        Admin(leader.address, security=certificates.user("owner")) as owner,
+    ):
+        admin.create_topic("jobs")
+        admin.create_topic("dead")
+        admin.alter_grants("owner", add=["read jobs", "read dead", "manage group:mail"])
+        admin.alter_grants("reader", add=["read jobs", "read group:mail"])
+        for options in ({"delay_ms_max": 5}, {"dead_letters": "dead"}, {"dead_letters": "new"}):
+            with pytest.raises(NotAllowedError):
+                owner.create_queue("mail", "jobs", **options)
+        assert owner.create_queue("mail", "jobs")
+        assert "could not enable delays" in caplog.text
+        joining = {"node_id": 2, "join": leader.address, "security": certificates.broker(2)}
+        with EmbeddedBroker(config_for(tmp_path / "2", **joining, **CONSOLE)) as other:
+
+            def redrive(user):
+                browser = Browser(other.http_address, certificates.user(user).context())
+                return browser.send("redrive-group", name="mail", sure="1").status
+
+            wait_until(lambda: redrive("owner") == 303)
+            assert redrive("reader") == 403
+            admin.create_queue("mail", "payroll")
+            assert redrive("owner") == 403
+            site = ConsoleClient(other.http_address, certificates.user("reader").context())
+            page = site.get("group", name="mail")
+            assert "unknown or hidden" in page.text
+            assert "payroll" not in page.source + repr(owner.describe_queue("mail"))
