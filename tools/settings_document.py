@@ -70,7 +70,7 @@ def _kafka_rows() -> list[str]:
     rows = []
     for scope, table in DEFINITIONS.items():
         for each in table.values():
-            meaning = f"`{each.native}`" if each.native else "stored only"
+            meaning = f"`{each.native}`" if each.native else each.effect or "stored only"
             if each.missing:
                 meaning = f"only `{each.default}`: StreamBus has no {each.missing}"
             rows.append(f"| {scope} | `{each.name}` | {meaning} |")

@@ -48,6 +48,8 @@ EXCEPTIONS = {
         ElectLeadersRequest.timeout_ms AlterPartitionReassignmentsRequest.timeout_ms""",
     "Kafka uses it only to label metrics": """
         ApiVersionsRequest.client_software_name ApiVersionsRequest.client_software_version""",
+    "the record limit is always strict, and records are not locked in batches": """
+        ShareFetchRequest.share_acquire_mode ShareFetchRequest.batch_size""",
     "the default is always right": """
         MetadataResponse.error_code DescribeClusterResponse.endpoint_type
         DescribeLogDirsResponse.is_future_key CreateTopicsResponse.is_sensitive

@@ -315,7 +315,7 @@ class Broker(BrokerAliases):
         from streambus_broker.kafka.group.service import KafkaGroups
 
         config, node, pipeline = self.config, self.node, self.pipeline
-        groups = KafkaGroups(node, self.coordinators)
+        groups = KafkaGroups(node, self.coordinators, self.queues)
         self.kafka_address = await server.open_port(
             config.kafka_listen, "kafka_listen", lambda: KafkaConnection(node, pipeline, groups)
         )

@@ -1,8 +1,9 @@
 """Kafka's changeable settings of topics, brokers and groups: types, ranges and defaults. Pure.
 
-A setting is one of three kinds:
+A setting is one of four kinds:
 
 - It has a native equivalent, and is stored as that.
+- It affects only Kafka's clients. It is stored as text, which the Kafka listener reads.
 - It tunes something that clients cannot observe, such as Kafka's segment files or thread pools. It
   is validated and stored as text under `KAFKA_PREFIX`, and has no effect.
 - It enables a feature that StreamBus lacks. Only its default is accepted.
@@ -55,6 +56,7 @@ class Definition:
         values: Kafka's value → the native value, where they differ.
         synonym: The broker setting that holds the default, if there is one.
         missing: The missing feature that any value but the default would need.
+        effect: What the setting does, if it affects only Kafka's clients.
     """
 
     name: str
@@ -67,6 +69,7 @@ class Definition:
     values: dict[str, str] = field(default_factory=dict)
     synonym: str = ""
     missing: str = ""
+    effect: str = ""
 
     @property
     def text_key(self) -> str:
@@ -90,6 +93,8 @@ class Definition:
             remedy = f"choose from {', '.join(choices)}"
             raise SettingError(self.name, text[:100], "is not a known choice", remedy)
         value = ",".join(items)
+        if self.type is _STRING and self.native and self.default and not value:
+            raise SettingError(self.name, value, "is empty", "delete it to restore the default")
         if self.missing and value != self.default:
             problem = f"is not supported: StreamBus has no {self.missing}"
             raise SettingError(self.name, value[:100], problem, f"use {self.default!r}")
@@ -152,7 +157,7 @@ TOPIC_DEFINITIONS = _table(
     _D("compression.zstd.level", _INT, "3", -131_072, 22, synonym="compression.zstd.level"),
     _D("delete.retention.ms", _LONG, "86400000", 0, native="delete_retention_ms",
        synonym="log.cleaner.delete.retention.ms"),
-    _D("errors.deadletterqueue.group.enable", _BOOLEAN, "false", missing="share groups"),
+    _D("errors.deadletterqueue.group.enable", _BOOLEAN, "false"),
     _D("file.delete.delay.ms", _LONG, "60000", 0, synonym="log.segment.delete.delay.ms"),
     _D("flush.messages", _LONG, _LONG_MAX, 1, native="flush_messages", values=_NO_LIMIT,
        synonym="log.flush.interval.messages"),
@@ -233,6 +238,27 @@ GROUP_DEFINITIONS = _table(
        native="heartbeat_interval_ms", synonym="group.consumer.heartbeat.interval.ms"),
     _D("consumer.session.timeout.ms", _INT, "45000", 45_000, 60_000, native="session_timeout_ms",
        synonym="group.consumer.session.timeout.ms"),
+    _D("errors.deadletterqueue.copy.record.enable", _BOOLEAN, "false", native="dead_letter_copy"),
+    _D("errors.deadletterqueue.topic.name", _STRING, "", native="dead_letter_topic"),
+    _D("share.assignment.interval.ms", _INT, "1000", 0, 15_000,
+       synonym="group.share.assignment.interval.ms"),
+    _D("share.auto.offset.reset", _STRING, "latest", native="auto_offset_reset"),
+    _D("share.delivery.count.limit", _INT, "5", 2, 10, native="attempts_max",
+       synonym="group.share.delivery.count.limit"),
+    _D("share.heartbeat.interval.ms", _INT, "1000", 5_000, 15_000,
+       synonym="group.share.heartbeat.interval.ms",
+       effect="the heartbeat interval of Kafka's share consumers"),
+    _D("share.isolation.level", _STRING, "read_uncommitted",
+       choices=("read_committed", "read_uncommitted"), native="isolation_level"),
+    _D("share.partition.max.record.locks", _INT, "2000", 100, 4_000, native="locks_max",
+       synonym="group.share.partition.max.record.locks"),
+    _D("share.record.lock.duration.ms", _INT, "30000", 15_000, 60_000, native="lock_duration_ms",
+       synonym="group.share.record.lock.duration.ms"),
+    _D("share.renew.acknowledge.enable", _BOOLEAN, "true",
+       effect="whether Kafka's share consumers may renew locks"),
+    _D("share.session.timeout.ms", _INT, "45000", 45_000, 60_000,
+       synonym="group.share.session.timeout.ms",
+       effect="the session timeout of Kafka's share consumers"),
 )  # fmt: skip
 
 DEFINITIONS = {

@@ -182,7 +182,7 @@ DEFAULT_GROUP_SETTINGS = GroupSettings()
 
 def level_of_scoped_key(key: str) -> int:
     """The lowest cluster level at which every broker can store a broker's or group's setting."""
-    if key in QUEUE_SETTINGS:
+    if key in QUEUE_SETTINGS or key.startswith((KAFKA_PREFIX + "share.", KAFKA_PREFIX + "errors.")):
         return QUEUES_LEVEL
     return max(EXTENDED_LEVEL, level_of_key(key.removeprefix(DEFAULT_PREFIX)))
 

@@ -50,6 +50,8 @@ _LEVEL_5_SETTINGS = THROTTLE_SETTINGS | {
 _LEVELS = dict.fromkeys(_LEVEL_5_SETTINGS, EXTENDED_LEVEL) | {"delay_ms_max": QUEUES_LEVEL}
 EXTENDED_SETTINGS = frozenset(_LEVELS)
 """These settings need a cluster level (`level_of_key`), and have no ``default_*`` flag."""
+_DEAD_LETTERS_ON = (KAFKA_PREFIX + "errors.deadletterqueue.group.enable", "true")
+"""Releases without queues know this setting, but refuse this value."""
 _EARLIER_MESSAGE_BYTES_MAX = 15 * MIB
 _REPLICAS_CHARACTERS_MAX = 1_000_000
 
@@ -278,6 +280,8 @@ def level_of_key(key: str) -> int:
 
 def level_of_value(key: str, value: int | bool | str) -> int:
     """The lowest cluster level at which every broker accepts a topic setting."""
+    if (key, value) == _DEAD_LETTERS_ON:
+        return QUEUES_LEVEL
     is_basic = restrict_to_level({key: value}, 1) == {key: value}
     return 1 if is_basic else max(EXTENDED_LEVEL, level_of_key(key))
 
@@ -287,6 +291,8 @@ def restrict_to_level(
 ) -> dict[str, int | bool | str]:
     """The closest topic settings that a cluster of this level supports."""
     known = {key: value for key, value in values.items() if level_of_key(key) <= max(1, level)}
+    if level < QUEUES_LEVEL and _DEAD_LETTERS_ON in known.items():
+        del known[_DEAD_LETTERS_ON[0]]
     if level >= EXTENDED_LEVEL:
         return known
     if isinstance(size_bytes := known.get("max_message_bytes"), int):

@@ -160,6 +160,8 @@ _DUPLICATE_KEYS: dict[int, Callable[[Any], Sequence[Hashable]]] = {
     15: lambda request: request.groups,
     32: lambda request: [(each.resource_type, each.resource_name) for each in request.resources],
     69: lambda request: request.group_ids,
+    77: lambda request: request.group_ids,
+    90: lambda request: [each.group_id for each in request.groups],
 }
 """For each Kafka API key, a function that lists the request entries with large responses."""
 
@@ -183,6 +185,8 @@ _ITEM_FIELDS: dict[int, tuple[ItemFields, ...]] = {
     61: (ItemFields("topics", "topics", _topic),),
     69: (ItemFields("group_ids", "groups", _group),),
     75: (ItemFields("topics", "topics", _topic),),
+    77: (ItemFields("group_ids", "groups", _group),),
+    90: (ItemFields("groups", "groups", _group),),
     44: (ItemFields("resources", "responses", _config_resource),),
 }
 """For each Kafka API key, the message fields that list separately authorized items.

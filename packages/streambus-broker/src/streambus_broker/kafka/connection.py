@@ -78,6 +78,7 @@ _FETCH_HEADS = frozenset(
     _FETCH.key.to_bytes(2) + version.to_bytes(2)
     for version in range(_FETCH.version_min, _FETCH.version_max + 1)
 )
+_FETCH_APIS = (ApiKey.FETCH, ApiKey.QUEUE_FETCH)
 _IN_FLIGHT_MAX = 100
 """The limit on in-flight requests per connection; reading pauses at this limit."""
 _ENTRIES_MAX = 100_000
@@ -202,7 +203,7 @@ class KafkaCall(OrderedCall):
             response = self.merge_denied(response)
         frame = kafka.encode_response(response, self.version, self.correlation_id)
         # A fetch response names only the topics of its request.
-        if self.is_renamed or (self.api is not ApiKey.FETCH and mentions_offsets_topic(frame)):
+        if self.is_renamed or (self.api not in _FETCH_APIS and mentions_offsets_topic(frame)):
             return kafka.encode_response(
                 map_topic_names(response), self.version, self.correlation_id
             )
@@ -422,7 +423,8 @@ class KafkaConnection(Connection):
         try:
             header = TOKEN_HEADER if self.uses_raw_sasl else kafka.read_request_header(frame)
             if header.api_key == API_VERSIONS:
-                response, version = api_versions_response(header.api_version)
+                level = self._node.state.cluster.level
+                response, version = api_versions_response(header.api_version, level)
                 reply = kafka.encode_response(response, version, header.correlation_id)
                 self._response_queue.append(_ReadyResponse(reply))
                 return self._pipeline.stats_of("kafka_api_versions")

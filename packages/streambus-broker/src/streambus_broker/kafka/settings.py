@@ -17,7 +17,7 @@ from streambus_broker.config.kafka_definitions import (
     Definition,
     split_list,
 )
-from streambus_broker.config.scoped import BROKER, DEFAULT_PREFIX, GROUP
+from streambus_broker.config.scoped import BROKER, DEFAULT_PREFIX, GROUP, level_of_scoped_key
 from streambus_broker.config.table import KAFKA_PREFIX, format_setting, settings_of
 from streambus_broker.config.topics import EXTENDED_LEVEL, TopicSettings, is_extended
 from streambus_broker.errors import RefusedError, SettingError
@@ -143,8 +143,11 @@ def to_native(
         # A setting that is deleted by its native name, however, would silently stay in effect.
         elif text is not None or name in settings_of(TopicSettings):
             raise RefusedError(ErrorCode.INVALID_CONFIG, _unknown(scope, name[:100]))
-    if scope != TOPIC:
-        return changes
+    if scope != TOPIC:  # AlterConfigs also resets the settings that this level cannot have
+        known = max(level, EXTENDED_LEVEL)
+        return {
+            k: v for k, v in changes.items() if v is not None or level_of_scoped_key(k) <= known
+        }
     _check_compaction_lags(stored, changes)
     if level < EXTENDED_LEVEL:
         return {key: text for key, text in changes.items() if not _was_ignored(key, text)}
@@ -154,8 +157,8 @@ def to_native(
 def _unknown(scope: str, name: str) -> str:
     if scope == BROKER:
         return f"Cannot update these configs dynamically: [{name}]"
-    is_missing = scope == GROUP and name.startswith(("share.", "streams.", "errors."))
-    reason = "; StreamBus has no share groups or streams groups" if is_missing else ""
+    is_missing = scope == GROUP and name.startswith("streams.")
+    reason = "; StreamBus has no streams groups" if is_missing else ""
     return f"Unknown {scope} config name: {name}{reason}"  # programs match Kafka's wording
 
 

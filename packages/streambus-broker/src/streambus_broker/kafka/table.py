@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from streambus_broker.config.topics import QUEUES_LEVEL
 from streambus_broker.kafka.admin.abort_transaction import WriteTxnMarkers
 from streambus_broker.kafka.admin.acl_requests import CreateAcls, DeleteAcls, DescribeAcls
 from streambus_broker.kafka.admin.client_quotas import AlterQuotas, DescribeQuotas
@@ -58,6 +59,13 @@ from streambus_broker.kafka.group.offsets import FindCoordinator, OffsetCommit, 
 from streambus_broker.kafka.metadata import DescribeClusterTranslation, MetadataTranslation
 from streambus_broker.kafka.offsets import ListOffsetsTranslation, OffsetForLeaderEpochTranslation
 from streambus_broker.kafka.sasl import SASL_AUTHENTICATE, SASL_HANDSHAKE, SaslAuthenticate
+from streambus_broker.kafka.share.delivery import ShareAcknowledge, ShareFetch
+from streambus_broker.kafka.share.membership import ShareGroupDescribe, ShareGroupHeartbeat
+from streambus_broker.kafka.share.offsets import (
+    AlterShareGroupOffsets,
+    DeleteShareGroupOffsets,
+    DescribeShareGroupOffsets,
+)
 from streambus_broker.kafka.transactions import (
     AddOffsetsToTxn,
     AddPartitionsToTxn,
@@ -182,6 +190,20 @@ SUPPORTED_APIS: dict[int, ApiSpec] = {
         _row(50, "kafka_describe_user_scram_credentials", 0, 0, DescribeScramUsers),
         _row(51, "kafka_alter_user_scram_credentials", 0, 0, AlterScramUsers),
         _row(60, "kafka_describe_cluster", 0, 2, DescribeClusterTranslation),
+        _row(76, "kafka_share_group_heartbeat", 1, 1, ShareGroupHeartbeat),
+        _row(77, "kafka_share_group_describe", 1, 1, ShareGroupDescribe),
+        _row(78, "kafka_share_fetch", 1, 2, ShareFetch, is_costly=True),
+        _row(79, "kafka_share_acknowledge", 1, 2, ShareAcknowledge, is_costly=True),
+        _row(
+            90,
+            "kafka_describe_share_group_offsets",
+            0,
+            1,
+            DescribeShareGroupOffsets,
+            is_costly=True,
+        ),
+        _row(91, "kafka_alter_share_group_offsets", 0, 0, AlterShareGroupOffsets, is_costly=True),
+        _row(92, "kafka_delete_share_group_offsets", 0, 0, DeleteShareGroupOffsets),
     )
 }
 
@@ -190,27 +212,40 @@ _ADVERTISED = (
     ApiVersion(API_VERSIONS, 0, _API_VERSIONS_MAX),
     ApiVersion(SASL_HANDSHAKE, 0, 1),
 )
-_FEATURES = {"transaction.version": 2, "group.version": 1, "metadata.version": 25}
+_FEATURES = {
+    "transaction.version": 2,
+    "group.version": 1,
+    "metadata.version": 25,
+    "share.version": 2,
+}
 """The advertised feature levels.
 
 Clients enable transactions v2 based on ``transaction.version``, not on API versions (KIP-890).
-Tools derive the Kafka release from ``metadata.version``; 25 is 4.0, which has the other two levels.
+Tools derive the Kafka release from ``metadata.version``; 25 is 4.0, which has the first two levels.
+Level 2 of ``share.version`` includes dead letters (KIP-1191).
 """
 _VERSIONS = ApiVersionsResponse(
     api_keys=_ADVERTISED,
     supported_features=tuple(SupportedFeatureKey(name, n, n) for name, n in _FEATURES.items()),
-    finalized_features_epoch=1,
+    finalized_features_epoch=2,
     finalized_features=tuple(FinalizedFeatureKey(name, n, n) for name, n in _FEATURES.items()),
+)
+_WITHOUT_QUEUES = _VERSIONS._replace(
+    finalized_features_epoch=1,
+    finalized_features=tuple(f for f in _VERSIONS.finalized_features if f.name != "share.version"),
 )
 
 
-def api_versions_response(version: int) -> tuple[ApiVersionsResponse, int]:
+def api_versions_response(
+    version: int, level: int = QUEUES_LEVEL
+) -> tuple[ApiVersionsResponse, int]:
     """Return the supported versions, and the version in which to encode them.
 
-    A client that uses an unknown version gets the list in version 0 (KIP-511).
+    A client that uses an unknown version gets the list in version 0 (KIP-511). Below the cluster
+    ``level`` of queues, their feature is supported but not finalized.
     """
     if 0 <= version <= _API_VERSIONS_MAX:
-        return _VERSIONS, version
+        return _VERSIONS if level >= QUEUES_LEVEL else _WITHOUT_QUEUES, version
     code = KafkaErrorCode.UNSUPPORTED_VERSION
     return ApiVersionsResponse(code, (ApiVersion(API_VERSIONS, 0, _API_VERSIONS_MAX),)), 0
 

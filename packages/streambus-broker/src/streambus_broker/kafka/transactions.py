@@ -274,7 +274,7 @@ class TxnOffsetCommit(OffsetCommit):
             authorize_transactional_id(self, call, request.transactional_id)
         except RefusedError:
             return self.error_response(KafkaErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED)
-        codes, _ = self._validate_offsets(call, self.groups.get_group(request.group_id))
+        codes, _ = self._validate_offsets(call, self.groups.get_any_group(request.group_id))
         if all(self._refused(codes, 0)):  # no usable partition, so no transaction begins
             return self._response(codes)
         if coordination_partition(request.transactional_id) != transaction_coordinator(

@@ -18,10 +18,8 @@ from streambus_broker.queues.batches import BatchCache
 from streambus_broker.queues.context import QueueContext
 from streambus_broker.queues.partition import SharePartition
 from streambus_broker.queues.sessions import PendingFetch, Session
-from streambus_broker.queues.state import lock_lost_error
-from streambus_broker.queues.state_store import SUCCESS, StateStore
+from streambus_broker.queues.state_store import StateStore
 from streambus_protocol import (
-    AcknowledgeType,
     AcquiredPartition,
     DescribeQueueRequest,
     DescribeQueueResponse,
@@ -44,9 +42,9 @@ if TYPE_CHECKING:
     from streambus_broker.network.calls import Call
     from streambus_broker.network.connection import Connection
     from streambus_broker.partitions.node import Node
+    from streambus_broker.queues.sessions import PendingResult
     from streambus_broker.quorum.raft_transport import RaftTransport
     from streambus_protocol import (
-        Acknowledgement,
         QueueAcknowledgeRequest,
         QueueFetchRequest,
         RedriveQueueRequest,
@@ -58,7 +56,6 @@ _SESSIONS_MAX = 100
 """The limit for one connection."""
 _ITEMS_MAX = 20_000
 _MEMBER_CHARACTERS_MAX = 249
-_UNSTORED = frozenset({AcknowledgeType.RENEW, AcknowledgeType.RETURN})
 _LOADING = QueueResult(
     ErrorCode.OFFSET_NOT_AVAILABLE,
     "the queue's state is loading, or its coordinator is unavailable",
@@ -100,10 +97,12 @@ class QueueService:
 
     # --- members -------------------------------------------------------------------------------
 
-    async def fetch(self, call: Call, request: QueueFetchRequest) -> QueueFetchResponse:
-        """Handle QUEUE_FETCH."""
+    async def fetch(
+        self, call: Call, request: QueueFetchRequest, session: Session | None = None
+    ) -> QueueFetchResponse:
+        """Handle QUEUE_FETCH. The Kafka listener passes a ``session``, which it also closes."""
         self._check_request(request.group, request.partitions)
-        session = self._session(call.connection, request.group, request.member_id)
+        session = session or self._session(call.connection, request.group, request.member_id)
         pending, ready = PendingFetch(self._node, call, session, request), []
         found = await self._open(request.group, request.partitions, session.partitions, create=True)
         for where, partition in found.items():
@@ -122,37 +121,27 @@ class QueueService:
         return QueueFetchResponse(0, settings.lock_duration_ms, settings.attempts_max, results)
 
     async def acknowledge(
-        self, call: Call, request: QueueAcknowledgeRequest, *, by_partition: bool = False
+        self, call: Call, request: QueueAcknowledgeRequest
     ) -> QueueAcknowledgeResponse:
-        """Handle QUEUE_ACKNOWLEDGE. The changes are applied before the first suspension.
-
-        With ``by_partition``, one invalid acknowledgement fails all of its partition, as in Kafka.
-        """
+        """Handle QUEUE_ACKNOWLEDGE. The changes are applied before the first suspension."""
         acks, group = request.acknowledgements, request.group
         self._check_request(group, acks)
         session = self._sessions.get(call.connection, {}).get((group, request.member_id))
-        held = {} if session is None else session.partitions
-        named = {ack[:2] for ack in acks}
-        ready = {where: held[where] for where in named & held.keys() if held[where].is_ready}
-        refused: dict[tuple[str, int], QueueResult] = {}
-        for ack in acks if by_partition else ():
-            if error := _attempt(SharePartition.check_acknowledgement, ready, session, ack):
-                refused.setdefault(ack[:2], error)
-        outcomes = [
-            refused.get(ack[:2])
-            or _attempt(SharePartition.acknowledge, ready, session, ack)
-            or (SUCCESS if ack.type in _UNSTORED else ready[ack[:2]].writer.flush())
-            for ack in acks
-        ]
+        outcomes = (session or Session()).acknowledge(acks)
         if request.closing:
             self.close_session(call.connection, group, request.member_id, is_clean=True)
+        results = await self.committed(outcomes)
+        lock_ms = self._node.state.scoped_settings.of_group(group).lock_duration_ms
+        return QueueAcknowledgeResponse(0, lock_ms, results)
+
+    @staticmethod
+    async def committed(outcomes: Sequence[PendingResult]) -> tuple[QueueResult, ...]:
+        """Wait for the results of `Session.acknowledge`."""
         await _wait((each for each in outcomes if not isinstance(each, tuple)), COMMIT_S)
-        results = tuple(
+        return tuple(
             each if isinstance(each, tuple) else each.result() if each.done() else _TIMED_OUT
             for each in outcomes
         )
-        lock_ms = self._node.state.scoped_settings.of_group(group).lock_duration_ms
-        return QueueAcknowledgeResponse(0, lock_ms, results)
 
     def close_session(
         self, connection: Connection, group: str, member_id: str, *, is_clean: bool
@@ -308,22 +297,6 @@ def _usable(found: SharePartition | QueueResult) -> SharePartition | QueueResult
     if isinstance(found, SharePartition) and not found.is_ready:
         return found.closed or _LOADING
     return found
-
-
-def _attempt(
-    method: Callable[[SharePartition, object, Acknowledgement], None],
-    ready: Mapping[tuple[str, int], SharePartition],
-    session: Session | None,
-    ack: Acknowledgement,
-) -> QueueResult | None:
-    """Call a method of an acknowledgement's partition; return the error, if any."""
-    try:
-        if (partition := ready.get(ack[:2])) is None:
-            raise lock_lost_error(ack)
-        method(partition, session, ack)
-    except RefusedError as error:
-        return QueueResult(error.code, error.detail)
-    return None
 
 
 async def _wait(futures: Iterable[asyncio.Future[Any]], timeout_s: float) -> None:

@@ -6,17 +6,24 @@ from time import perf_counter
 from typing import TYPE_CHECKING
 
 from streambus_broker.controller.quotas import HANDLER
+from streambus_broker.errors import RefusedError
+from streambus_broker.queues.partition import SharePartition
 from streambus_broker.queues.scanner import FetchBudget
-from streambus_protocol import AcquiredPartition, ErrorCode
+from streambus_broker.queues.state import lock_lost_error
+from streambus_broker.queues.state_store import SUCCESS
+from streambus_protocol import AcknowledgeType, AcquiredPartition, ErrorCode, QueueResult
 
 if TYPE_CHECKING:
     import asyncio
+    from collections.abc import Callable, Mapping, Sequence
 
     from streambus_broker.network.calls import Call
     from streambus_broker.partitions.node import Node
-    from streambus_broker.queues.partition import SharePartition
-    from streambus_protocol import QueueFetchRequest
+    from streambus_protocol import Acknowledgement, QueueFetchRequest
 
+    PendingResult = QueueResult | asyncio.Future[QueueResult]
+
+_UNSTORED = frozenset({AcknowledgeType.RENEW, AcknowledgeType.RETURN})
 _RESPONSE_BYTES_MAX = 4 * 1024 * 1024
 _LIMITS = {
     "locks": "its members hold locks_max records",
@@ -44,6 +51,26 @@ class Session:
         self.fetch_count = 0
         self.is_closed = False
 
+    def acknowledge(
+        self, acks: Sequence[Acknowledgement], *, by_partition: bool = False
+    ) -> list[PendingResult]:
+        """Apply acknowledgements in memory, and start to store them.
+
+        With ``by_partition``, one invalid acknowledgement fails all of its partition, as in Kafka.
+        """
+        held, named = self.partitions, {ack[:2] for ack in acks}
+        ready = {where: held[where] for where in named & held.keys() if held[where].is_ready}
+        refused: dict[tuple[str, int], QueueResult] = {}
+        for ack in acks if by_partition else ():
+            if error := _attempt(SharePartition.check_acknowledgement, ready, self, ack):
+                refused.setdefault(ack[:2], error)
+        return [
+            refused.get(ack[:2])
+            or _attempt(SharePartition.acknowledge, ready, self, ack)
+            or (SUCCESS if ack.type in _UNSTORED else ready[ack[:2]].writer.flush())
+            for ack in acks
+        ]
+
     def close(self, *, is_clean: bool) -> None:
         """End the fetch and the locks. Unless the end is clean, their attempts have failed."""
         self.is_closed = True
@@ -52,6 +79,22 @@ class Session:
         for partition in self.partitions.values():
             if partition.is_ready:
                 partition.remove_owner(self, is_clean=is_clean)
+
+
+def _attempt(
+    method: Callable[[SharePartition, object, Acknowledgement], None],
+    ready: Mapping[tuple[str, int], SharePartition],
+    session: Session,
+    ack: Acknowledgement,
+) -> QueueResult | None:
+    """Call a method of an acknowledgement's partition; return the error, if any."""
+    try:
+        if (partition := ready.get(ack[:2])) is None:
+            raise lock_lost_error(ack)
+        method(partition, session, ack)
+    except RefusedError as error:
+        return QueueResult(error.code, error.detail)
+    return None
 
 
 class PendingFetch:

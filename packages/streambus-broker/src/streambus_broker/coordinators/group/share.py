@@ -134,6 +134,10 @@ def read(group: Group, owner: QueueOwner, first_page: int) -> ReadQueueStateResp
             break
     assert group.value is not None
     is_new = 0 < group.value.new_from <= owner.partition_id
+    if is_new and value.cursor < 0 and group.value.group_type == SHARE_KIND:
+        # As in Kafka, `auto_offset_reset` also applies to a topic that is younger than the group.
+        older = (each for part, each in group.queues.items() if part < group.value.new_from)
+        is_new = any(each.topic == owner.topic for each in older)
     return ReadQueueStateResponse(
         group.value.group_type, is_new, value.progress, tuple(pages), len(pages) < len(numbers)
     )

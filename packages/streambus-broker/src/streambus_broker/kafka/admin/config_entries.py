@@ -85,12 +85,15 @@ _CONSTANTS: dict[str, tuple[ConfigType, int | str | None]] = {
     "auto.leader.rebalance.enable": (_BOOLEAN, True),
     "controlled.shutdown.enable": (_BOOLEAN, True),
     "delete.topic.enable": (_BOOLEAN, True),
+    "errors.deadletterqueue.auto.create.topics.enable": (_BOOLEAN, False),
+    "errors.deadletterqueue.topic.name.prefix": (_STRING, ""),
     "group.consumer.assignors": (_LIST, "uniform,range"),
     "group.coordinator.rebalance.protocols": (_LIST, "classic,consumer"),
     "group.initial.rebalance.delay.ms": (_INT, int(classic.INITIAL_REBALANCE_DELAY_S * 1000)),
     "group.max.session.timeout.ms": (_INT, int(classic.SESSION_S_MAX * 1000)),
     "group.max.size": (_INT, classic.MEMBERS_MAX),
     "group.min.session.timeout.ms": (_INT, int(classic.SESSION_S_MIN * 1000)),
+    "group.share.assignors": (_LIST, "simple"),
     "log.cleaner.enable": (_BOOLEAN, True),
     "log.retention.minutes": (_INT, None),
     "offsets.topic.num.partitions": (_INT, COORDINATION_PARTITIONS),
@@ -143,9 +146,9 @@ class ConfigEntries:
         """The settings of a group, which need not exist."""
         for name, setting in CHANGEABLE[GROUP].items():
             definition = setting.definition
-            synonyms = [Synonym(definition.synonym, definition.default, Source.DEFAULT)]
+            synonyms = [Synonym(definition.synonym or name, definition.default, Source.DEFAULT)]
             text = setting.read(stored_values(self._node.state, GROUP, group))
-            if text not in (None, "-1"):
+            if text == definition.default or text not in (None, "-1", ""):
                 synonyms.insert(0, Synonym(name, text, Source.GROUP))
             yield _entry(GROUP, definition, synonyms)
 
@@ -166,9 +169,12 @@ class ConfigEntries:
             yield _read_only(fallback.name, _LONG if unit_ms == 1 else _INT, fallback.value)
         for definition, _ in CHANGEABLE[GROUP].values():
             name, kind = definition.synonym, definition.type
+            if not name:
+                continue
+            _, group_type, rest = name.split(".", 2)
             yield _read_only(name, kind, definition.default)
             for bound, number in (("min", definition.minimum), ("max", definition.maximum)):
-                yield _read_only(name.replace("consumer.", f"consumer.{bound}."), kind, number)
+                yield _read_only(f"group.{group_type}.{bound}.{rest}", kind, number)
         for name, (kind, constant) in _CONSTANTS.items():
             yield _read_only(name, kind, constant)
         for name, (kind, key) in _FLAGS.items():
@@ -244,6 +250,8 @@ def _entry(scope: str, definition: Definition, synonyms: list[Synonym]) -> Entry
     _, value, source = synonyms[0] if synonyms else Synonym("", definition.default, Source.DEFAULT)
     if native := definition.native:
         text = f"{native}: {settings_of(TABLES.get(scope, TopicSettings))[native][2].help}"
+    elif definition.effect:
+        text = definition.effect
     else:
         text = f"StreamBus has no {definition.missing or 'use for this setting, but stores it'}."
     return Entry(definition.name, value, source, definition.type, tuple(synonyms), text)

@@ -24,7 +24,7 @@ from streambus_broker.kafka.group.service import (
 )
 from streambus_broker.network.calls import TimeSlice
 from streambus_broker.requests.authorizer import Operation
-from streambus_protocol import NO_OFFSET, AlterGroupRequest, ApiKey, GroupOffset
+from streambus_protocol import NO_OFFSET, SHARE_KIND, AlterGroupRequest, ApiKey, GroupOffset
 from streambus_protocol.kafka import KafkaErrorCode
 from streambus_protocol.kafka.messages import (
     delete_groups,
@@ -63,15 +63,16 @@ class DescribeGroups(DirectHandler):
 
     def _describe_group(self, name: str) -> describe_groups.DescribedGroup:
         try:
-            group = self.groups.get_group(name)
+            group = self.groups.get_any_group(name)
         except RefusedError as error:
             return describe_groups.DescribedGroup(group_code(error.code), group_id=name)
         classic, stored = group.classic, group.stored
-        if not group.exists and self.version < _NOT_FOUND_VERSION:
+        exists = group.exists and not stored.is_queue
+        if not exists and self.version < _NOT_FOUND_VERSION:
             return describe_groups.DescribedGroup(group_id=name, group_state=_DEAD)
-        # Older clients lack ConsumerGroupDescribe, so they are shown groups of every type.
+        # Older clients lack ConsumerGroupDescribe, so they are shown consumer groups too.
         is_upgraded = stored.value is not None and stored.value.group_type == SERVER_ASSIGNED
-        is_classic = group.exists and (classic.members or not is_upgraded)
+        is_classic = exists and (classic.members or not is_upgraded)
         if self.version >= _NOT_FOUND_VERSION and not is_classic:
             detail = "the group is not a classic group" if group.exists else "no such group"
             return describe_groups.DescribedGroup(
@@ -154,10 +155,10 @@ class ListGroups(DirectHandler):
             yield
             state: str = State.EMPTY
             if group.members:
-                state = self.groups.state_of(self.groups.get_group(group.name))
+                state = self.groups.state_of(self.groups.get_any_group(group.name))
             kind = _CONSUMER_TYPE if is_server_assigned(group) else _CLASSIC_TYPE
             found[group.name] = list_groups.ListedGroup(
-                group.name, _protocol_type(group), state, kind
+                group.name, _protocol_type(group), state, SHARE_KIND if group.is_queue else kind
             )
         for name, classic in self.groups.all():
             yield
@@ -210,7 +211,7 @@ class DeleteGroups(DirectHandler):
         return delete_groups.DeleteGroupsResponse(results=tuple(results))
 
     async def _delete(self, name: str) -> None:
-        coordinator = self.groups.get_group(name).coordinator
+        coordinator = self.groups.get_any_group(name).coordinator
         coordinator.delete(name, dry_run=False)
         await coordinator.committed()
 

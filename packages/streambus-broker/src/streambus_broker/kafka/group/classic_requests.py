@@ -19,7 +19,7 @@ from streambus_broker.kafka.group.classic import (
 from streambus_broker.kafka.group.service import group_code
 from streambus_broker.kafka.translation import Translation, cluster_code
 from streambus_broker.network.calls import DeferredResponse, TimeSlice
-from streambus_protocol import ApiKey, NamedTuple
+from streambus_protocol import ApiKey, ErrorCode, NamedTuple
 from streambus_protocol.kafka import KafkaErrorCode
 from streambus_protocol.kafka.messages import heartbeat, join_group, leave_group, sync_group
 
@@ -30,7 +30,6 @@ if TYPE_CHECKING:
     from streambus_broker.kafka.group.service import KafkaGroup, KafkaGroups
     from streambus_broker.partitions.node import Node
     from streambus_broker.requests.pipeline import Pipeline
-    from streambus_protocol import ErrorCode
 
 _REBALANCE_TIMEOUT_VERSION = 1
 _MEMBER_ID_REQUIRED_VERSION = 4
@@ -53,9 +52,11 @@ class DirectHandler(Translation):
     Attributes:
         groups: The Kafka groups that this broker coordinates; set before `serve` is called.
         pipeline: Authorises and audits the request's changes; set before `serve` is called.
+        wrong_kind_code: Kafka's error if the request names a share group.
     """
 
     api = ApiKey.COMMIT_OFFSETS
+    wrong_kind_code = KafkaErrorCode.GROUP_ID_NOT_FOUND
     groups: KafkaGroups
     pipeline: Pipeline
 
@@ -81,7 +82,8 @@ class DirectHandler(Translation):
     def rejection_response(self, code: ErrorCode, detail: str) -> Any:
         """Build an error response for the whole request."""
         del detail
-        return self.error_response(group_code(code))
+        is_wrong_kind = code == ErrorCode.WRONG_GROUP_KIND
+        return self.error_response(self.wrong_kind_code if is_wrong_kind else group_code(code))
 
     def error_response(self, code: KafkaErrorCode) -> Any:
         """Build an error response."""
@@ -133,6 +135,8 @@ class ClusterHandler(DirectHandler):
 
 class JoinGroup(DirectHandler):
     """Handles JoinGroup: adds a classic member to a group, or lets a member rejoin."""
+
+    wrong_kind_code = KafkaErrorCode.INCONSISTENT_GROUP_PROTOCOL
 
     def serve(self, call: Any) -> Any:
         """Respond when all members have joined."""
@@ -228,6 +232,8 @@ class JoinGroup(DirectHandler):
 class SyncGroup(DirectHandler):
     """Handles SyncGroup: distributes the group leader's assignment to the members."""
 
+    wrong_kind_code = KafkaErrorCode.UNKNOWN_MEMBER_ID
+
     def serve(self, call: Any) -> Any:
         """Respond once the leader has sent the assignment."""
         request = self.request
@@ -300,6 +306,8 @@ class SyncGroup(DirectHandler):
 class Heartbeat(DirectHandler):
     """Keeps a member's session alive."""
 
+    wrong_kind_code = KafkaErrorCode.UNKNOWN_MEMBER_ID
+
     def serve(self, call: Any) -> Any:
         """Tell the member whether it must rejoin."""
         del call
@@ -324,6 +332,8 @@ class Heartbeat(DirectHandler):
 
 class LeaveGroup(DirectHandler):
     """Removes members from their group."""
+
+    wrong_kind_code = KafkaErrorCode.UNKNOWN_MEMBER_ID
 
     def serve(self, call: Any) -> Any:
         """Remove the members, and rebalance."""

@@ -44,14 +44,14 @@ if TYPE_CHECKING:
     from streambus_broker.kafka.group.service import KafkaGroup
     from streambus_broker.partitions.node import Node
 
-_JOIN_EPOCH, _LEAVE_EPOCH = 0, -1
+JOIN_EPOCH, LEAVE_EPOCH = 0, -1
 _OWN_ID_VERSION = 1
 _CLASSIC_MEMBER, _CONSUMER_MEMBER = 0, 1
 INTERVAL_MS = 1000
 """The heartbeat interval; moving a partition takes two or three heartbeats."""
 _UNIFORM, _RANGE = _ASSIGNORS = ("uniform", "range")
 EPOCH_MAX = 2**31 - 1
-_NO_TOPIC = ""
+NO_TOPIC = ""
 """A placeholder topic name for an empty subscription."""
 _CODES = {
     ErrorCode.UNKNOWN_MEMBER: KafkaErrorCode.UNKNOWN_MEMBER_ID,
@@ -90,7 +90,7 @@ class ConsumerHeartbeat(DirectHandler):
         self._member_id = request.member_id or self.groups.new_member_id(call.client_id)
         if problem := self._validate_member(group):
             return self.error_response(KafkaErrorCode(problem))
-        if epoch == _JOIN_EPOCH:
+        if epoch == JOIN_EPOCH:
             group = self._group = self.groups.upgrade(group)
             previous_id = mixed.static_member_id(group.stored, request.instance_id)
             if previous_id is not None and group.stored.members[previous_id].classic:
@@ -100,13 +100,13 @@ class ConsumerHeartbeat(DirectHandler):
     def _invalid_field(self) -> str | None:
         """Describe why the request is invalid in any state of the group; None if it is valid."""
         request, epoch = self.request, self.request.member_epoch
-        if not request.member_id and (epoch != _JOIN_EPOCH or self.version >= _OWN_ID_VERSION):
+        if not request.member_id and (epoch != JOIN_EPOCH or self.version >= _OWN_ID_VERSION):
             return "the member id is empty"
         if "" in (request.instance_id, request.rack_id):
             return "the instance id or the rack is empty"
         if epoch < STATIC_LEAVE_EPOCH:
             return f"{epoch} is not a member epoch"
-        if epoch != _JOIN_EPOCH:
+        if epoch != JOIN_EPOCH:
             return None
         if request.rebalance_timeout_ms < 0 or request.topic_partitions != ():
             return "a joining member needs a rebalance timeout, and an empty list of partitions"
@@ -120,7 +120,7 @@ class ConsumerHeartbeat(DirectHandler):
         member = stored.members.get(member_id)
         if member_id in group.classic.members or (member is not None and member.classic):
             return KafkaErrorCode.UNKNOWN_MEMBER_ID
-        if epoch == _JOIN_EPOCH:
+        if epoch == JOIN_EPOCH:
             return 0
         is_static = self.request.instance_id or (member is not None and member.name)
         if epoch == STATIC_LEAVE_EPOCH and not is_static:
@@ -129,7 +129,7 @@ class ConsumerHeartbeat(DirectHandler):
             return KafkaErrorCode.GROUP_ID_NOT_FOUND
         if problem := mixed.identify(stored, member_id, self.request.instance_id):
             return problem
-        if epoch > _JOIN_EPOCH and not self.groups.assignment(group, member_id).accepts(epoch):
+        if epoch > JOIN_EPOCH and not self.groups.assignment(group, member_id).accepts(epoch):
             return KafkaErrorCode.FENCED_MEMBER_EPOCH
         return 0
 
@@ -143,11 +143,11 @@ class ConsumerHeartbeat(DirectHandler):
             )
         assignment = self.groups.assignment(group, member_id)
         was_partial, assignment.is_partial = assignment.is_partial, False
-        if was_partial and epoch > _JOIN_EPOCH and request.rebalance_timeout_ms < 0:
+        if was_partial and epoch > JOIN_EPOCH and request.rebalance_timeout_ms < 0:
             # Clients omit unchanged fields, and send all of them again after this error.
             self.groups.set_timeouts(group, member_id, assignment.rebalance_s)
             return self.error_response(KafkaErrorCode.NOT_COORDINATOR)
-        if epoch == _JOIN_EPOCH:
+        if epoch == JOIN_EPOCH:
             assignment.reset()
         self._update_member(assignment)
         assignment.confirmed_epoch = min(epoch, epoch_of(group.stored))
@@ -164,13 +164,13 @@ class ConsumerHeartbeat(DirectHandler):
             call,
             GroupHeartbeatRequest(
                 request.group_id, "consumer", member_id, int(self.groups.now_s * 1e6),
-                epoch == _JOIN_EPOCH, epoch == _LEAVE_EPOCH, assignment.name, call.client_id,
+                epoch == JOIN_EPOCH, epoch == LEAVE_EPOCH, assignment.name, call.client_id,
                 assignment.rack,
                 topics, *assignment.epochs(owned), takes_more=True, busy_ms=0, wait_max_ms=0,
             ),
         )  # fmt: skip
         self.groups.set_timeouts(group, member_id, assignment.rebalance_s)
-        if epoch == _LEAVE_EPOCH:
+        if epoch == LEAVE_EPOCH:
             with contextlib.suppress(RefusedError):  # the next classic heartbeat retries
                 self.groups.maybe_downgrade(group)
         return None
@@ -194,7 +194,7 @@ class ConsumerHeartbeat(DirectHandler):
         matching = self.groups.matching_topics(assignment.pattern) if assignment.pattern else ()
         readable = (name for name in matching if self.may("read", "topic", name))
         named = mixed.literal_topics(assignment.topics)
-        return tuple(dict.fromkeys((*named, *readable))) or (_NO_TOPIC,)
+        return tuple(dict.fromkeys((*named, *readable))) or (NO_TOPIC,)
 
     def to_response(self, found: Any, throttle_ms: int) -> Any:
         """Build the response with the member's assignment."""
@@ -205,12 +205,12 @@ class ConsumerHeartbeat(DirectHandler):
         response = consumer_group_heartbeat.ConsumerGroupHeartbeatResponse(
             throttle_ms, member_id=self._member_id, member_epoch=epoch
         )
-        if epoch == _LEAVE_EPOCH:
+        if epoch == LEAVE_EPOCH:
             self.groups.drop_assignment(group, self._member_id)
             return response
         known = group.coordinator.shard.groups.get(group.name)
         request = self.request
-        send_full = epoch == _JOIN_EPOCH or (
+        send_full = epoch == JOIN_EPOCH or (
             request.topic_partitions is not None and request.rebalance_timeout_ms >= 0
         )
         assignment = self.groups.assignment(group, self._member_id)
@@ -262,7 +262,7 @@ def topics_of(group: Group) -> set[str]:
     """The topics that the members of a group read, or subscribe to."""
     topics = {topic for member in group.members.values() for topic in member.topics}
     topics |= {claim.topic for claim in group.claims.values() if claim.owner in group.members}
-    return topics - {_NO_TOPIC}
+    return topics - {NO_TOPIC}
 
 
 class DescribeConsumerGroups(DirectHandler):
@@ -323,7 +323,7 @@ class DescribeConsumerGroups(DirectHandler):
             epoch, topics, pattern = known.epoch or epoch, known.topics, known.pattern
         return consumer_group_describe.Member(
             member_id, member.name, member.rack, epoch, member.client_id, client_host(member.host),
-            tuple(each for each in topics if each != _NO_TOPIC), pattern,
+            tuple(each for each in topics if each != NO_TOPIC), pattern,
             self._assignment(self.groups.sent_partitions(group, member_id)),
             self._assignment(target),
             member_type=_CLASSIC_MEMBER if member.classic else _CONSUMER_MEMBER,

@@ -45,6 +45,7 @@ class MemberAssignment:
             the pattern, assignor and timeout.
         epoch: The member epoch of the last response; None if this coordinator has sent none.
         confirmed_epoch: The member epoch of the last accepted heartbeat.
+        shared_topics: In a share group, the id, name and partition count of each assigned topic.
     """
 
     def __init__(self) -> None:
@@ -56,6 +57,7 @@ class MemberAssignment:
         self.is_partial = False
         self.epoch: int | None = None
         self.confirmed_epoch = 0
+        self.shared_topics: tuple[tuple[bytes, str, int], ...] = ()
         self._claims: dict[int, Partition] = {}
         self._revoking: set[int] = set()
         self._last_sent: dict[int, Partition] | None = None

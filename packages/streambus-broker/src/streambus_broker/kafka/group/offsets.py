@@ -133,7 +133,7 @@ class OffsetCommit(DirectHandler):
     def serve(self, call: Any) -> Any:
         """Store the offsets; respond when they are committed."""
         request = self.request
-        group = self.groups.get_group(request.group_id)
+        group = self.groups.get_any_group(request.group_id)
         if call.size_bytes >= LARGE_REQUEST_BYTES:
             self.pipeline.respond_async(call, self._serve_large(call, group.coordinator))
             call.connection.hold_requests()
@@ -171,7 +171,7 @@ class OffsetCommit(DirectHandler):
         build = partial(store_offsets, retention_ms=self._retention_ms)
 
         def prepare() -> Steps[tuple[list[int], list[OffsetUpdate], EncodedEntries]]:
-            codes, updates = self._validate_offsets(call, self.groups.get_group(name))
+            codes, updates = self._validate_offsets(call, self.groups.get_any_group(name))
             return (
                 codes,
                 updates,
@@ -181,7 +181,7 @@ class OffsetCommit(DirectHandler):
         version = partial(coordinator.group_version, name)
         codes, updates, draft = yield from run_optimistically(prepare, version)
         # The sender may have been fenced meanwhile.
-        if problem := self._problem(self.groups.get_group(name)):
+        if problem := self._problem(self.groups.get_any_group(name)):
             return self._refused(codes, problem)
         coordinator.store_prepared(name, draft, updates)
         yield  # freeing the draft takes time, too
@@ -263,6 +263,8 @@ class OffsetCommit(DirectHandler):
         """Check whether this client may commit offsets; return an error code, or 0."""
         request, stored = self.request, group.stored
         member_id, generation = request.member_id, request.generation_id_or_member_epoch
+        if stored.is_queue:
+            return KafkaErrorCode.GROUP_ID_NOT_FOUND
         if generation < 0 and not (group.classic.members or stored.members):
             return 0
         if not group.exists:
@@ -355,7 +357,7 @@ class OffsetFetch(DirectHandler):
         self._caller = call.connection.principal
         if self.version < _MULTI_GROUP_VERSION:
             name = self.request.group_id
-            self._coordinators[name] = self.groups.get_group(name).coordinator
+            self._coordinators[name] = self.groups.get_any_group(name).coordinator
             response = self._single_group_response()
         else:
             groups = tuple(map(self._group_result, self.request.groups))
@@ -392,7 +394,7 @@ class OffsetFetch(DirectHandler):
         """Read one group of a batch; its error does not affect the other groups."""
         name = wanted.group_id
         try:
-            group = self.groups.get_group(name)
+            group = self.groups.get_any_group(name)
         except RefusedError as error:
             return offset_fetch.OffsetFetchResponseGroup(name, (), group_code(error.code))
         if problem := self._validate_member(group, wanted.member_id, wanted.member_epoch):

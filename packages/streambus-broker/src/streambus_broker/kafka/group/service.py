@@ -16,6 +16,7 @@ from streambus_broker.coordinators.group.membership import leave
 from streambus_broker.coordinators.group.names import check_name
 from streambus_broker.coordinators.group.offsets import store_generation
 from streambus_broker.coordinators.group.sessions import MemberTimeouts
+from streambus_broker.coordinators.group.share import check_kind
 from streambus_broker.coordinators.shard import Group
 from streambus_broker.errors import RefusedError
 from streambus_broker.kafka.group import mixed
@@ -23,6 +24,7 @@ from streambus_broker.kafka.group.classic import CONSUMER, ClassicGroup, State
 from streambus_broker.kafka.group.member_assignment import MemberAssignment, Partition
 from streambus_broker.kafka.offsets_topic import map_topic_name
 from streambus_broker.kafka.patterns import Pattern
+from streambus_broker.kafka.share.sessions import ShareSessions
 from streambus_broker.requests.producer_ids import ProducerIdAllocator
 from streambus_protocol import ErrorCode, NamedTuple
 from streambus_protocol.kafka import KafkaErrorCode
@@ -36,6 +38,7 @@ if TYPE_CHECKING:
     from streambus_broker.coordinators.group.sessions import GroupSessions
     from streambus_broker.coordinators.service import CoordinatorService
     from streambus_broker.partitions.node import Node
+    from streambus_broker.requests.queues import QueuesApi
 
 SESSION_TIMEOUT_S = 45.0
 """Kafka's default session timeout; Kafka applications pause for longer than native ones."""
@@ -56,6 +59,7 @@ _CODES = {
     ErrorCode.NOT_ALLOWED: KafkaErrorCode.GROUP_AUTHORIZATION_FAILED,
     ErrorCode.MESSAGE_TOO_LARGE: KafkaErrorCode.GROUP_MAX_SIZE_REACHED,
     ErrorCode.UNKNOWN_GROUP: KafkaErrorCode.GROUP_ID_NOT_FOUND,
+    ErrorCode.WRONG_GROUP_KIND: KafkaErrorCode.GROUP_ID_NOT_FOUND,
 }
 
 
@@ -71,6 +75,8 @@ def client_host(address: str) -> str:
 
 def is_server_assigned(group: Group) -> bool:
     """Whether Kafka's tools see a group as being of the type Consumer, rather than Classic."""
+    if group.is_queue:
+        return False
     return bool(group.members or (group.value and group.value.group_type == SERVER_ASSIGNED))
 
 
@@ -122,13 +128,19 @@ class KafkaGroups:
     Args:
         node: This broker.
         coordinators: This broker's coordinators.
+        queues: This broker's queues.
 
     Attributes:
         coordinators: This broker's coordinators.
         producer_ids: Gives ids to producers.
+        queues: This broker's queues.
+        share_sessions: The sessions of share groups' members.
     """
 
-    def __init__(self, node: Node, coordinators: CoordinatorService) -> None:
+    def __init__(self, node: Node, coordinators: CoordinatorService, queues: QueuesApi) -> None:
+        self.queues = queues
+        self.share_sessions = ShareSessions()
+        node.server.on_closed.append(self.share_sessions.on_connection_closed)
         self.coordinators = coordinators
         self._node = node
         self._classic_groups: WeakKeyDictionary[Coordinator, dict[str, ClassicGroup]] = (
@@ -161,7 +173,17 @@ class KafkaGroups:
         return f"{prefix}-{self._node.random.getrandbits(96):024x}"
 
     def get_group(self, name: str) -> KafkaGroup:
-        """The group of this name.
+        """The classic or consumer group of this name.
+
+        Raises:
+            RefusedError: It is a share group, or `get_any_group` fails.
+        """
+        group = self.get_any_group(name)
+        check_kind(group.coordinator.shard.groups.get(name), is_queue=False)
+        return group
+
+    def get_any_group(self, name: str) -> KafkaGroup:
+        """The group of this name, of any type.
 
         Raises:
             RefusedError: Another broker coordinates it, or the name is invalid.

@@ -1,0 +1,165 @@
+"""confluent-kafka's ShareConsumer works unchanged."""
+
+from __future__ import annotations
+
+from contextlib import ExitStack
+
+import confluent_kafka
+import pytest
+from confluent_kafka import AcknowledgeType, ShareConsumer
+
+from streambus_broker.embedded import EmbeddedBroker
+from streambus_client import Producer
+from tests.kafka.conftest import Site
+from tests.queues.share_client import configure, lag
+from tests.support.kafka_client import KafkaClient
+from tests.support.waiting import wait_until
+
+VALUES = [b"%06d" % number for number in range(1_000)]
+
+
+@pytest.fixture
+def broker():
+    with EmbeddedBroker(kafka=True) as running:
+        yield running
+
+
+@pytest.fixture
+def client(broker):
+    with KafkaClient(broker.kafka_address) as connected:
+        connected.create("t")
+        assert configure(connected, {"share.auto.offset.reset": "earliest"}) == 0
+        yield connected
+
+
+def member(address, mode="implicit", topic="t"):
+    consumer = ShareConsumer(
+        {
+            "bootstrap.servers": address,
+            "group.id": "g",
+            "share.acknowledgement.mode": mode,
+            "max.poll.records": 70,
+            "fetch.wait.max.ms": 50,
+        }
+    )
+    consumer.subscribe([topic])
+    return consumer
+
+
+def take(count, *consumers):
+    found = []
+
+    def has_all():
+        for each in consumers:
+            found.extend(records := each.poll(0.05))
+            assert len(records) <= 70
+        return len(found) >= count
+
+    wait_until(has_all)
+    assert not any(each.error() for each in found)
+    return found
+
+
+def commit(consumer):
+    assert not any(consumer.commit_sync().values())
+
+
+def produce(broker, values, **options):
+    with Producer(broker.address, **options) as producer:
+        for value in values:
+            producer.submit("t", value, key=value, headers=[("h", value)])
+
+
+def test_members_share_one_partition_with_every_kind_of_batch(broker, client):
+    codecs = ("none", "gzip", "snappy", "lz4", "zstd")
+    for codec in codecs:
+        settings = {"bootstrap.servers": broker.kafka_address, "compression.type": codec}
+        producer = confluent_kafka.Producer(settings)
+        for value in VALUES:
+            producer.produce("t", value, value, headers=[("h", value)])
+        assert producer.flush(60) == 0
+    produce(broker, VALUES)
+    produce(broker, VALUES, compression="zstd")
+    expected = list(enumerate(VALUES * (len(codecs) + 2)))
+    with member(broker.kafka_address) as first, member(broker.kafka_address) as second:
+        found = take(1, first) + take(1, second)
+        found += take(len(expected) - len(found), first, second)
+        commit(first)
+        commit(second)
+    assert sorted((each.offset(), each.value()) for each in found) == expected
+    assert all(each.headers() == [("h", each.key())] == [("h", each.value())] for each in found)
+    assert lag(client) == (len(expected), 0)
+
+
+@pytest.mark.parametrize(("level", "first"), [("read_committed", 500), ("read_uncommitted", 0)])
+def test_isolation_level_decides_on_aborted_records(broker, client, level, first):
+    assert configure(client, {"share.isolation.level": level}) == 0
+    settings = {"bootstrap.servers": broker.kafka_address, "transactional.id": "x"}
+    producer = confluent_kafka.Producer(settings)
+    producer.init_transactions()
+    for start, end in ((0, producer.abort_transaction), (500, producer.commit_transaction)):
+        producer.begin_transaction()
+        for value in VALUES[start : start + 500]:
+            producer.produce("t", value)
+        producer.flush()
+        end()
+    with member(broker.kafka_address) as consumer:
+        assert [each.value() for each in take(1_000 - first, consumer)] == VALUES[first:]
+        commit(consumer)
+    assert lag(client) == (1_002, 0)
+
+
+def test_rejected_and_exhausted_records_become_dead_letters(broker, client):
+    client.create("dlq.t", config={"errors.deadletterqueue.group.enable": "true"})
+    settings = {
+        "share.delivery.count.limit": "2",
+        "errors.deadletterqueue.topic.name": "dlq.t",
+        "errors.deadletterqueue.copy.record.enable": "true",
+    }
+    assert configure(client, settings) == 0
+    produce(broker, [b"ACCEPT", b"REJECT", b"RELEASE"])
+    seen = []
+    with member(broker.kafka_address, "explicit") as consumer:
+        while len(seen) < 4:
+            for each in take(1, consumer):
+                seen.append((each.offset(), each.delivery_count()))
+                consumer.acknowledge(each, AcknowledgeType[each.value().decode()])
+            commit(consumer)
+    assert seen == [(0, 1), (1, 1), (2, 1), (2, 2)]
+    wait_until(lambda: lag(client) == (3, 0))
+    assert [v for batch in client.read("dlq.t") for v in batch.values] == [b"REJECT", b"RELEASE"]
+
+
+@pytest.mark.usefixtures("client")
+def test_closing_costs_no_attempt(broker):
+    produce(broker, [b"job"])
+    for _ in range(3):
+        with member(broker.kafka_address, "explicit") as consumer:
+            assert [each.delivery_count() for each in take(1, consumer)] == [1]
+
+
+@pytest.mark.timeout(900)
+def test_no_confirmed_record_returns_while_brokers_are_killed(tmp_path):
+    seen, confirmed = set(), set()
+    with ExitStack() as stack:
+        site = Site(stack, tmp_path, 3)
+        with KafkaClient(site.kafka.split(",")[0]) as client:
+            assert configure(client, {"share.auto.offset.reset": "earliest"}) == 0
+        members = [stack.enter_context(member(site.kafka, topic="input")) for _ in range(2)]
+
+        def has_seen_all():
+            for consumer in members:
+                records = {each.value().decode(): each.partition() for each in consumer.poll(0.1)}
+                assert confirmed.isdisjoint(records)
+                seen.update(records)
+                done = {key.partition for key, error in consumer.commit_sync().items() if not error}
+                confirmed.update(value for value, number in records.items() if number in done)
+            return seen == set(site.fed)
+
+        def progress():
+            for _ in range(5):
+                site.feed()
+            site.wait(has_seen_all, "every record")
+
+        site.kill_each_broker(progress)
+    assert len(confirmed) > len(seen) / 2
