@@ -30,8 +30,9 @@ native clients.
 _NOTES = {
     "Produce": "Stored as sent, compressed or not. One batch per partition, as in Kafka. Versions 0"
     " to 2 are advertised but rejected, as in Kafka (KAFKA-18659).",
-    "ConsumerGroupHeartbeat": "Members with `group.protocol=consumer` (KIP-848) share groups with"
-    " classic and native members.",
+    "ConsumerGroupHeartbeat": "Members with `group.protocol=consumer` (KIP-848) can be in a group"
+    " with classic and native members.",
+    "ShareGroupHeartbeat": "Share groups (KIP-932) need cluster level 6.",
     "DescribeAcls": "Lists the stored ACLs, and the grants of users as ACLs.",
     "CreateAcls": "[Stored as written](../operations/security.md#kafka-acls). Requests are atomic.",
     "AlterPartitionReassignments": "Requests are atomic.",
@@ -158,8 +159,27 @@ and assignments. Only these differences are allowed:
   ours as tombstones with the key `00 00 ff ff`: ignore them.
   Empty batches in their place would make kafka-go repeat records, and KafkaJS spin.
 - Log levels, listeners and connection limits cannot be changed at run time.
-- Share groups (KIP-932), streams groups (KIP-1071), two-phase commit (KIP-939), client telemetry
-  (KIP-714), delegation tokens and Kerberos are not supported.
+- Streams groups (KIP-1071), two-phase commit (KIP-939), client telemetry (KIP-714), delegation
+  tokens and Kerberos are not supported.
+
+### In share groups
+
+- A fetch never acquires more than `max.poll.records`, in either `share.acquire.mode`. It returns
+  with its first records, whatever `fetch.min.bytes` is.
+- `share.partition.max.record.locks` counts locked records, not the distance between offsets. One
+  held record does not stop the later ones.
+- Every member is assigned all partitions of its topics.
+- Closing a consumer costs its records no attempt. After two failures a record is delivered alone.
+- Acknowledging an offset that the member does not hold always gets `INVALID_RECORD_STATE`.
+- A partition is listed once a member has fetched from it, or its offset was set. A start offset
+  outside the log moves to the log's nearest end.
+- A dead letter topic must exist, and setting it needs Write on it. It needs neither the prefix
+  `dlq.` nor `errors.deadletterqueue.group.enable`. A record stays unfinished until its dead letter
+  is written, in a transaction: read the topic with `read_committed`.
+- A queue that a native client created has the native defaults, although DescribeConfigs shows
+  Kafka's for unset settings.
+- A group name has at most 249 bytes, and a connection 100 sessions with 20,000 partitions.
+  Share groups cannot read `__consumer_offsets`.
 """
 
 

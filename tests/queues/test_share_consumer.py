@@ -10,6 +10,7 @@ from confluent_kafka import AcknowledgeType, ShareConsumer
 
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_client import Producer
+from streambus_protocol import BatchFlags
 from tests.kafka.conftest import Site
 from tests.queues.share_client import configure, lag
 from tests.support.kafka_client import KafkaClient
@@ -127,7 +128,8 @@ def test_rejected_and_exhausted_records_become_dead_letters(broker, client):
             commit(consumer)
     assert seen == [(0, 1), (1, 1), (2, 1), (2, 2)]
     wait_until(lambda: lag(client) == (3, 0))
-    assert [v for batch in client.read("dlq.t") for v in batch.values] == [b"REJECT", b"RELEASE"]
+    letters = (each for each in client.read("dlq.t") if not each.header.flags & BatchFlags.CONTROL)
+    assert [value for each in letters for value in each.values] == [b"REJECT", b"RELEASE"]
 
 
 @pytest.mark.usefixtures("client")
