@@ -167,7 +167,8 @@ class BatchReader:
         if offset >= stop:
             return None
         bytes_max = min(_READ_BYTES_MAX, _READ_BYTES_PER_RECORD * (stop - offset))
-        end = max(stop, self._log.high_watermark)  # a new leader's watermark may lag
+        # A new leader's watermark may lag, and the batch may extend beyond `stop`.
+        end = self._log.next_offset if stop > self._log.high_watermark else None
         data = self._store.read(self._log, offset, bytes_max, stop_offset=end)
         found = [self._insert(header, view) for header, view in iterate_batches(data)]
         first = next((each for each in found if each.header.next_offset > offset), None)
