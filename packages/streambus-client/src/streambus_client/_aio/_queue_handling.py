@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -59,15 +60,15 @@ class AsyncHandlingClient(AsyncQueueClient, TypedReader):
         return []
 
     async def _wait_for_records(self, count: int, deadline: float, *, stoppable: bool) -> bool:
-        core, lock = self._core, self._network.lock
-        with lock:
-            core.polls.waiting.append(count)
+        core, lock, call = self._core, self._network.lock, object()
         try:
+            with lock:
+                core.polls.on_wait(call, count, self._session.clock())
             self._network.wake()
             await self._wait(lambda: core.is_poll_due() or (stoppable and core.stopped), deadline)
         finally:
             with lock:
-                core.polls.waiting.remove(count)
+                core.polls.waiting.pop(call, None)
                 if not (is_due := core.is_poll_due()):
                     core.polls.on_timeout(count, self._session.clock())
                 limit = None if is_due or stoppable else core.limit_error()
@@ -109,7 +110,7 @@ class AsyncHandlingClient(AsyncQueueClient, TypedReader):
     def _acknowledge(self, record: Record[Any, Any], outcome: Outcome) -> None:
         with self._network.lock:
             self._check_record(record)
-            self._core.ledger.acknowledge(record, outcome)
+            self._core.ledger.acknowledge(record, outcome, self._core.current_task())
 
     def _check_record(self, record: object) -> None:
         if self._core.closing:
@@ -135,24 +136,29 @@ class AsyncHandlingClient(AsyncQueueClient, TypedReader):
     async def _serve(self, run: Run, on_started: Callable[[], None] = lambda: None) -> None:
         core, lock = self._core, self._network.lock
         self._start_network()
-        with lock:
-            core.begin_run(run)
+        run.thread_id = threading.get_ident()
         try:
+            with lock:
+                core.begin_run(run)
             on_started()
             await self._run_workers(run, self._work)
         except BaseException as error:
             run.fail(error)
             raise
         finally:
-            with lock:
-                unfinished = core.end_run(run)
-            for task in unfinished:
-                log_unfinished(task)
-            log_failed_run(core.membership.group, run.failure)
-            if self._closes_after_run:
-                await self.close()
+            if core.run is run:
+                await self._end_run(run)
         if run.failure is not None:
             raise run.failure
+
+    async def _end_run(self, run: Run) -> None:
+        with self._network.lock:
+            unfinished = self._core.end_run(run)
+        for task in unfinished:
+            log_unfinished(task)
+        log_failed_run(self._core.membership.group, run.failure)
+        if self._closes_after_run:
+            await self.close()
 
     async def _work(self, run: Run) -> None:
         core, lock, clock = self._core, self._network.lock, self._session.clock

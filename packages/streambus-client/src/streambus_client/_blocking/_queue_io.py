@@ -81,7 +81,6 @@ class QueueClient(Client):
         self._network = QueueNetwork(self._session, self._options, f"{os.getpid():x}-")
         self._core = self._network.core
         self._thread = _NetworkThread(self._network)
-        self._run_thread: threading.Thread | None = None
         self._closes_after_run = False
 
     def _threads(self) -> _finalizers.Threads:
@@ -126,7 +125,6 @@ class QueueClient(Client):
 
     def _run_workers(self, run: Run, work: Callable[[Run], None]) -> None:
         """Run the workers until they must stop; abandon those that exceed the stop timeout."""
-        self._run_thread = threading.current_thread()
         threads = [
             threading.Thread(target=work, args=(run,), name=f"streambus-worker-{n}", daemon=True)
             for n in range(run.options.workers)
@@ -156,7 +154,7 @@ class QueueClient(Client):
         if (run := self._core.run) is not None:
             self._closes_after_run = run.stopping = True
             self._network.wake()
-            if self._core.current_task() or self._run_thread is threading.current_thread():
+            if self._core.current_task() or run.thread_id == threading.get_ident():
                 return
             deadline = self._deadline() + (run.options.stop_timeout or 0.0)
             self._wait(lambda: self._core.run is None, deadline)

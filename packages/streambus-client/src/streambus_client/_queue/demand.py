@@ -62,6 +62,7 @@ class Run:
         stopping: Whether workers must begin no further task. It may be set without the lock.
         failure: The error that ends the run.
         checked_attempts: The group's ``attempts_max`` that ``retry`` was last compared with.
+        thread_id: The thread that waits for the workers.
     """
 
     def __init__(self, options: RunOptions) -> None:
@@ -71,7 +72,7 @@ class Run:
         self.idle: dict[Waiter, None] = {}
         self.stopping = False
         self.failure: BaseException | None = None
-        self.checked_attempts = 0
+        self.checked_attempts = self.thread_id = 0
 
     @property
     def free_count(self) -> int:
@@ -97,7 +98,7 @@ class Polls:
     """
 
     def __init__(self, window: Window, hold_s_max: float) -> None:
-        self.waiting: list[int] = []
+        self.waiting: dict[object, int] = {}
         self.hold_s = self._pause_s = HOLD_S
         self._window = window
         self._hold_s_max = max(hold_s_max, HOLD_S)
@@ -110,8 +111,12 @@ class Polls:
             self._window.finished += self._unmeasured
             self._window.busy_s += now - self._returned_at
             self._unmeasured = 0
-        elif self._unmet:
-            self._pause_s = now - self._returned_at
+
+    def on_wait(self, call: object, wanted: int, now: float) -> None:
+        """Note that a poll begins to wait; it must then remove itself from ``waiting``."""
+        self.waiting[call] = wanted
+        if self._unmet:
+            self._pause_s, self._unmet = now - self._returned_at, 0
 
     def on_records(self, count: int, now: float) -> None:
         """Note that a poll returns records."""
@@ -125,5 +130,5 @@ class Polls:
     def free_count(self, now: float) -> int | None:
         """How many records the program could start now; None if it has stopped polling."""
         if self.waiting:
-            return sum(self.waiting)
+            return sum(self.waiting.values())
         return self._unmet if now < self._returned_at + self.hold_s else None

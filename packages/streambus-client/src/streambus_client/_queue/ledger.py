@@ -167,12 +167,15 @@ class Ledger:
 
     # --- Outcomes ---------------------------------------------------------------------------------
 
-    def acknowledge(self, record: Record, outcome: Outcome) -> None:
+    def acknowledge(self, record: Record, outcome: Outcome, caller: QueueTask | None) -> None:
         """Set a record's outcome. A lost lock is left to ``commit``, whenever it is noticed.
 
         Raises:
             LockLostError: The program has not received the record, or has acknowledged it.
         """
+        if caller and record[:3] in self._lost and caller.has_lost(record):
+            self._fail_lost(record)  # a late handler must not decide the record's next attempt
+            return
         try:
             delivery = self.delivery_of(record)
         except ClientError:

@@ -65,6 +65,13 @@ class QueueTask:
         self.records = records
         self.deliveries = deliveries
 
+    def has_lost(self, record: Record) -> bool:
+        """Whether a record belongs to this task, which no longer holds it."""
+        return any(
+            own.offset not in delivery.started and own[:3] == record[:3]
+            for own, delivery in zip(self.records, self.deliveries, strict=True)
+        )
+
     def halves(self) -> list[QueueTask]:
         """Bisect the records that have no outcome yet."""
         records, deliveries = self.records, self.deliveries
