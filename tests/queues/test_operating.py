@@ -8,7 +8,7 @@ import pytest
 
 from streambus_broker import EmbeddedBroker
 from streambus_broker.network.peers import connect
-from streambus_client import Admin, Producer
+from streambus_client import Admin, Producer, QueueConsumer
 from streambus_client.errors import NotAllowedError
 from tests.broker.conftest import config_for
 from tests.broker.console.conftest import HOSTILE, ConsoleClient
@@ -146,3 +146,14 @@ def test_permissions_apply_to_admin_and_to_another_brokers_console(tmp_path, cap
             page = site.get("group", name="mail")
             assert "unknown or hidden" in page.text
             assert "payroll" not in page.source + repr(owner.describe_queue("mail"))
+
+
+def test_running_member_is_shown_and_outlasts_a_repeated_create(broker):
+    with QueueConsumer(broker.address, "jobs", group="mail", client_id="mailer") as queue:
+        record = queue.poll(timeout=60)[0]
+        run_line(CREATE, broker.address)
+        assert b"mailer" in run_line("streambus group describe mail", broker.address).stdout
+        assert "mailer" in ConsoleClient(broker.http_address).get("group", name="mail").text
+        queue.done(record)
+        queue.commit()
+        assert as_json(broker, "group describe mail")["accepted"] >= 1
