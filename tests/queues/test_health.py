@@ -2,10 +2,11 @@
 
 import asyncio
 
+from streambus_broker.coordinators.entries import Entry, Kind, PageValue, page_key
 from streambus_broker.http.cluster_health import cluster_health
 from streambus_broker.http.metrics.broker import Metrics
 from streambus_broker.status.queues import QueueMonitor
-from streambus_client import RedriveResult
+from streambus_client import RedriveResult, TopicPartition
 from tests.queues.raw import DAY_MS, REJECT, simulated
 
 
@@ -114,3 +115,27 @@ async def test_only_the_leader_reports_metrics(world):
     labels = f'group="{world.group}",partition="0"'
     assert values[f'streambus_queue_records{{{labels},state="acquired",topic="jobs"}}'] == 2
     assert 10 <= values[f'streambus_queue_oldest_age_seconds{{{labels},topic="jobs"}}'] < 20
+
+
+@simulated(brokers=1)
+async def test_state_that_does_not_load_is_reported(world):
+    await world.send(1)
+    await world.create()
+    await asyncio.sleep(2)
+    partition_id = leader(world).node.logs["jobs", 0].partition_id
+    damaged = Entry(page_key(Kind.PAGE, world.group, partition_id, 0), PageValue(b"?"))
+    coordinator = leader(world).coordinators.for_group(world.group)
+    coordinator.store([damaged])
+    await coordinator.committed()
+    await world.restart()
+    assert await findings(world, 30) == ["queue_state_failing"]
+    await world.admin.reset_group(world.group, {TopicPartition("jobs", 0): 0})
+    assert await findings(world, 15) == []
+
+
+@simulated(brokers=1)
+async def test_added_partition_is_counted_without_members(world):
+    await world.create()
+    await world.admin.alter_topic("jobs", partitions=3)
+    await asyncio.sleep(10)
+    assert [each.partition for _, each in leader(world).queues.statuses()] == [0, 1, 2]

@@ -374,7 +374,11 @@ class Broker(BrokerAliases):
         self.links = LinksApi(node, quorum, self.coordinators, self.schemas, self._environment)
         self.queues = QueuesApi(node, quorum, self.coordinators, self.jobs)
         self.status = StatusReporter(
-            node, quorum, StallDetector(node, self.coordinators), self.health, self.queues.statuses
+            node,
+            quorum,
+            StallDetector(node, self.coordinators),
+            self.health,
+            self.queues.health_statuses,
         )
         table = build_api_table(
             self.handlers,

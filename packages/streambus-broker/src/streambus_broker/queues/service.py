@@ -266,11 +266,15 @@ class QueueService:
                 await asyncio.sleep(0)
         self._partitions = {key: each for key, each in self._partitions.items() if not each.closed}
 
-    async def activate(self) -> None:
+    async def activate(self) -> list[tuple[str, QueuePartitionStatus]]:
         """Have leaders load the queues that this broker coordinates.
 
         Without members, a queue would otherwise write no dead letters, and report no backlog.
+
+        Returns:
+            The group and the status of each partition that its leader could not load.
         """
+        failed: list[tuple[str, QueuePartitionStatus]] = []
         topics = self._node.state.topics
         for group in [each for each in self._coordinators.groups() if each.queues]:
             by_leader: dict[int, list[QueuePartition]] = {}
@@ -281,7 +285,9 @@ class QueueService:
             for partitions in by_leader.values():
                 request = DescribeQueueRequest(group.name, tuple(partitions))
                 with contextlib.suppress(RefusedError):  # the next call retries
-                    await self.store.ask_leader(*partitions[0], request, self.describe)
+                    response = await self.store.ask_leader(*partitions[0], request, self.describe)
+                    failed += [(group.name, each) for each in response.partitions if each.error]
+        return failed
 
     def close(self) -> None:
         """Fail the waiting requests at shutdown. The members' attempts do not count as failed."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import chain
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.controller.acl_checks import is_allowed
@@ -48,6 +49,7 @@ class QueuesApi:
         self._coordinators = coordinators
         self._jobs = jobs
         self._service: QueueService | None = None
+        self._unloaded: list[tuple[str, QueuePartitionStatus]] = []
 
     @property
     def service(self) -> QueueService:
@@ -65,10 +67,14 @@ class QueuesApi:
         """The group and the status of each queue partition that this broker leads."""
         return () if self._service is None else self._service.statuses()
 
+    def health_statuses(self) -> Iterable[tuple[str, QueuePartitionStatus]]:
+        """`statuses`, and the errors of coordinated partitions that their leaders cannot load."""
+        return chain(self.statuses(), self._unloaded)
+
     async def activate(self) -> float | None:
         """Have leaders load the queues that this broker coordinates; a periodic job."""
-        if any(group.queues for group in self._coordinators.groups()):
-            await self.service.activate()
+        has_queues = any(group.queues for group in self._coordinators.groups())
+        self._unloaded = await self.service.activate() if has_queues else []
         return None if COORDINATION_TOPIC in self._node.state.topics else _IDLE_S
 
     def close(self) -> None:

@@ -54,7 +54,9 @@ class QueueMonitor:
 
 def _symptoms(status: QueuePartitionStatus, now_ms: int) -> Iterator[tuple[str, float, int]]:
     """Yield codes, each with the time that it must last, and a count whose change restarts it."""
-    if status.problem:  # the limit on failed records lasts only with a problem
+    if status.error:
+        yield "queue_state_failing", _LASTING_S, 0
+    elif status.problem:  # the limit on failed records lasts only with a problem
         what = "dead_letters" if status.problem.startswith("dead letters") else "state"
         yield f"queue_{what}_failing", _LASTING_S, 0
     elif status.limit == "waiting":

@@ -150,7 +150,7 @@ KINDS = {
         " they still lack.",
     ),
     "queue_state_failing": Kind(
-        "{queue} cannot store its state in {partitions}, and delivers nothing there",
+        "{queue} cannot load or store its state in {partitions}, and delivers nothing there",
         "Restore its coordinator, and the network between the brokers;"
         " `streambus group describe {group}` gives the reason.",
     ),

@@ -366,12 +366,17 @@ def rebalance(
 
 
 def _update_queue(group: Group, catalogue: TopicCatalog) -> list[Entry]:
-    """Drop a queue's deleted partitions. Nothing is assigned: every member reads all partitions."""
-    deleted = sorted(deleted_partitions(group, catalogue))
-    entries = [Entry(queue_key(group.name, each), None) for each in deleted]
+    """Follow the deleted and added partitions of a queue's topics. Nothing is assigned."""
+    deleted = deleted_partitions(group, catalogue)
+    entries = [Entry(queue_key(group.name, each), None) for each in sorted(deleted)]
     if group.value is not None and not group.value.new_from:
         started = group.value._replace(new_from=catalogue.next_partition_id)
         entries.append(Entry(group_key(group.name), started))
+    elif (value := group.value) is not None:
+        topics = {each.topic for part, each in group.queues.items() if part not in deleted}
+        partitions = (each for name in sorted(topics) for each in catalogue.topics.get(name, ()))
+        added = (each for each in partitions if each.partition_id >= value.new_from)
+        entries += share.add_partitions(group, added)
     return entries
 
 

@@ -85,7 +85,13 @@ def create(
 ) -> list[Entry]:
     """Create a queue, and add the partitions that it lacks."""
     value = GroupValue(SHARE_KIND, 0, now_ms, new_from, group_type=kind)
-    return [Entry(group_key(group.name), value)] * (group.value is None) + [
+    created = [] if group.value else [Entry(group_key(group.name), value)]
+    return created + add_partitions(group, partitions)
+
+
+def add_partitions(group: Group, partitions: Iterable[AssignablePartition]) -> list[Entry]:
+    """Add the partitions that a queue lacks; their leaders choose the start offsets."""
+    return [
         Entry(queue_key(group.name, each.partition_id), QueueValue(each.topic, each.partition))
         for each in partitions
         if each.partition_id not in group.queues
