@@ -32,7 +32,7 @@ from tests.coordinators.world import state_of
 from tests.support.history import CheckFailedError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Coroutine
 
     from streambus_broker.coordinators.coordinator import Coordinator
     from streambus_broker.log.partition import PartitionLog
@@ -166,11 +166,13 @@ class GroupScenario:
         short: Whether it is a run of the short kind; see `pace`.
         troubles: Whether to inject faults.
         default_timing: Whether the brokers keep their default timeouts; otherwise these are short.
+        brokers: The number of brokers, and of each partition's replicas.
         keep_trace: Keep the trace as text.
     """
 
     worker: type[Worker] = Worker
     topics: tuple[str, ...] = (TOPIC,)
+    long_pace, short_pace = LONG, SHORT
 
     def __init__(
         self,
@@ -180,10 +182,11 @@ class GroupScenario:
         short: bool = False,
         troubles: bool = True,
         default_timing: bool = False,
+        brokers: int = 3,
         keep_trace: bool = False,
     ) -> None:
         self.seed = seed
-        self.pace = SHORT if short else LONG
+        self.pace = self.short_pace if short else self.long_pace
         self.branch: Callable[[range], int] = min  # see `forked_runs`
         self.simulation = Simulation(seed // self.pace.family, keep_trace=keep_trace)
         random = self.simulation.random
@@ -191,7 +194,7 @@ class GroupScenario:
         shape = replace(random_shape(random, self.duration_s), **self.pace.shape)
         if default_timing:
             shape = with_default_timing(shape)
-        self.shape = replace(shape, voters=3, joined=0, replication_factor=3, sync_s_max=0.01)
+        self.shape = replace(shape, voters=brokers, joined=0, replication_factor=brokers, sync_s_max=0.01)
         faults = self.shape.faults if troubles else type(self.shape.faults)()
         self.simulation.network.use(faults)
         self.hosts = Hosts(self.simulation, self.shape)
@@ -327,12 +330,12 @@ class GroupScenario:
         self.followed += playback is not None
 
     async def _create(self) -> None:
-        count = self.pace.partitions
+        count, factor = self.pace.partitions, self.shape.replication_factor
         async with AsyncAdmin(self.hosts.bootstrap, random=Random(1), **_TIMEOUTS) as admin:
             for topic in self.topics:
                 while True:
                     try:
-                        await admin.create_topic(topic, partitions=count, replication_factor=3)
+                        await admin.create_topic(topic, partitions=count, replication_factor=factor)
                     except TopicExistsError:
                         break
                     except ClientError:
@@ -358,14 +361,16 @@ class GroupScenario:
 
     # --- faults --------------------------------------------------------------------------------
 
+    def _fault_kinds(self) -> list[Callable[[], Coroutine[None, None, None]]]:
+        return [
+            self._kill_worker, self._pause_worker, self._cut_worker, self._kill_broker,
+            self._pause_broker, self._cut_broker, self._tail, self._blackout,
+        ]  # fmt: skip
+
     async def _inject_faults(self) -> None:
         random, loop = self.simulation.random, self.simulation.loop
         end_s = loop.time() + self.duration_s
-        kinds = random.sample(
-            [self._kill_worker, self._pause_worker, self._cut_worker, self._kill_broker,
-             self._pause_broker, self._cut_broker, self._tail, self._blackout],
-            random.randint(2, 5),
-        )  # fmt: skip
+        kinds = random.sample(self._fault_kinds(), random.randint(2, 5))
         tasks: set[asyncio.Task[None]] = set()
         while loop.time() < end_s:
             await asyncio.sleep(random.expovariate(1 / self.pace.spacing_s))
@@ -445,11 +450,11 @@ class GroupScenario:
         self.simulation.happened("cut broker")
         await self._isolate(self._pick_broker().name)
 
-    async def _tail(self) -> None:
-        """Isolate a coordinator from its peers: it gains unreplicated state and is deposed."""
-        number = coordination_partition(GROUP)
+    async def _tail(self, where: tuple[str, int] | None = None) -> None:
+        """Isolate a leader, by default the coordinator, from its peers, so that it is deposed."""
+        where = where or (COORDINATION_TOPIC, coordination_partition(GROUP))
         for host in self.hosts.all:
-            log = host.node and host.node.logs.get((COORDINATION_TOPIC, number))
+            log = host.node and host.node.logs.get(where)
             if log and log.leads:
                 self.simulation.happened("tail")
                 others = [each.name for each in self.hosts.all if each is not host]

@@ -391,10 +391,19 @@ class World:
         }
 
 
+def _pages_of(group: Group) -> dict[tuple[int, str, int], bytes]:
+    return {
+        (partition_id, kind, number): data
+        for partition_id, kinds in group.pages.items()
+        for kind, pages in kinds.items()
+        for number, data in pages.items()
+    }
+
+
 def state_of(shard: Shard) -> dict[str, object]:
     """Everything that a shard knows, to be compared."""
     groups: dict[str, object] = {
-        name: (group.value, group.members, group.claims, group.by_epoch, group.owned)
+        name: (group.value, group.members, group.claims, group.by_epoch, group.owned, group.queues, _pages_of(group))
         for name, group in shard.groups.items()
     }
     return groups | {"": (shard.transactions.by_id, sorted(shard.transactions.incomplete))}

@@ -46,6 +46,20 @@ def offsets(jobs):
     return [job.offset for job in jobs]
 
 
+def jobs_of(partition):
+    """The acquired records of one partition in a fetch response."""
+    records = {}
+    for _, view in iterate_batches(partition.batches):
+        columns = decode_columns(view)
+        pairs = zip(columns.keys or [None] * len(columns.values), columns.values, strict=True)
+        records.update(zip(columns.offsets, pairs, strict=True))
+    return [
+        Job(offset, attempt, *records[offset])
+        for start, stop, attempt in partition.acquired
+        for offset in range(start, stop)
+    ]
+
+
 async def ask(link, request):
     return await link.request(request, api_of(type(request)).response, 60)
 
@@ -63,15 +77,7 @@ class Member:
         self.errors, jobs = [each.error for each in partitions if each.error], []
         for partition in partitions:
             self.fetched_bytes += len(partition.batches)
-            records = {}
-            for _, view in iterate_batches(partition.batches):
-                columns = decode_columns(view)
-                pairs = zip(
-                    columns.keys or [None] * len(columns.values), columns.values, strict=True
-                )
-                records.update(zip(columns.offsets, pairs, strict=True))
-            for start, stop, attempt in partition.acquired:
-                jobs += [Job(offset, attempt, *records[offset]) for offset in range(start, stop)]
+            jobs += jobs_of(partition)
         return jobs
 
     async def ack(self, jobs, kind=ACCEPT, delay_ms=-1, reason=None, *, closing=False, expect=0):

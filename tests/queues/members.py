@@ -1,0 +1,88 @@
+"""The workers of the queue simulation. They finish, fail, renew and abandon records at random."""
+
+import asyncio
+import contextlib
+
+from streambus_broker.network.peers import PeerError, connect
+from streambus_protocol import (
+    Acknowledgement,
+    ErrorCode,
+    QueueAcknowledgeRequest,
+    QueueAcknowledgeResponse,
+    QueueFetchRequest,
+    QueueFetchResponse,
+    QueuePartition,
+)
+from tests.cluster.hosts import PORT
+from tests.coordinators.scenario import GROUP, TOPIC, Worker, _report
+from tests.queues.history import Delivery, require
+from tests.queues.raw import ACCEPT, REJECT, RELEASE, RENEW, RETURN, jobs_of
+
+_WEIGHTS = {ACCEPT: 10, RELEASE: 4, REJECT: 2, RENEW: 3, RETURN: 1}
+_TIMEOUT_S = 2.0
+
+
+class RawWorker(Worker):
+    """Has a session at every broker that claims to lead, so that it also uses deposed leaders."""
+
+    async def _work(self, random):
+        sessions = asyncio.gather(*(self._use(host, random) for host in self._scenario.hosts.all))
+        sessions.add_done_callback(_report)
+        await sessions
+
+    async def _use(self, host, random):
+        while True:
+            with contextlib.suppress(PeerError):
+                link = await connect(host.name, PORT, cluster_id=None, expect=None, timeout_s=0.7)
+                with contextlib.closing(link):
+                    while True:
+                        await self._handle(link, await self._fetch(link, host, random), random)
+            await asyncio.sleep(0.1)
+
+    async def _fetch(self, link, host, random):
+        scenario, logs = self._scenario, host.node.logs if host.node else {}
+        led = tuple(QueuePartition(*at) for at, log in logs.items() if at[0] == TOPIC and log.leads)
+        count, size_bytes = random.choice((1, 5, 50)), random.choice((1, 1 << 20, 1 << 20))
+        request, asked_ms = QueueFetchRequest(GROUP, "m", led, count, size_bytes, 500), scenario.now_ms()
+        found = led and (await link.request(request, QueueFetchResponse, _TIMEOUT_S)).partitions
+        held = [
+            scenario.record(Delivery(self.process.name, each.partition, job, asked_ms, scenario.now_ms()))
+            for each in found
+            for job in jobs_of(each)
+        ]
+        require(len(held) <= count, "a fetch exceeded its limit", request, *held)
+        if not held:
+            await asyncio.sleep(0.05)
+        return held
+
+    async def _handle(self, link, held, random):
+        scenario = self._scenario
+        while held:
+            if not scenario.healed:
+                await asyncio.sleep(random.choices((0.01, 0.1, 1.5), (12, 3, 1))[0] * random.random())
+            weights = {ACCEPT: 1} if scenario.healed else _WEIGHTS
+            kinds = random.choices(list(weights), list(weights.values()), k=len(held))
+            if random.random() < 0.3:
+                kinds = kinds[:1] * len(held)
+            held = await self._acknowledge(link, held, kinds, random)
+
+    async def _acknowledge(self, link, held, kinds, random):
+        """Send one acknowledgement for each delivery; return the renewed deliveries."""
+        scenario, acks, renewed = self._scenario, [], []
+        for each, kind in zip(held, kinds, strict=True):
+            each.ending = None if kind == RENEW else kind
+            each.delay_ms = random.choice((-1, -1, 0, 200, 1500)) if kind == RELEASE else -1
+            where = TOPIC, each.partition, each.job.offset, each.job.offset + 1
+            attempt = random.choice((0, each.job.attempt))
+            acks.append(Acknowledgement(*where, int(kind), attempt, each.delay_ms, None))
+        request = QueueAcknowledgeRequest(GROUP, "m", tuple(acks), closing=random.random() < 0.03)
+        sent_ms = scenario.now_ms()
+        response = await link.request(request, QueueAcknowledgeResponse, _TIMEOUT_S)
+        for each, kind, (error, _) in zip(held, kinds, response.results, strict=True):
+            scenario.work[(ErrorCode(error) if error else kind).name] += 1
+            if error == ErrorCode.LOCK_LOST:
+                each.ending = None
+            elif not error:
+                each.confirm(kind, sent_ms, scenario.now_ms())
+                renewed += [each] * (kind == RENEW)
+        return renewed
