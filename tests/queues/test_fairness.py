@@ -42,18 +42,20 @@ async def test_new_records_pass_those_that_a_member_gets_one_at_a_time(world):
     crashing.link.close()
     member = await world.member()
     assert offsets(await member.fetch(wait_ms=1000)) == [0]
-    fetching = asyncio.create_task(member.fetch(5, wait_ms=5000))
+    fetching = asyncio.create_task(member.fetch(5, wait_ms=500))
     await asyncio.sleep(0.1)
     await world.send(1)
     assert offsets(await fetching) == [10]
 
 
-@simulated(brokers=1)
+@simulated(brokers=1, retention_check_ms=1000)
 async def test_key_moves_quickly_past_its_compacted_records(world):
     await world.send(300, key=lambda _: b"k")
     await world.create(order="key")
-    await world.admin.alter_topic("jobs", config={"cleanup_policy": "compact"})
-    await asyncio.sleep(120)
+    await world.admin.alter_topic(
+        "jobs", config={"cleanup_policy": "compact", "max_compaction_lag_ms": 1}
+    )
+    await asyncio.sleep(30)
     cache = world.cluster.machines[1].broker.queues.service._context.cache
     for batch in cache._sizes:  # as the reads of other queues would
         batch.reader.evict(batch)

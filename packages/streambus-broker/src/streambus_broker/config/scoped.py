@@ -49,6 +49,7 @@ _QUEUE_DEFAULTS: dict[str, dict[str, Any]] = {
         "retry_wait_ms": 0, "dead_letter_copy": "false",
     },
 }  # fmt: skip
+LOCKS_MAX = 10_000
 QUEUE_SETTINGS = (
     "auto_offset_reset", "isolation_level", "order", "lock_duration_ms", "locks_max",
     "attempts_max", "retry_wait_ms", "retry_wait_ms_max", "dead_letter_topic", "dead_letter_copy",
@@ -138,7 +139,7 @@ class GroupSettings:
     )  # fmt: skip
     locks_max: int = setting(
         2_000, "records of one partition that a queue's members may hold together",
-        minimum=1, maximum=10_000,
+        minimum=1, maximum=LOCKS_MAX,
     )  # fmt: skip
     attempts_max: int = setting(
         5, "failed attempts after which a queue stops retrying a record", minimum=1, maximum=255

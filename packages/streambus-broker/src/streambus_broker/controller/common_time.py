@@ -38,12 +38,16 @@ class ClusterClock:
         """Return the lower median of the brokers' clocks.
 
         The result is UNKNOWN_MS until a majority has reported. Even if half of the clocks run
-        ahead, the result is not later than the true time.
+        ahead, the result is not later than the true time. While a missing report could decide
+        between the two middle clocks, the one closer to the previous median counts.
         """
         known = sorted(ahead for each, ahead in self._offsets_ms.items() if each in brokers)
         if 2 * len(known) <= len(brokers):
             return UNKNOWN_MS
-        return known[(len(known) - 1) // 2] + int(now_s * 1000)
+        lower, upper = known[(len(known) - 1) // 2], known[len(known) // 2]
+        previous = self._median_offset_ms if len(known) < len(brokers) else None
+        is_upper_closer = previous is not None and upper - previous < previous - lower
+        return (upper if is_upper_closer else lower) + int(now_s * 1000)
 
     def is_tied(self, brokers: set[int]) -> bool:
         """Whether half of the reported clocks are over an hour behind the rest.

@@ -13,6 +13,8 @@ if TYPE_CHECKING:
     from streambus_broker.queues.batches import BatchCache
     from streambus_broker.queues.state_store import StateStore
 
+_LAG_MS_MAX = 5_000
+
 
 @dataclass(slots=True, eq=False, repr=False)
 class QueueContext:
@@ -40,3 +42,12 @@ class QueueContext:
         It is negative until the controller has reported it. Rounding may have added a millisecond.
         """
         return (self.node.common_time.now_ms(self.node.steady_s()) or 0) - 1
+
+    def failure_time_ms(self) -> int:
+        """The time at which a backoff starts.
+
+        `now_ms` lags by the delay of the last keepalive, and would shorten the backoff when it
+        catches up. So the local clock counts, unless it is too far ahead to be right.
+        """
+        agreed_ms, local_ms = self.now_ms(), self.node.clock_ms()
+        return local_ms if 0 < local_ms - agreed_ms <= _LAG_MS_MAX else agreed_ms

@@ -196,15 +196,15 @@ class PageTable:
                 if first < (last := bisect_left(page.slots, stop - base)):
                     yield page, first, last
 
-    def first(self, state: int) -> tuple[Page, int]:
+    def first(self, state: int, *, continues: bool = True) -> tuple[Page, int]:
         """Find a record of a state that has records.
 
-        The search continues in the last result's page and its successor, which often share a batch.
-        Then it takes the page that has waited longest.
+        The search takes the page that has waited longest. If it ``continues``, it first tries the
+        last result's page and its successor, which often share a batch.
         """
         pages, base = self.by_state[state], self._last_found[state]
         while True:
-            page = pages.get(base) or next(iter(pages.values()))
+            page = (continues and pages.get(base)) or next(iter(pages.values()))
             if (index := page.states.find(state)) >= 0:
                 self._last_found[state] = page.base
                 return page, index

@@ -20,6 +20,7 @@ from streambus_broker.queues.dead_letters import DeadLetterWriter
 from streambus_broker.queues.pages import ACQUIRED, BLOCKED, DEAD, FAILED
 from streambus_broker.queues.scanner import LogScanner
 from streambus_broker.queues.state import QueueState
+from streambus_broker.queues.state_store import SUCCESS
 from streambus_broker.queues.state_writer import StateWriter
 from streambus_protocol import (
     AcknowledgeType,
@@ -45,6 +46,7 @@ _LOOKAHEAD_RECORDS = 1_000
 """Without fetches, the cursor advances until this many records are available."""
 _TIMER_S_MIN, _TIMER_S_MAX = 0.001, 60.0
 _CONFIRM_S = 10.0
+_UNSTORED = frozenset({AcknowledgeType.RENEW, AcknowledgeType.RETURN})
 
 
 class SharePartition:
@@ -229,7 +231,7 @@ class SharePartition:
         """Apply what is due, and read new records; return whether any can be delivered."""
         state, now_s, now_ms = self.state, self._node.loop.time(), self._context.now_ms()
         if state.lock_deadline_s <= now_s:
-            state.expire_locks(now_s, now_ms)
+            state.expire_locks(now_s, self._context.failure_time_ms())
             self.writer.flush()
         if state.table.counts[FAILED]:
             self._letters.wanted.set()
@@ -245,6 +247,8 @@ class SharePartition:
         except StorageError as error:
             self._fail(error)
             return False
+        if state.has_finished_keys:
+            self.writer.flush()
         due_s = now_s + (state.table.next_due_ms() - now_ms) / 1000
         self._wake_at(min(due_s, state.lock_deadline_s) if is_done else now_s)
         return is_current and state.available > 0
@@ -272,13 +276,14 @@ class SharePartition:
             min(budget.records, state.free_locks)
         ):
             return None
+        tracked = sum(state.table.counts)
         try:
             acquired = self._scanner.acquire(owner, budget)
         except StorageError as error:
             self._fail(error)
             return None
-        # Finding nothing means that compaction has removed the records, so scan on.
-        self._wake_at(state.lock_deadline_s if acquired or state.available else 0)
+        has_skipped_compacted = sum(state.table.counts) < tracked
+        self._wake_at(0 if has_skipped_compacted else state.lock_deadline_s)
         return acquired
 
     def check_acknowledgement(self, owner: object, ack: Acknowledgement) -> None:
@@ -306,12 +311,21 @@ class SharePartition:
             RefusedError: As for `check_acknowledgement`; nothing changed.
         """
         self.check_acknowledgement(owner, ack)
-        self.state.acknowledge(ack, self._node.loop.time(), self._context.now_ms())
+        self.state.acknowledge(ack, self._node.loop.time(), self._context.failure_time_ms())
         self.wake()
+
+    def confirm(self, ack: Acknowledgement) -> QueueResult | asyncio.Future[QueueResult]:
+        """The result of an applied acknowledgement.
+
+        Without a lease, only the coordinator knows whether another leader has ended the locks.
+        """
+        if ack.type in _UNSTORED and not self._node.is_lease_expired():
+            return SUCCESS
+        return self.writer.flush()
 
     def remove_owner(self, owner: object, *, is_clean: bool) -> None:
         """End the locks of a session."""
-        self.state.remove_owner(owner, self._context.now_ms(), is_clean=is_clean)
+        self.state.remove_owner(owner, self._context.failure_time_ms(), is_clean=is_clean)
         self.check()
 
     async def redrive(self, *, dry_run: bool) -> RedrivenPartition:

@@ -67,7 +67,7 @@ class LogScanner:
         """Advance the cursor until enough records are available; False if time ran out."""
         state, end, steady_s = self._state, self.end_offset, self._context.node.steady_s
         until_s, offset_max = steady_s() + _SLICE_S, state.cursor + 16 * PAGE_OFFSETS
-        while state.available < wanted and state.cursor < end and not self.limit:
+        while state.available_to_all < wanted and state.cursor < end and not self.limit:
             batch = self._reader.batch_from(state.cursor, end)
             state.cursor = end if batch is None else self._add(batch, now_ms)
             if state.cursor >= offset_max or steady_s() >= until_s:
@@ -117,7 +117,7 @@ class LogScanner:
         while budget.has_room and (found := state.next_range(owner, budget.records)):
             start, stop, attempt = found
             is_alone = attempt > ALONE_AFTER_FAILURES
-            if (is_alone and not budget.is_untouched) or (chosen and node.steady_s() >= until_s):
+            if is_alone and not budget.is_untouched:
                 break
             while start < stop and budget.has_room:
                 batch, end = self._locate(start, stop)
@@ -135,6 +135,8 @@ class LogScanner:
                 budget.is_untouched, start = False, end
             if start > found.start:
                 state.acquire(owner, AcquiredRange(found.start, start, attempt), now_s)
+            if node.steady_s() >= until_s:
+                break
         return self._encode(chosen) if chosen else None
 
     def _encode(self, chosen: dict[int, tuple[Batch, list[AcquiredRange]]]) -> AcquiredPartition:

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from collections import Counter
 from typing import TYPE_CHECKING, Any
 
-from streambus_broker.config.scoped import QUEUE_SETTINGS
+from streambus_broker.config.scoped import LOCKS_MAX, QUEUE_SETTINGS
 from streambus_broker.config.table import format_setting
 from streambus_broker.coordinators.group.names import check_name
 from streambus_broker.coordinators.group.share import check_level
@@ -45,6 +46,7 @@ if TYPE_CHECKING:
     from streambus_broker.queues.sessions import PendingResult
     from streambus_broker.quorum.raft_transport import RaftTransport
     from streambus_protocol import (
+        Acknowledgement,
         QueueAcknowledgeRequest,
         QueueFetchRequest,
         RedriveQueueRequest,
@@ -55,6 +57,7 @@ _LOAD_WAIT_S = 2.0
 _SESSIONS_MAX = 100
 """The limit for one connection."""
 _ITEMS_MAX = 20_000
+_ACKNOWLEDGED_MAX = 4 * LOCKS_MAX
 _MEMBER_CHARACTERS_MAX = 249
 _LOADING = QueueResult(
     ErrorCode.OFFSET_NOT_AVAILABLE,
@@ -126,6 +129,7 @@ class QueueService:
         """Handle QUEUE_ACKNOWLEDGE. The changes are applied before the first suspension."""
         acks, group = request.acknowledgements, request.group
         self._check_request(group, acks)
+        _check_ranges(acks)
         session = self._sessions.get(call.connection, {}).get((group, request.member_id))
         outcomes = (session or Session()).acknowledge(acks)
         if request.closing:
@@ -190,7 +194,9 @@ class QueueService:
         """Handle REDRIVE_QUEUE."""
         self._check_request(request.group, request.partitions)
         found, results = await self._open(request.group, request.partitions, {}, create=False), []
+        time_slice = TimeSlice(self._node.server, self._node.steady_s)
         for where in request.partitions:
+            await time_slice.yield_if_expired()
             if isinstance(partition := _usable(found[where]), SharePartition):
                 results.append(await partition.redrive(dry_run=request.validate_only))
             else:
@@ -297,6 +303,17 @@ class QueueService:
             for session in sessions.values():
                 if session.fetch is not None:
                     session.fetch.complete()
+
+
+def _check_ranges(acks: Iterable[Acknowledgement]) -> None:
+    """Bound the work of a request that names the same locks many times."""
+    counts: Counter[tuple[str, int]] = Counter()
+    for ack in acks:
+        if 1 < (count := ack.stop - ack.start) <= LOCKS_MAX:  # a longer range fails at once
+            counts[ack[:2]] += count
+    if max(counts.values(), default=0) > _ACKNOWLEDGED_MAX:
+        detail = f"a request may acknowledge {_ACKNOWLEDGED_MAX} records of each partition"
+        raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
 
 
 def _usable(found: SharePartition | QueueResult) -> SharePartition | QueueResult:

@@ -10,8 +10,7 @@ from streambus_broker.errors import RefusedError
 from streambus_broker.queues.partition import SharePartition
 from streambus_broker.queues.scanner import FetchBudget
 from streambus_broker.queues.state import lock_lost_error
-from streambus_broker.queues.state_store import SUCCESS
-from streambus_protocol import AcknowledgeType, AcquiredPartition, ErrorCode, QueueResult
+from streambus_protocol import AcquiredPartition, ErrorCode, QueueResult
 
 if TYPE_CHECKING:
     import asyncio
@@ -23,7 +22,6 @@ if TYPE_CHECKING:
 
     PendingResult = QueueResult | asyncio.Future[QueueResult]
 
-_UNSTORED = frozenset({AcknowledgeType.RENEW, AcknowledgeType.RETURN})
 _RESPONSE_BYTES_MAX = 4 * 1024 * 1024
 _LIMITS = {
     "locks": "its members hold locks_max records",
@@ -67,7 +65,7 @@ class Session:
         return [
             refused.get(ack[:2])
             or _attempt(SharePartition.acknowledge, ready, self, ack)
-            or (SUCCESS if ack.type in _UNSTORED else ready[ack[:2]].writer.flush())
+            or ready[ack[:2]].confirm(ack)
             for ack in acks
         ]
 

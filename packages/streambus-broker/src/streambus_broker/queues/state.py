@@ -127,6 +127,16 @@ class QueueState:
         return counts[AVAILABLE] + counts[NEW] + counts[SUSPECT]
 
     @property
+    def available_to_all(self) -> int:
+        """`available`, without the records that a member gets only one at a time."""
+        return self.table.counts[AVAILABLE] + self.table.counts[NEW]
+
+    @property
+    def has_finished_keys(self) -> bool:
+        """Whether keys stay blocked until the next change is stored."""
+        return bool(self._finished_keys)
+
+    @property
     def waiting(self) -> int:
         """The number of records that wait for their due time."""
         return self.table.counts[DELAYED] + self.table.counts[BACKOFF]
@@ -184,13 +194,14 @@ class QueueState:
     def unblock(self, keys: Iterable[int]) -> None:
         """Activate the next record of each key whose active record is durably finished."""
         for key in keys:
-            behind, found = self._blocked[key], None
-            while behind and found is None:  # expired records are no longer tracked
-                found = self.table.find(behind.pop(0))
-            if found is None:
-                del self._blocked[key]
+            behind = self._blocked[key] or array("q")
+            for count, offset in enumerate(behind, 1):
+                if found := self.table.find(offset):  # expired records are no longer tracked
+                    self.table.set_state(*found, AVAILABLE)
+                    del behind[:count]
+                    break
             else:
-                self.table.set_state(*found, AVAILABLE)
+                del self._blocked[key]
 
     # --- delivery ------------------------------------------------------------------------------
 
@@ -238,17 +249,31 @@ class QueueState:
         self.table.set_state(page, index, SUSPECT if is_suspect else AVAILABLE)
 
     def next_range(self, owner: object, count_max: int) -> AcquiredRange | None:
-        """Choose consecutive records for `acquire`; retried and due records precede new ones."""
+        """Choose consecutive records for `acquire`."""
         count_max = min(count_max, self.free_locks)
-        for state in (SUSPECT, AVAILABLE, NEW) if count_max else ():
-            if not self.table.counts[state] or (state == SUSPECT and self._has_suspect(owner)):
-                continue
-            page, index = self.table.first(state)
-            start, failures = page.base + page.slots[index], page.failures[index]
-            is_single = state == SUSPECT or failures >= ALONE_AFTER_FAILURES
-            count = 1 if is_single else page.run_length(index, count_max)
-            return AcquiredRange(start, start + count, failures + 1)
-        return None
+        if not count_max or (found := self._next_record(owner)) is None:
+            return None
+        page, index = found
+        start, failures = page.base + page.slots[index], page.failures[index]
+        is_single = page.states[index] == SUSPECT or failures >= ALONE_AFTER_FAILURES
+        count = 1 if is_single else page.run_length(index, count_max)
+        return AcquiredRange(start, start + count, failures + 1)
+
+    def _next_record(self, owner: object) -> tuple[Page, int] | None:
+        """Prefer retried and due records to new ones, or in an ordered queue the older of them.
+
+        There, each accepted record unblocks a later one, so busy keys would starve the others.
+        """
+        table, counts = self.table, self.table.counts
+        if counts[SUSPECT] and not self._has_suspect(owner):
+            return table.first(SUSPECT)
+        is_ordered = self.settings.order == "key"
+        if is_ordered and counts[AVAILABLE] and counts[NEW]:
+            old, new = table.first(AVAILABLE, continues=False), table.first(NEW)
+            return old if (old[0].base, old[1]) < (new[0].base, new[1]) else new
+        if counts[AVAILABLE]:
+            return table.first(AVAILABLE, continues=not is_ordered)
+        return table.first(NEW) if counts[NEW] else None
 
     def _has_suspect(self, owner: object) -> bool:
         lock = self._locks.get(self._held_suspects.get(owner, -1))
