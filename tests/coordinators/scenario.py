@@ -194,7 +194,9 @@ class GroupScenario:
         shape = replace(random_shape(random, self.duration_s), **self.pace.shape)
         if default_timing:
             shape = with_default_timing(shape)
-        self.shape = replace(shape, voters=brokers, joined=0, replication_factor=brokers, sync_s_max=0.01)
+        self.shape = replace(
+            shape, voters=brokers, joined=0, replication_factor=brokers, sync_s_max=0.01
+        )
         faults = self.shape.faults if troubles else type(self.shape.faults)()
         self.simulation.network.use(faults)
         self.hosts = Hosts(self.simulation, self.shape)

@@ -403,7 +403,15 @@ def _pages_of(group: Group) -> dict[tuple[int, str, int], bytes]:
 def state_of(shard: Shard) -> dict[str, object]:
     """Everything that a shard knows, to be compared."""
     groups: dict[str, object] = {
-        name: (group.value, group.members, group.claims, group.by_epoch, group.owned, group.queues, _pages_of(group))
+        name: (
+            group.value,
+            group.members,
+            group.claims,
+            group.by_epoch,
+            group.owned,
+            group.queues,
+            _pages_of(group),
+        )
         for name, group in shard.groups.items()
     }
     return groups | {"": (shard.transactions.by_id, sorted(shard.transactions.incomplete))}

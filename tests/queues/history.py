@@ -65,12 +65,13 @@ class QueueHistory:
         self.settings = settings
         self.deliveries = defaultdict(list)
         self.aborted = set()
+        self._uncommitted = []
         self.redriven_ms = math.inf
 
     def add(self, delivery):
         job = delivery.job
-        require(job.value not in self.aborted, "an aborted record was delivered", delivery)
-        require(job.attempt <= self.settings["attempts_max"], "too many attempts", delivery)
+        if job.value in self.aborted:
+            self._uncommitted.append(delivery)
         self.deliveries[delivery.partition, job.offset, job.value].append(delivery)
         return delivery
 
@@ -79,11 +80,15 @@ class QueueHistory:
 
     def check_deliveries(self, records, *, has_true_clocks):
         """Check locks, acknowledgements, times and order, given the committed log."""
+        require(not self._uncommitted, "uncommitted records were delivered", *self._uncommitted)
         by_key = defaultdict(list)
         for record in records:
             due_ms = int(record.header(DELIVER_AT_HEADER) or 0)
             for each in self.of(record):
                 require(each.received_ms >= due_ms, "delivered before its due time", due_ms, each)
+                require(
+                    each.job.attempt <= self.settings["attempts_max"], "too many attempts", each
+                )
             for one, other in permutations(self.of(record), 2):
                 require(not _overlap(one, other), "a record had two locks", one, other)
                 if other.follows(one):

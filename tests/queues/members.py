@@ -4,6 +4,8 @@ import asyncio
 import contextlib
 
 from streambus_broker.network.peers import PeerError, connect
+from streambus_client import AsyncQueueConsumer
+from streambus_client.errors import AcknowledgeError, ClientError, LockLostError, QueueLimitError
 from streambus_protocol import (
     Acknowledgement,
     ErrorCode,
@@ -16,10 +18,79 @@ from streambus_protocol import (
 from tests.cluster.hosts import PORT
 from tests.coordinators.scenario import GROUP, TOPIC, Worker, _report
 from tests.queues.history import Delivery, require
-from tests.queues.raw import ACCEPT, REJECT, RELEASE, RENEW, RETURN, jobs_of
+from tests.queues.raw import ACCEPT, REJECT, RELEASE, RENEW, RETURN, Job, jobs_of
 
 _WEIGHTS = {ACCEPT: 10, RELEASE: 4, REJECT: 2, RENEW: 3, RETURN: 1}
 _TIMEOUT_S = 2.0
+
+
+async def _work_a_while(scenario, random):
+    if not scenario.healed:
+        await asyncio.sleep(random.choices((0.01, 0.1, 1.5), (12, 3, 1))[0] * random.random())
+
+
+def make_worker(scenario, number):
+    return scenario.simulation.random.choice((RawWorker, ClientWorker))(scenario, number)
+
+
+class ClientWorker(Worker):
+    """Uses `AsyncQueueConsumer`, by polling or with handlers, and sometimes closes it."""
+
+    async def _work(self, random):
+        working = asyncio.create_task(self._consume(random))
+        working.add_done_callback(_report)
+        await working
+
+    async def _consume(self, random):
+        scenario = self._scenario
+        while True:
+            self._opened_ms = scenario.now_ms()  # the client may fetch ahead from now on
+            with contextlib.suppress(ClientError):
+                async with scenario.client(AsyncQueueConsumer, TOPIC, group=GROUP) as queue:
+                    await random.choice((self._poll, self._run))(queue, random)
+            await asyncio.sleep(0.1)
+
+    def _continues(self, random):
+        return self._scenario.healed or random.random() > 0.03
+
+    async def _poll(self, queue, random):
+        while self._continues(random):
+            with contextlib.suppress(QueueLimitError):
+                records = await queue.poll(random.choice((None, 1, 20)), timeout=0.5)
+                await self._finish(queue, records, random)
+
+    async def _run(self, queue, random):
+        async def handle(record):
+            await self._finish(queue, [record], random)
+
+        async with queue.running(handle, workers=random.choice((1, 4))):
+            while self._continues(random):
+                await asyncio.sleep(0.1)
+
+    async def _finish(self, queue, records, random):
+        scenario, held, failures = self._scenario, [], {}
+        for record in records:
+            with contextlib.suppress(LockLostError):
+                job = Job(record.offset, queue.attempt(record), record.key, record.value)
+                delivery = Delivery(
+                    self.process.name, record.partition, job, self._opened_ms, scenario.now_ms()
+                )
+                held.append((record, scenario.record(delivery)))
+        await _work_a_while(scenario, random)
+        sent_ms = scenario.now_ms()
+        for record, each in held:
+            each.ending = (
+                ACCEPT if scenario.healed else random.choice((ACCEPT, ACCEPT, RELEASE, REJECT))
+            )
+            {ACCEPT: queue.done, RELEASE: queue.release, REJECT: queue.reject}[each.ending](record)
+        try:
+            await queue.commit()
+        except AcknowledgeError as error:
+            failures = error.failures
+        for record, each in held:
+            if record[:3] not in failures:
+                each.confirm(each.ending, sent_ms, scenario.now_ms())
+                scenario.work["confirmed by commit"] += 1
 
 
 class RawWorker(Worker):
@@ -43,10 +114,15 @@ class RawWorker(Worker):
         scenario, logs = self._scenario, host.node.logs if host.node else {}
         led = tuple(QueuePartition(*at) for at, log in logs.items() if at[0] == TOPIC and log.leads)
         count, size_bytes = random.choice((1, 5, 50)), random.choice((1, 1 << 20, 1 << 20))
-        request, asked_ms = QueueFetchRequest(GROUP, "m", led, count, size_bytes, 500), scenario.now_ms()
+        request, asked_ms = (
+            QueueFetchRequest(GROUP, "m", led, count, size_bytes, 500),
+            scenario.now_ms(),
+        )
         found = led and (await link.request(request, QueueFetchResponse, _TIMEOUT_S)).partitions
         held = [
-            scenario.record(Delivery(self.process.name, each.partition, job, asked_ms, scenario.now_ms()))
+            scenario.record(
+                Delivery(self.process.name, each.partition, job, asked_ms, scenario.now_ms())
+            )
             for each in found
             for job in jobs_of(each)
         ]
@@ -58,8 +134,7 @@ class RawWorker(Worker):
     async def _handle(self, link, held, random):
         scenario = self._scenario
         while held:
-            if not scenario.healed:
-                await asyncio.sleep(random.choices((0.01, 0.1, 1.5), (12, 3, 1))[0] * random.random())
+            await _work_a_while(scenario, random)
             weights = {ACCEPT: 1} if scenario.healed else _WEIGHTS
             kinds = random.choices(list(weights), list(weights.values()), k=len(held))
             if random.random() < 0.3:

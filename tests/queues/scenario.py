@@ -17,7 +17,7 @@ from streambus_client.errors import ClientError
 from tests.coordinators.pace import SHORT
 from tests.coordinators.scenario import _LOOK_S, _TIMEOUTS, GROUP, TOPIC, GroupScenario
 from tests.queues.history import QueueHistory, require
-from tests.queues.members import RawWorker
+from tests.queues.members import make_worker
 from tests.transactions.transfers import DeliberateAbortError
 
 LETTERS = "dead"
@@ -47,7 +47,7 @@ _CONSTANTS = {
 class QueueScenario(GroupScenario):
     """One run, with the arguments of `GroupScenario`. Every fourth seed has a single broker."""
 
-    worker = RawWorker
+    worker = staticmethod(make_worker)
     topics = (TOPIC, LETTERS)
     short_pace = replace(
         SHORT, durations_s=(1.0, 2.0), spacing_s=0.3, lasts_s=(0.1, 0.5, 2.5), family=1,
@@ -103,7 +103,9 @@ class QueueScenario(GroupScenario):
     async def _create(self):
         await super()._create()
         await self._administer(
-            lambda admin: admin.create_queue(GROUP, TOPIC, delay_ms_max=86_400_000, settings=self.settings)
+            lambda admin: admin.create_queue(
+                GROUP, TOPIC, delay_ms_max=86_400_000, settings=self.settings
+            )
         )
         if self._lacks_letter_topic:
             await self._administer(lambda admin: admin.delete_topic(LETTERS), attempts=5)
@@ -191,7 +193,9 @@ class QueueScenario(GroupScenario):
 
     async def _move_leader(self):
         self.simulation.happened("move leader")
-        where = TopicPartition(self.random.choice(self.topics), self.random.randrange(self.pace.partitions))
+        where = TopicPartition(
+            self.random.choice(self.topics), self.random.randrange(self.pace.partitions)
+        )
 
         async def move(admin):
             await admin.reassign({where: self.random.sample(list(self.hosts.hosts), 3)})
@@ -230,7 +234,9 @@ class QueueScenario(GroupScenario):
         state, counts = partition.state, partition.state.table.counts
         require(counts[ACQUIRED] <= self.settings["locks_max"], "limit: too many locks", counts)
         if counts[FAILED] >= _FAILED_MAX:
-            cursor = stopped_at.setdefault((partition, state.progress.totals.dead_lettered), state.cursor)
+            cursor = stopped_at.setdefault(
+                (partition, state.progress.totals.dead_lettered), state.cursor
+            )
             require(state.cursor == cursor, "limit: the cursor moved on", counts)
             if not state.available and cursor < partition._scanner.end_offset:
                 require(partition.limit, "limit: not reported", counts)
