@@ -1,9 +1,12 @@
 """Permissions, audit entries and quotas of queues. The table of grants is in test_grants.py."""
 
+import asyncio
+
 import pytest
 
 from streambus_broker.controller import acls
 from streambus_broker.embedded import EmbeddedBroker
+from streambus_broker.security.principal import USER, Principal
 from streambus_client import Admin, Producer
 from streambus_protocol import (
     Acknowledgement,
@@ -26,6 +29,7 @@ from tests.broker.conftest import config_for
 from tests.broker.raw import RawClient
 from tests.broker.secured import Certificates
 from tests.broker.security.test_grants import Secured
+from tests.queues.raw import ask, simulated
 
 JOBS = (QueuePartition("jobs", 0),)
 FETCH = QueueFetchRequest("q", "m", JOBS, 2000, 1 << 20, 0)
@@ -178,3 +182,19 @@ def test_fetch_is_charged_for_its_time(site):
     site.admin.alter_client_quotas([ClientQuota({"user": "bob"}, {"request_percentage": "0.001"})])
     site.producer.submit_many("jobs", [b"job"] * 20_000).result()
     assert site.client.call(FETCH._replace(records_max=5)).throttle_ms > 0
+
+
+@simulated()
+async def test_another_broker_asks_the_coordinator_for_the_topics(world):
+    await world.create()
+    connections = world.cluster.machines[world.leader()].broker.node.server.connections
+    others, link = set(connections), await world.link(world.leader())
+    [connection] = set(connections) - others
+    connection.principal = Principal(domain="test", kind=USER, name="bob")  # there is no TLS here
+    request = change(world.group, dead_letter_topic="dead")
+    for grant, code in (("write dead", ErrorCode.NOT_ALLOWED), ("read jobs", 0)):
+        await world.admin.alter_grants("bob", add=[grant])
+        await asyncio.sleep(1)
+        assert (await ask(link, request)).error == code
+    world.cluster.kill(world.coordinator())
+    assert (await ask(link, request)).error == ErrorCode.TOO_BUSY
