@@ -25,11 +25,14 @@ from streambus_protocol import (
     WriteDeadLettersRequest,
     WriteQueueStateRequest,
 )
+from streambus_protocol.kafka import KafkaErrorCode
 from tests.broker.conftest import config_for
+from tests.broker.kafka import test_kafka_topic_settings as kafka
 from tests.broker.raw import RawClient
 from tests.broker.secured import Certificates
 from tests.broker.security.test_grants import Secured
 from tests.queues.raw import ask, simulated
+from tests.support.kafka_client import KafkaClient
 
 JOBS = (QueuePartition("jobs", 0),)
 FETCH = QueueFetchRequest("q", "m", JOBS, 2000, 1 << 20, 0)
@@ -41,7 +44,9 @@ WORKER = ("read group:q", "read jobs")
 @pytest.fixture
 def site(tmp_path):
     certificates = Certificates(tmp_path)
-    config = config_for(tmp_path / "data", security=certificates.broker(1))
+    config = config_for(
+        tmp_path / "data", security=certificates.broker(1), kafka_listen="127.0.0.1:0"
+    )
     with EmbeddedBroker(config) as broker:
         found = Secured(broker, certificates.user("admin"), certificates.user("bob"))
         with (
@@ -104,6 +109,16 @@ def test_manager_cannot_obtain_records_as_dead_letters(site):
         assert is_refused(site, change(dead_letter_copy=value))
     assert not is_refused(site, change(attempts_max="3"))
     assert not is_refused(site, change(dead_letter_topic=None, dead_letter_copy=None))
+
+
+def test_kafka_clients_need_the_same_access_for_dead_letters(site):
+    setting = ("errors.deadletterqueue.topic.name", kafka.SET, "dlq.jobs")
+    denied = KafkaErrorCode.GROUP_AUTHORIZATION_FAILED
+    both = ("read jobs", "write dlq.jobs")
+    with KafkaClient(site.kafka_address, site.bob.context()) as client:
+        for grants, code in ((both[:1], denied), (both[1:], denied), (both, 0)):
+            site.grant("manage group:q", *grants)
+            assert kafka.change(client, "q", setting, kind=kafka.GROUP).error_code == code
 
 
 def test_hidden_topics_look_like_missing_ones(site):

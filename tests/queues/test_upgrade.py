@@ -8,7 +8,7 @@ from streambus_broker.config.topics import QUEUES_LEVEL
 from streambus_broker.demo.cluster import ClusterProcesses, local_addresses
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_client import Admin, Producer, Retry
-from streambus_client.errors import InvalidDelayError, UnsupportedByBrokerError
+from streambus_client.errors import ClientError, InvalidDelayError, UnsupportedByBrokerError
 from streambus_protocol import AlterSettingsRequest, ErrorCode, QueueFetchRequest, QueuePartition
 from tests.broker.raw import RawClient
 from tests.cluster.controller.test_mixed_releases import prefix_of
@@ -80,7 +80,7 @@ def test_rolling_upgrade_of_a_link_target(cluster, earlier):
         for node in (1, 2, 3):
             with pytest.raises(InvalidDelayError):
                 producer.send("old", b"early", delay_ms=5)
-            with pytest.raises(UnsupportedByBrokerError):
+            with pytest.raises(ClientError, match=r"upgrade the broker|upgrade --finalize"):
                 admin.create_queue("mail", "old")
             cluster.upgrade(node)
             check_settings_are_refused(cluster.address.split(",")[node - 1])

@@ -32,6 +32,7 @@ from streambus_protocol import (
     QUEUE_KIND,
     AlterSettingsRequest,
     CreateQueueRequest,
+    DescribeQueueRequest,
     DescribeTopicsRequest,
 )
 
@@ -49,6 +50,11 @@ def create_queue(
 ) -> Operation[bool]:
     """Create or update a queue; return whether it is new."""
     name, dry_run = queue.name, validate_bool("validate_only", dry_run)
+    # This fails clearly if the cluster has no queues; older brokers would blame the settings.
+    probe, subject = DescribeQueueRequest(name, ()), f"queue {name!r}"
+    yield from request_controller(
+        session, probe, subject, lambda _: (0, None), deadline, repeatable=True
+    )
     try:
         group = yield from fetch_queue(session, name, deadline)
         is_new, read = False, {each.topic for each in group.partitions}

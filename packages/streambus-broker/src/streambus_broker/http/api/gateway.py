@@ -11,11 +11,11 @@ from functools import partial
 from time import thread_time
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from streambus_broker.controller.quotas import HANDLER
 from streambus_broker.errors import RefusedError
 from streambus_broker.http.local_connection import LocalConnection
 from streambus_broker.network.calls import run_in_thread
 from streambus_broker.network.peers import PeerError
-from streambus_broker.requests.meters import HANDLER
 from streambus_broker.requests.pipeline import WRITER_PAUSE_MS_MAX
 from streambus_protocol import ErrorCode, MetadataRequest, MetadataResponse, api_of
 
