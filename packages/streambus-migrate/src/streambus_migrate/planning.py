@@ -13,7 +13,7 @@ from streambus_migrate.config.properties import Entry, Section
 from streambus_migrate.config.topic_keys import TOPIC
 from streambus_migrate.errors import SourceError
 from streambus_migrate.plan import Plan, PlannedTopic
-from streambus_migrate.source.groups import list_groups
+from streambus_migrate.source.groups import list_groups, report_share_groups
 from streambus_migrate.source.inventory import (
     LATEST,
     fetch_partition_sizes,
@@ -96,6 +96,7 @@ async def make_plan(
                 converted,
             )
         )
+    await report_share_groups(source, warn)
     groups = tuple(sorted(await list_groups(source)))
     return Plan(brokers, config, source.cluster_id, target, tuple(topics), groups)
 

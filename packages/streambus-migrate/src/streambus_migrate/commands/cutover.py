@@ -255,6 +255,13 @@ def rollback(
             moved = await back.move_groups()
         if not (rows or stopped):
             print_message("no topic is cut over: Kafka has every record")
+        for group, topics in sorted(back.share_groups.items()):
+            if any(each.name in topics for each in plan.select_topics(only or [])):
+                stopped += 1
+                print_message(
+                    f"share group {group} is not moved back: check its start offsets in Kafka, then"
+                    " add it to `groups_staying`"
+                )
         show_tables({"partitions": rows, "groups": moved}, output_format)
         return EXIT_PARTIAL if stopped or any(row["outcome"] != MOVED_BACK for row in moved) else 0
 

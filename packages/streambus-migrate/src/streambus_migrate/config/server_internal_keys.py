@@ -21,7 +21,7 @@ from streambus_migrate.config.topic_keys import (
 from streambus_migrate.config.values import integer, minutes, seconds
 
 GROUPS = "group limits are fixed, and the coordinator's log is trimmed automatically"
-NO_SHARE_GROUPS = "this version has no share groups"
+SHARE_SETTINGS = "share groups have no broker settings; set the share.* settings of each group"
 TRANSACTIONS = "transactions are always available, and their coordinators need no tuning"
 NO_ZOOKEEPER = "there is no ZooKeeper"
 REPLICATION = "followers use long polling with fixed limits"
@@ -218,7 +218,7 @@ def _groups_and_transactions() -> Rows:
         offsets.commit.timeout.ms offsets.commit.required.acks""",
     )
     yield from not_supported(
-        NO_SHARE_GROUPS,
+        SHARE_SETTINGS,
         """group.share.max.size
         group.share.session.timeout.ms group.share.min.session.timeout.ms
         group.share.max.session.timeout.ms group.share.heartbeat.interval.ms

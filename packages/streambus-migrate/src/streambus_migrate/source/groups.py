@@ -7,6 +7,7 @@ import functools
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar
 
 from streambus_migrate.errors import SourceLostError, SourceRefusalError
+from streambus_protocol import SHARE_KIND
 from streambus_protocol.kafka import KafkaErrorCode
 from streambus_protocol.kafka.messages.find_coordinator import FindCoordinatorRequest
 from streambus_protocol.kafka.messages.list_groups import ListGroupsRequest
@@ -21,7 +22,7 @@ from streambus_protocol.kafka.messages.offset_fetch import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Mapping
+    from collections.abc import Awaitable, Callable, Container, Mapping
 
     from streambus_migrate.source.cluster import KafkaCluster
 
@@ -69,8 +70,10 @@ def _retry_on_disconnect(
 
 
 @_retry_on_disconnect
-async def list_groups(source: KafkaCluster) -> dict[str, str]:
-    """Return the consumer groups with their states.
+async def list_groups(
+    source: KafkaCluster, protocol_types: Container[str] = _CONSUMER_PROTOCOL_TYPES
+) -> dict[str, str]:
+    """Return groups with their states; by default the consumer groups.
 
     Raises:
         SourceError: A broker does not respond.
@@ -82,9 +85,18 @@ async def list_groups(source: KafkaCluster) -> dict[str, str]:
         if response.error_code:
             raise SourceRefusalError(connection.address, "list of groups", response.error_code)
         for group in response.groups:
-            if group.protocol_type in _CONSUMER_PROTOCOL_TYPES:
+            if group.protocol_type in protocol_types:
                 found[group.group_id] = group.group_state
     return found
+
+
+async def report_share_groups(source: KafkaCluster, warn: Callable[[str], None]) -> None:
+    """Warn about each share group; raises as `list_groups`."""
+    for group in sorted(await list_groups(source, {SHARE_KIND})):
+        warn(
+            f"share group {group} is not migrated: before its members start on the target, copy its"
+            " start offsets with `kafka-share-groups --reset-offsets`, or they skip its backlog"
+        )
 
 
 async def committed_offsets(source: KafkaCluster, group: str) -> dict[tuple[str, int], int]:

@@ -14,7 +14,7 @@ from streambus_migrate.checking.verifier import verify_topic
 from streambus_migrate.checkpoints import Checkpoint
 from streambus_migrate.copying.copier import Copier
 from streambus_migrate.errors import StoppedError
-from streambus_migrate.source.groups import committed_offsets, list_groups
+from streambus_migrate.source.groups import committed_offsets, list_groups, report_share_groups
 from streambus_migrate.source.inventory import LATEST, high_watermarks, list_offsets
 from streambus_migrate.switching.groups import ACTIVE, MOVED, move_group
 from streambus_migrate.target import MigrationState, fetch_migration_state
@@ -66,6 +66,7 @@ class Cutover:
         for group in sorted({*await list_groups(source), *self._plan.groups}):
             if group not in self._plan.groups_staying:
                 self._committed[group] = await committed_offsets(source, group)
+        await report_share_groups(source, self._notify)
         await asyncio.sleep(quiet_s)
 
     async def switch_topic(self, topic: PlannedTopic) -> None:

@@ -18,7 +18,7 @@ from streambus_migrate.source.groups import commit_offsets, committed_offsets
 from streambus_migrate.source.inventory import high_watermarks
 from streambus_migrate.switching.reverse_copy import ReverseCopy
 from streambus_migrate.target import MigrationState, fetch_migration_state, rollback_marker
-from streambus_protocol import ErrorCode
+from streambus_protocol import SHARE_KIND, ErrorCode
 
 if TYPE_CHECKING:
     from streambus_migrate.clusters import Clusters
@@ -57,9 +57,13 @@ class Rollback:
         plan: The plan of the migration.
         dry_run: Only count the records; change nothing.
         accept_loss: Continue even if the target has deleted records that Kafka lacks.
+
+    Attributes:
+        share_groups: The topics of each of the target's share groups, which are not moved back.
     """
 
     def __init__(self, clusters: Clusters, plan: Plan, *, dry_run: bool, accept_loss: bool) -> None:
+        self.share_groups: dict[str, set[str]] = {}
         self._clusters = clusters
         self._plan = plan
         self._dry_run = dry_run
@@ -74,7 +78,10 @@ class Rollback:
         for group in await admin.list_groups():
             if group.name not in self._plan.groups_staying:
                 for tp, offset in (await target_offsets(admin, group.name)).items():
-                    self._committed.setdefault(tp, {})[group.name] = offset
+                    if group.kind == SHARE_KIND:  # a commit would create a consumer group
+                        self.share_groups.setdefault(group.name, set()).add(tp[0])
+                    else:
+                        self._committed.setdefault(tp, {})[group.name] = offset
 
     async def roll_back_topic(self, topic: PlannedTopic) -> list[dict[str, Any]]:
         """Copy a topic's new records back to Kafka.
