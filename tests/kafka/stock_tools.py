@@ -7,6 +7,7 @@ _CLASSES = {
     "configs": "ConfigCommand",
     "console-consumer": "consumer.ConsoleConsumer",
     "console-producer": "ConsoleProducer",
+    "console-share-consumer": "consumer.ConsoleShareConsumer",
     "consumer-groups": "consumer.group.ConsumerGroupCommand",
     "consumer-perf-test": "ConsumerPerformance",
     "delete-records": "DeleteRecordsCommand",
@@ -20,11 +21,14 @@ _CLASSES = {
     "producer-perf-test": "ProducerPerformance",
     "reassign-partitions": "reassign.ReassignPartitionsCommand",
     "replica-verification": "ReplicaVerificationTool",
+    "share-consumer-perf-test": "ShareConsumerPerformance",
+    "share-groups": "consumer.group.ShareGroupCommand",
     "streams-application-reset": "StreamsResetter",
     "topics": "TopicCommand",
     "transactions": "TransactionsCommand",
     "verifiable-consumer": "VerifiableConsumer",
     "verifiable-producer": "VerifiableProducer",
+    "verifiable-share-consumer": "VerifiableShareConsumer",
 }
 TOOLS = {name: f"org.apache.kafka.tools.{main}" for name, main in _CLASSES.items()}
 """The class that ``kafka-NAME.sh`` runs, by NAME."""

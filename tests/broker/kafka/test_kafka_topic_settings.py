@@ -170,7 +170,7 @@ def test_broker_setting_is_the_default_of_topics(client, topic, name):
 
 def test_group_setting_reaches_members_and_the_native_admin(broker, client, topic):
     key = "consumer.heartbeat.interval.ms"
-    for refused in ((key, SET, "10"), ("share.isolation.level", SET, "read_committed")):
+    for refused in ((key, SET, "10"), ("streams.num.standby.replicas", SET, "1")):
         assert change(client, "g", refused, kind=GROUP).error_code == Code.INVALID_CONFIG
     assert change(client, "g", (key, SET, "7000"), kind=GROUP).error_code == 0
     assert described(client, "g", GROUP)[key] == "7000"

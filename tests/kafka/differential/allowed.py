@@ -74,8 +74,8 @@ ALLOWED = (
         lambda m: m.streambus == ABSENT and _holds_no_offset(m.kafka),
     ),
     Difference(
-        "KIP-848 members heartbeat every second by default, not every five seconds.",
-        r".*(\.heartbeat_interval_ms|\[consumer\.heartbeat\.interval\.ms\]\.value)",
+        "KIP-848 and share consumers heartbeat every second by default, not every five seconds.",
+        r".*(\.heartbeat_interval_ms|\[(consumer|share)\.heartbeat\.interval\.ms\]\.value)",
         lambda m: (str(m.kafka), str(m.streambus)) == ("5000", "1000"),
     ),
     Difference(
@@ -163,6 +163,19 @@ ALLOWED = (
         " them. Kafka allows them too, but does not report it.",
         r".*\.topic_authorized_operations",
         lambda m: m.streambus == m.kafka | m.streambus & _CREATE_AND_DELETE,
+    ),
+    Difference(
+        "ShareAcknowledge reports an unknown topic id for its partitions. Kafka fails the request.",
+        r"ShareAcknowledge\.error_code",
+        lambda m: (
+            (m.kafka, m.streambus) == ("UNKNOWN_SERVER_ERROR", "NONE")
+            and "no such topic" in str(m.call.request)
+        ),
+    ),
+    Difference(
+        "AlterShareGroupOffsets does not reveal the id of a topic that the caller may not read.",
+        r"AlterShareGroupOffsets\..*\.topic_id",
+        lambda m: m.call.user != ADMIN and m.streambus == bytes(16),
     ),
 )
 

@@ -14,8 +14,13 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
 ABSENT = "<absent>"
-_ERRORS = ("error_code", "partition_error_code")
-_WORDING = {"error_message", "batch_index_error_message", "documentation"}
+_ERRORS = ("error_code", "partition_error_code", "acknowledge_error_code")
+_WORDING = {
+    "error_message",
+    "batch_index_error_message",
+    "acknowledge_error_message",
+    "documentation",
+}
 _IDS = {"topic_id", "member_id", "leader", "producer_id"}
 _LOCAL = {
     "cluster_id", "port", "log_dir", "total_bytes", "usable_bytes", "partition_size",

@@ -5,7 +5,7 @@ from __future__ import annotations
 from random import Random
 from typing import TYPE_CHECKING
 
-from tests.kafka.differential import access, groups, members, settings, topics, transactions
+from tests.kafka.differential import access, groups, members, settings, shares, topics, transactions
 from tests.kafka.differential.session import Session
 from tests.kafka.differential.systems import ADMIN, USER
 
@@ -46,6 +46,10 @@ _TRANSACTIONS = (
     transactions.add_partitions, transactions.describe_transactions, transactions.list_transactions,
     transactions.describe_producers,
 )  # fmt: skip
+_SHARES = (
+    shares.visit, shares.invalid_heartbeat, shares.describe, shares.describe_offsets,
+    shares.alter_offsets, shares.delete_offsets,
+)  # fmt: skip
 
 SUBJECTS = {
     "topics": _TOPICS,
@@ -64,6 +68,14 @@ SUBJECTS = {
         *[transactions.commit_offsets, transactions.end, groups.fetch_offsets] * 3, *_OFFSETS,
         groups.delete_offsets, groups.delete_groups, members.classic_join, members.classic_leave,
     ),
+    "share": _SHARES,
+    "share_records": (shares.consume, settings.alter_share_group),
+    "share_names": (
+        *_OFFSETS, groups.delete_offsets, groups.list_groups, groups.describe_groups,
+        groups.describe_consumer_groups, transactions.commit_offsets,
+        *[shares.use_as_consumer_group] * 3,
+    ),
+    "share_permissions": (access.replace_permissions, shares.probe_session, *_SHARES),
     "permissions": (
         *[access.replace_permissions] * 3, *_TOPICS, *_GROUPS, *_QUOTAS, *_CREDENTIALS,
         *_TRANSACTIONS, transactions.commit_offsets, transactions.start_idempotent_producer,
@@ -82,7 +94,9 @@ def run(system: System, subject: str, seed: int) -> list[Call]:
         s.callback(access.clear_acls, s)
         topics.set_up(s)
         transactions.set_up(s)
-        user = USER if subject == "permissions" else ADMIN
+        if subject.startswith("share"):
+            shares.set_up(s)
+        user = USER if subject.endswith("permissions") else ADMIN
         if user == USER:
             access.replace_permissions(s)
         with s.acting_as(user):

@@ -19,6 +19,7 @@ _TOPIC_VALUES = {
     "compression.lz4.level": ("1", "18"),
     "compression.zstd.level": ("5", "23"),
     "delete.retention.ms": ("0", _LONG_MAX),
+    "errors.deadletterqueue.group.enable": ("true", "false"),
     "file.delete.delay.ms": ("1000",),
     "flush.messages": ("0", "1"),
     "flush.ms": ("1000",),
@@ -52,6 +53,18 @@ _GROUP_VALUES = {
     "consumer.session.timeout.ms": ("50000", "60000", "1"),
     "consumer.heartbeat.interval.ms": ("5000", "10000", "100000"),
     "no.such.setting": ("1",),
+}
+_SHARE_VALUES = {
+    "errors.deadletterqueue.copy.record.enable": ("true", "FALSE"),
+    "errors.deadletterqueue.topic.name": ("dlq.a", "", "__a"),
+    "share.auto.offset.reset": ("earliest", "by_duration:PT1H", "by_duration:1", "none", ""),
+    "share.delivery.count.limit": ("1", "2", "10", "11"),
+    "share.heartbeat.interval.ms": ("1000", "15000"),
+    "share.isolation.level": ("read_committed", "read_uncommitted", ""),
+    "share.partition.max.record.locks": ("99", "100", "4000", "4001"),
+    "share.record.lock.duration.ms": ("1000", "15000", "60001"),
+    "share.renew.acknowledge.enable": ("true", "false"),
+    "share.session.timeout.ms": ("1000", "60000"),
 }
 _THROTTLES = ("leader.replication.throttled.rate", "follower.replication.throttled.rate")
 
@@ -101,6 +114,15 @@ def alter_group(s: Session) -> None:
         (name, s.pick(SET, SET, DELETE), value) for name, value in _settings(s, _GROUP_VALUES)
     ]
     _alter(s, GROUP, s.prefix + "g", changes)
+
+
+def alter_share_group(s: Session) -> None:
+    changes = [
+        (name, s.pick(SET, SET, DELETE), value) for name, value in _settings(s, _SHARE_VALUES)
+    ]
+    _alter(s, GROUP, s.prefix + "i", changes)
+    renewals = ("share.renew.acknowledge.enable", SET, s.pick("true", "false"))
+    _alter(s, GROUP, s.prefix + "g", [renewals])
 
 
 def alter_throttle(s: Session) -> None:

@@ -33,6 +33,8 @@ auto.create.topics.enable=false
 controller.quorum.append.linger.ms=1
 group.consumer.assignment.interval.ms=0
 group.consumer.assignor.offload.enable=false
+group.share.assignment.interval.ms=0
+group.share.assignor.offload.enable=false
 log.initial.task.delay.ms=86400000
 """
 

@@ -283,7 +283,7 @@ class TxnOffsetCommit(OffsetCommit):
             return self._response(self._refused(codes, KafkaErrorCode.INVALID_PRODUCER_ID_MAPPING))
         self._is_group_authorized = True
         producer = (request.producer_id, request.producer_epoch)
-        coordinator = self.groups.get_group(request.group_id).coordinator
+        coordinator = self.groups.get_any_group(request.group_id).coordinator
         user = user_of(call.connection.principal)
         try:
             await coordinator.transactor.add_offsets_partition(request.group_id, *producer, user)
@@ -291,10 +291,11 @@ class TxnOffsetCommit(OffsetCommit):
             code = ErrorCode(error.code)
             return self._response(self._refused(codes, _CODES.get(code) or group_code(code)))
         # The member is checked after the wait: a successor may have read the offsets meanwhile.
-        group = self.groups.get_group(request.group_id)
+        group = self.groups.get_any_group(request.group_id)
         codes, kept = self._validate_offsets(call, group)
         if (
-            request.member_id
+            group.stored.is_queue
+            or request.member_id
             or request.group_instance_id
             or request.generation_id_or_member_epoch >= 0
         ):

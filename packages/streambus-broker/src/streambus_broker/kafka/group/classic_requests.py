@@ -333,15 +333,13 @@ class Heartbeat(DirectHandler):
 class LeaveGroup(DirectHandler):
     """Removes members from their group."""
 
-    wrong_kind_code = KafkaErrorCode.UNKNOWN_MEMBER_ID
-
     def serve(self, call: Any) -> Any:
         """Remove the members, and rebalance."""
         request = self.request
-        group = self.groups.get_group(request.group_id)
+        group = self.groups.get_any_group(request.group_id)
         is_batch = self.version >= _BATCH_LEAVE_VERSION
         members = request.members if is_batch else (leave_group.MemberIdentity(request.member_id),)
-        is_classic = not group.stored.members
+        is_classic = group.stored.is_queue or not group.stored.members
         codes = (self._leave_classic if is_classic else self._leave_assigned)(group, members)
         results = []
         for one, code in zip(members, codes, strict=True):
