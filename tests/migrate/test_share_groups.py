@@ -3,6 +3,7 @@
 import pytest
 
 from streambus_client import Admin, Producer, TopicPartition
+from streambus_migrate.commands.cutover import EXIT_PARTIAL
 from tests.migrate.cluster import MigrationRunner
 
 pytest.importorskip("crc32c", reason="the extra 'kafka' is not installed")
@@ -23,5 +24,5 @@ def test_plan_cutover_and_rollback_report_share_groups(tmp_path, source, target)
         assert "share group mail is not migrated" in move.run("cutover", "--quiet", "0")
         ours.create_queue("new", "t")
         ours.reset_group("new", {TopicPartition("t", 0): 1})
-        assert "share group new is not moved back" in move.run("rollback", code=)
+        assert "share group new is not moved back" in move.run("rollback", code=EXIT_PARTIAL)
         assert [each.name for each in theirs.list_groups()] == ["mail"]

@@ -234,8 +234,8 @@ def test_share_groups_need_their_cluster_level(level):
             not errors(client, "AlterConfigs", resources=enable),
         ]
 
-        for api in ("ShareGroupHeartbeat", "ShareFetch", "AlterShareGroupOffsets"):
-            enabled.append(Code.UNSUPPORTED_VERSION not in errors(client, api, group_id=""))
+        apis = ("ShareGroupHeartbeat", "ShareFetch", "AlterShareGroupOffsets")
+        enabled += (Code.UNSUPPORTED_VERSION not in errors(client, api) for api in apis)
         assert set(enabled) == {level == QUEUES_LEVEL}, enabled
         assert not errors(client, "AlterConfigs", resources=[(32, "g", [])])
 
