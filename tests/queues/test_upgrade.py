@@ -7,7 +7,7 @@ import pytest
 from streambus_broker.config.topics import QUEUES_LEVEL
 from streambus_broker.demo.cluster import ClusterProcesses, local_addresses
 from streambus_broker.embedded import EmbeddedBroker
-from streambus_client import Admin, Producer, Retry
+from streambus_client import Admin, Producer, QueueConsumer, Retry
 from streambus_client.errors import ClientError, InvalidDelayError, UnsupportedByBrokerError
 from streambus_protocol import AlterSettingsRequest, ErrorCode, QueueFetchRequest, QueuePartition
 from tests.broker.raw import RawClient
@@ -82,6 +82,11 @@ def test_rolling_upgrade_of_a_link_target(cluster, earlier):
                 producer.send("old", b"early", delay_ms=5)
             with pytest.raises(ClientError, match=r"upgrade the broker|upgrade --finalize"):
                 admin.create_queue("mail", "old")
+            with (
+                QueueConsumer(cluster.address, "old", group="mail") as queue,
+                pytest.raises(UnsupportedByBrokerError),
+            ):
+                queue.poll(timeout=60)
             cluster.upgrade(node)
             check_settings_are_refused(cluster.address.split(",")[node - 1])
             assert len(admin.list_groups()) == 1

@@ -13,12 +13,14 @@ from streambus_client import (
     Admin,
     AsyncConsumer,
     AsyncProducer,
+    AsyncQueueConsumer,
     Avro,
     Codec,
     Consumer,
     Json,
     Nullable,
     Producer,
+    QueueConsumer,
     Record,
     Topic,
 )
@@ -50,6 +52,7 @@ assert_type(table, Topic[str | None, Order | None])
 
 
 def handle(record: Record[str, Order]) -> None: ...
+def handle_batch(records: list[Record[str, Order]]) -> None: ...
 def handle_bytes(record: Record) -> None: ...
 
 
@@ -88,3 +91,15 @@ async def awaited(address: str, producer: AsyncProducer) -> None:
         assert_type(await consumer.poll(), list[Record[str, Order]])
         async for record in consumer:
             assert_type(record, Record[str, Order])
+
+
+async def queues(address: str) -> None:
+    with QueueConsumer(address, orders, group="g") as queue:
+        assert_type(queue.poll(), list[Record[str, Order]])
+        queue.run(handle, workers=16)
+        queue.run(handle_bytes)  # type: ignore[arg-type]
+        queue.run(handle_batch, batch_size=9)
+    QueueConsumer(address, "jobs", group="g").run(handle_bytes)
+    async with AsyncQueueConsumer(address, [orders], group="g") as jobs, jobs.running(handle):
+        async for record in jobs:
+            jobs.done(assert_type(record, Record[str, Order]))

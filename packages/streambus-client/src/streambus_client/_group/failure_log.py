@@ -11,8 +11,7 @@ from streambus_client._group.workers import Action
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from streambus_client._group.workers import Task, Verdict
-    from streambus_client._queue.tasks import QueueTask
+    from streambus_client._group.workers import Verdict
 
 _log = logging.getLogger("streambus_client")
 
@@ -31,7 +30,7 @@ def log_failed_run(group: str, error: BaseException | None) -> None:
         _log.error("the workers of group %r have failed", group, exc_info=error)
 
 
-def log_unfinished(task: Task | QueueTask) -> None:
+def log_unfinished(task: object) -> None:
     """Log a handler that the shutdown did not wait for."""
     _log.warning("the handler of %s did not finish before shutdown; it will be redelivered", task)
 

@@ -1,0 +1,105 @@
+"""The queue consumer's state machine, given responses that a broker rarely sends."""
+
+from random import Random
+
+import pytest
+
+from streambus_client._network.operations import Session
+from streambus_client._options import ClientOptions
+from streambus_client._queue.core import QueueCore, QueueOptions
+from streambus_client._queue.tasks import ACCEPT
+from streambus_client.errors import AcknowledgeError, ConnectionLostError
+from streambus_protocol import (
+    AcknowledgeType,
+    AcquiredPartition,
+    AcquiredRange,
+    QueueFetchResponse,
+    QueuePartition,
+    encode_batch,
+)
+
+BATCH = encode_batch([b"value"] * 10, base_timestamp_ms=0)
+
+
+class Member:
+    """A connected member with a waiting poll."""
+
+    def __init__(self):
+        options = ClientOptions.make(
+            "127.0.0.1:1", client_id="c", request_timeout_ms=30_000, random=Random(1)
+        )
+        self.core = core = QueueCore(
+            Session(options, lambda: 0), QueueOptions(("jobs",), "g", 600), "", lambda: None
+        )
+        core.membership.joined = True
+        core.fetcher.routes = {options.addresses[0]: [QueuePartition("jobs", 0)]}
+        core.polls.on_wait(self, 10, 0)
+        core.plan(0)
+        [self.leader] = core.fetcher.leaders.values()
+        self.leader.has_connected = True
+
+    def receive(self, *ranges, batch=BATCH, throttle_ms=0):
+        self.core.plan(0)
+        part = AcquiredPartition("jobs", 0, 0, None, batch, tuple(map(AcquiredRange._make, ranges)))
+        response = QueueFetchResponse(throttle_ms, 30_000, 5, (part,))
+        self.core.fetcher.on_response(self.leader.fetch, response, 0)
+
+    def poll(self):
+        task = self.core.poll(10, 0)
+        return task and [record.offset for record in task.records]
+
+    def acknowledgements(self):
+        return [ack for each in self.core.begin_commit(0) for ack in each.request.acknowledgements]
+
+
+def test_acknowledgements_are_merged_and_do_not_delay_the_next_fetch():
+    member = Member()
+    member.receive((1, 4, 1), (6, 9, 1))
+    for record in reversed(member.core.poll(10, 0).records):
+        member.core.ledger.acknowledge(record, ACCEPT, None)
+    assert [(ack.start, ack.stop) for ack in member.acknowledgements()] == [(1, 4), (6, 9)]
+    member.core.plan(0)
+    assert member.leader.fetch is not None
+
+
+def test_a_corrupt_batch_is_rejected():
+    member = Member()
+    member.receive((2, 5, 1), batch=BATCH[:-3] + b"xxx")
+    [ack] = member.acknowledgements()
+    assert (ack.start, ack.stop, ack.type, member.poll()) == (2, 5, AcknowledgeType.REJECT, None)
+    assert "checksum" in ack.reason
+
+
+def test_a_throttle_delays_fetches_but_not_renewals():
+    member = Member()
+    member.receive((0, 1, 1), throttle_ms=5000)
+    member.poll()
+    member.core.plan(4.9)
+    assert member.leader.fetch is None
+    assert [ack.type for ack in member.acknowledgements()] == [AcknowledgeType.RENEW]
+    member.core.plan(5)
+    assert member.leader.fetch is not None
+
+
+def test_a_record_that_has_failed_twice_is_polled_alone():
+    member = Member()
+    member.receive((0, 2, 1), (2, 4, 3), (4, 5, 2))
+    assert [member.poll() for _ in range(3)] == [[0, 1, 4], [2], [3]]
+
+
+@pytest.mark.parametrize("is_redelivered", [False, True])
+def test_lost_locks_drop_unstarted_records_and_fail_started_ones(is_redelivered):
+    member = Member()
+    core = member.core
+    member.receive((0, 5, 1))
+    task = core.poll(2, 0)
+    if is_redelivered:
+        member.receive((0, 1, 1))
+    else:
+        core.fetcher.on_disconnect(member.leader, ConnectionLostError("broker", "reset"), 0)
+    assert member.poll() == ([0] if is_redelivered else None)
+    core.ledger.finish(task, ACCEPT)
+    assert member.acknowledgements() == []
+    with pytest.raises(AcknowledgeError) as raised:
+        core.end_commit([])
+    assert list(raised.value.failures) == [("jobs", 0, 0), ("jobs", 0, 1)]
