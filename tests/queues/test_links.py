@@ -6,10 +6,11 @@ import pytest
 
 from streambus_broker.links.reconciler import _split
 from streambus_protocol import (
+    CreateQueueRequest,
     LinkQueue,
 )
 from tests.links.sites import LINK, TOPIC, two_sites
-from tests.queues.raw import REJECT, RELEASE
+from tests.queues.raw import REJECT, RELEASE, World
 from tests.queues.sites import QUEUE, create_queue, first_attempts, send_delayed, work
 
 
@@ -116,6 +117,22 @@ async def test_groups_of_the_other_kind_are_left_alone(east, west):
     await west.admin.delete_group(QUEUE)
     await asyncio.sleep(3)
     assert await settings_of(west) == await settings_of(east)
+
+
+@two_sites()
+async def test_share_group_skips_nothing_in_an_added_partition(east, west):
+    await east.admin.create_topic(TOPIC, partitions=1)
+    await east.write(b"before the group")
+    await east.commit("plain", 0)
+    await World(east, east.admin).ask(1, CreateQueueRequest(QUEUE, "share", (TOPIC,)))
+    await settings_of(east)
+    await link(east, west)
+    await west.admin.promote_link(LINK)
+    await west.admin.alter_topic(TOPIC, partitions=2)
+    await west.producer.send(TOPIC, b"job", partition=1)
+    await asyncio.sleep(3)
+    assert await settings_of(west) == await settings_of(east)
+    assert [each.offset for each in (await west.admin.describe_group(QUEUE)).partitions] == [1, 0]
 
 
 def test_large_queues_are_split_among_requests():

@@ -135,7 +135,7 @@ async def test_restored_topic_keeps_the_default_for_delays(old, new):
 
 @simulated()
 async def test_recreated_topic_inherits_no_state(world):
-    member = await world.create("share")
+    member = await world.create(auto_offset_reset="latest")
     await world.send(5)
     assert len(await member.drain(RELEASE, DAY_MS)) == 5
     await world.admin.delete_topic("jobs")

@@ -32,11 +32,11 @@ DEAD_LETTER_TOPIC = "dead_letter_topic"
 def source_queue(
     state: ClusterState, group: Group, topic_ids: Mapping[int, bytes]
 ) -> LinkQueue | None:
-    """Describe a queue's started partitions among ``topic_ids``, which is keyed by partition id."""
+    """Describe a queue's partitions among ``topic_ids``, which is keyed by partition id."""
     offsets = tuple(
         LinkOffset(group.name, topic, topic_ids[key], partition, start_offset, (), "", -1)
         for key, (topic, partition, _, start_offset, *_) in group.queues.items()
-        if key in topic_ids and start_offset >= 0
+        if key in topic_ids
     )
     if not offsets or group.value is None:
         return None
@@ -93,12 +93,12 @@ def sync_queue(
     """Build the entries that copy offsets, by partition id, to a queue without members."""
     moved = []
     for partition_id, new in offsets.items():
-        if (old := group.queues.get(partition_id)) is not None:
+        if (old := group.queues.get(partition_id)) is not None and old.cursor >= 0:
             totals = old.progress.totals
             was_used = totals.accepted or totals.dead_lettered or totals.given_up
             is_kept = was_used and new.offset < old.start_offset
             if is_kept or new.offset in (NO_OFFSET, old.start_offset):
                 continue
         moved.append((partition_id, new.topic, new.partition, max(0, new.offset)))
-    # Partitions that the source's queue has not started yet count as new, so none is skipped.
-    return share.create(group, kind, (), min(offsets), now_ms) + share.reset(group.name, moved)
+    new_from = max(offsets) + 1  # partitions that are added later start at their first record
+    return share.create(group, kind, (), new_from, now_ms) + share.reset(group.name, moved)

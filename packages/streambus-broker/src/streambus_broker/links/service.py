@@ -185,6 +185,7 @@ class LinkService:
                 return
             if are_settings_copied:
                 coordinator.store(sync_queue(group, queue.kind, offsets, node.local_time_ms()))
+                coordinator.sessions(name)  # so that it follows added and deleted partitions
                 await coordinator.committed()
             elif changes := setting_changes(node.state, group, queue):
                 await node.propose(AlterSettings(GROUP, name, changes))
