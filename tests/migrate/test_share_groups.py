@@ -3,7 +3,7 @@
 import pytest
 
 from streambus_client import Admin, Producer, TopicPartition
-from streambus_migrate.commands.cutover import EXIT_PARTIAL
+from streambus_migrate.commands.terminal import EXIT_PARTIAL
 from tests.migrate.cluster import MigrationRunner
 
 pytest.importorskip("crc32c", reason="the extra 'kafka' is not installed")

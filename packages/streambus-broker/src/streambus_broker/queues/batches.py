@@ -6,6 +6,7 @@ batch for each of them.
 
 from __future__ import annotations
 
+import contextlib
 from bisect import bisect_left, bisect_right
 from collections import OrderedDict
 from itertools import chain
@@ -23,6 +24,7 @@ if TYPE_CHECKING:
     from streambus_broker.log.partition import PartitionLog
     from streambus_broker.log.store import LogStore
     from streambus_protocol import AcquiredRange, BatchHeader
+    from streambus_protocol.kafka import RecordSlicer
 
 _CACHE_BYTES = 16 * 1024 * 1024
 _READ_BYTES_MAX = 64 * 1024
@@ -56,7 +58,7 @@ class Batch:
     having no key and no delay, and members receive it whole, so that it fails like any bad record.
     """
 
-    __slots__ = ("_columns", "_is_decoded", "_offsets", "data", "header", "reader")
+    __slots__ = ("_columns", "_is_decoded", "_offsets", "_slicer", "data", "header", "reader")
 
     def __init__(self, reader: BatchReader, header: BatchHeader, data: bytes) -> None:
         self.reader = reader
@@ -65,6 +67,7 @@ class Batch:
         self._columns: Columns | None = None
         self._offsets: Sequence[int] = ()
         self._is_decoded = False
+        self._slicer: RecordSlicer | None = None
 
     @property
     def columns(self) -> Columns | None:
@@ -127,18 +130,32 @@ class Batch:
         """Whether `cut` re-encodes the batch for this many records."""
         return 2 * count <= self.header.record_count and len(self.data) > _UNCUT_BYTES_MAX
 
-    def cut(self, ranges: Sequence[AcquiredRange]) -> bytes:
+    def prepare_cut(self, *, for_kafka: bool) -> Columns | RecordSlicer | None:
+        """Parse the batch for `cut`. Kafka's records need no decoding for a Kafka client."""
+        if not for_kafka or self.header.columns_length:
+            return self.columns
+        if self._slicer is None:
+            from streambus_protocol.kafka import RecordSlicer
+
+            with contextlib.suppress(BatchError):
+                self._slicer = RecordSlicer(self.data)
+                self.reader.cache.use(self, self._slicer.size_bytes)
+        return self._slicer
+
+    def cut(self, ranges: Sequence[AcquiredRange], *, for_kafka: bool = False) -> bytes:
         """Return a batch with the records of ascending ranges, and possibly others."""
         count = sum(each.stop - each.start for each in ranges)
-        if not self.is_cut_for(count) or (columns := self.columns) is None:
+        if not self.is_cut_for(count) or (parsed := self.prepare_cut(for_kafka=for_kafka)) is None:
             return self.data
         slices = [slice(self.index_of(each.start), self.index_of(each.stop)) for each in ranges]
+        if not isinstance(parsed, Columns):
+            return parsed.select(slices)
 
         def select(column: Any) -> Any:
             return column and list(chain.from_iterable(map(column.__getitem__, slices)))
 
-        deltas = columns.offset_deltas or range(self.header.record_count)
-        selected = Columns._make((self.header, *map(select, (*columns[1:5], deltas))))
+        deltas = parsed.offset_deltas or range(self.header.record_count)
+        selected = Columns._make((self.header, *map(select, (*parsed[1:5], deltas))))
         return thin_batch(selected, [True] * count)
 
 

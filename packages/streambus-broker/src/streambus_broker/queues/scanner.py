@@ -22,11 +22,12 @@ _GUARANTEED_SHARE = 100
 
 
 class FetchBudget:
-    """What one fetch may still acquire, over all its partitions."""
+    """What one fetch may still acquire, over all its partitions, and in which format."""
 
-    __slots__ = ("is_untouched", "records", "size_bytes")
+    __slots__ = ("for_kafka", "is_untouched", "records", "size_bytes")
 
-    def __init__(self, records: int, size_bytes: int) -> None:
+    def __init__(self, records: int, size_bytes: int, *, for_kafka: bool = False) -> None:
+        self.for_kafka = for_kafka
         self.records = records
         self.size_bytes = max(size_bytes, 1)
         self.is_untouched = True
@@ -126,7 +127,7 @@ class LogScanner:
                     break
                 header = batch.header
                 if batch.is_cut_for(end - start):
-                    _ = batch.columns  # decoding counts against the time slice
+                    batch.prepare_cut(for_kafka=budget.for_kafka)  # counts against the time slice
                 if header.base_offset not in chosen:
                     chosen[header.base_offset] = batch, []
                 chosen[header.base_offset][1].append(AcquiredRange(start, end, attempt))
@@ -137,13 +138,15 @@ class LogScanner:
                 state.acquire(owner, AcquiredRange(found.start, start, attempt), now_s)
             if node.steady_s() >= until_s:
                 break
-        return self._encode(chosen) if chosen else None
+        return self._encode(chosen, for_kafka=budget.for_kafka) if chosen else None
 
-    def _encode(self, chosen: dict[int, tuple[Batch, list[AcquiredRange]]]) -> AcquiredPartition:
+    def _encode(
+        self, chosen: dict[int, tuple[Batch, list[AcquiredRange]]], *, for_kafka: bool
+    ) -> AcquiredPartition:
         batches, merged = [], list[AcquiredRange]()
         for _, (batch, ranges) in sorted(chosen.items()):
             ranges.sort()
-            batches.append(batch.cut(ranges))
+            batches.append(batch.cut(ranges, for_kafka=for_kafka))
             for start, stop, attempt in ranges:
                 continues = merged and merged[-1][1:] == (start, attempt)
                 merged.append(

@@ -45,6 +45,7 @@ from streambus_protocol.kafka._record_batch import (
 )
 from streambus_protocol.kafka._records import RecordColumns, decode_records, encode_records
 from streambus_protocol.kafka._restoring import restore_record_batches
+from streambus_protocol.kafka._slicing import RecordSlicer
 from streambus_protocol.kafka._stored import (
     detach_record_batch,
     unwrap_record_batch,
@@ -64,6 +65,7 @@ __all__ = [
     "ProduceCodec",
     "RecordBatchHeader",
     "RecordColumns",
+    "RecordSlicer",
     "RequestHeader",
     "Response",
     "check_record_batch",

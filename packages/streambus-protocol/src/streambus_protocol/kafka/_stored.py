@@ -221,6 +221,11 @@ def _to_kafka_batch(columns: Columns) -> bytes:
         section = encode_records([b""] * count, [UNKNOWN_MARKER_KEY] * count)
     else:
         section = encode_records(*columns[1:])
+    return build_like(header, section)
+
+
+def build_like(header: BatchHeader, section: bytes) -> bytes:
+    """Build a Kafka batch from a stored batch's header and uncompressed records."""
     return build_record_batch(
         RecordBatchHeader(
             base_offset=header.base_offset,
