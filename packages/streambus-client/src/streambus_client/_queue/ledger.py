@@ -37,6 +37,7 @@ _RENEW_S_MAX = 3.0
 """Long locks are renewed this often too, which also detects a dead connection."""
 _ALONE_FROM_ATTEMPT = 3
 """From this attempt on the broker delivers a record alone, so that it cannot fail others."""
+_CHECK_S_MIN = 0.005
 _REQUEST_RANGES_MAX = 500
 _IN_FLIGHT_MAX = 16
 _REMEMBERED_MAX = 100_000
@@ -92,6 +93,14 @@ class Ledger:
         """How many records wait for the program."""
         return sum(len(each.unstarted) for each in self.ready)
 
+    @property
+    def _renew_s(self) -> float:
+        return min(self.lock_s / 4, _RENEW_S_MAX)
+
+    @property
+    def _check_pause_s(self) -> float:
+        return max(min(self._renew_s, self._timeout_s) / 8, _CHECK_S_MIN)
+
     def oldest_start(self) -> float:
         """When the program received its oldest unacknowledged record; infinite without one."""
         return min(map(_oldest_start, self._deliveries), default=math.inf)
@@ -118,7 +127,7 @@ class Ledger:
                 reason = f"cannot decode the batch of {where} at offset {unreadable[0]}: {problem}"
                 self._note(delivery, unreadable, rejected(reason))
                 self._count_failure(f"{reason}; rejecting {len(unreadable)} record(s)")
-        self.check_at = min(self.check_at, now + 0.01)
+        self.check_at = min(self.check_at, now + self._check_pause_s)
 
     def take(self, count_max: int, now: float, *, is_mixed: bool = False) -> QueueTask | None:
         """Start the next records. Unless ``is_mixed``, they have the same topic and attempt."""
@@ -237,19 +246,18 @@ class Ledger:
         """Apply the handler timeout, and renew the locks that are due."""
         reason = f"not finished within handler_timeout_ms ({self._timeout_s:g} s)"
         self.release_started(now - self._timeout_s, reason)
-        interval_s, must_flush = min(self.lock_s / 3, _RENEW_S_MAX), False
+        must_flush = False
         self._deliveries = {
             each: None for each in self._deliveries
             if each.started or each.unstarted or each.outcomes
         }  # fmt: skip
         for delivery in self._deliveries:
-            if now - delivery.renewed_at >= interval_s * 0.75:
+            if now - delivery.renewed_at >= self._renew_s:
                 delivery.renewed_at, must_flush = now, True
                 self._note(delivery, delivery.held(), RENEW)
         if must_flush:
             self.flush(now)
-        pause_s = max(min(interval_s, self._timeout_s) / 4, 0.005)
-        self.check_at = now + pause_s if self._deliveries else math.inf
+        self.check_at = now + self._check_pause_s if self._deliveries else math.inf
 
     # --- Requests ---------------------------------------------------------------------------------
 
