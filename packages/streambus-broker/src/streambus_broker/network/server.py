@@ -18,6 +18,7 @@ from streambus_broker.network.descriptors import descriptors_for_connections
 from streambus_broker.network.handshakes import HandshakeLimiter
 from streambus_broker.network.listener import bind
 from streambus_broker.security.principal import BROKER, principal_of
+from streambus_protocol import FRAME_BYTES_MAX
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -281,6 +282,8 @@ class DataServer:
 
     def frame_limit(self, connection: Connection) -> int:
         """The largest frame after the login; a restore must fit any batch of a Kafka client."""
+        if connection.is_peer:  # a change of a queue's state is atomic, and cannot be split
+            return max(FRAME_BYTES_MAX, self._config.request_bytes_max)
         if connection.serves_brokers and not self.may_import(connection.principal):
             return self._config.request_bytes_max
         return self._config.large_request_bytes_max
