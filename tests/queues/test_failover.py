@@ -4,8 +4,12 @@ import asyncio
 
 import pytest
 
+from streambus_broker.testing import Faults
+from streambus_client.errors import AcknowledgeError
 from streambus_protocol import Acknowledgement, QueueAcknowledgeRequest
 from tests.queues.raw import DAY_MS, RELEASE, RENEW, ask, offsets, simulate, simulated
+from tests.queues.test_consumer import member as member_of
+from tests.queues.test_consumer import until
 
 
 def node_of(world, node_id):
@@ -70,7 +74,27 @@ def test_delay_ends_on_time_with_one_wrong_clock_and_a_dead_controller(skew_ms):
 
 @simulated(request_bytes_max=64 * 1024)
 async def test_state_larger_than_a_client_request_is_stored(world):
-    await world.send(100_000, due_ms=lambda _: world.now_ms + DAY_MS)
+    world.cluster.simulation.network.use(Faults(split_probability=1.0))  # as TCP would
+    await world.send(20_000, due_ms=lambda _: world.now_ms + DAY_MS)
     await world.send(1)
     member = await world.create()
-    assert await member.drain() == [100_000]
+    assert await member.drain() == [20_000]
+
+
+@simulated()
+async def test_handlers_of_two_attempts_each_learn_that_their_commit_failed(world):
+    await world.send(1)
+    await world.create(retry_wait_ms=0)
+    attempts, outcomes = [], []
+
+    async def handle(record):
+        attempts.append(queue.attempt(record))
+        if len(attempts) < 3:
+            await until(lambda: len(attempts) == 3)  # the first two have timed out
+            queue.done(record)
+            outcomes.extend(await asyncio.gather(queue.commit(), return_exceptions=True))
+        await until(lambda: len(outcomes) == 2)
+
+    async with member_of(world, handler_timeout_ms=500) as queue, queue.running(handle, workers=3):
+        await until(lambda: len(outcomes) == 2, timeout_s=10)
+    assert list(map(type, outcomes)) == [AcknowledgeError] * 2

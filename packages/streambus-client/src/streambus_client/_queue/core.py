@@ -222,12 +222,13 @@ class QueueCore:
         Raises:
             AcknowledgeError: Acknowledgements have failed, or still have no response.
         """
-        failures = self.ledger.failures.copy()
+        task = self.current_task()
+        failures = self.ledger.failures.copy() if task is None else task.take_failures()
         for exchange in awaited:
             if exchange in exchange.leader.in_flight:
                 late = RequestTimedOutError(f"{exchange.leader.address} has not responded yet")
                 failures |= dict.fromkeys(positions_of(acknowledgements_of(exchange)), late)
-        if (task := self.current_task()) is not None:
+        if task is not None:
             own = (record[:3] for record in task.records)
             failures = {each: failures[each] for each in own if each in failures}
         for position in failures:
@@ -282,8 +283,6 @@ class QueueCore:
             self._wake()
             return None
         run.active[task] = now
-        for record in task.records if ledger.failures else ():
-            ledger.failures.pop(record[:3], None)  # a commit in this attempt must not report it
         if run.idle and ledger.ready:
             run.idle.popitem()[0].notify()
         return task

@@ -17,7 +17,6 @@ from streambus_client._network.metadata import STALE_METADATA_CODES
 from streambus_client._network.operations import OVERDUE_S, refresh_metadata
 from streambus_client._queue.demand import HOLD_S
 from streambus_client._queue.leader import Leader
-from streambus_client._queue.ledger import acknowledgements_of
 from streambus_client._types import TopicPartition
 from streambus_client.errors import (
     ClientError,
@@ -202,7 +201,7 @@ class QueueFetcher:
         if leader.fetch is exchange:
             leader.fetch, leader.has_backlog = None, False
         if isinstance(response, ClientError):
-            self._ledger.fail(acknowledgements_of(exchange), response)
+            self._ledger.fail(exchange, response)
             leader.fetch_at = now + self.on_problem(leader.address, response, now)
             self._is_stale = True
             return

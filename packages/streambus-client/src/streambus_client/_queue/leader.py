@@ -103,6 +103,9 @@ class Delivery:
         expires_at: The locks last at least until this time.
         started: When the program received each unacknowledged record, by offset; oldest first.
         outcomes: The offsets whose acknowledgements are not sent yet.
+        lost: Why the locks of started records have ended, by offset.
+        failures: The failed acknowledgements that a handler's commit has to report, by offset.
+            Handlers of several attempts at one record may run at the same time.
     """
 
     leader: Leader
@@ -114,6 +117,8 @@ class Delivery:
     expires_at: float
     started: dict[int, float] = field(default_factory=dict)
     outcomes: dict[Outcome, list[int]] = field(default_factory=dict)
+    lost: dict[int, ClientError] = field(default_factory=dict)
+    failures: dict[int, ClientError] = field(default_factory=dict)
 
     def held(self) -> list[int]:
         """The offsets that have no outcome yet."""

@@ -15,7 +15,7 @@ import math
 from collections import deque
 from itertools import islice, repeat, starmap
 from operator import itemgetter
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeVar
 
 from streambus_client._queue.leader import Delivery, read_acquired
 from streambus_client._queue.tasks import RENEW, RETURN, QueueTask, rejected, released
@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from streambus_protocol import Acknowledgement, AcquiredPartition, QueueAcknowledgeResponse
 
 Position = tuple[str, int, int]
+_ValueT = TypeVar("_ValueT")
 
 _RENEW_S_MAX = 3.0
 """Long locks are renewed this often too, which also detects a dead connection."""
@@ -85,7 +86,7 @@ class Ledger:
         self._wake = wake
         self._deliveries: dict[Delivery, None] = {}
         self._owners: dict[tuple[str, int], dict[int, Delivery]] = {}  # by partition and offset
-        self._lost: dict[Position, ClientError] = {}  # started records whose locks have ended
+        self._lost: dict[Position, Delivery] = {}  # started records whose locks have ended
         self._unlogged: dict[Position, ClientError] = {}
 
     @property
@@ -182,13 +183,12 @@ class Ledger:
         Raises:
             LockLostError: The program has not received the record, or has acknowledged it.
         """
-        if caller and record[:3] in self._lost and caller.has_lost(record):
-            self._fail_lost(record)  # a late handler must not decide the record's next attempt
-            return
+        if caller and self._fail_lost(record, caller.delivery_of(record)):
+            return  # a late handler must not decide the record's next attempt
         try:
             delivery = self.delivery_of(record)
         except ClientError:
-            if not self._fail_lost(record):
+            if not self._fail_lost(record, self._lost.get(record[:3])):
                 raise
         else:
             self._settle(delivery, record[2], outcome)
@@ -198,8 +198,8 @@ class Ledger:
         for index, record in enumerate(task.records):
             if record[2] in (delivery := task.deliveries[index]).started:
                 self._settle(delivery, record[2], outcome)
-            elif self._lost and outcome is not RETURN:
-                self._fail_lost(record)
+            elif outcome is not RETURN:
+                self._fail_lost(record, delivery)
 
     def _settle(self, delivery: Delivery, offset: int, outcome: Outcome) -> None:
         del delivery.started[offset], self._owners[delivery.where][offset]
@@ -297,7 +297,7 @@ class Ledger:
             elif ack.type == RENEW[0]:
                 delivery.expires_at = exchange.sent_at + self.lock_s
             elif code:
-                self.fail((ack,), error_for(code, detail=detail or ""))
+                self._fail(delivery, (ack,), error_for(code, detail=detail or ""))
             if code == ErrorCode.INVALID_DELAY:  # the records are still locked
                 self._note(delivery, range(ack.start, ack.stop), released(ack.reason))
 
@@ -306,13 +306,14 @@ class Ledger:
     def on_disconnect(self, leader: Leader, error: ClientError) -> None:
         """End the locks and the acknowledgements of a connection."""
         for exchange in leader.in_flight:
-            self.fail(acknowledgements_of(exchange), error)
+            self.fail(exchange, error)
         for delivery in self._deliveries | self.unsent:
             if delivery.leader is leader:
                 self._lose(delivery, str(error))
 
     def _lose(self, delivery: Delivery, reason: str) -> None:
-        self.fail(delivery.acknowledgements(), self._mark_lost(delivery, delivery.started, reason))
+        error = self._mark_lost(delivery, delivery.started, reason)
+        self._fail(delivery, delivery.acknowledgements(), error)
         owners = self._owners[delivery.where]
         for offset in [offset for offset, owner in owners.items() if owner is delivery]:
             del owners[offset]
@@ -323,19 +324,30 @@ class Ledger:
 
     def _mark_lost(self, delivery: Delivery, offsets: Iterable[int], reason: str) -> ClientError:
         error = error_for(ErrorCode.LOCK_LOST, detail=f"the lock has ended: {reason}")
-        _remember(self._lost, {(*delivery.where, offset): error for offset in offsets})
+        delivery.lost |= (lost := dict.fromkeys(offsets, error))
+        _remember(self._lost, {(*delivery.where, offset): delivery for offset in lost})
         return error
 
-    def _fail_lost(self, record: Record) -> bool:
-        if (error := self._lost.pop(record[:3], None)) is not None:
-            self._add_failures({record[:3]: error})
-        return error is not None
+    def _fail_lost(self, record: Record, delivery: Delivery | None) -> bool:
+        if delivery is None or record[2] not in delivery.lost:
+            return False
+        if self._lost.get(record[:3]) is delivery:
+            del self._lost[record[:3]]
+        self._add_failures(delivery, {record[:3]: delivery.lost.pop(record[2])})
+        return True
 
-    def fail(self, acks: Iterable[Acknowledgement], error: ClientError) -> None:
-        """Note acknowledgements that will not be confirmed."""
-        self._add_failures(dict.fromkeys(positions_of(acks), error))
+    def fail(self, exchange: Exchange, error: ClientError) -> None:
+        """Note that the acknowledgements of a request will not be confirmed."""
+        for ack, delivery in zip(acknowledgements_of(exchange), exchange.deliveries, strict=True):
+            self._fail(delivery, (ack,), error)
 
-    def _add_failures(self, failures: dict[Position, ClientError]) -> None:
+    def _fail(
+        self, delivery: Delivery, acks: Iterable[Acknowledgement], error: ClientError
+    ) -> None:
+        self._add_failures(delivery, dict.fromkeys(positions_of(acks), error))
+
+    def _add_failures(self, delivery: Delivery, failures: dict[Position, ClientError]) -> None:
+        delivery.failures |= {position[2]: error for position, error in failures.items()}
         _remember(self.failures, failures)
         self._unlogged |= failures
         self.unconfirmed += len(failures)
@@ -374,7 +386,7 @@ def _oldest_start(delivery: Delivery) -> float:
     return next(iter(delivery.started.values()), math.inf)
 
 
-def _remember(known: dict[Position, ClientError], added: dict[Position, ClientError]) -> None:
+def _remember(known: dict[Position, _ValueT], added: dict[Position, _ValueT]) -> None:
     """Keep only the latest entries, because a program may never ask for them."""
     known.update(added)
     for position in list(islice(known, max(0, len(known) - _REMEMBERED_MAX))):

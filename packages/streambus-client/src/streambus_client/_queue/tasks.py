@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 from streambus_client._arguments import INT_32_MAX, INT_64_MAX
 from streambus_client._group.health import describe_error
 from streambus_client._group.retries import Retry, RetryAfter, retry_delay_s
-from streambus_client.errors import DecodeError, InvalidArgumentError
+from streambus_client.errors import ClientError, DecodeError, InvalidArgumentError
 from streambus_protocol import AcknowledgeType
 
 if TYPE_CHECKING:
@@ -59,18 +59,27 @@ class QueueTask:
         deliveries: The delivery of each record.
     """
 
-    __slots__ = ("deliveries", "records")
+    __slots__ = ("_by_position", "deliveries", "records")
 
     def __init__(self, records: list[Record], deliveries: list[Delivery]) -> None:
         self.records = records
         self.deliveries = deliveries
+        self._by_position: dict[tuple[str, int, int], Delivery] | None = None
 
-    def has_lost(self, record: Record) -> bool:
-        """Whether a record belongs to this task, which no longer holds it."""
-        return any(
-            own.offset not in delivery.started and own[:3] == record[:3]
-            for own, delivery in zip(self.records, self.deliveries, strict=True)
-        )
+    def delivery_of(self, record: Record) -> Delivery | None:
+        """The delivery of a record, if it belongs to this task."""
+        if self._by_position is None:
+            pairs = zip(self.records, self.deliveries, strict=True)
+            self._by_position = {own[:3]: delivery for own, delivery in pairs}
+        return self._by_position.get(record[:3])
+
+    def take_failures(self) -> dict[tuple[str, int, int], ClientError]:
+        """Return this task's failed acknowledgements, once."""
+        return {
+            record[:3]: delivery.failures.pop(record.offset)
+            for record, delivery in zip(self.records, self.deliveries, strict=True)
+            if record.offset in delivery.failures
+        }
 
     def halves(self) -> list[QueueTask]:
         """Bisect the records that have no outcome yet."""
