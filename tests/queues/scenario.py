@@ -15,7 +15,7 @@ from streambus_broker.queues.pages import ACQUIRED, FAILED
 from streambus_client import AsyncAdmin, AsyncConsumer, AsyncProducer, TopicPartition
 from streambus_client.errors import ClientError
 from tests.coordinators.pace import SHORT
-from tests.coordinators.scenario import _LOOK_S, _TIMEOUTS, GROUP, TOPIC, GroupScenario
+from tests.coordinators.scenario import _LOOK_S, _TIMEOUTS, GROUP, TOPIC, GroupScenario, _report
 from tests.queues.history import QueueHistory, require
 from tests.queues.members import make_worker
 from tests.transactions.transfers import DeliberateAbortError
@@ -111,6 +111,7 @@ class QueueScenario(GroupScenario):
             await self._administer(lambda admin: admin.delete_topic(LETTERS), attempts=5)
 
     async def _produce(self):
+        asyncio.current_task().add_done_callback(_report)
         await asyncio.gather(self._repeat(self._send, 10), self._repeat(self._send_transaction, 3))
 
     async def _repeat(self, send, per_s):
@@ -146,6 +147,7 @@ class QueueScenario(GroupScenario):
             async with producer.transaction() as transaction:
                 for each in records:
                     await transaction.send(TOPIC, **each)
+                await producer.flush()
                 await asyncio.sleep(0.1 * self.random.random())
                 if self.random.random() < 0.3:
                     raise DeliberateAbortError
