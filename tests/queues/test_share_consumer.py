@@ -9,10 +9,10 @@ import pytest
 from confluent_kafka import AcknowledgeType, ShareConsumer
 
 from streambus_broker.embedded import EmbeddedBroker
-from streambus_client import Producer
+from streambus_client import Producer, QueueConsumer
 from streambus_protocol import BatchFlags
 from tests.kafka.conftest import Site
-from tests.queues.share_client import configure, lag
+from tests.queues.share_client import ask, configure, lag
 from tests.support.kafka_client import KafkaClient
 from tests.support.waiting import wait_until
 
@@ -165,3 +165,17 @@ def test_no_confirmed_record_returns_while_brokers_are_killed(tmp_path):
 
         site.kill_each_broker(progress)
     assert len(confirmed) > len(seen) / 2
+
+
+def test_native_and_kafka_members_share_a_group(broker, client):
+    produce(broker, VALUES)
+    with (
+        QueueConsumer(broker.address, "t", group="g") as native,
+        member(broker.kafka_address) as consumer,
+    ):
+        held = []
+        wait_until(lambda: held.extend(native.poll(timeout=1)) or held)
+        taken = {each.offset() for each in take(1, consumer)}
+        assert taken.isdisjoint(each.offset for each in held)
+        [group] = ask(client, "ShareGroupDescribe", group_ids=["g"]).groups
+        assert [each.assignment[0][0][1:] for each in group.members] == [("t", (0,))] * 2
