@@ -177,6 +177,14 @@ ALLOWED = (
         r"AlterShareGroupOffsets\..*\.topic_id",
         lambda m: m.call.user != ADMIN and m.streambus == bytes(16),
     ),
+    Difference(
+        "TxnOffsetCommit for a share group gets `GROUP_ID_NOT_FOUND` even without AddOffsetsToTxn.",
+        r"TxnOffsetCommit\.topics\[share_.*\.error_code",
+        lambda m: (
+            m.streambus == "GROUP_ID_NOT_FOUND"
+            and m.kafka in ("TRANSACTION_ABORTABLE", "INVALID_TXN_STATE")
+        ),
+    ),
 )
 
 
