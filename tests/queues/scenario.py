@@ -74,7 +74,7 @@ class QueueScenario(GroupScenario):
         self._lacks_letter_topic = random.random() < 0.2  # until the faults end
         self._has_true_clocks = True
         self._skewed_host = self._pick_broker()
-        self._values = (b"%d" % number for number in itertools.count())
+        self._values = (b"%-60d" % number for number in itertools.count())
         self._operator = self.simulation.process("operator", "10.0.0.101")
         self.simulation.trace(str(self.settings))
 
@@ -112,12 +112,14 @@ class QueueScenario(GroupScenario):
 
     async def _produce(self):
         asyncio.current_task().add_done_callback(_report)
-        await asyncio.gather(self._repeat(self._send, 10), self._repeat(self._send_transaction, 3))
+        # An open transaction sends only its full batches.
+        transactions = self._repeat(self._send_transaction, 3, batch_bytes_max=200)
+        await asyncio.gather(self._repeat(self._send, 10), transactions)
 
-    async def _repeat(self, send, per_s):
+    async def _repeat(self, send, per_s, **options):
         while not self.healed:
             with contextlib.suppress(ClientError):
-                async with self.client(AsyncProducer, now_ms=self.now_ms) as producer:
+                async with self.client(AsyncProducer, now_ms=self.now_ms, **options) as producer:
                     while not self.healed:
                         await asyncio.sleep(self.random.expovariate(per_s))
                         await send(producer)
@@ -147,7 +149,6 @@ class QueueScenario(GroupScenario):
             async with producer.transaction() as transaction:
                 for each in records:
                     await transaction.send(TOPIC, **each)
-                await producer.flush()
                 await asyncio.sleep(0.1 * self.random.random())
                 if self.random.random() < 0.3:
                     raise DeliberateAbortError
