@@ -1,0 +1,136 @@
+"""Throughput, latency, the spreading of slow jobs, and the cost of order by key."""
+
+from __future__ import annotations
+
+import statistics
+import sys
+import time
+from contextlib import ExitStack
+from dataclasses import replace
+from functools import partial
+from typing import TYPE_CHECKING
+
+from bench.queues.clients import POLL_RECORDS
+from bench.queues.members import VALUE, Members
+from bench.report import Row, compare, interleave, ratio_at_least, ratio_at_most
+
+if TYPE_CHECKING:
+    from bench.queues.servers import Servers
+
+KAFKA, JETSTREAM, CONFLUENT = "Kafka", "JetStream", "confluent-kafka"
+NATIVE, BATCHES = "native, handler per record", "native, batch handler"
+_MEMBERS = 4
+_RECORDS = 300_000
+_JVM_WARM_UP_S = 20
+
+
+def drain_rate(members: Members, count: int, batch_records: int, ordered_keys: int = 0) -> float:
+    """Write a backlog; return the records per second at which the members handle it."""
+    for first in range(0, count, batch_records):
+        members.send([VALUE.pack(n, 0) for n in range(first, first + batch_records)])
+    began_s = time.time()
+    handled_s = members.run(count).handled_s
+    if ordered_keys and any(map(float.__gt__, handled_s, handled_s[ordered_keys:])):
+        raise RuntimeError("a job has overtaken an earlier job of its key")
+    return count / (max(handled_s) - began_s)
+
+
+def throughput(servers: Servers, repeats: int) -> list[Row]:
+    """Drain producer batches that are smaller than a poll, and larger ones."""
+    clients = {
+        KAFKA: servers.kafka, CONFLUENT: servers.confluent, NATIVE: servers.native,
+        BATCHES: replace(servers.native, batch_size=POLL_RECORDS),
+    }  # fmt: skip
+    rows = []
+    with ExitStack() as stack:
+        queues = {name: Members(stack, client, _MEMBERS) for name, client in clients.items()}
+        warm_s = time.monotonic() + _JVM_WARM_UP_S
+        while time.monotonic() < warm_s:
+            drain_rate(queues[KAFKA], _RECORDS, 500)
+        others = {}
+        if servers.jetstream is None:
+            print("JetStream is skipped: nats-server is not installed", file=sys.stderr)
+        else:
+            members = Members(stack, servers.jetstream, _MEMBERS)
+            others[JETSTREAM] = partial(drain_rate, members, _RECORDS // 6, 5_000)
+        for size in (100, 5_000):
+            turns = {name: partial(drain_rate, one, _RECORDS, size) for name, one in queues.items()}
+            rates = interleave(turns | others, repeats=repeats)
+            for ours in (CONFLUENT, BATCHES, NATIVE):
+                goals = {KAFKA: 1} if ours == CONFLUENT else {KAFKA: 1.5, JETSTREAM: 3}
+                what = f"throughput, written in batches of {size:,}, {ours}"
+                row = partial(compare, what, rates, "records/s", ours=ours)
+                rows += [
+                    row(baseline=peer, target=ratio_at_least(goal))
+                    for peer, goal in goals.items()
+                    if peer in rates
+                ]
+    return rows
+
+
+def median_latency_ms(members: Members, count: int = 150, pause_s: float = 0.01) -> float:
+    """Send single jobs to a waiting member."""
+
+    def feed() -> None:
+        for number in range(count):
+            time.sleep(pause_s)
+            members.send([VALUE.pack(number, time.time())])
+
+    return statistics.median(members.run(count, feed).lateness_s) * 1000
+
+
+def latency(servers: Servers, repeats: int) -> list[Row]:
+    """Measure the time from the call that sends a job to its handler."""
+    clients = {KAFKA: servers.kafka, "native": servers.native, CONFLUENT: servers.confluent}
+    with ExitStack() as stack:
+        queues = {name: Members(stack, client, 1) for name, client in clients.items()}
+        median_latency_ms(queues[KAFKA], 10_000, 0.0005)  # warms the JVM
+        turns = {name: partial(median_latency_ms, each) for name, each in queues.items()}
+        times = interleave(turns, repeats=repeats)
+    row = partial(compare, samples=times, unit="ms", baseline=KAFKA)
+    return [
+        row("send to handler, median, native", ours="native", target=ratio_at_most(0.5)),
+        row(f"send to handler, median, {CONFLUENT}", ours=CONFLUENT),
+    ]
+
+
+def _slow_jobs_s(members: Members) -> float:
+    def feed() -> None:
+        time.sleep(0.5)  # until every member waits in a fetch
+        sent_s = time.time()
+        members.send([VALUE.pack(number, sent_s) for number in range(1_000)])
+
+    return max(members.run(1_000, feed, job_s=0.05).lateness_s)
+
+
+def spreading(servers: Servers, _repeats: int) -> list[Row]:
+    """Time one batch of slow jobs. Sleeping dominates the result, so one run is enough."""
+    clients = {
+        KAFKA: replace(servers.kafka, poll_records=1),
+        "native": servers.native,
+        CONFLUENT: replace(servers.confluent, poll_records=1),
+    }
+    times = {}
+    for name, client in clients.items():
+        with ExitStack() as stack:
+            times[name] = _slow_jobs_s(Members(stack, client, 16))
+    what, theirs = "1,000 jobs of 50 ms in one batch, 16 members", times.pop(KAFKA)
+    return [
+        Row(f"{what}, {name}", took_s, "s", KAFKA, theirs, ratio_at_most(0.25))
+        for name, took_s in times.items()
+    ]
+
+
+def order(servers: Servers, repeats: int) -> list[Row]:
+    """Drain the same keyed records with and without order by key."""
+    keys, count = 1_000, 200_000
+    client = replace(servers.native, key_count=keys)
+    with ExitStack() as stack:
+        ordered = Members(stack, replace(client, order="key"), _MEMBERS)
+        turns = {
+            "ordered": partial(drain_rate, ordered, count, keys, ordered_keys=keys),
+            "unordered": partial(drain_rate, Members(stack, client, _MEMBERS), count, keys),
+        }
+        rates = interleave(turns, repeats=repeats)
+    what, goal = "throughput with order by key, 1,000 keys", ratio_at_least(0.5)
+    return [compare(what, rates, "records/s", ours="ordered", baseline="unordered", target=goal)]
