@@ -337,6 +337,7 @@ from streambus_protocol._records.header import (
 )
 from streambus_protocol._records.rows import decode_rows
 from streambus_protocol._records.single_record import LoneRecord, read_lone_record
+from streambus_protocol._slicing import BatchSlicer
 from streambus_protocol._tuples import NamedTuple
 from streambus_protocol._version import __version__
 from streambus_protocol._wire.frame import (
@@ -436,6 +437,7 @@ __all__ = [
     "BackupTopic",
     "BatchFlags",
     "BatchHeader",
+    "BatchSlicer",
     "BrokerCondition",
     "BrokerHeartbeatRequest",
     "BrokerHeartbeatResponse",

@@ -123,7 +123,7 @@ def set_append_time(data: bytes, timestamp_ms: int) -> bytes:
     header = BatchHeader._make(HEADER.unpack_from(data))
     flags = header.flags | LOG_APPEND_TIME
     changed = header._replace(flags=flags, max_timestamp_ms=timestamp_ms)
-    return _with_header(changed, data[BATCH_HEADER_BYTES:])
+    return with_header(changed, data[BATCH_HEADER_BYTES:])
 
 
 def set_settled(data: bytes) -> bytes:
@@ -133,7 +133,7 @@ def set_settled(data: bytes) -> bytes:
     """
     header = BatchHeader._make(HEADER.unpack_from(data))
     changed = header._replace(flags=header.flags & ~TRANSACTIONAL)
-    return _with_header(changed, data[BATCH_HEADER_BYTES:])
+    return with_header(changed, data[BATCH_HEADER_BYTES:])
 
 
 def set_producer(data: bytes, producer_id: int, producer_epoch: int, base_sequence: int) -> bytes:
@@ -145,7 +145,7 @@ def set_producer(data: bytes, producer_id: int, producer_epoch: int, base_sequen
     changed = header._replace(
         producer_id=producer_id, producer_epoch=producer_epoch, base_sequence=base_sequence
     )
-    return _with_header(changed, data[BATCH_HEADER_BYTES:])
+    return with_header(changed, data[BATCH_HEADER_BYTES:])
 
 
 def detach_batch(data: bytes | memoryview, *, was_transactional: bool = False) -> bytes:
@@ -163,10 +163,10 @@ def detach_batch(data: bytes | memoryview, *, was_transactional: bool = False) -
     # producer id, base sequence, producer epoch
     fields[12:15] = NO_PRODUCER_ID, fields[1], 0 if was_transactional else -1
     changed: BatchHeader = _new_tuple(BatchHeader, fields)
-    return _with_header(changed, data[BATCH_HEADER_BYTES:])
+    return with_header(changed, data[BATCH_HEADER_BYTES:])
 
 
-def _with_header(header: BatchHeader, payload: bytes | memoryview) -> bytes:
+def with_header(header: BatchHeader, payload: bytes | memoryview) -> bytes:
     """Put a changed header before its payload, and recompute the checksums."""
     if header.magic == KAFKA_MAGIC:
         from streambus_protocol.kafka._stored import update_kafka_crc

@@ -1,21 +1,21 @@
 """Reads single records' batches for queues, and cuts the acquired records out of them.
 
 Many members take a few records each from the same batch. A cache saves reading and decoding that
-batch for each of them.
+batch for each of them. Random delays visit more batches than fit, so a second cache keeps only the
+positions of their records.
 """
 
 from __future__ import annotations
 
-import contextlib
 from bisect import bisect_left, bisect_right
 from collections import OrderedDict
-from itertools import chain
-from typing import TYPE_CHECKING, Any
+from contextlib import suppress
+from typing import TYPE_CHECKING
 
 from xxhash import xxh3_64_intdigest
 
 from streambus_broker.log.delays import delivery_times_ms, may_have_delays
-from streambus_protocol import Columns, decode_columns, iterate_batches, thin_batch
+from streambus_protocol import BatchSlicer, Columns, decode_columns, iterate_batches
 from streambus_protocol.errors import BatchError
 
 if TYPE_CHECKING:
@@ -24,9 +24,9 @@ if TYPE_CHECKING:
     from streambus_broker.log.partition import PartitionLog
     from streambus_broker.log.store import LogStore
     from streambus_protocol import AcquiredRange, BatchHeader
-    from streambus_protocol.kafka import RecordSlicer
 
 _CACHE_BYTES = 16 * 1024 * 1024
+_POSITIONS_BYTES_MAX = 24 * 1024 * 1024
 _READ_BYTES_MAX = 64 * 1024
 _READ_BYTES_PER_RECORD = 256
 _BATCH_OVERHEAD_BYTES = 700
@@ -40,6 +40,8 @@ class BatchCache:
     def __init__(self) -> None:
         self._sizes: OrderedDict[Batch, int] = OrderedDict()
         self._size_bytes = 0
+        self._positions: OrderedDict[object, Sequence[Sequence[int]]] = OrderedDict()
+        self._positions_bytes = 0
 
     def use(self, batch: Batch, added_bytes: int = 0) -> None:
         """Mark a batch as used, and count the memory that it has gained."""
@@ -50,15 +52,39 @@ class BatchCache:
             self._size_bytes -= size_bytes
             oldest.reader.evict(oldest)
 
+    def new_slicer(self, batch: Batch) -> BatchSlicer:
+        """Prepare to cut a batch, with its records' positions if they are still known."""
+        key = batch.reader.partition_id, batch.header  # includes offset and checksum
+        slicer = BatchSlicer(batch.data, known := self._positions.pop(key, ()))
+        self._positions[key], size_bytes = slicer.positions, _memory_bytes(slicer.positions)
+        self._positions_bytes += 0 if known else size_bytes
+        while self._positions_bytes > _POSITIONS_BYTES_MAX:
+            self._positions_bytes -= _memory_bytes(self._positions.popitem(last=False)[1])
+        self.use(batch, slicer.decompressed_bytes + size_bytes)
+        return slicer
+
+
+def _memory_bytes(positions: Sequence[Sequence[int]]) -> int:
+    return 2 * _BATCH_OVERHEAD_BYTES + 4 * sum(map(len, positions))
+
 
 class Batch:
     """A stored batch that is decoded on demand.
 
     A producer can store a batch with a valid checksum that does not decode. Its records count as
-    having no key and no delay, and members receive it whole, so that it fails like any bad record.
+    having no key and no delay, and fail at the members like any bad record.
     """
 
-    __slots__ = ("_columns", "_is_decoded", "_offsets", "_slicer", "data", "header", "reader")
+    __slots__ = (
+        "_columns",
+        "_is_decoded",
+        "_is_indexed",
+        "_offsets",
+        "_slicer",
+        "data",
+        "header",
+        "reader",
+    )
 
     def __init__(self, reader: BatchReader, header: BatchHeader, data: bytes) -> None:
         self.reader = reader
@@ -66,8 +92,8 @@ class Batch:
         self.data = data
         self._columns: Columns | None = None
         self._offsets: Sequence[int] = ()
-        self._is_decoded = False
-        self._slicer: RecordSlicer | None = None
+        self._slicer: BatchSlicer | None = None
+        self._is_decoded = self._is_indexed = False
 
     @property
     def columns(self) -> Columns | None:
@@ -126,37 +152,23 @@ class Batch:
         first = self.index_of(run.start)
         return delivery_times_ms(columns.flat_headers[first : first + len(run)])
 
-    def is_cut_for(self, count: int) -> bool:
-        """Whether `cut` re-encodes the batch for this many records."""
-        return 2 * count <= self.header.record_count and len(self.data) > _UNCUT_BYTES_MAX
-
-    def prepare_cut(self, *, for_kafka: bool) -> Columns | RecordSlicer | None:
-        """Parse the batch for `cut`. Kafka's records need no decoding for a Kafka client."""
-        if not for_kafka or self.header.columns_length:
-            return self.columns
-        if self._slicer is None:
-            from streambus_protocol.kafka import RecordSlicer
-
-            with contextlib.suppress(BatchError):
-                self._slicer = RecordSlicer(self.data)
-                self.reader.cache.use(self, self._slicer.size_bytes)
+    def slicer_for(self, count: int) -> BatchSlicer | None:
+        """Prepare to cut out this many records; None if the batch is sent whole."""
+        if 2 * count > self.header.record_count or len(self.data) <= _UNCUT_BYTES_MAX:
+            return None
+        if not self._is_indexed:
+            self._is_indexed = True
+            with suppress(BatchError):
+                self._slicer = self.reader.cache.new_slicer(self)
         return self._slicer
 
-    def cut(self, ranges: Sequence[AcquiredRange], *, for_kafka: bool = False) -> bytes:
+    def cut(self, ranges: Sequence[AcquiredRange]) -> bytes:
         """Return a batch with the records of ascending ranges, and possibly others."""
-        count = sum(each.stop - each.start for each in ranges)
-        if not self.is_cut_for(count) or (parsed := self.prepare_cut(for_kafka=for_kafka)) is None:
-            return self.data
-        slices = [slice(self.index_of(each.start), self.index_of(each.stop)) for each in ranges]
-        if not isinstance(parsed, Columns):
-            return parsed.select(slices)
-
-        def select(column: Any) -> Any:
-            return column and list(chain.from_iterable(map(column.__getitem__, slices)))
-
-        deltas = parsed.offset_deltas or range(self.header.record_count)
-        selected = Columns._make((self.header, *map(select, (*parsed[1:5], deltas))))
-        return thin_batch(selected, [True] * count)
+        runs = [range(self.index_of(start), self.index_of(stop)) for start, stop, _ in ranges]
+        slicer = self.slicer_for(sum(map(len, runs)))
+        # The offsets of a batch that does not decode may outnumber its records.
+        fits = runs[-1].stop <= self.header.record_count
+        return slicer.select(runs) if slicer and fits else self.data
 
 
 class BatchReader:
@@ -164,6 +176,7 @@ class BatchReader:
 
     def __init__(self, store: LogStore, log: PartitionLog, cache: BatchCache) -> None:
         self.cache = cache
+        self.partition_id = log.partition_id
         self._store = store
         self._log = log
         self._ends: list[int] = []  # the offset after each cached batch, ascending

@@ -22,12 +22,11 @@ _GUARANTEED_SHARE = 100
 
 
 class FetchBudget:
-    """What one fetch may still acquire, over all its partitions, and in which format."""
+    """What one fetch may still acquire, over all its partitions."""
 
-    __slots__ = ("for_kafka", "is_untouched", "records", "size_bytes")
+    __slots__ = ("is_untouched", "records", "size_bytes")
 
-    def __init__(self, records: int, size_bytes: int, *, for_kafka: bool = False) -> None:
-        self.for_kafka = for_kafka
+    def __init__(self, records: int, size_bytes: int) -> None:
         self.records = records
         self.size_bytes = max(size_bytes, 1)
         self.is_untouched = True
@@ -126,8 +125,7 @@ class LogScanner:
                     state.expire(start, end)
                     break
                 header = batch.header
-                if batch.is_cut_for(end - start):
-                    batch.prepare_cut(for_kafka=budget.for_kafka)  # counts against the time slice
+                batch.slicer_for(end - start)  # this work counts against the time slice
                 if header.base_offset not in chosen:
                     chosen[header.base_offset] = batch, []
                 chosen[header.base_offset][1].append(AcquiredRange(start, end, attempt))
@@ -138,15 +136,13 @@ class LogScanner:
                 state.acquire(owner, AcquiredRange(found.start, start, attempt), now_s)
             if node.steady_s() >= until_s:
                 break
-        return self._encode(chosen, for_kafka=budget.for_kafka) if chosen else None
+        return self._encode(chosen) if chosen else None
 
-    def _encode(
-        self, chosen: dict[int, tuple[Batch, list[AcquiredRange]]], *, for_kafka: bool
-    ) -> AcquiredPartition:
+    def _encode(self, chosen: dict[int, tuple[Batch, list[AcquiredRange]]]) -> AcquiredPartition:
         batches, merged = [], list[AcquiredRange]()
         for _, (batch, ranges) in sorted(chosen.items()):
             ranges.sort()
-            batches.append(batch.cut(ranges, for_kafka=for_kafka))
+            batches.append(batch.cut(ranges))
             for start, stop, attempt in ranges:
                 continues = merged and merged[-1][1:] == (start, attempt)
                 merged.append(

@@ -39,13 +39,11 @@ class Session:
         fetch: Its latest fetch.
         fetch_count: Rotates the partition that is served first.
         is_closed: Whether it has ended.
-        is_kafka: Whether its member is a Kafka client.
     """
 
-    __slots__ = ("fetch", "fetch_count", "is_closed", "is_kafka", "partitions")
+    __slots__ = ("fetch", "fetch_count", "is_closed", "partitions")
 
-    def __init__(self, *, is_kafka: bool = False) -> None:
-        self.is_kafka = is_kafka
+    def __init__(self) -> None:
         self.partitions: dict[tuple[str, int], SharePartition] = {}
         self.fetch: PendingFetch | None = None
         self.fetch_count = 0
@@ -116,9 +114,7 @@ class PendingFetch:
         self._grants = node.state.grants
         quota_bytes = _RESPONSE_BYTES_MAX if call.meter is None else call.meter.fetch_bytes_max
         limits = request.bytes_max, node.config.fetch_bytes_max, quota_bytes, _RESPONSE_BYTES_MAX
-        self._budget = FetchBudget(
-            request.records_max, int(min(limits)), for_kafka=session.is_kafka
-        )
+        self._budget = FetchBudget(request.records_max, int(min(limits)))
         self._wait_s = min(request.wait_max_ms, node.config.fetch_wait_ms_max) / 1000
         self._partitions: list[SharePartition] = []
         self._timer: asyncio.TimerHandle | None = None

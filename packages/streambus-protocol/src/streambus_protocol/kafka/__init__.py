@@ -45,7 +45,6 @@ from streambus_protocol.kafka._record_batch import (
 )
 from streambus_protocol.kafka._records import RecordColumns, decode_records, encode_records
 from streambus_protocol.kafka._restoring import restore_record_batches
-from streambus_protocol.kafka._slicing import RecordSlicer
 from streambus_protocol.kafka._stored import (
     detach_record_batch,
     unwrap_record_batch,
@@ -65,7 +64,6 @@ __all__ = [
     "ProduceCodec",
     "RecordBatchHeader",
     "RecordColumns",
-    "RecordSlicer",
     "RequestHeader",
     "Response",
     "check_record_batch",

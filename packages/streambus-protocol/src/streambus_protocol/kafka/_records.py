@@ -10,6 +10,7 @@ only for longer ones. This is four times faster than a call for each number.
 
 from __future__ import annotations
 
+from array import array
 from itertools import repeat
 from typing import TYPE_CHECKING, Any, TypeAlias
 
@@ -234,6 +235,31 @@ def _columns(
         list(map(headers.get, range(count))) if headers else None,
         None if offsets is None or offsets == list(range(count)) else offsets,
     )
+
+
+def record_positions(data: bytes, count: int) -> Sequence[int]:
+    """Find the start of each record of an uncompressed section, and the end of the last.
+
+    Raises:
+        CorruptBatchError: the lengths of that many records do not add up to the section.
+    """
+    at, positions = 0, [0]
+    try:
+        for _ in range(count):
+            size = data[at]
+            if size < 128:
+                at += 1 + (size >> 1)
+            elif (high := data[at + 1]) < 128:
+                at += (size >> 1) + high * 64 - 62  # two bytes, without the continuation bit
+            else:
+                size, at = read_raw_varint(data, at)
+                at += size >> 1
+            positions.append(at)
+    except IndexError:
+        raise CorruptBatchError("the records of a batch end too early") from None
+    if at != len(data):
+        raise CorruptBatchError("the last record does not end with its batch")
+    return array("I", positions)
 
 
 def read_raw_varint(data: bytes, at: int) -> tuple[int, int]:

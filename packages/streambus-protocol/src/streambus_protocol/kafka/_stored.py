@@ -221,11 +221,10 @@ def _to_kafka_batch(columns: Columns) -> bytes:
         section = encode_records([b""] * count, [UNKNOWN_MARKER_KEY] * count)
     else:
         section = encode_records(*columns[1:])
-    return build_like(header, section)
+    return _with_kafka_header(header, section)
 
 
-def build_like(header: BatchHeader, section: bytes) -> bytes:
-    """Build a Kafka batch from a stored batch's header and uncompressed records."""
+def _with_kafka_header(header: BatchHeader, section: bytes) -> bytes:
     return build_record_batch(
         RecordBatchHeader(
             base_offset=header.base_offset,
@@ -253,6 +252,11 @@ def encode_stored(columns: Columns) -> bytes:
         ModuleNotFoundError: the package ``crc32c`` is missing; the extra ``kafka`` installs it.
     """
     return wrap_record_batch(_to_kafka_batch(columns))
+
+
+def wrap_section(header: BatchHeader, section: bytes) -> bytes:
+    """Build a stored batch of magic 2 from uncompressed records; raises as `encode_stored`."""
+    return wrap_record_batch(_with_kafka_header(header, section))
 
 
 def decode_stored(header: BatchHeader, stored: bytes | memoryview, bytes_max: int) -> Columns:

@@ -62,7 +62,7 @@ class ShareSessions:
         own = self._by_connection.setdefault(connection, {})
         if len(own) >= SESSIONS_MAX and key not in own:
             raise _limit_error()
-        owner = self._remove(key).owner if key in self._sessions else Session(is_kafka=True)
+        owner = self._remove(key).owner if key in self._sessions else Session()
         own[key] = self._sessions[key] = ShareSession(connection, owner)
         return own[key]
 
