@@ -61,9 +61,10 @@ class Native:
     def work(self, name: str, journal: Journal) -> None:
         """Be a member in each of the journal's runs."""
 
-        def handle(given: Any) -> None:
-            journal.handle([each.value for each in given] if self.batch_size else [given.value])
+        def handle_batch(records: Any) -> None:
+            journal.handle([each.value for each in records])
 
+        handle = handle_batch if self.batch_size else journal.handle_one
         with QueueConsumer(self.address, name, group=name) as queue:
             for _ in journal.runs():
                 with queue.running(handle, batch_size=self.batch_size):

@@ -52,7 +52,8 @@ class Journal:
             self._pipe.send((b"".join(self._values), self._times_s))
 
     def is_running(self) -> bool:
-        """Whether the run continues."""
+        """Report the progress, and return whether the run continues."""
+        self._count.value = len(self._values)
         return bool(self._is_running.value)
 
     def handle(self, values: list[bytes]) -> None:
@@ -61,7 +62,13 @@ class Journal:
             time.sleep(self._job_s * len(values))
         self._times_s += [time.time()] * len(values)
         self._values += values
-        self._count.value += len(values)
+
+    def handle_one(self, record: Any) -> None:
+        """Like `handle`, for a single native record."""
+        if self._job_s:
+            time.sleep(self._job_s)
+        self._times_s.append(time.time())
+        self._values.append(record.value)
 
 
 class Members:
