@@ -11,8 +11,8 @@ from tests.support.seeded_bugs import Mutant
 
 MUTANTS = [
     Mutant(
-        "foreign-lock-accepted", "queues.state", "QueueState.check_locks",
-        "lock.owner is owner", "True", "a record had two locks",
+        "foreign-lock-accepted", "queues.locks", "LockTable.holds",
+        "lock.owner is not owner", "False", "a record had two locks",
     ),
     Mutant(
         "confirmed-before-commit", "queues.partition", "SharePartition.confirm",
@@ -49,7 +49,7 @@ MUTANTS = [
         "not self.limit", "True", "limit: the cursor moved on",
     ),
     Mutant(
-        "newest-of-key-first", "queues.state", "QueueState._activate",
+        "newest-of-key-first", "queues.active_keys", "ActiveKeys.add",
         "behind.append(", "behind.insert(0, ", "order: overtaken",
     ),
     Mutant(

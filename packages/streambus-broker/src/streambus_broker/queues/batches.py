@@ -127,6 +127,10 @@ class Batch:
 
     def first_run(self, start: int, stop: int) -> range:
         """The first consecutive offsets in a range; if there is none, the end of the gap."""
+        header = self.header
+        if header.record_count > header.last_offset_delta:  # no gaps
+            end = min(stop, header.next_offset)
+            return range(min(max(start, header.base_offset), end), end)
         offsets, first, last = self.offsets, self.index_of(start), self.index_of(stop)
         if first == last:
             end = min(stop, self.header.next_offset)
@@ -164,11 +168,12 @@ class Batch:
 
     def cut(self, ranges: Sequence[AcquiredRange]) -> bytes:
         """Return a batch with the records of ascending ranges, and possibly others."""
+        slicer = self.slicer_for(sum([stop - start for start, stop, _ in ranges]))
+        if slicer is None:
+            return self.data
         runs = [range(self.index_of(start), self.index_of(stop)) for start, stop, _ in ranges]
-        slicer = self.slicer_for(sum(map(len, runs)))
         # The offsets of a batch that does not decode may outnumber its records.
-        fits = runs[-1].stop <= self.header.record_count
-        return slicer.select(runs) if slicer and fits else self.data
+        return slicer.select(runs) if runs[-1].stop <= self.header.record_count else self.data
 
 
 class BatchReader:

@@ -11,14 +11,14 @@ import math
 import struct
 import zlib
 from array import array
-from bisect import bisect_left, insort
+from bisect import bisect_left, bisect_right, insort
 from itertools import compress
 from typing import TYPE_CHECKING
 
 from streambus_protocol import QueuePage
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Iterable, Iterator, Sequence
 
 # The states of a record. They are plain ints because they index lists and fill byte arrays.
 AVAILABLE = 0
@@ -150,7 +150,7 @@ class PageTable:
     def remove(self, page: Page, first: int, stop: int) -> None:
         """Stop tracking the records at the indexes from ``first`` up to ``stop``."""
         states = page.states[first:stop]
-        for state in set(states):
+        for state in set(states.lstrip(states[:1])) | {states[0]}:  # mostly there is only one
             self.counts[state] -= states.count(state)
         page.bitmap &= ~((2 << page.slots[stop - 1]) - (1 << page.slots[first]))
         for column in (page.slots, page.states, page.failures, page.keys):
@@ -175,6 +175,21 @@ class PageTable:
         self.by_state[state][page.base] = page
         if before == DEAD and page.base not in self._unfinished:
             self._unfinished = self.pages.copy()
+
+    def move(self, offsets: Iterable[int], state: int) -> list[int]:
+        """Like `set_state` for many unfinished records; return the offsets that are not tracked."""
+        ordered, missing, at = sorted(offsets), [], 0
+        while at < len(ordered):
+            start, first = ordered[at], at
+            at += 1
+            if (found := self.find(start)) is None:
+                missing.append(start)
+                continue
+            if at < len(ordered) and ordered[at] == start + 1:
+                stop = first + found[0].run_length(found[1], len(ordered) - first)
+                at = bisect_right(range(stop), start - first, at, key=lambda n: ordered[n] - n)
+            self.set_state(*found, state, at - first)
+        return missing
 
     def touch(self, page: Page) -> None:
         """Mark a page as changed."""

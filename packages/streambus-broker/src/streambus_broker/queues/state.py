@@ -18,11 +18,12 @@ Source: KIP-932 (share groups), KIP-1222 (lock renewal).
 from __future__ import annotations
 
 import math
-from array import array
 from bisect import bisect_left
 from typing import TYPE_CHECKING
 
 from streambus_broker.errors import RefusedError
+from streambus_broker.queues.active_keys import ActiveKeys
+from streambus_broker.queues.locks import Lock, LockTable
 from streambus_broker.queues.pages import (
     ACQUIRED,
     AVAILABLE,
@@ -47,7 +48,7 @@ from streambus_protocol import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Sequence
+    from collections.abc import Callable, Iterable, Iterator, Sequence
 
     from streambus_broker.config.scoped import GroupSettings
     from streambus_broker.network.steps import Steps
@@ -61,17 +62,6 @@ DEAD_PAGES_MAX = 10_000
 ALONE_AFTER_FAILURES = 2
 _STEP_RECORDS = 2_000
 _REASON_CHARACTERS_MAX = 1_000
-
-
-class _Lock:
-    """The lock of the records that one fetch or one renewal covers."""
-
-    __slots__ = ("attempt", "deadline_s", "owner")
-
-    def __init__(self, owner: object, attempt: int, deadline_s: float) -> None:
-        self.owner = owner
-        self.attempt = attempt
-        self.deadline_s = deadline_s
 
 
 class Failure(NamedTuple):
@@ -113,8 +103,8 @@ class QueueState:
         self.lock_deadline_s = math.inf
         self._totals = dict(zip(QueueTotals._fields, progress.totals, strict=True))
         self._expired_ms = progress.expired_ms
-        self._locks: dict[int, _Lock] = {}  # by offset
-        self._blocked: dict[int, array[int] | None] = {}  # the offsets behind each active key
+        self._locks = LockTable()
+        self._keys = ActiveKeys()
         self._finished_keys: list[int] = []
         self._suspects: set[int] = set()
         self._held_suspects: dict[object, int] = {}  # by owner
@@ -144,7 +134,7 @@ class QueueState:
     @property
     def free_locks(self) -> int:
         """How many more records may be locked."""
-        return max(0, self.settings.locks_max - len(self._locks))
+        return max(0, self.settings.locks_max - self._locks.record_count)
 
     @property
     def cursor_limit(self) -> str:
@@ -179,8 +169,8 @@ class QueueState:
                         continue
                     if state == AVAILABLE:
                         self._activate(page, index)
-                    elif state in (BACKOFF, FAILED) and key not in self._blocked:
-                        self._blocked[key] = None
+                    elif state in (BACKOFF, FAILED) and self._keys.activate(key):
+                        continue
                     elif state == BACKOFF:  # it failed while the queue was unordered
                         self.table.set_state(page, index, DELAYED)
                     elif state == FAILED:
@@ -193,15 +183,11 @@ class QueueState:
 
     def unblock(self, keys: Iterable[int]) -> None:
         """Activate the next record of each key whose active record is durably finished."""
-        for key in keys:
-            behind = self._blocked[key] or array("q")
-            for count, offset in enumerate(behind, 1):
-                if found := self.table.find(offset):  # expired records are no longer tracked
-                    self.table.set_state(*found, AVAILABLE)
-                    del behind[:count]
-                    break
-            else:
-                del self._blocked[key]
+        while successors := self._keys.advance(keys):
+            expired = self.table.move(successors, AVAILABLE)
+            keys = [successors[offset] for offset in expired]
+            for key in keys:
+                self._keys.skip_until(key, self.table.find)
 
     # --- delivery ------------------------------------------------------------------------------
 
@@ -215,22 +201,15 @@ class QueueState:
             if due > now_ms:
                 self.table.set_state(page, index, DELAYED)
                 self.table.add_timer(page, index, due)
-        for index, key in enumerate(keys, first):
-            if key and page.states[index] == NEW:
-                self._activate(page, index)
+        if keys and due_ms:
+            keys = [0 if due > now_ms else key for key, due in zip(keys, due_ms, strict=True)]
+        if keys:
+            self.table.move(self._keys.add(start, keys), BLOCKED)
 
     def _activate(self, page: Page, index: int) -> None:
         """Make an available record its key's active record, or block it."""
-        if not page.keys or not (key := page.keys[index]):
-            return
-        if key not in self._blocked:
-            self._blocked[key] = None
-            return
-        behind = self._blocked[key]
-        if behind is None:
-            behind = self._blocked[key] = array("q")
-        behind.append(page.base + page.slots[index])
-        self.table.set_state(page, index, BLOCKED)
+        if page.keys and self._keys.add(page.base + page.slots[index], (page.keys[index],)):
+            self.table.set_state(page, index, BLOCKED)
 
     def release_due(self, now_ms: int) -> bool:
         """End the wait of some due records; return whether all are done."""
@@ -276,8 +255,8 @@ class QueueState:
         return table.first(NEW) if counts[NEW] else None
 
     def _has_suspect(self, owner: object) -> bool:
-        lock = self._locks.get(self._held_suspects.get(owner, -1))
-        return lock is not None and lock.owner is owner
+        offset = self._held_suspects.get(owner, -1)
+        return self._locks.holds(owner, offset, offset + 1)
 
     def acquire(self, owner: object, chosen: AcquiredRange, now_s: float) -> None:
         """Lock the result of `next_range`, or its beginning."""
@@ -286,12 +265,12 @@ class QueueState:
         if page.states[index] == SUSPECT:
             self._held_suspects[owner] = start
         self.table.set_state(page, index, ACQUIRED, stop - start)
-        self._locks.update(dict.fromkeys(range(start, stop), self._lock(owner, attempt, now_s)))
+        self._lock(start, stop, owner, attempt, now_s)
 
-    def _lock(self, owner: object, attempt: int, now_s: float) -> _Lock:
+    def _lock(self, start: int, stop: int, owner: object, attempt: int, now_s: float) -> None:
         deadline_s = now_s + self.settings.lock_duration_ms / 1000
         self.lock_deadline_s = min(self.lock_deadline_s, deadline_s)
-        return _Lock(owner, attempt, deadline_s)
+        self._locks.add(Lock(start, stop, owner, attempt, deadline_s))
 
     # --- acknowledgements ----------------------------------------------------------------------
 
@@ -301,19 +280,15 @@ class QueueState:
         Raises:
             RefusedError: It does not.
         """
-        if ack.stop - ack.start > len(self._locks) or not all(
-            lock is not None and lock.owner is owner and ack.attempt in (0, lock.attempt)
-            for lock in set(map(self._locks.get, range(ack.start, ack.stop)))
-        ):
+        if not self._locks.holds(owner, ack.start, ack.stop, ack.attempt):
             raise lock_lost_error(ack)
 
     def acknowledge(self, ack: Acknowledgement, now_s: float, now_ms: int) -> None:
         """Apply a well-formed acknowledgement that has passed `check_locks`."""
-        offsets = range(ack.start, ack.stop)
+        offsets, locks = range(ack.start, ack.stop), self._locks.remove(ack.start, ack.stop)
         if ack.type == AcknowledgeType.RENEW:
-            for offset in offsets:
-                lock = self._locks[offset]
-                self._locks[offset] = self._lock(lock.owner, lock.attempt, now_s)
+            for lock in locks:
+                self._lock(*lock[:4], now_s)
             return
         if ack.type == AcknowledgeType.RETURN:
             self._return(offsets)
@@ -321,8 +296,6 @@ class QueueState:
         if self._suspects:
             self._suspects.difference_update(offsets)
         if ack.type == AcknowledgeType.ACCEPT:
-            for offset in offsets:
-                del self._locks[offset]
             for page, first, stop in self.table.spans(ack.start, ack.stop):
                 self._finished_keys += filter(None, page.keys[first:stop])
                 self.table.remove(page, first, stop)
@@ -330,40 +303,46 @@ class QueueState:
             return
         is_final = ack.type == AcknowledgeType.REJECT
         reason = ack.reason or ("rejected" if is_final else "released in its last attempt")
-        for page, index in self._unlock(offsets):
+        for page, index in self._find_all(offsets):
             self._fail(page, index, None if is_final else ack.delay_ms, reason, now_ms)
 
     def expire_locks(self, now_s: float, now_ms: int) -> None:
         """Fail the attempts whose locks have expired."""
         if self.lock_deadline_s <= now_s:
-            expired = [offset for offset, lock in self._locks.items() if lock.deadline_s <= now_s]
+            expired = self._unlock(lambda lock: lock.deadline_s <= now_s)
             self._lose(expired, "the lock expired", now_ms)
-            deadlines = (lock.deadline_s for lock in self._locks.values())
+            deadlines = (lock.deadline_s for lock in self._locks.locks)
             self.lock_deadline_s = min(deadlines, default=math.inf)
 
     def remove_owner(self, owner: object, now_ms: int, *, is_clean: bool) -> None:
         """End an owner's locks. Unless it closed cleanly, its attempts have failed."""
         self._held_suspects.pop(owner, None)
-        held = [offset for offset, lock in self._locks.items() if lock.owner is owner]
+        held = self._unlock(lambda lock: lock.owner is owner)
         if is_clean:
             self._return(held)
         else:
             self._lose(held, "the member disconnected", now_ms)
 
-    def _unlock(self, offsets: Iterable[int]) -> Iterator[tuple[Page, int]]:
+    def _unlock(self, is_ended: Callable[[Lock], bool]) -> list[int]:
+        offsets: list[int] = []
+        for lock in list(filter(is_ended, self._locks.locks)):
+            self._locks.remove(lock.start, lock.stop)
+            offsets += range(lock.start, lock.stop)
+        return offsets
+
+    def _find_all(self, offsets: Iterable[int]) -> Iterator[tuple[Page, int]]:
         for offset in offsets:
-            del self._locks[offset]
             found = self.table.find(offset)
             assert found is not None, "a locked record is tracked"
             yield found
 
     def _return(self, offsets: Iterable[int]) -> None:
-        for page, index in self._unlock(offsets):
+        for page, index in self._find_all(offsets):
             self._make_available(page, index)
 
     def _lose(self, offsets: Iterable[int], reason: str, now_ms: int) -> None:
         suspect_from = min(ALONE_AFTER_FAILURES, self.settings.attempts_max - 1)
-        for page, index in self._unlock(offsets):
+        for page, index in self._find_all(offsets):
             if page.failures[index] + 1 >= suspect_from:
                 self._suspects.add(page.base + page.slots[index])
             self._fail(page, index, -1, reason, now_ms)
