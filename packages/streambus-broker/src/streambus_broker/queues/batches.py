@@ -23,7 +23,10 @@ if TYPE_CHECKING:
 
     from streambus_broker.log.partition import PartitionLog
     from streambus_broker.log.store import LogStore
-    from streambus_protocol import AcquiredRange, BatchHeader
+    from streambus_protocol import BatchHeader
+
+    Range = tuple[int, int, int]
+    """The fields of an ``AcquiredRange``."""
 
 _CACHE_BYTES = 16 * 1024 * 1024
 _POSITIONS_BYTES_MAX = 24 * 1024 * 1024
@@ -166,12 +169,13 @@ class Batch:
                 self._slicer = self.reader.cache.new_slicer(self)
         return self._slicer
 
-    def cut(self, ranges: Sequence[AcquiredRange]) -> bytes:
+    def cut(self, ranges: Sequence[Range]) -> bytes:
         """Return a batch with the records of ascending ranges, and possibly others."""
         slicer = self.slicer_for(sum([stop - start for start, stop, _ in ranges]))
         if slicer is None:
             return self.data
-        runs = [range(self.index_of(start), self.index_of(stop)) for start, stop, _ in ranges]
+        index_of = self.offsets.index if type(self.offsets) is range else self.index_of
+        runs = [range(at := index_of(start), at + stop - start) for start, stop, _ in ranges]
         # The offsets of a batch that does not decode may outnumber its records.
         return slicer.select(runs) if runs[-1].stop <= self.header.record_count else self.data
 

@@ -49,7 +49,9 @@ class LockTable:
 
     def remove(self, start: int, stop: int) -> list[Lock]:
         """Unlock a range of locked records, and return their locks."""
-        span = slice(self._split(start), self._split(stop))
+        index = bisect_left(self._stops, stop)
+        is_whole = self._stops[index] == stop and self.locks[index].start == start
+        span = slice(index, index + 1) if is_whole else slice(self._split(start), self._split(stop))
         removed = self.locks[span]
         del self.locks[span], self._stops[span]
         self.record_count -= stop - start

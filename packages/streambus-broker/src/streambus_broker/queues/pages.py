@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING
 from streambus_protocol import QueuePage
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Sequence
+    from collections.abc import Iterable, Sequence
 
 # The states of a record. They are plain ints because they index lists and fill byte arrays.
 AVAILABLE = 0
@@ -69,7 +69,7 @@ class Page:
 
     def run_length(self, index: int, count_max: int) -> int:
         """The number of consecutive offsets from ``index`` on with equal state and failures."""
-        if self.states.find(self.states[index], index + 1, index + 2) < 0:
+        if index + 1 == len(self.states) or self.states[index + 1] != self.states[index]:
             return 1
         bits = self.bitmap >> self.slots[index]
         count = min(count_max, (~bits & bits + 1).bit_length() - 1)
@@ -150,11 +150,12 @@ class PageTable:
     def remove(self, page: Page, first: int, stop: int) -> None:
         """Stop tracking the records at the indexes from ``first`` up to ``stop``."""
         states = page.states[first:stop]
-        for state in set(states.lstrip(states[:1])) | {states[0]}:  # mostly there is only one
+        is_uniform = states.count(states[0]) == len(states)
+        for state in (states[0],) if is_uniform else set(states):
             self.counts[state] -= states.count(state)
         page.bitmap &= ~((2 << page.slots[stop - 1]) - (1 << page.slots[first]))
-        for column in (page.slots, page.states, page.failures, page.keys):
-            del column[first:stop]
+        span = slice(first, stop)
+        del page.slots[span], page.states[span], page.failures[span], page.keys[span]
         self.touch(page)
         if not page.slots:
             for index in (self.pages, self._unfinished, *self.by_state):
@@ -203,13 +204,17 @@ class PageTable:
             return None
         return page, bisect_left(page.slots, slot)
 
-    def spans(self, start: int, stop: int) -> Iterator[tuple[Page, int, int]]:
-        """Yield each page of a short offset range, with the range of its records' indexes."""
-        for base in range(start - start % PAGE_OFFSETS, stop, PAGE_OFFSETS):
+    def spans(self, start: int, stop: int) -> list[tuple[Page, int, int]]:
+        """List each page of a short offset range, with the range of its records' indexes."""
+        found, base = [], start - start % PAGE_OFFSETS
+        while base < stop:
             if page := self.pages.get(base):
-                first = bisect_left(page.slots, start - base)
-                if first < (last := bisect_left(page.slots, stop - base)):
-                    yield page, first, last
+                first = bisect_left(slots := page.slots, start - base)
+                last = bisect_left(slots, stop - base, first, min(len(slots), first + stop - start))
+                if first < last:
+                    found.append((page, first, last))
+            base += PAGE_OFFSETS
+        return found
 
     def first(self, state: int, *, continues: bool = True) -> tuple[Page, int]:
         """Find a record of a state that has records.
@@ -267,9 +272,12 @@ class PageTable:
 
     def pop_timer(self) -> tuple[Page, int]:
         """Remove the timer that `next_due_ms` has just reported, and return its record."""
-        page = self.pages[heapq.heappop(self._due)[1]]
+        page = self.pages[self._due[0][1]]
         slot = page.timers.pop(0) % PAGE_OFFSETS
-        self._index_timers(page)
+        if page.timers:
+            heapq.heapreplace(self._due, (page.timers[0] >> _SLOT_BITS, page.base))
+        else:
+            heapq.heappop(self._due)
         return page, bisect_left(page.slots, slot)
 
     def _index_timers(self, page: Page) -> None:

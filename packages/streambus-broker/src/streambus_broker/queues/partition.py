@@ -46,6 +46,7 @@ _LOOKAHEAD_RECORDS = 1_000
 """Without fetches, the cursor advances until this many records are available."""
 _TIMER_S_MIN, _TIMER_S_MAX = 0.001, 60.0
 _CONFIRM_S = 10.0
+_TYPES = frozenset(map(int, AcknowledgeType))
 _UNSTORED = frozenset({AcknowledgeType.RENEW, AcknowledgeType.RETURN})
 
 
@@ -292,7 +293,7 @@ class SharePartition:
         Raises:
             RefusedError: It is malformed or stale, or its delay is too long.
         """
-        if not (0 <= ack.start < ack.stop and 1 <= ack.type <= len(AcknowledgeType)):
+        if not (0 <= ack.start < ack.stop and ack.type in _TYPES):
             detail = "an acknowledgement needs at least one offset, and a known type"
             raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
         if ack.delay_ms != -1:
@@ -311,7 +312,8 @@ class SharePartition:
             RefusedError: As for `check_acknowledgement`; nothing changed.
         """
         self.check_acknowledgement(owner, ack)
-        self.state.acknowledge(ack, self._node.loop.time(), self._context.failure_time_ms())
+        now_ms = self._context.failure_time_ms() if ack.type == AcknowledgeType.RELEASE else 0
+        self.state.acknowledge(ack, self._node.loop.time(), now_ms)
         self.wake()
 
     def confirm(self, ack: Acknowledgement) -> QueueResult | asyncio.Future[QueueResult]:

@@ -12,7 +12,7 @@ from streambus_protocol import AcquiredPartition, AcquiredRange
 if TYPE_CHECKING:
     from streambus_broker.log.partition import PartitionLog
     from streambus_broker.network.steps import Steps
-    from streambus_broker.queues.batches import Batch, BatchReader
+    from streambus_broker.queues.batches import Batch, BatchReader, Range
     from streambus_broker.queues.context import QueueContext
     from streambus_broker.queues.state import QueueState
 
@@ -113,32 +113,39 @@ class LogScanner:
         """Lock available records for an owner, and read them."""
         state, node = self._state, self._context.node
         now_s, until_s = node.loop.time(), node.steady_s() + _SLICE_S
-        chosen: dict[int, tuple[Batch, list[AcquiredRange]]] = {}
+        chosen: dict[int, tuple[Batch, list[Range]]] = {}
+        current: Batch | None = None
+        known, taken = range(0), 0  # offsets that the current batch has, and how many are acquired
         while budget.has_room and (found := state.next_range(owner, budget.records)):
             start, stop, attempt = found
             is_alone = attempt > ALONE_AFTER_FAILURES
             if is_alone and not budget.is_untouched:
                 break
             while start < stop and budget.has_room:
-                batch, end = self._locate(start, stop)
-                if batch is None:
-                    state.expire(start, end)
-                    break
-                header = batch.header
-                batch.slicer_for(end - start)  # this work counts against the time slice
-                if header.base_offset not in chosen:
-                    chosen[header.base_offset] = batch, []
-                chosen[header.base_offset][1].append(AcquiredRange(start, end, attempt))
+                if start not in known:
+                    batch, end = self._locate(start, stop)
+                    if batch is None:
+                        state.expire(start, end)
+                        break
+                    if current is not None and current is not batch:
+                        current.slicer_for(taken)  # this work counts against the time slice
+                        taken = 0
+                    current, header = batch, batch.header
+                    known = batch.first_run(start, header.next_offset)
+                    ranges = chosen.setdefault(header.base_offset, (batch, []))[1]
+                end = min(stop, known.stop)
+                ranges.append((start, end, attempt))
+                taken += end - start
                 budget.records = 0 if is_alone else budget.records - (end - start)
                 budget.size_bytes -= header.length * (end - start) // header.record_count
                 budget.is_untouched, start = False, end
             if start > found.start:
-                state.acquire(owner, AcquiredRange(found.start, start, attempt), now_s)
+                state.acquire(owner, found if start == stop else found._replace(stop=start), now_s)
             if node.steady_s() >= until_s:
                 break
         return self._encode(chosen) if chosen else None
 
-    def _encode(self, chosen: dict[int, tuple[Batch, list[AcquiredRange]]]) -> AcquiredPartition:
+    def _encode(self, chosen: dict[int, tuple[Batch, list[Range]]]) -> AcquiredPartition:
         batches, merged = [], list[AcquiredRange]()
         for _, (batch, ranges) in sorted(chosen.items()):
             ranges.sort()

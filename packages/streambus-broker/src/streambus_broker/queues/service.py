@@ -234,6 +234,8 @@ class QueueService:
             for where, each in found.items()
             if isinstance(each, SharePartition) and each is not known.get(where)
         }
+        if not new:
+            return found
         checks = {where: each.writer.flush() for where, each in new.items() if each.is_ready}
         await _wait(checks.values(), _LOAD_WAIT_S)
         for where, check in checks.items():

@@ -284,7 +284,10 @@ class QueueState:
             raise lock_lost_error(ack)
 
     def acknowledge(self, ack: Acknowledgement, now_s: float, now_ms: int) -> None:
-        """Apply a well-formed acknowledgement that has passed `check_locks`."""
+        """Apply a well-formed acknowledgement that has passed `check_locks`.
+
+        Only a release uses ``now_ms``.
+        """
         offsets, locks = range(ack.start, ack.stop), self._locks.remove(ack.start, ack.stop)
         if ack.type == AcknowledgeType.RENEW:
             for lock in locks:
@@ -297,7 +300,8 @@ class QueueState:
             self._suspects.difference_update(offsets)
         if ack.type == AcknowledgeType.ACCEPT:
             for page, first, stop in self.table.spans(ack.start, ack.stop):
-                self._finished_keys += filter(None, page.keys[first:stop])
+                if page.keys:
+                    self._finished_keys += filter(None, page.keys[first:stop])
                 self.table.remove(page, first, stop)
             self._totals["accepted"] += len(offsets)
             return
