@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 
+import confluent_kafka
 import pytest
 
 from tests.kafka.conftest import ON_REQUEST, Site, java
@@ -59,6 +60,20 @@ def test_each_type_of_acknowledgement(single: Site) -> None:
     counts = deliveries(member)
     assert [counts[each] for each in single.fed] == [2, 1, 5, 1] * 5
     assert {each["success"] for each in member.events("offsets_acknowledged")} == {True}
+
+
+def test_large_compressed_and_transactional_batches(single: Site) -> None:
+    for codec in ("none", "gzip", "snappy", "lz4", "zstd"):
+        settings = {"compression.type": codec, "transactional.id": codec, "linger.ms": 1_000}
+        producer = confluent_kafka.Producer({"bootstrap.servers": single.kafka, **settings})
+        producer.init_transactions()
+        producer.begin_transaction()
+        for value in single.next_values(1_300):
+            producer.produce("input", value)
+        producer.commit_transaction()
+    member = start_member(single, "g")
+    single.wait(lambda: single.fed[-1] in deliveries(member), "the last record")
+    assert deliveries(member) == Counter(single.fed)
 
 
 def test_tools(cluster: Site, tool) -> None:

@@ -185,6 +185,11 @@ ALLOWED = (
             and m.kafka in ("TRANSACTION_ABORTABLE", "INVALID_TXN_STATE")
         ),
     ),
+    Difference(
+        "CreateTopics returns boolean settings in lower case, as DescribeConfigs does.",
+        r"CreateTopics\..*\.value",
+        lambda m: (m.kafka, m.streambus) == ("FALSE", "false"),
+    ),
 )
 
 

@@ -69,13 +69,13 @@ SUBJECTS = {
         groups.delete_offsets, groups.delete_groups, members.classic_join, members.classic_leave,
     ),
     "share": _SHARES,
-    "share_records": (shares.consume, settings.alter_share_group),
+    "share_delivery": (shares.consume, settings.alter_share_group),
     "share_names": (
         *_OFFSETS, groups.delete_offsets, groups.list_groups, groups.describe_groups,
         groups.describe_consumer_groups, transactions.commit_offsets,
         *[shares.use_as_consumer_group] * 3,
     ),
-    "share_permissions": (access.replace_permissions, shares.probe_session, *_SHARES),
+    "share_acls": (access.replace_permissions, shares.probe_session, *_SHARES),
     "permissions": (
         *[access.replace_permissions] * 3, *_TOPICS, *_GROUPS, *_QUOTAS, *_CREDENTIALS,
         *_TRANSACTIONS, transactions.commit_offsets, transactions.start_idempotent_producer,
@@ -96,7 +96,7 @@ def run(system: System, subject: str, seed: int) -> list[Call]:
         transactions.set_up(s)
         if subject.startswith("share"):
             shares.set_up(s)
-        user = USER if subject.endswith("permissions") else ADMIN
+        user = USER if subject in ("permissions", "share_acls") else ADMIN
         if user == USER:
             access.replace_permissions(s)
         with s.acting_as(user):
