@@ -1,11 +1,13 @@
 """Permissions, audit entries and quotas of queues. The table of grants is in test_grants.py."""
 
 import asyncio
+import copy
 
 import pytest
 
 from streambus_broker.controller import acls
 from streambus_broker.embedded import EmbeddedBroker
+from streambus_broker.http.local_connection import LocalConnection
 from streambus_broker.security.principal import USER, Principal
 from streambus_client import Admin, Producer
 from streambus_protocol import (
@@ -18,6 +20,7 @@ from streambus_protocol import (
     ErrorCode,
     QueueAcknowledgeRequest,
     QueueFetchRequest,
+    QueueFetchResponse,
     QueueOwner,
     QueuePartition,
     ReadQueueStateRequest,
@@ -146,6 +149,17 @@ def test_waiting_fetch_gets_nothing_after_a_revocation(site, by_acl):
     site.producer.send("jobs", b"secret")
     assert site.client.receive().partitions == ()
     assert is_refused(site, FETCH)
+
+
+@simulated(brokers=1)
+async def test_fetch_gets_nothing_if_grants_change_before_its_task_starts(world):
+    await world.send(1)
+    await world.create()
+    broker, request = world.cluster.machines[1].broker, FETCH._replace(group=world.group)
+    connection, state = LocalConnection(broker, None, "10.0.1.1"), broker.node.state
+    asyncio.get_running_loop().call_soon(setattr, state, "grants", copy.copy(state.grants))
+    assert not (await connection.request(request, QueueFetchResponse)).partitions
+    assert (await connection.request(request, QueueFetchResponse)).partitions
 
 
 def test_only_brokers_access_queue_state(site):

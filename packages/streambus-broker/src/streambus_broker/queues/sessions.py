@@ -104,14 +104,14 @@ class PendingFetch:
     """
 
     def __init__(
-        self, node: Node, call: Call, session: Session, request: QueueFetchRequest
+        self, node: Node, call: Call, session: Session, request: QueueFetchRequest, grants: object
     ) -> None:
         self.results: list[AcquiredPartition] = []
         self.done: asyncio.Future[None] = node.loop.create_future()
         self._node = node
         self._call = call
         self._session = session
-        self._grants = node.state.grants
+        self._grants = grants
         quota_bytes = _RESPONSE_BYTES_MAX if call.meter is None else call.meter.fetch_bytes_max
         limits = request.bytes_max, node.config.fetch_bytes_max, quota_bytes, _RESPONSE_BYTES_MAX
         self._budget = FetchBudget(request.records_max, int(min(limits)))
