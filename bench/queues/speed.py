@@ -15,6 +15,8 @@ from bench.queues.members import VALUE, Members
 from bench.report import Row, compare, interleave, ratio_at_least, ratio_at_most
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from bench.queues.servers import Servers
 
 KAFKA, JETSTREAM, CONFLUENT = "Kafka", "JetStream", "confluent-kafka"
@@ -22,6 +24,12 @@ NATIVE, BATCHES = "native, handler per record", "native, batch handler"
 _MEMBERS = 4
 _RECORDS = 300_000
 _JVM_WARM_UP_S = 20
+
+
+def _warm_jvm(load: Callable[[], object]) -> None:
+    until_s = time.monotonic() + _JVM_WARM_UP_S
+    while time.monotonic() < until_s:
+        load()
 
 
 def drain_rate(members: Members, count: int, batch_records: int, ordered_keys: int = 0) -> float:
@@ -44,17 +52,18 @@ def throughput(servers: Servers, repeats: int) -> list[Row]:
     rows = []
     with ExitStack() as stack:
         queues = {name: Members(stack, client, _MEMBERS) for name, client in clients.items()}
-        warm_s = time.monotonic() + _JVM_WARM_UP_S
-        while time.monotonic() < warm_s:
-            drain_rate(queues[KAFKA], _RECORDS, 500)
+        with ExitStack() as temporary:  # small polls call the request path most often
+            small = Members(temporary, replace(servers.kafka, poll_records=10), _MEMBERS)
+            _warm_jvm(partial(drain_rate, small, 20_000, 10))
         others = {}
         if servers.jetstream is None:
             print("JetStream is skipped: nats-server is not installed", file=sys.stderr)
         else:
             members = Members(stack, servers.jetstream, _MEMBERS)
-            others[JETSTREAM] = partial(drain_rate, members, _RECORDS // 6, 5_000)
+            others[JETSTREAM] = partial(drain_rate, members, _RECORDS // 10, 5_000)
         for size in (100, 5_000):
             turns = {name: partial(drain_rate, one, _RECORDS, size) for name, one in queues.items()}
+            turns[KAFKA]()
             rates = interleave(turns | others, repeats=repeats)
             for ours in (CONFLUENT, BATCHES, NATIVE):
                 goals = {KAFKA: 1} if ours == CONFLUENT else {KAFKA: 1.5, JETSTREAM: 3}
@@ -84,7 +93,7 @@ def latency(servers: Servers, repeats: int) -> list[Row]:
     clients = {KAFKA: servers.kafka, "native": servers.native, CONFLUENT: servers.confluent}
     with ExitStack() as stack:
         queues = {name: Members(stack, client, 1) for name, client in clients.items()}
-        median_latency_ms(queues[KAFKA], 10_000, 0.0005)  # warms the JVM
+        _warm_jvm(partial(median_latency_ms, queues[KAFKA], 1_000, 0.0002))
         turns = {name: partial(median_latency_ms, each) for name, each in queues.items()}
         times = interleave(turns, repeats=repeats)
     row = partial(compare, samples=times, unit="ms", baseline=KAFKA)

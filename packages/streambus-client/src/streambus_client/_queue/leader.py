@@ -101,6 +101,7 @@ class Delivery:
         arrived_at: When the response arrived.
         renewed_at: When the fetch or the last renewal was sent.
         expires_at: The locks last at least until this time.
+        owners: The delivery of each held offset; shared by all deliveries of the partition.
         started: When the program received each unacknowledged record, by offset; oldest first.
         outcomes: The offsets whose acknowledgements are not sent yet.
         lost: Why the locks of started records have ended, by offset.
@@ -115,6 +116,7 @@ class Delivery:
     arrived_at: float
     renewed_at: float
     expires_at: float
+    owners: dict[int, Delivery] = field(repr=False)
     started: dict[int, float] = field(default_factory=dict)
     outcomes: dict[Outcome, list[int]] = field(default_factory=dict)
     lost: dict[int, ClientError] = field(default_factory=dict)

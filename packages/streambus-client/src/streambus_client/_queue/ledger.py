@@ -114,8 +114,9 @@ class Ledger:
         owners = self._owners.setdefault(where, {})
         for attempt, records, unreadable, problem in read_acquired(part):
             delivery = Delivery(
-                fetch.leader, where, attempt, deque(records), now, sent_at, sent_at + self.lock_s
-            )
+                fetch.leader, where, attempt, deque(records), now, sent_at, sent_at + self.lock_s,
+                owners,
+            )  # fmt: skip
             added = dict.fromkeys(map(_offset_of, records), delivery)
             for offset in sorted(owners.keys() & added.keys()):
                 if offset in owners:
@@ -133,11 +134,12 @@ class Ledger:
     def take(self, count_max: int, now: float, *, is_mixed: bool = False) -> QueueTask | None:
         """Start the next records. Unless ``is_mixed``, they have the same topic and attempt."""
         ready = self.ready
-        while ready and (now >= ready[0].expires_at or not ready[0].unstarted):
-            self._return_unstarted(ready[0])
-        if not ready:
+        while ready:
+            if now < (first := ready[0]).expires_at and first.unstarted:
+                break
+            self._return_unstarted(first)
+        else:
             return None
-        first = ready[0]
         first.leader.started_at = now
         if count_max == 1 or first.attempt >= _ALONE_FROM_ATTEMPT:
             record = first.unstarted.popleft()
@@ -152,7 +154,7 @@ class Ledger:
             count = min(count_max - len(task.records), len(each.unstarted))
             if count and fits and now < each.expires_at:
                 records = list(starmap(each.unstarted.popleft, repeat((), count)))
-                each.started.update(dict.fromkeys(map(_offset_of, records), now))
+                each.started.update(zip(map(_offset_of, records), repeat(now)))
                 task.records += records
                 task.deliveries += [each] * count
                 if not each.unstarted:
@@ -195,31 +197,41 @@ class Ledger:
 
     def finish(self, task: QueueTask, outcome: Outcome) -> None:
         """Set the outcome of a task's records that have none."""
-        for index, record in enumerate(task.records):
-            if record[2] in (delivery := task.deliveries[index]).started:
-                self._settle(delivery, record[2], outcome)
+        deliveries, index, previous = task.deliveries, 0, None
+        for record in task.records:  # the hot loop: `enumerate` and `_settle` would double its cost
+            delivery, offset = deliveries[index], record[2]
+            index += 1  # noqa: SIM113 - see above
+            if delivery.started.pop(offset, None) is not None:
+                if delivery is not previous:
+                    previous = delivery
+                    offsets = delivery.outcomes.get(outcome) or self._note(delivery, (), outcome)
+                del delivery.owners[offset]
+                offsets.append(offset)
             elif outcome is not RETURN:
                 self._fail_lost(record, delivery)
 
     def _settle(self, delivery: Delivery, offset: int, outcome: Outcome) -> None:
-        del delivery.started[offset], self._owners[delivery.where][offset]
+        del delivery.started[offset], delivery.owners[offset]
         if (offsets := delivery.outcomes.get(outcome)) is None:
             self._note(delivery, (offset,), outcome)
         else:
             offsets.append(offset)
 
-    def _note(self, delivery: Delivery, offsets: Iterable[int], outcome: Outcome) -> None:
+    def _note(self, delivery: Delivery, offsets: Iterable[int], outcome: Outcome) -> list[int]:
+        """Queue an outcome; return all unsent offsets of the delivery that have it."""
         if not self.unsent:
             self._wake()
         self.unsent[delivery] = None
-        delivery.outcomes.setdefault(outcome, []).extend(offsets)
+        noted = delivery.outcomes.setdefault(outcome, [])
+        noted += offsets
+        return noted
 
     def _return_unstarted(self, delivery: Delivery) -> None:
         offsets = list(map(_offset_of, delivery.unstarted))
         delivery.unstarted.clear()
         self.ready.remove(delivery)
         for offset in offsets:
-            del self._owners[delivery.where][offset]
+            del delivery.owners[offset]
         self._note(delivery, offsets, RETURN)
 
     def return_unstarted(self, is_affected: Callable[[Delivery], bool]) -> bool:
@@ -314,7 +326,7 @@ class Ledger:
     def _lose(self, delivery: Delivery, reason: str) -> None:
         error = self._mark_lost(delivery, delivery.started, reason)
         self._fail(delivery, delivery.acknowledgements(), error)
-        owners = self._owners[delivery.where]
+        owners = delivery.owners
         for offset in [offset for offset, owner in owners.items() if owner is delivery]:
             del owners[offset]
         if delivery in self.ready:
