@@ -80,6 +80,8 @@ class Page:
 
     def drop_stale_timers(self) -> None:
         """Keep only the timers of waiting records."""
+        if len(self.timers) == self.states.count(DELAYED) + self.states.count(BACKOFF):
+            return  # each waiting record has a timer
         waiting = set(compress(self.slots, (each in (DELAYED, BACKOFF) for each in self.states)))
         self.timers = array("q", [each for each in self.timers if each % PAGE_OFFSETS in waiting])
 

@@ -134,7 +134,8 @@ class LogScanner:
                     known = batch.first_run(start, header.next_offset)
                     ranges = chosen.setdefault(header.base_offset, (batch, []))[1]
                 end = min(stop, known.stop)
-                ranges.append((start, end, attempt))
+                continues = ranges and ranges[-1][1:] == (start, attempt)  # in the next page
+                ranges.append((ranges.pop()[0] if continues else start, end, attempt))
                 taken += end - start
                 budget.records = 0 if is_alone else budget.records - (end - start)
                 budget.size_bytes -= header.length * (end - start) // header.record_count

@@ -164,6 +164,10 @@ class QueueState:
         for were_tried in (True, False):
             for page in self.table.pages.values():
                 yield
+                untried = page.failures.count(0)
+                count = len(page.slots) - untried if were_tried else untried
+                if not count or page.states.count(DELAYED) == len(page.slots):
+                    continue
                 for index, (state, key) in enumerate(zip(page.states, page.keys, strict=True)):
                     if not key or bool(page.failures[index]) != were_tried:
                         continue
