@@ -16,8 +16,8 @@ from bench.report import Report
 from tests.support.kafka import KafkaMissingError
 
 PARTS = {
-    "throughput": speed.throughput,
     "latency": speed.latency,
+    "throughput": speed.throughput,
     "spreading": speed.spreading,
     "order": speed.order,
     "memory": waiting.memory,

@@ -25,9 +25,14 @@ def _fill(address: str, *, is_delayed: bool) -> None:
     """Write the records, each with its own key, which costs an ordered queue the most."""
     with Admin(address) as admin, Producer(address, acks=1) as producer:
         admin.create_topic(_NAME, partitions=1, config={"delay_ms_max": 2 * _HOUR_MS})
-        for number in range(_WAITING):
-            delay_ms = _HOUR_MS + number * 7919 % _HOUR_MS if is_delayed else None
-            producer.submit(_NAME, VALUE.pack(number, 0), key=b"%d" % number, delay_ms=delay_ms)
+        for first in range(0, _WAITING, 10_000):
+            numbers = range(first, first + 10_000)
+            values, keys = [VALUE.pack(n, 0) for n in numbers], [b"%d" % n for n in numbers]
+            if not is_delayed:
+                producer.submit_many(_NAME, values, keys)
+                continue
+            for number, value, key in zip(numbers, values, keys, strict=True):
+                producer.submit(_NAME, value, key=key, delay_ms=_HOUR_MS + number * 7919 % _HOUR_MS)
 
 
 def _release_all(address: str) -> None:
