@@ -8,6 +8,7 @@ import pytest
 from streambus_broker.controller.truncations import Truncation
 from streambus_broker.errors import RefusedError
 from streambus_broker.http.api.cursor import parse_cursor
+from streambus_broker.http.api.parameters import READ, parse_query
 from streambus_client import Producer
 from tests.broker.http.api.conftest import BINARY, values
 from tests.support.waiting import wait_until
@@ -34,6 +35,23 @@ def test_ranges_are_read_in_pages(api, new_topic, query, expected):
         topic, [{"value": str(n), "partition": n % 2, "timestamp_ms": n * 1000} for n in range(10)]
     )
     assert "".join(sorted(values(api.read(topic, limit=2, **query)))) == expected
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        b"1797517800000",
+        b"1797517800",
+        b"20261217143000",
+        b"2026-12-17+14:30",
+        b"2026-12-17T14:30:00+00:00",
+        b"2026-12-17T16:30:00.000+0200",
+        b"2026-12-17T16:30%2B02:00",
+    ],
+)
+def test_times_are_read_as_date_prints_them(text):
+    query = parse_query(b"since=%b&until=%b" % (text, text), READ, 1_800_000_000_000)
+    assert query["since"] == query["until"] == 1_797_517_800_000
 
 
 @pytest.mark.parametrize("resource", ["records", "events"])

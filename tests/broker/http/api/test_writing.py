@@ -5,8 +5,8 @@ import time
 
 import pytest
 
-from streambus_client import Producer, record_as_json
-from tests.broker.http.api.conftest import BINARY, serving, values
+from streambus_client import Producer, QueueConsumer, record_as_json
+from tests.broker.http.api.conftest import BINARY, WAIT_S, serving, values
 from tests.support.waiting import wait_until
 
 
@@ -59,6 +59,40 @@ def test_delay_sets_the_delivery_time(api, broker, new_topic):
         posted_ms = int(record.header("streambus.deliver_at")) - 600_000
         assert before_ms <= posted_ms <= time.time() * 1000 + 1000
     assert first.header("a") == "b"
+
+
+def test_a_queue_worker_gets_a_delayed_job_when_it_is_due(api, admin, broker, new_topic):
+    topic, received_s = new_topic(delay_ms_max=3_600_000), {}
+    admin.create_queue(topic, topic)
+    with QueueConsumer(broker.address, topic, group=topic) as queue:
+
+        def receive(count):
+            while len(received_s) < count:
+                records = queue.poll(timeout=WAIT_S)
+                assert records
+                for record in records:
+                    received_s[record.value] = time.time()
+                    queue.done(record)
+
+        api.write(topic, [{"value": "in an hour", "delay_ms": 3_600_000}, {"value": "now"}])
+        receive(1)  # the worker is ready, so only the delay can hold back the next jobs
+        due_s = int(time.time() * 1000 + 1500) / 1000
+        api.write(topic, {"value": "field", "delay_ms": 1500})
+        api.write(topic, b"query", BINARY, delay_ms=1500)
+        receive(3)
+    assert received_s.keys() == {b"now", b"field", b"query"}
+    assert min(received_s[b"field"], received_s[b"query"]) >= due_s
+
+
+def test_the_querys_defaults_replace_null_fields(api, new_topic):
+    topic = new_topic(8, delay_ms_max=600_000)
+    unset = {"value": None, "key": None, "partition": None, "delay_ms": None}
+    own = {"value": "", "key": "", "partition": 0, "delay_ms": 0}
+    api.write(topic, [unset, own], key="k", partition=5, delay_ms=600_000)
+    first, second = records = api.read(topic)
+    found = [(each["value"], each["key"], each["partition"]) for each in records]
+    assert found == [("", "", 0), (None, "k", 5)]
+    assert int(second["headers"][0][1]) - int(first["headers"][0][1]) == 600_000
 
 
 @pytest.mark.parametrize(

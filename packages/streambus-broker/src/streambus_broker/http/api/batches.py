@@ -76,7 +76,8 @@ def parse_body(
 def _parse_object(given: Any, query: Query, now_ms: int, delay_ms_max: int) -> ParsedRecord:
     if not isinstance(given, dict) or "value" not in given:
         raise ValueError('is not an object with a "value"')
-    fields = {name: query[name] for name in ("key", "partition", "delay_ms")} | given
+    unset = (name for name in ("key", "partition", "delay_ms") if given.get(name) is None)
+    fields = given | {name: query[name] for name in unset}
     for name in ("delay_ms", "timestamp_ms"):
         number = fields.get(name)
         if number is not None and not (type(number) is int and 0 <= number <= MILLISECONDS_MAX):

@@ -11,7 +11,8 @@ if TYPE_CHECKING:
     from streambus_broker.http.api.parameters import Schema
 
 _TEXT, _INTEGER = {"type": "string"}, {"type": "integer"}
-_MILLISECONDS = {**_INTEGER, "minimum": 0, "maximum": MILLISECONDS_MAX}
+_OPTIONAL_INTEGER = {"type": ["integer", "null"]}
+_MILLISECONDS = {**_OPTIONAL_INTEGER, "minimum": 0, "maximum": MILLISECONDS_MAX}
 
 
 def _ref(name: str) -> Schema:
@@ -61,7 +62,7 @@ _SCHEMAS = {
         headers={
             "oneOf": [_ref("Headers"), {"type": "object", "additionalProperties": _ref("Bytes")}]
         },
-        partition=_INTEGER,
+        partition=_OPTIONAL_INTEGER,
         timestamp_ms=_MILLISECONDS,
         delay_ms={**_MILLISECONDS, "description": "Queues deliver the record after this time."},
     ),

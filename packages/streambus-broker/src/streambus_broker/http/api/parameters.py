@@ -24,6 +24,8 @@ RECORDS_MAX = 10_000
 MILLISECONDS_MAX = 2**53 - 1
 """The largest timestamp or delay: the largest integer that JavaScript represents exactly."""
 _TIME_CHARACTERS_MAX = 100
+_UNESCAPED_PLUS = re.compile(r"(\dT[\d:.,]+) (?=\d\d:?\d\d$)")
+"""The sign of an ISO 8601 zone offset, which query decoding has turned into a space."""
 
 
 def _integer(description: str, maximum: int, **more: object) -> Schema:
@@ -39,7 +41,7 @@ def _choice(description: str, *words: str) -> Schema:
 
 
 def _time(description: str) -> Schema:
-    forms = "ISO 8601 (UTC by default), milliseconds since 1970, or relative, as -5m."
+    forms = "ISO 8601 (UTC by default), seconds or milliseconds since 1970, or relative, as -5m."
     return _text(f"{description} {forms}", format="moment")
 
 
@@ -104,11 +106,9 @@ def _parse_value(name: str, text: str, schema: Schema, now_ms: int) -> int | str
     if schema.get("format") == "moment":
         if len(text) > _TIME_CHARACTERS_MAX:
             raise InvalidRequestError(f"{name} is too long for a time")
-        if re.fullmatch("[0-9]{1,18}", text):  # any timestamp_ms: its unit is not guessed
-            return int(text)
         try:
             now = dt.datetime.fromtimestamp(now_ms / 1000, dt.UTC)
-            return max(0, parse_moment(text, now, dt.UTC).ms)
+            return parse_moment(_UNESCAPED_PLUS.sub(r"\1+", text), now, dt.UTC).ms
         except InputError as error:
             raise InvalidRequestError(f"{name}: {error}") from error
     if text not in schema.get("enum", (text,)):
