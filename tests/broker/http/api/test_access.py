@@ -3,13 +3,14 @@
 import json
 import time
 from base64 import b64encode
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from http.client import IncompleteRead
 from itertools import count
 
 import pytest
 
 from streambus_broker import EmbeddedBroker
+from streambus_broker.security.attempts import SLOTS_PER_ADDRESS, LoginRateLimiter
 from streambus_client import Admin, Security, TopicPartition
 from tests.broker.http.api.conftest import API, BINARY, ORIGIN, Client, values
 from tests.broker.secured import Certificates
@@ -109,6 +110,67 @@ def test_a_revoked_grant_ends_an_open_stream(admin, api, login, name):
         api.write(name, {"value": "secret"})
         assert events.problem()["error"] == "NOT_ALLOWED"
         assert events.response.read() == b""
+
+
+def test_a_revoked_grant_ends_idle_and_lagging_streams_at_a_resumable_id(admin, api, login, name):
+    admin.alter_grants(name, add=[f"read {name}"])
+    total, user, offsets = 40, login(name), []
+    for _ in range(total):  # far more than the socket buffers hold
+        api.write(name, b"x" * 900_000, BINARY)
+    with user.follow(name) as idle, user.follow(name, offset=0) as lagging:
+        offsets.append(lagging.records(1)[0]["offset"])
+        admin.alter_grants(name, remove=[f"read {name}"])
+        assert idle.problem()["error"] == "NOT_ALLOWED"
+        while "event" not in (fields := lagging.block()):
+            if "data" in fields:
+                offsets.append(json.loads(fields["data"])["offset"])
+        assert json.loads(fields["data"])["error"] == "NOT_ALLOWED"
+        assert idle.response.read() == lagging.response.read() == b""
+    assert len(offsets) < total
+    assert user.call("GET", name, "events", {"cursor": lagging.last_id})[0] == 403
+    admin.alter_grants(name, add=[f"read {name}"])
+    with user.follow(name, lagging.last_id) as resumed:
+        offsets.append(resumed.records(1)[0]["offset"])
+    assert offsets == list(range(len(offsets)))
+
+
+@contextmanager
+def logins_limited(broker):
+    """As if another client behind the same proxy kept sending a wrong password."""
+    logins, limiter = broker.broker.logins, LoginRateLimiter()
+    for _ in range(SLOTS_PER_ADDRESS):
+        limiter.record_failure("127.0.0.1", broker.broker.node.loop.time() + 3600)
+    logins.attempts = limiter
+    try:
+        yield
+    finally:
+        logins.attempts = LoginRateLimiter()
+
+
+def test_a_login_that_cannot_be_checked_is_a_temporary_error(broker, admin, api, login, name):
+    admin.alter_grants(name, add=[f"read {name}", f"write {name}"])
+    with logins_limited(broker):
+        assert statuses(login(name), name) == statuses(login(name, "wrong"), name) == (429,) * 3
+        with login(name).open("GET", "/metrics") as response:
+            assert (response.status, response.headers["Retry-After"]) == (429, "1")
+        with login(name).follow(name) as events:
+            assert events.problem()["error"] == "TOO_BUSY"
+            assert events.response.read() == b""
+        assert login(name).post(name, RECORD, {"Accept": "text/event-stream"})[0] == 429
+    assert api.read(name) == []
+
+
+def test_a_stream_waits_until_its_login_can_be_checked(broker, admin, api, login, name):
+    admin.alter_grants(name, add=[f"read {name}"])
+    counters = broker.broker.http_counters
+    with login(token=token_of(sub=name)).follow(name) as events:
+        events.block()
+        with logins_limited(broker):
+            sent = counters.records_out
+            api.write(name, RECORD)
+            assert len(api.read(name)) == 1
+            assert counters.records_out == sent + 1  # only the range
+        assert values(events.records(1)) == ["x"]
 
 
 def test_a_changed_password_ends_an_open_stream(admin, api, login, name):

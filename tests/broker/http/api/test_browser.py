@@ -11,6 +11,7 @@ from streambus_broker import EmbeddedBroker
 from streambus_client import Admin, Producer
 from tests.broker.console.chromium import CHROMIUM, FLAGS
 from tests.broker.http.api.conftest import API, WAIT_S, Client, serving, values
+from tests.broker.http.api.test_access import logins_limited
 from tests.broker.http.api.test_app import guide
 from tests.broker.secured import Certificates
 
@@ -119,3 +120,9 @@ def test_only_a_listed_page_can_use_the_consoles_login(page, origin, tmp_path, i
         page.wait_for_function(f"seen.length === {is_listed:d}")
         stored = Client(broker.http_address, security.context()).read("t")
         assert values(stored) == ["posted"] * is_listed
+        if is_listed:
+            with logins_limited(broker):
+                admin.add_user("bob", password)  # open connections must log in again
+                page.evaluate("events.close()")
+                page.evaluate(FOLLOW, url)
+                page.wait_for_function("problems.length > 1")  # it has not given up

@@ -8,15 +8,17 @@ Only ``/health/live``, ``/health/ready`` and ``/health/started`` need no authent
 
 from __future__ import annotations
 
+import asyncio
 from typing import TYPE_CHECKING, cast
 
 from starlette.responses import PlainTextResponse
 
 from streambus_broker.controller.acl_checks import is_allowed
+from streambus_broker.errors import RefusedError
 from streambus_broker.http.protocol import PROBE_PATHS, HttpProtocol
+from streambus_broker.http.refusals import retry_response
 
 if TYPE_CHECKING:
-    import asyncio
     from collections.abc import Callable
 
     from starlette.types import ASGIApp, Message, Receive, Scope, Send
@@ -45,11 +47,14 @@ SELF_AUTHORIZING = frozenset(
 """Paths with these prefixes check permissions themselves: ``scope["state"]["caller"]`` names the
 caller."""
 
+_RETRY_S = 0.25
 _CHALLENGE = {"WWW-Authenticate": 'Basic realm="streambus"'}
 
 
 class AuthMiddleware:
     """Returns 401 to an unauthenticated client, and 403 to a client without the grant.
+
+    A login that cannot be checked now gets 429: after a 401, a browser discards its password.
 
     Args:
         app: Serves authorized requests.
@@ -86,7 +91,12 @@ class AuthMiddleware:
             await app(scope, receive, send)
             return
         header = dict(scope.get("headers", ())).get(b"authorization")
-        caller = await self._identify(header)
+        try:
+            caller = await self._identify(header)
+        except RefusedError as error:
+            self._audit_refusal("http without a login", None)
+            await retry_response(scope, 429, error)(scope, receive, send)
+            return
         if caller is None:
             detail = (
                 "present a client certificate of this cluster, or log in with a user's password\n"
@@ -102,7 +112,7 @@ class AuthMiddleware:
 
         async def send_while_known(message: Message) -> None:
             """Abort a stream once the caller's credential is no longer valid."""
-            if message.get("more_body") and await self._identify(header) != caller:
+            if message.get("more_body") and await self._identify_again(header) != caller:
                 self._transport.abort()
             else:
                 await send(message)
@@ -118,6 +128,15 @@ class AuthMiddleware:
             self._audited_caller = caller
             self._audit.log_event("login", caller, self._address, "http")
         return None if caller is None else caller._replace(host=self._address)
+
+    async def _identify_again(self, header: bytes | None) -> Principal | None:
+        """Like `_identify`, but wait while logins cannot be checked; None if the client leaves."""
+        while not self._transport.is_closing():
+            try:
+                return await self._identify(header)
+            except RefusedError:
+                await asyncio.sleep(_RETRY_S)
+        return None
 
     async def _authenticate_header(self, header: bytes) -> Principal | None:
         """Authenticate the user in an ``Authorization`` header.

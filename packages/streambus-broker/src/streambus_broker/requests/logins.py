@@ -117,9 +117,7 @@ class Authenticator:
             raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
         if connection.is_verifying_login:
             raise RefusedError(ErrorCode.INVALID_REQUEST, "the previous login is still in progress")
-        if not self.attempts.may_try(connection.address, server.loop.time()):
-            detail = "too many failed logins from this address; try again in a moment"
-            raise RefusedError(ErrorCode.TOO_BUSY, detail)
+        self._check_rate(connection.address)
         pending, connection.login = connection.login, None
         connection.is_verifying_login = True
         try:
@@ -145,10 +143,14 @@ class Authenticator:
         Args:
             address: The client's IP address.
             header: ``Basic`` with name and password, or ``Bearer`` with a token.
+
+        Raises:
+            RefusedError: With TOO_BUSY, if the header cannot be checked now. It may be valid.
         """
         server = self._server
-        if server.credentials is None or not self.attempts.may_try(address, server.loop.time()):
+        if server.credentials is None:
             return None
+        self._check_rate(address)
         scheme, _, text = header.partition(" ")
         try:
             if scheme.lower() == "bearer":
@@ -160,13 +162,16 @@ class Authenticator:
             found = begin_login(mechanism, checks, Channel(True, None, False), "").step(message)
             assert isinstance(found, BlockingStep), "both mechanisms have one message"
             result = await self._verify_login(found)
-        except RefusedError:  # too many logins are being checked
-            return None
         except (ValueError, SaslError) as error:
             problem = str(error) if isinstance(error, SaslError) else "invalid Authorization header"
             await self.handle_failure(address, problem)
             return None
         return Principal(server.credentials.principal.domain, USER, result.user)
+
+    def _check_rate(self, address: str) -> None:
+        if not self.attempts.may_try(address, self._server.loop.time()):
+            detail = "too many failed logins from this address; try again in a moment"
+            raise RefusedError(ErrorCode.TOO_BUSY, detail)
 
     def _begin(self, connection: Connection, mechanism: str) -> _PendingLogin:
         channel = Channel(

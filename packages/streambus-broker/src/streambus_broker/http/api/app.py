@@ -16,20 +16,16 @@ from starlette.responses import Response
 from streambus_broker.config.addresses import parse_origins
 from streambus_broker.errors import RefusedError
 from streambus_broker.http.api.batches import BINARY, JSON, JSON_LINES
-from streambus_broker.http.api.following import MEDIA_TYPE, EventStream, problem_event
+from streambus_broker.http.api.following import EventStream
 from streambus_broker.http.api.gateway import RETRY_S, Gateway
 from streambus_broker.http.api.openapi import DOCUMENT
 from streambus_broker.http.api.origins import OriginCheck
 from streambus_broker.http.api.parameters import FOLLOW, READ, WRITE, parse_query
-from streambus_broker.http.api.problems import (
-    TEMPORARY_STATUSES,
-    InvalidRequestError,
-    describe,
-    status_of,
-)
+from streambus_broker.http.api.problems import TEMPORARY_STATUSES, InvalidRequestError, status_of
 from streambus_broker.http.api.reading import open_cursor, read_page
 from streambus_broker.http.api.writing import Write
 from streambus_broker.http.peer_pool import PeerPool
+from streambus_broker.http.refusals import EVENT_STREAM, HEADERS, describe, retry_response
 from streambus_protocol import ErrorCode, ProtocolError
 
 if TYPE_CHECKING:
@@ -40,8 +36,7 @@ if TYPE_CHECKING:
 _JSON_BYTES_MAX = 4 * 1024 * 1024
 """The size limit of a JSON body, whose parsed form can take 30 times as much memory."""
 _TOPIC_PATH = re.compile(r"/v1/topics/([^/]+)/(records|events)")
-_HEADERS = {"Cache-Control": "no-store", "X-Content-Type-Options": "nosniff"}
-_STREAM_HEADERS = {**_HEADERS, "Content-Type": MEDIA_TYPE, "X-Accel-Buffering": "no"}
+_STREAM_HEADERS = {**HEADERS, "Content-Type": EVENT_STREAM, "X-Accel-Buffering": "no"}
 
 
 class RecordsApi:
@@ -99,15 +94,13 @@ class RecordsApi:
         if schemas is WRITE:
             return await self._write(gateway, request)
         if schemas is READ:
-            return Response(await read_page(gateway), 200, _HEADERS, JSON)
+            return Response(await read_page(gateway), 200, HEADERS, JSON)
         query["cursor"] = request.headers.get("last-event-id") or query["cursor"]
         try:
             await self._follow(gateway, request, send)
         except RefusedError as refusal:
-            # EventSource gives up after any status but 200, and reconnects after a stream's end.
-            is_temporary = status_of(refusal) in TEMPORARY_STATUSES
-            if is_temporary and MEDIA_TYPE in request.headers.get("accept", ""):
-                return Response(problem_event(refusal), 200, _STREAM_HEADERS)
+            if (status := status_of(refusal)) in TEMPORARY_STATUSES:
+                return retry_response(request.scope, status, refusal)
             raise
         return None
 
@@ -187,4 +180,4 @@ def _check_size(size_bytes: int, bytes_max: int) -> None:
 def _json_response(status: int, document: object, **headers: str) -> Response:
     if status in TEMPORARY_STATUSES:
         headers["Retry-After"] = "1"
-    return Response(json.dumps(document, separators=(",", ":")), status, _HEADERS | headers, JSON)
+    return Response(json.dumps(document, separators=(",", ":")), status, HEADERS | headers, JSON)

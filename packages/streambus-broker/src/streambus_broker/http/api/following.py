@@ -11,15 +11,14 @@ Rules:
 from __future__ import annotations
 
 import asyncio
-import json
 from functools import partial
 from typing import TYPE_CHECKING
 
 from streambus_broker.errors import RefusedError
 from streambus_broker.http.api.gateway import RETRY_S
-from streambus_broker.http.api.problems import describe
 from streambus_broker.http.api.reading import fetch_error, fetch_request, read_permission
 from streambus_broker.http.api.rendering import decoded_bytes_max, render_records, take
+from streambus_broker.http.refusals import problem_event
 from streambus_protocol import FetchedPartition, FetchResponse, NamedTuple, ProtocolError
 
 if TYPE_CHECKING:
@@ -32,16 +31,10 @@ if TYPE_CHECKING:
     Emit = Callable[[bytes], Awaitable[None]]
     _Results = list[tuple[FetchPartition, FetchedPartition]]
 
-MEDIA_TYPE = "text/event-stream"
 _FETCH_WAIT_MS = 5_000
 _METADATA_CHECK_S = 1.0
 _KEEPALIVE_S = 15.0
 _CHUNK_BYTES = 64 * 1024
-
-
-def problem_event(error: RefusedError | ProtocolError) -> bytes:
-    """Encode an error as an event. The name ``error`` is taken by ``EventSource`` itself."""
-    return b"event: problem\ndata: %b\n\n" % json.dumps(describe(error)).encode()
 
 
 class _Fetch(NamedTuple):

@@ -14,8 +14,8 @@ from starlette.middleware.cors import CORSMiddleware
 from starlette.responses import JSONResponse
 
 from streambus_broker.errors import RefusedError
-from streambus_broker.http.api.problems import describe
 from streambus_broker.http.cross_site import is_cross_site
+from streambus_broker.http.refusals import describe
 from streambus_protocol import ErrorCode
 
 if TYPE_CHECKING:

@@ -42,11 +42,6 @@ def status_of(error: RefusedError | ProtocolError) -> int:
     return _STATUSES.get(code, 503 if code.retriable else 400)
 
 
-def describe(error: RefusedError | ProtocolError) -> dict[str, object]:
-    """The JSON object of an error."""
-    return {"error": ErrorCode(error.code).name, "message": str(error)}
-
-
 def leader_error(number: int, detail: str | None) -> RefusedError:
     """Convert the error in a leader's response for a partition that this broker knows.
 

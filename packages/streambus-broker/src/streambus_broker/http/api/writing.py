@@ -17,7 +17,8 @@ from typing import TYPE_CHECKING
 from streambus_broker.coordinators.topic import check_not_internal
 from streambus_broker.errors import RefusedError
 from streambus_broker.http.api.batches import encode_batches, parse_body, place
-from streambus_broker.http.api.problems import describe, leader_error, status_of
+from streambus_broker.http.api.problems import leader_error, status_of
+from streambus_broker.http.refusals import describe
 from streambus_broker.network.calls import TimeSlice
 from streambus_broker.partitions.append import check_settings
 from streambus_broker.requests.meters import BYTES_IN
