@@ -1,7 +1,10 @@
 """POST: forms of records, placement, validation and size limits."""
 
+import gc
 import json
 import time
+import tracemalloc
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -201,6 +204,32 @@ def test_unfinished_bodies_share_a_memory_limit_and_write_nothing():
             wait_until(lambda: api.post("t", b"[]")[0] == 429)
         wait_until(lambda: api.post("t", b"[]")[0] == 400)
         assert api.read("t") == []
+
+
+@pytest.mark.parametrize(
+    ("last", "status"),
+    [({"value": ""}, 200), ({}, 400), ({"value": "", "partition": 1}, 404)],
+)
+def test_concurrent_requests_hold_one_parsed_body(api, new_topic, last, status):
+    topic = new_topic()
+    body = json.dumps([*[{"value": "", "headers": [["ab", "cd"]] * 100}] * 100, last]).encode()
+
+    def peak_bytes(count):
+        gc.disable()  # a reference cycle must not keep a refused body either
+        tracemalloc.start()
+        try:
+            with ThreadPoolExecutor(count) as threads:
+                found = threads.map(
+                    lambda _: api.post(topic, body, timeout_ms=60_000), range(count)
+                )
+                assert [each[0] for each in found] == [status] * count
+            return tracemalloc.get_traced_memory()[1]
+        finally:
+            tracemalloc.stop()
+            gc.enable()
+
+    api.write(topic, {"value": "loads the code"})
+    assert peak_bytes(9) - peak_bytes(1) < 8 * 6 * len(body)
 
 
 def test_only_a_write_creates_a_topic_automatically():

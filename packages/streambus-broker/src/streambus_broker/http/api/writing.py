@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.coordinators.topic import check_not_internal
 from streambus_broker.errors import RefusedError
-from streambus_broker.http.api.batches import encode_batches, parse_body, place
+from streambus_broker.http.api.batches import BINARY, encode_batches, parse_body, place
 from streambus_broker.http.api.problems import leader_error, status_of
 from streambus_broker.http.refusals import describe
 from streambus_broker.network.calls import TimeSlice
@@ -87,14 +87,7 @@ class Write:
         gateway, node, query = self._gateway, self._gateway.node, self._gateway.query
         topic = await gateway.retry(partial(gateway.find_topic, create=True))
         settings = node.topic_settings(topic)
-        parse = partial(
-            parse_body, body, media_type, query, node.arrival_ms(), settings.delay_ms_max
-        )
-        records = await gateway.compute(parse, len(body))
-        size_bytes = len(body) + len(records) * len((query["key"] or "").encode())
-        if size_bytes > node.config.request_bytes_max:
-            detail = "with the key in each record, the request exceeds request_bytes_max"
-            raise RefusedError(ErrorCode.FRAME_TOO_LARGE, detail)
+        arrival_ms, key_bytes = node.arrival_ms(), len((query["key"] or "").encode())
         available = [number for number, each in enumerate(topic.partitions) if each.leader >= 0]
         keyless, now_ms = node.random.choice(available or [0]), node.clock_ms()
         bytes_max = min(
@@ -103,13 +96,19 @@ class Write:
         )
 
         def encode() -> dict[int, list[Batch]]:
+            """Parse and encode in one step, so that no waiting request holds parsed records."""
+            records = parse_body(body, media_type, query, arrival_ms, settings.delay_ms_max)
+            if len(body) + len(records) * key_bytes > node.config.request_bytes_max:
+                detail = "with the key in each record, the request exceeds request_bytes_max"
+                raise RefusedError(ErrorCode.FRAME_TOO_LARGE, detail)
             placed = place(records, len(topic.partitions), query["partitioner"], keyless)
             return {
                 partition: list(encode_batches(records, indexes, bytes_max, now_ms))
                 for partition, indexes in placed.items()
             }
 
-        prepared = await gateway.compute(encode, size_bytes)
+        records_max = 1 if media_type == BINARY else len(body) // len('{"value":""}')
+        prepared = await gateway.compute(encode, len(body) + records_max * key_bytes)
         time_slice = TimeSlice(node.server, node.steady_s)
         for batches in prepared.values():
             for batch in batches:
