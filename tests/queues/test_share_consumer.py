@@ -179,3 +179,12 @@ def test_native_and_kafka_members_share_a_group(broker, client):
         assert taken.isdisjoint(each.offset for each in held)
         [group] = ask(client, "ShareGroupDescribe", group_ids=["g"]).groups
         assert [each.assignment[0][0][1:] for each in group.members] == [("t", (0,))] * 2
+
+
+def test_a_member_may_not_read_the_dead_letter_topic_of_its_group(broker, client):
+    assert configure(client, {"errors.deadletterqueue.topic.name": "t"}) == 0
+    with (
+        member(broker.kafka_address) as consumer,
+        pytest.raises(confluent_kafka.KafkaException, match="another group"),
+    ):
+        take(1, consumer)

@@ -66,6 +66,9 @@ _LOADING = QueueResult(
 _TIMED_OUT = QueueResult(
     ErrorCode.REQUEST_TIMED_OUT, "the acknowledgement is not committed yet; the record may return"
 )
+_OWN_DEAD_LETTERS = QueueResult(
+    ErrorCode.INVALID_CONFIG, "this is the queue's dead_letter_topic; read it with another group"
+)
 _NO_STATUS = (-1, -1, 0, 0, 0, 0, 0, 0, QueueTotals(0, 0, 0, 0, 0), -1, -1, "", None)
 
 
@@ -258,6 +261,9 @@ class QueueService:
         partition = self._partitions.get(key := (group, replica.partition_id))
         if partition is None or (not partition.is_ready and partition.closed):
             check_not_internal(where.topic)  # each acknowledgement would append another record
+            settings = node.state.scoped_settings.of_group(group)
+            if create and where.topic == settings.dead_letter_topic:
+                return _OWN_DEAD_LETTERS
             partition = SharePartition(self._context, replica, group, create=create)
             self._partitions[key] = partition
         return partition
