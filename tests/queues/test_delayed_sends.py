@@ -1,6 +1,7 @@
 """Producers set delays, and the leader refuses those that its topic cannot honour."""
 
 import asyncio
+import re
 from itertools import islice
 
 import pytest
@@ -31,7 +32,7 @@ async def test_delay_of_every_kind_of_send(world):
         await producer.send("jobs", b"a", delay_ms=8000, headers={DELIVER_AT_HEADER: "forwarded"})
         await (await producer.submit(Topic("jobs", value=str), "b", delay_ms=6000))
         async with producer.transaction() as transaction:
-            await transaction.send("jobs", b"c", delay_ms=4000)
+            await transaction.send("jobs", b"c", delay_ms=3999.5)
         await producer.send("jobs", b"d", delay_ms=0)
     for value, delay_ms in ((b"d", 0), (b"c", 4000), (b"b", 6000), (b"a", 8000)):
         assert [job.value for job in await member.fetch(wait_ms=10_000)] == [value]
@@ -50,7 +51,7 @@ async def test_topic_without_delays_is_refused_until_it_allows_them(world):
             await producer.send("dead", b"x", delay_ms=6)
         with pytest.raises(TopicNotFoundError):
             await producer.send("missing", b"x", delay_ms=5)
-        for bad in (-1, 1.5, "5", True):
+        for bad in (-1, float("nan"), float("inf"), "5", True):
             with pytest.raises(InvalidArgumentError, match="delay_ms"):
                 await producer.send("jobs", b"x", delay_ms=bad)
 
@@ -174,3 +175,13 @@ def test_kafka_producer_learns_which_record_is_invalid():
         result = client.produce("jobs", batch)
     assert result.error_code == KafkaErrorCode.INVALID_RECORD
     assert [each.batch_index for each in result.record_errors] == [1]
+
+
+@simulated(brokers=1)
+async def test_advice_for_a_delay_beyond_retention_works(world):
+    async with producer_of(world) as producer:
+        with pytest.raises(InvalidDelayError) as raised:
+            await producer.send("jobs", b"x", delay_ms=7 * DAY_MS)
+        advice = dict(re.findall(r"-c (\w+)=(\d+)", str(raised.value)))
+        await world.admin.alter_topic("jobs", config=advice)
+        assert (await producer.send("jobs", b"x", delay_ms=7 * DAY_MS)).offset == 0

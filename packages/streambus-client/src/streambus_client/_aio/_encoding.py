@@ -7,14 +7,12 @@ from typing import TYPE_CHECKING, Any
 
 from streambus_client._aio._driver import AsyncClient
 from streambus_client._arguments import (
-    INT_64_MAX,
     check_column,
     check_topic,
     encode_str,
     topic_name,
-    validate_int,
 )
-from streambus_client._producer.delays import DelayLimits, check_delay, with_delay
+from streambus_client._producer.delays import DelayLimits, check_delay, validate_delay, with_delay
 from streambus_client._types import ReadableTopic
 
 if TYPE_CHECKING:
@@ -53,17 +51,19 @@ class AsyncEncodingClient(AsyncClient):
             keys = list(map(encoder.key.encode, keys))
         return topic.name, list(map(encoder.value.encode, values)), keys
 
-    async def _delayed(self, topic: Any, headers: HeadersLike | None, delay_ms: int) -> HeadersLike:
+    async def _delayed(
+        self, topic: Any, headers: HeadersLike | None, delay_ms: float
+    ) -> HeadersLike:
         """Check a delay against its topic's limit, and add it to a record's headers."""
         check_topic(name := topic_name(topic))
-        delay_ms = validate_int("delay_ms", delay_ms, 0, INT_64_MAX)
+        delay_ms = validate_delay(delay_ms)
         headers = with_delay(headers, self._options.now_ms(), delay_ms)
         if delay_ms and not self._delay_limits.allows(self._session, name, delay_ms):
             fetch = partial(self._fetch_delay_limit, name)
             check_delay(name, delay_ms, await self._run_shared(("delay", name), fetch))
         return headers
 
-    async def _fetch_delay_limit(self, topic: str) -> int:
+    async def _fetch_delay_limit(self, topic: str) -> dict[str, str]:
         deadline = self._deadline(self._options.delivery_timeout_s)
         return await self._run(self._delay_limits.refresh(self._session, topic, deadline))
 

@@ -154,7 +154,7 @@ class AsyncProducer(AsyncSendingClient):
         partition: int | None = None,
         headers: HeadersLike | None = None,
         timestamp_ms: int | None = None,
-        delay_ms: int | None = None,
+        delay_ms: float | None = None,
     ) -> RecordMetadata: ...
     @overload
     async def send(
@@ -166,7 +166,7 @@ class AsyncProducer(AsyncSendingClient):
         partition: int | None = None,
         headers: HeadersLike | None = None,
         timestamp_ms: int | None = None,
-        delay_ms: int | None = None,
+        delay_ms: float | None = None,
     ) -> RecordMetadata: ...
     async def send(
         self,
@@ -177,7 +177,7 @@ class AsyncProducer(AsyncSendingClient):
         partition: int | None = None,
         headers: HeadersLike | None = None,
         timestamp_ms: int | None = None,
-        delay_ms: int | None = None,
+        delay_ms: float | None = None,
     ) -> RecordMetadata:
         """Send one record and wait for its acknowledgement.
 
@@ -230,7 +230,7 @@ class AsyncProducer(AsyncSendingClient):
         partition: int | None = None,
         headers: HeadersLike | None = None,
         timestamp_ms: int | None = None,
-        delay_ms: int | None = None,
+        delay_ms: float | None = None,
     ) -> AsyncSendFuture: ...
     @overload
     async def submit(
@@ -242,7 +242,7 @@ class AsyncProducer(AsyncSendingClient):
         partition: int | None = None,
         headers: HeadersLike | None = None,
         timestamp_ms: int | None = None,
-        delay_ms: int | None = None,
+        delay_ms: float | None = None,
     ) -> AsyncSendFuture: ...
     async def submit(
         self,
@@ -253,7 +253,7 @@ class AsyncProducer(AsyncSendingClient):
         partition: int | None = None,
         headers: HeadersLike | None = None,
         timestamp_ms: int | None = None,
-        delay_ms: int | None = None,
+        delay_ms: float | None = None,
     ) -> AsyncSendFuture:
         """Queue one record to be sent in a batch in the background.
 

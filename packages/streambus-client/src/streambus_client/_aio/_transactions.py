@@ -205,7 +205,7 @@ class AsyncTransaction:
         partition: int | None = None,
         headers: HeadersLike | None = None,
         timestamp_ms: int | None = None,
-        delay_ms: int | None = None,
+        delay_ms: float | None = None,
     ) -> None: ...
     @overload
     async def send(
@@ -217,7 +217,7 @@ class AsyncTransaction:
         partition: int | None = None,
         headers: HeadersLike | None = None,
         timestamp_ms: int | None = None,
-        delay_ms: int | None = None,
+        delay_ms: float | None = None,
     ) -> None: ...
     @counted
     async def send(
@@ -229,7 +229,7 @@ class AsyncTransaction:
         partition: int | None = None,
         headers: HeadersLike | None = None,
         timestamp_ms: int | None = None,
-        delay_ms: int | None = None,
+        delay_ms: float | None = None,
     ) -> None:
         """Add a record; it is written by the end of the transaction.
 

@@ -9,15 +9,13 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from streambus_client._arguments import (
-    INT_64_MAX,
     check_column,
     check_topic,
     encode_str,
     topic_name,
-    validate_int,
 )
 from streambus_client._blocking._driver import Client
-from streambus_client._producer.delays import DelayLimits, check_delay, with_delay
+from streambus_client._producer.delays import DelayLimits, check_delay, validate_delay, with_delay
 from streambus_client._types import ReadableTopic
 
 if TYPE_CHECKING:
@@ -56,17 +54,17 @@ class EncodingClient(Client):
             keys = list(map(encoder.key.encode, keys))
         return topic.name, list(map(encoder.value.encode, values)), keys
 
-    def _delayed(self, topic: Any, headers: HeadersLike | None, delay_ms: int) -> HeadersLike:
+    def _delayed(self, topic: Any, headers: HeadersLike | None, delay_ms: float) -> HeadersLike:
         """Check a delay against its topic's limit, and add it to a record's headers."""
         check_topic(name := topic_name(topic))
-        delay_ms = validate_int("delay_ms", delay_ms, 0, INT_64_MAX)
+        delay_ms = validate_delay(delay_ms)
         headers = with_delay(headers, self._options.now_ms(), delay_ms)
         if delay_ms and not self._delay_limits.allows(self._session, name, delay_ms):
             fetch = partial(self._fetch_delay_limit, name)
             check_delay(name, delay_ms, fetch())
         return headers
 
-    def _fetch_delay_limit(self, topic: str) -> int:
+    def _fetch_delay_limit(self, topic: str) -> dict[str, str]:
         deadline = self._deadline(self._options.delivery_timeout_s)
         return self._run(self._delay_limits.refresh(self._session, topic, deadline))
 

@@ -160,7 +160,7 @@ class Producer(SendingClient):
         partition: int | None = None,
         headers: HeadersLike | None = None,
         timestamp_ms: int | None = None,
-        delay_ms: int | None = None,
+        delay_ms: float | None = None,
     ) -> RecordMetadata: ...
     @overload
     def send(
@@ -172,7 +172,7 @@ class Producer(SendingClient):
         partition: int | None = None,
         headers: HeadersLike | None = None,
         timestamp_ms: int | None = None,
-        delay_ms: int | None = None,
+        delay_ms: float | None = None,
     ) -> RecordMetadata: ...
     def send(
         self,
@@ -183,7 +183,7 @@ class Producer(SendingClient):
         partition: int | None = None,
         headers: HeadersLike | None = None,
         timestamp_ms: int | None = None,
-        delay_ms: int | None = None,
+        delay_ms: float | None = None,
     ) -> RecordMetadata:
         """Send one record and wait for its acknowledgement.
 
@@ -236,7 +236,7 @@ class Producer(SendingClient):
         partition: int | None = None,
         headers: HeadersLike | None = None,
         timestamp_ms: int | None = None,
-        delay_ms: int | None = None,
+        delay_ms: float | None = None,
     ) -> SendFuture: ...
     @overload
     def submit(
@@ -248,7 +248,7 @@ class Producer(SendingClient):
         partition: int | None = None,
         headers: HeadersLike | None = None,
         timestamp_ms: int | None = None,
-        delay_ms: int | None = None,
+        delay_ms: float | None = None,
     ) -> SendFuture: ...
     def submit(
         self,
@@ -259,7 +259,7 @@ class Producer(SendingClient):
         partition: int | None = None,
         headers: HeadersLike | None = None,
         timestamp_ms: int | None = None,
-        delay_ms: int | None = None,
+        delay_ms: float | None = None,
     ) -> SendFuture:
         """Queue one record to be sent in a batch in the background.
 

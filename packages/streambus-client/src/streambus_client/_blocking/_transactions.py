@@ -225,7 +225,7 @@ class Transaction:
         partition: int | None = None,
         headers: HeadersLike | None = None,
         timestamp_ms: int | None = None,
-        delay_ms: int | None = None,
+        delay_ms: float | None = None,
     ) -> None: ...
     @overload
     def send(
@@ -237,7 +237,7 @@ class Transaction:
         partition: int | None = None,
         headers: HeadersLike | None = None,
         timestamp_ms: int | None = None,
-        delay_ms: int | None = None,
+        delay_ms: float | None = None,
     ) -> None: ...
     def send(
         self,
@@ -248,7 +248,7 @@ class Transaction:
         partition: int | None = None,
         headers: HeadersLike | None = None,
         timestamp_ms: int | None = None,
-        delay_ms: int | None = None,
+        delay_ms: float | None = None,
     ) -> None:
         """Add a record; it is written by the end of the transaction.
 

@@ -6,11 +6,12 @@ producer therefore checks that setting itself: otherwise the job would run at on
 
 from __future__ import annotations
 
+import math
 from typing import TYPE_CHECKING, Any
 
-from streambus_client._arguments import validate_headers
+from streambus_client._arguments import INT_64_MAX, validate_duration, validate_headers
 from streambus_client._network.operations import partition_count, request_any
-from streambus_client.errors import error_for
+from streambus_client.errors import InvalidArgumentError, error_for
 from streambus_protocol import DELIVER_AT_HEADER, ErrorCode
 
 if TYPE_CHECKING:
@@ -30,8 +31,8 @@ class DelayLimits:
         is_current = session.clock() < until_s and topic_id == session.cluster.topic_id(topic)
         return is_current and delay_ms <= limit_ms
 
-    def refresh(self, session: Session, topic: str, deadline: float) -> Operation[int]:
-        """Fetch and return a topic's limit.
+    def refresh(self, session: Session, topic: str, deadline: float) -> Operation[dict[str, str]]:
+        """Fetch a topic's limit; return all its settings.
 
         Raises:
             ClientError: the topic does not exist, or its settings cannot be read.
@@ -49,19 +50,33 @@ class DelayLimits:
         limit_ms = int(settings.get("delay_ms_max", 0))
         until_s = session.clock() + session.options.metadata_age_s_max
         self._known[topic] = limit_ms, session.cluster.topic_id(topic), until_s
-        return limit_ms
+        return settings
 
 
-def check_delay(topic: str, delay_ms: int, limit_ms: int) -> None:
+def validate_delay(value: object) -> int:
+    """Round a delay up to whole milliseconds.
+
+    Raises:
+        InvalidArgumentError: the value is not a number, or is out of range.
+    """
+    if (delay_ms := validate_duration("delay_ms", value, zero=True)) > INT_64_MAX:
+        raise InvalidArgumentError("delay_ms", f"is {value}; use at most the topic's delay_ms_max")
+    return math.ceil(delay_ms)
+
+
+def check_delay(topic: str, delay_ms: int, settings: dict[str, str]) -> None:
     """Check a delay against its topic's limit.
 
     Raises:
         InvalidDelayError: the delay is longer.
     """
-    if delay_ms > limit_ms:
+    if delay_ms > (limit_ms := int(settings.get("delay_ms_max", 0))):
+        changes = f"-c delay_ms_max={delay_ms}"
+        if 0 <= int(settings.get("retention_ms", -1)) <= delay_ms:
+            changes += f" -c retention_ms={2 * delay_ms}"
         detail = (
             f"the delay is {delay_ms} ms, but the topic's delay_ms_max is {limit_ms}; raise it with"
-            f" `streambus topic alter {topic} -c delay_ms_max={delay_ms}`"
+            f" `streambus topic alter {topic} {changes}`"
         )
         raise error_for(ErrorCode.INVALID_DELAY, f"topic {topic!r}", detail)
 
