@@ -110,6 +110,8 @@ SENTENCES = {
         "__anext__": "__next__",
     },
     "_queue_handling": {
+        "__aiter__": "__iter__",
+        "__anext__": "__next__",
         "handler calls.": f"handler calls.\n\n{GENERATED}",
         "import AsyncQueueClient\n": (
             "import QueueClient\nfrom streambus_client._aio._worker_pool import acquire_contended\n"

@@ -19,6 +19,7 @@ from streambus_client import (
 from streambus_client.errors import (
     AcknowledgeError,
     InvalidDelayError,
+    InvalidSettingError,
     LockLostError,
     QueueLimitError,
     RequestTimedOutError,
@@ -437,3 +438,80 @@ def run_with_faults(seed):
 
 def test_the_same_seed_gives_the_same_trace():
     assert run_with_faults(1) == run_with_faults(1)
+
+
+@simulated(brokers=1)
+async def test_a_member_cannot_add_the_dead_letter_topic_to_its_queue(world):
+    await world.create(dead_letter_topic="dead")
+    await fill(world, "dead", [0])
+    async with member(world, "dead") as queue:
+        with pytest.raises(InvalidSettingError, match="another group"):
+            await queue.poll(timeout=10)
+    assert not await world.admin.create_queue(world.group, "jobs", dead_letters="dead")
+    async with member(world, "dead", group="inspect") as queue:
+        assert offsets(await queue.poll(timeout=10)) == [0]
+
+
+@simulated(brokers=1)
+async def test_a_handler_cannot_acknowledge_the_attempt_after_its_release(world):
+    await world.create()
+    await world.send(1)
+    errors = []
+
+    async def handle(record):
+        if current_attempt() == 1:
+            queue.release(record, delay_ms=0)
+            await asyncio.sleep(1)
+            queue.reject(record)
+        await asyncio.sleep(2)
+
+    async def on_error(_record, error, _attempt):
+        errors.append(type(error))
+
+    async with member(world) as queue, queue.running(handle, workers=2, on_error=on_error):
+        await asyncio.sleep(5)
+    assert (errors, (await world.status()).totals.accepted) == ([LockLostError], 1)
+
+
+@pytest.mark.parametrize("flushes", [False, True])
+@pytest.mark.parametrize("polls", [False, True])
+def test_accepting_a_job_before_its_output_is_written_warns(polls, flushes, caplog):
+    async def scenario(world):
+        await world.create()
+        await world.send(1)
+
+        async def handle(_):
+            await producer.submit("dead", b"next job")
+            if flushes:
+                await producer.flush()
+            queue.stop()
+
+        async with AsyncProducer(world.cluster.address) as producer, member(world) as queue:
+            if polls:
+                await handle(record := await anext(queue))
+                queue.done(record)
+            else:
+                await queue.run(handle)
+
+    simulate(scenario, brokers=1)
+    assert ("a crash loses them" in caplog.text) != flushes
+
+
+@simulated(brokers=1)
+async def test_stop_ends_the_loops_of_all_tasks_whether_idle_or_busy(world):
+    await world.create()
+    await world.send(2)
+
+    async def work():
+        async for record in queue:
+            await asyncio.sleep(5)
+            queue.done(record)
+
+    async with member(world) as queue, asyncio.timeout(60):
+        loops = asyncio.gather(*(work() for _ in range(4)))
+        await asyncio.sleep(3)
+        queue.stop()
+        await loops
+        await world.send(1)
+        assert (await anext(aiter(queue))).offset == 2
+    assert (await world.status()).totals.accepted == 2

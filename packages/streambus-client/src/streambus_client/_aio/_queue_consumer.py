@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import math
 from functools import partial
-from typing import TYPE_CHECKING, Any, Self, Unpack, overload
+from typing import TYPE_CHECKING, Any, Unpack, overload
 
-from streambus_client._aio._queue_handling import AsyncHandlingClient
+from streambus_client._aio._queue_handling import AsyncHandlingClient, RecordLoop
 from streambus_client._aio._worker_pool import run_in_background
 from streambus_client._arguments import (
     INT_64_MAX,
@@ -21,7 +20,7 @@ from streambus_client._queue.tasks import ACCEPT, GROUP_BACKOFF, rejected, relea
 from streambus_client._types import K, KeyValueGeneric, V
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import AsyncIterator, Callable, Sequence
     from contextlib import AbstractAsyncContextManager
     from random import Random
 
@@ -192,7 +191,7 @@ class AsyncQueueConsumer(AsyncHandlingClient, KeyValueGeneric[K, V]):
         return run_in_background(partial(self._serve, run), partial(self._stop_run, run))
 
     def stop(self) -> None:
-        """End ``run`` or the iteration after the current records, or else the next one at once.
+        """End ``run`` or all loops after the current records, or else the next one at once.
 
         ``poll`` is not affected. Safe from any thread or signal handler.
         """
@@ -235,17 +234,12 @@ class AsyncQueueConsumer(AsyncHandlingClient, KeyValueGeneric[K, V]):
         self._start_network()
         return await self._poll(max_records, self._deadline(timeout))
 
-    def __aiter__(self) -> Self:
+    def __aiter__(self) -> AsyncIterator[Record[K, V]]:
         """Iterate over records until ``stop``. Acknowledge each of them."""
-        return self
+        return RecordLoop(self)
 
     async def __anext__(self) -> Record[K, V]:
-        self._start_network()
-        while not self._core.stopped:
-            if records := await self._poll(1, math.inf, stoppable=True):
-                return records[0]
-        self._core.stopped = False
-        raise StopAsyncIteration
+        return await self._next(self._core.stops)
 
     def done(self, record: Record[Any, Any]) -> None:
         """Accept a record. The acknowledgement is sent in the background; ``commit`` confirms it.
@@ -254,6 +248,7 @@ class AsyncQueueConsumer(AsyncHandlingClient, KeyValueGeneric[K, V]):
             LockLostError: the record is already acknowledged, or is not from this consumer.
         """
         self._acknowledge(record, ACCEPT)
+        self._core.hazards.check_output()
 
     def release(
         self, record: Record[Any, Any], *, delay_ms: float | None = None, reason: str | None = None

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import math
 import threading
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Self
 
 from streambus_client._aio._queue_io import AsyncQueueClient
 from streambus_client._arguments import check_result
@@ -35,13 +36,22 @@ class AsyncHandlingClient(AsyncQueueClient, TypedReader):
 
     # --- Polls ------------------------------------------------------------------------------------
 
+    async def _next(self, stops: int) -> Record[Any, Any]:
+        self._start_network()
+        while not self._core.is_loop_stopped(stops):
+            if records := await self._poll(1, math.inf, stops):
+                return records[0]
+        with self._network.lock:
+            self._core.end_loop()
+        raise StopAsyncIteration
+
     async def _poll(
-        self, count_max: int | None, deadline: float, *, stoppable: bool = False
+        self, count_max: int | None, deadline: float, stops: int | None = None
     ) -> list[Record[Any, Any]]:
         """Wait for records. An interruption returns those that were taken to the queue."""
         core, lock, clock = self._core, self._network.lock, self._session.clock
         await self._maybe_yield()
-        while not (stoppable and core.stopped):
+        while not core.is_loop_stopped(stops):
             task = None
             try:
                 with lock:
@@ -55,23 +65,23 @@ class AsyncHandlingClient(AsyncQueueClient, TypedReader):
                 if task is not None:
                     self._finish(task, RETURN)
                 raise
-            if not await self._wait_for_records(count_max or 1, deadline, stoppable=stoppable):
+            if not await self._wait_for_records(count_max or 1, deadline, stops):
                 break
         return []
 
-    async def _wait_for_records(self, count: int, deadline: float, *, stoppable: bool) -> bool:
+    async def _wait_for_records(self, count: int, deadline: float, stops: int | None) -> bool:
         core, lock, call = self._core, self._network.lock, object()
         try:
             with lock:
                 core.polls.on_wait(call, count, self._session.clock())
             self._network.wake()
-            await self._wait(lambda: core.is_poll_due() or (stoppable and core.stopped), deadline)
+            await self._wait(lambda: core.is_poll_due() or core.is_loop_stopped(stops), deadline)
         finally:
             with lock:
                 core.polls.waiting.pop(call, None)
                 if not (is_due := core.is_poll_due()):
                     core.polls.on_timeout(count, self._session.clock())
-                limit = None if is_due or stoppable else core.limit_error()
+                limit = None if is_due or stops is not None else core.limit_error()
         if limit is not None:
             raise limit.with_traceback(None)
         return is_due
@@ -204,6 +214,7 @@ class AsyncHandlingClient(AsyncQueueClient, TypedReader):
         else:
             if result is not None:
                 self._core.hazards.on_result(result, Hazard.FUTURE_ACCEPTED)
+            self._core.hazards.check_output()
             return
         for half in task.halves() if action is Action.SPLIT else ():
             if run.stopping:
@@ -226,3 +237,16 @@ class AsyncHandlingClient(AsyncQueueClient, TypedReader):
             with logging_callback_errors():
                 check_result("on_error", await on_error(argument, error, verdict.attempt))
         return verdict.action
+
+
+class RecordLoop:
+    """One ``for`` loop over a consumer, which several threads or tasks may have at once."""
+
+    def __init__(self, client: AsyncHandlingClient) -> None:
+        self._next = partial(client._next, client._core.stops)
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> Record[Any, Any]:
+        return await self._next()

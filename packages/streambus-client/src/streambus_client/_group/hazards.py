@@ -62,7 +62,7 @@ class Hazard(Enum):
     UNSENT_OUTPUT = (
         "a record counts as processed while records that this thread or task has submitted are not"
         " acknowledged. If they are its output, a crash loses them. Use `send`, call `flush` first,"
-        " or use `transform`"
+        " or use `Consumer.transform`"
     )
     SEVERAL_INPUTS = (
         "this transaction commits the offsets of several records that were polled before its"

@@ -89,6 +89,7 @@ class QueueCore:
         run: The run in progress.
         stopped: Whether ``stop`` was called, and no run or loop has ended since.
         closing: Whether the member must give up its records. Both may be set without the lock.
+        stops: How often ``stop`` has ended a loop, which also ends those in other threads or tasks.
     """
 
     def __init__(
@@ -108,6 +109,7 @@ class QueueCore:
         self.hazards = Hazards(session.warn, manual=False)
         self.run: Run | None = None
         self.stopped = self.closing = False
+        self.stops = 0
         self._session = session
         self._wake = wake
         self._stalled_s = timeout_s
@@ -193,6 +195,15 @@ class QueueCore:
         if not self.ledger.ready:
             self._wake()
         return task
+
+    def is_loop_stopped(self, stops: int | None) -> bool:
+        """Whether a loop that began at this value of ``stops`` must end; None is a plain poll."""
+        return stops is not None and (self.stopped or stops != self.stops)
+
+    def end_loop(self) -> None:
+        """Note that ``stop`` has ended a loop, so that a later loop may read again."""
+        self.stops += self.stopped
+        self.stopped = False
 
     def is_poll_due(self) -> bool:
         """Whether `poll` would return records or raise."""

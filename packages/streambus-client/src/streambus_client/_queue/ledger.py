@@ -173,9 +173,7 @@ class Ledger:
                 return delivery
         except KeyError:
             pass
-        subject = f"{record.topic}[{record.partition}] at offset {record.offset}"
-        detail = "this consumer does not hold the record: it is acknowledged, or its lock has ended"
-        raise error_for(ErrorCode.LOCK_LOST, subject, detail)
+        raise _not_held_error(record)
 
     # --- Outcomes ---------------------------------------------------------------------------------
 
@@ -185,7 +183,9 @@ class Ledger:
         Raises:
             LockLostError: The program has not received the record, or has acknowledged it.
         """
-        if caller and self._fail_lost(record, caller.delivery_of(record)):
+        if caller and (own := caller.delivery_of(record)) and record[2] not in own.started:
+            if not self._fail_lost(record, own):
+                raise _not_held_error(record)
             return  # a late handler must not decide the record's next attempt
         try:
             delivery = self.delivery_of(record)
@@ -392,6 +392,12 @@ def positions_of(acks: Iterable[Acknowledgement]) -> list[Position]:
         if ack.type not in _UNSTORED
         for offset in range(ack.start, ack.stop)
     ]
+
+
+def _not_held_error(record: Record) -> ClientError:
+    subject = f"{record.topic}[{record.partition}] at offset {record.offset}"
+    detail = "this consumer does not hold the record: it is acknowledged, or its lock has ended"
+    return error_for(ErrorCode.LOCK_LOST, subject, detail)
 
 
 def _oldest_start(delivery: Delivery) -> float:
