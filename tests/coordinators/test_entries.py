@@ -53,7 +53,7 @@ def test_later_releases_may_add_fields_and_kinds() -> None:
     assert value is not None
     longer = msgpack.packb([2, *msgpack.unpackb(value)[1:], "new"])
     assert decode_entry(key, longer) == CLAIM
-    assert decode_entry(msgpack.packb(["q", "queue", 5]), longer) is None
+    assert decode_entry(msgpack.packb(["z", "later", 5]), longer) is None
 
 
 @pytest.mark.parametrize("key", [b"", b"\xc1", b"\x01", msgpack.packb(["c", "g"])])

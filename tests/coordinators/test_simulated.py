@@ -65,10 +65,11 @@ def test_a_seed_repeats_exactly() -> None:
 
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
 def test_a_seeded_bug_is_found(mutant: Mutant) -> None:
-    found = r"is read by|was answered|knows|nobody|lag"
+    found = r"is read by|was answered|knows|nobody|lag|after the last trouble"
     with injected(mutant), pytest.raises(Exception, match=found):
         for seed in range(SEEDS_MAX):
             GroupScenario(seed).run()
+    GroupScenario(seed).run()  # the seed fails only because of the bug
 
 
 def test_a_short_run_is_the_same_in_its_family_and_alone() -> None:

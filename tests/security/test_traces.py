@@ -23,9 +23,11 @@ from streambus_protocol import (
 from streambus_protocol.kafka.messages import (
     alter_client_quotas,
     alter_configs,
+    alter_share_group_offsets,
     create_acls,
     delete_acls,
     delete_records,
+    delete_share_group_offsets,
     describe_client_quotas,
     incremental_alter_configs,
     offset_delete,
@@ -96,6 +98,14 @@ CHANGES: dict[str, tuple[Any, str | None]] = {
     "kafka_describe_client_quotas": (describe_client_quotas.DescribeClientQuotasRequest(), None),
     "kafka_delete_groups": (DeleteGroupsRequest(("g",)), "'delete': True"),
     "kafka_offset_delete": (offset_delete.OffsetDeleteRequest("g"), "'group': 'g'"),
+    "kafka_alter_share_group_offsets": (
+        alter_share_group_offsets.AlterShareGroupOffsetsRequest("q", (("mine", ((0, 1),)),)),
+        "'group': 'q'",
+    ),
+    "kafka_delete_share_group_offsets": (
+        delete_share_group_offsets.DeleteShareGroupOffsetsRequest("q", (("mine",),)),
+        "'group': 'q'",
+    ),
 }
 """Each request, and a part of the state after it; None where it changes nothing."""
 
@@ -112,6 +122,7 @@ def test_changes_that_the_kafka_listener_makes_itself_are_audited(target: Target
     assert set(versions) == set(CHANGES), "each of them has to call Pipeline.execute_change"
     with Producer(target.address, security=target.root) as producer:
         producer.send("mine", b"v")
+    target.admin.create_queue("q", "mine")
 
     def entries() -> list[dict[str, Any]]:
         return [

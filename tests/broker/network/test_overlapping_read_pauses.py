@@ -37,7 +37,7 @@ def test_client_that_reads_no_responses_stays_paused(tmp_path: Path) -> None:
             greedy.socket.sendall(fetch * FETCHES + fetch[:5])
             wait_until(lambda: connection.is_write_paused)
             assert server.is_over_budget(connection)
-            server.on_closed = lambda _: is_closed.set()
+            server.on_closed.append(lambda _: is_closed.set())
             server.loop.call_soon_threadsafe(hogging.abort)
             assert is_closed.wait(20)
         assert not connection.transport.is_reading()
