@@ -61,8 +61,8 @@ def throughput(servers: Servers, repeats: int) -> list[Row]:
         else:
             members = Members(stack, servers.jetstream, _MEMBERS)
             others[JETSTREAM] = partial(drain_rate, members, _RECORDS // 10, 5_000)
-        for size in (100, 5_000):
-            turns = {name: partial(drain_rate, one, _RECORDS, size) for name, one in queues.items()}
+        for size, count in ((100, _RECORDS // 2), (5_000, _RECORDS)):
+            turns = {name: partial(drain_rate, one, count, size) for name, one in queues.items()}
             turns[KAFKA]()
             rates = interleave(turns | others, repeats=repeats)
             for ours in (CONFLUENT, BATCHES, NATIVE):
