@@ -82,6 +82,7 @@ class Batch:
         "_columns",
         "_is_decoded",
         "_is_indexed",
+        "_may_have_delays",
         "_offsets",
         "_slicer",
         "data",
@@ -93,6 +94,7 @@ class Batch:
         self.reader = reader
         self.header = header
         self.data = data
+        self._may_have_delays: bool | None = None
         self._columns: Columns | None = None
         self._offsets: Sequence[int] = ()
         self._slicer: BatchSlicer | None = None
@@ -153,7 +155,9 @@ class Batch:
 
     def delivery_times_ms(self, run: range) -> Sequence[int]:
         """The delivery times of consecutive records; empty if none is delayed."""
-        columns = self._columns or (may_have_delays(self.header, self.data) and self.columns)
+        if self._may_have_delays is None:
+            self._may_have_delays = may_have_delays(self.header, self.data)
+        columns = self._may_have_delays and self.columns
         if not columns or columns.flat_headers is None:
             return ()
         first = self.index_of(run.start)

@@ -273,9 +273,8 @@ class SharePartition:
         state = self.state
         if not state.available and state.cursor >= self._log.high_watermark:
             return None
-        if self._node.is_lease_expired() or not self._advance(
-            min(budget.records, state.free_locks)
-        ):
+        wanted = min(budget.records + budget.extra_records, state.free_locks)
+        if self._node.is_lease_expired() or not self._advance(wanted):
             return None
         tracked = sum(state.table.counts)
         try:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from streambus_broker.log.transactions import CONTROL, TRANSACTIONAL
-from streambus_broker.queues.pages import PAGE_OFFSETS
+from streambus_broker.queues.pages import DELAYED, NEW, PAGE_OFFSETS
 from streambus_broker.queues.state import ALONE_AFTER_FAILURES
 from streambus_protocol import AcquiredPartition, AcquiredRange
 
@@ -22,14 +22,25 @@ _GUARANTEED_SHARE = 100
 
 
 class FetchBudget:
-    """What one fetch may still acquire, over all its partitions."""
+    """What one fetch may still acquire, over all its partitions.
 
-    __slots__ = ("is_untouched", "records", "size_bytes")
+    Beyond ``records``, it may take ``extra_records`` more from the rest of its last batch.
+    """
 
-    def __init__(self, records: int, size_bytes: int) -> None:
+    __slots__ = ("extra_records", "is_untouched", "records", "size_bytes")
+
+    def __init__(self, records: int, size_bytes: int, extra_records: int) -> None:
+        self.extra_records = extra_records
         self.records = records
         self.size_bytes = max(size_bytes, 1)
         self.is_untouched = True
+
+    @property
+    def records_max(self) -> int:
+        """The length limit of the next range: the regular records first, then the extra ones."""
+        if self.size_bytes <= 0:
+            return 0
+        return self.records if self.records > 0 else self.records + self.extra_records
 
     @property
     def has_room(self) -> bool:
@@ -67,7 +78,11 @@ class LogScanner:
         """Advance the cursor until enough records are available; False if time ran out."""
         state, end, steady_s = self._state, self.end_offset, self._context.node.steady_s
         until_s, offset_max = steady_s() + _SLICE_S, state.cursor + 16 * PAGE_OFFSETS
-        while state.available_to_all < wanted and state.cursor < end and not self.limit:
+        counts = state.table.counts
+        while state.cursor < end and not self.limit:
+            # Due records do not count, because an unread record may be due even earlier.
+            if (counts[NEW] if counts[DELAYED] else state.available_to_all) >= wanted:
+                break
             batch = self._reader.batch_from(state.cursor, end)
             state.cursor = end if batch is None else self._add(batch, now_ms)
             if state.cursor >= offset_max or steady_s() >= until_s:
@@ -116,12 +131,16 @@ class LogScanner:
         chosen: dict[int, tuple[Batch, list[Range]]] = {}
         current: Batch | None = None
         known, taken = range(0), 0  # offsets that the current batch has, and how many are acquired
-        while budget.has_room and (found := state.next_range(owner, budget.records)):
+        while budget.records_max and (found := state.next_range(owner, budget.records_max)):
             start, stop, attempt = found
             is_alone = attempt > ALONE_AFTER_FAILURES
             if is_alone and not budget.is_untouched:
                 break
-            while start < stop and budget.has_room:
+            if not budget.has_room:
+                if start not in known:
+                    break
+                stop = min(stop, known.stop)
+            while start < stop and budget.size_bytes > 0:
                 if start not in known:
                     batch, end = self._locate(start, stop)
                     if batch is None:
@@ -137,11 +156,13 @@ class LogScanner:
                 continues = ranges and ranges[-1][1:] == (start, attempt)  # in the next page
                 ranges.append((ranges.pop()[0] if continues else start, end, attempt))
                 taken += end - start
-                budget.records = 0 if is_alone else budget.records - (end - start)
+                budget.records -= budget.records + budget.extra_records if is_alone else end - start
                 budget.size_bytes -= header.length * (end - start) // header.record_count
                 budget.is_untouched, start = False, end
             if start > found.start:
-                state.acquire(owner, found if start == stop else found._replace(stop=start), now_s)
+                state.acquire(
+                    owner, found if start == found.stop else found._replace(stop=start), now_s
+                )
             if node.steady_s() >= until_s:
                 break
         return self._encode(chosen) if chosen else None

@@ -38,15 +38,16 @@ class Session:
         partitions: The partitions that it has fetched from, by topic and number.
         fetch: Its latest fetch.
         fetch_count: Rotates the partition that is served first.
+        extra_records: By how much a fetch may exceed its limit, within its last batch.
         is_closed: Whether it has ended.
     """
 
-    __slots__ = ("fetch", "fetch_count", "is_closed", "partitions")
+    __slots__ = ("extra_records", "fetch", "fetch_count", "is_closed", "partitions")
 
     def __init__(self) -> None:
         self.partitions: dict[tuple[str, int], SharePartition] = {}
         self.fetch: PendingFetch | None = None
-        self.fetch_count = 0
+        self.fetch_count = self.extra_records = 0
         self.is_closed = False
 
     def acknowledge(
@@ -114,7 +115,7 @@ class PendingFetch:
         self._grants = grants
         quota_bytes = _RESPONSE_BYTES_MAX if call.meter is None else call.meter.fetch_bytes_max
         limits = request.bytes_max, node.config.fetch_bytes_max, quota_bytes, _RESPONSE_BYTES_MAX
-        self._budget = FetchBudget(request.records_max, int(min(limits)))
+        self._budget = FetchBudget(request.records_max, int(min(limits)), session.extra_records)
         self._wait_s = min(request.wait_max_ms, node.config.fetch_wait_ms_max) / 1000
         self._partitions: list[SharePartition] = []
         self._timer: asyncio.TimerHandle | None = None

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 DEFAULTS: dict[str, str | None] = {
     "auto_offset_reset": "earliest", "isolation_level": "read_committed", "retry_wait_ms": "100",
-    "dead_letter_copy": "true", "order": None, "lock_duration_ms": None, "locks_max": None,
+    "dead_letter_copy": "true", "order": None, "lock_duration_ms": None, "locks_max": "10000",
     "attempts_max": None, "retry_wait_ms_max": None, "dead_letter_topic": None,
 }  # fmt: skip
 """The settings of a new queue. None leaves a setting unset: its default is the same as Kafka's."""

@@ -17,8 +17,8 @@ if TYPE_CHECKING:
 HORIZON_S = 0.025
 HOLD_S = 0.2
 """A fetched record that has not started after this time goes back to the queue."""
-WINDOW_MAX = 1_000
-"""Half of a partition's default ``locks_max``."""
+WINDOW_MAX = 2_500
+"""A quarter of the ``locks_max`` that ``create_queue`` sets."""
 
 
 class Window:

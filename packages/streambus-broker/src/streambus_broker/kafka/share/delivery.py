@@ -49,6 +49,8 @@ if TYPE_CHECKING:
 
     Fetched = tuple[Outcome, bytes, tuple[share_fetch.AcquiredRecords, ...]]
 
+_RECORD_LIMIT = 1
+"""The acquire mode in which a fetch never exceeds its limit (KIP-1206)."""
 _NOTHING = (OK, b"", ())
 
 
@@ -200,6 +202,7 @@ class ShareFetch(ShareAcknowledge):
         is_fetching = self.request.max_records > 0 and not self._session.owner.is_closed
         fetched = await self._fetch(call) if is_fetching else {}
         await self._wait_for_commit()
+        self._session.responded_s = self.node.loop.time()
         topics: dict[bytes, list[share_fetch.PartitionData]] = {}
         for key in self._acknowledged | fetched:
             outcome, records, ranges = fetched.get(key, _NOTHING)
@@ -226,6 +229,9 @@ class ShareFetch(ShareAcknowledge):
             else:
                 keys[where] = key
         if keys:
+            is_strict = request.share_acquire_mode == _RECORD_LIMIT or not self._pending
+            extra = session.extra_records(request.max_records, self.node.loop.time())
+            session.owner.extra_records = 0 if is_strict else extra
             limits = request.max_records, max(0, request.max_bytes), max(0, request.max_wait_ms)
             native = QueueFetchRequest(*self._key, tuple(keys), *limits)
             response = await self.groups.queues.service.fetch(

@@ -5,6 +5,7 @@ As in Kafka, any connection can use a session. The session ends with the one tha
 
 from __future__ import annotations
 
+import math
 from typing import TYPE_CHECKING
 
 from streambus_broker.config.table import INT32_MAX
@@ -20,6 +21,8 @@ if TYPE_CHECKING:
 OPEN_EPOCH, CLOSE_EPOCH = 0, -1
 SESSIONS_MAX, PARTITIONS_MAX = 100, 20_000
 """The limits for one connection."""
+_FAST_S = 0.025
+_DEFAULT_POLL_RECORDS, _EXTRA_RECORDS = 500, 2_000
 
 SessionKey = tuple[str, str]
 """A group and a member id."""
@@ -35,15 +38,26 @@ class ShareSession:
         owner: The owner of the member's locks.
         epoch: The epoch of the next request.
         partitions: The partitions to fetch from, as an ordered set.
+        responded_s: When the last fetch was answered.
     """
 
-    __slots__ = ("connection", "epoch", "owner", "partitions")
+    __slots__ = ("connection", "epoch", "owner", "partitions", "responded_s")
 
     def __init__(self, connection: Connection, owner: Session) -> None:
         self.connection = connection
         self.owner = owner
         self.epoch = 1
         self.partitions: dict[PartitionKey, None] = {}
+        self.responded_s = -math.inf
+
+    def extra_records(self, records_max: int, now_s: float) -> int:
+        """By how much a fetch with acknowledgements may exceed its limit in batch-optimized mode.
+
+        Kafka always delivers the rest of the last batch, which gives all its slow jobs to one
+        member. Here only a fast member gets more, and only if it has not lowered its limit.
+        """
+        is_fast = now_s - self.responded_s < _FAST_S
+        return _EXTRA_RECORDS if is_fast and records_max >= _DEFAULT_POLL_RECORDS else 0
 
 
 class ShareSessions:
