@@ -164,8 +164,9 @@ and assignments. Only these differences are allowed:
 
 ### In share groups
 
-- A fetch never acquires more than `max.poll.records`, in either `share.acquire.mode`. It returns
-  with its first records, whatever `fetch.min.bytes` is.
+- A fetch exceeds `max.poll.records` only in batch-optimized mode, if the limit is 500 or more and
+  the member acknowledges within 25 ms. It then gets up to 2,000 more records of its last batch.
+- A fetch returns with its first records, whatever `fetch.min.bytes` is.
 - `share.partition.max.record.locks` counts locked records, not the distance between offsets. One
   held record does not stop the later ones.
 - Every member is assigned all partitions of its topics.

@@ -75,11 +75,15 @@ class Native:
 
 @dataclass(frozen=True)
 class Confluent:
-    """confluent-kafka, with implicit acknowledgements; on StreamBus if it has a native address."""
+    """confluent-kafka; on StreamBus if it has a native address.
+
+    With ``per_record`` it handles and acknowledges each record by itself, and else each poll.
+    """
 
     address: str
     native_address: str = ""
     poll_records: int = POLL_RECORDS
+    per_record: bool = False
 
     def _options(self, **options: object) -> dict[str, object]:
         own = {key.replace("_", "."): value for key, value in options.items()}
@@ -113,12 +117,23 @@ class Confluent:
 
     def work(self, name: str, journal: Journal) -> None:
         """Be a member in each of the journal's runs."""
-        options = self._options(group_id=name, max_poll_records=self.poll_records)
+        mode, accept = (
+            "explicit" if self.per_record else "implicit",
+            confluent_kafka.AcknowledgeType.ACCEPT,
+        )
+        options = self._options(
+            group_id=name, max_poll_records=self.poll_records, share_acknowledgement_mode=mode
+        )
         with confluent_kafka.ShareConsumer(options) as consumer:
             consumer.subscribe([name])
             for _ in journal.runs():
                 while journal.is_running():
-                    if records := consumer.poll(_POLL_S):
+                    records = consumer.poll(_POLL_S)
+                    if self.per_record:
+                        for each in records:
+                            journal.handle_message(each)
+                            consumer.acknowledge(each, accept)
+                    elif records:
                         journal.handle([each.value() for each in records])
                 if any((results := consumer.commit_sync()).values()):
                     raise RuntimeError(f"acknowledgements have failed: {results}")

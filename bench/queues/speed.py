@@ -21,6 +21,7 @@ if TYPE_CHECKING:
 
 KAFKA, JETSTREAM, CONFLUENT = "Kafka", "JetStream", "confluent-kafka"
 NATIVE, BATCHES = "native, handler per record", "native, batch handler"
+KAFKA_PER_RECORD = "Kafka, per record"
 _MEMBERS = 4
 _RECORDS = 300_000
 _JVM_WARM_UP_S = 20
@@ -48,6 +49,7 @@ def throughput(servers: Servers, repeats: int) -> list[Row]:
     clients = {
         KAFKA: servers.kafka, CONFLUENT: servers.confluent, NATIVE: servers.native,
         BATCHES: replace(servers.native, batch_size=POLL_RECORDS),
+        KAFKA_PER_RECORD: replace(servers.kafka, per_record=True),
     }  # fmt: skip
     rows = []
     with ExitStack() as stack:
@@ -67,6 +69,8 @@ def throughput(servers: Servers, repeats: int) -> list[Row]:
             rates = interleave(turns | others, repeats=repeats)
             for ours in (CONFLUENT, BATCHES, NATIVE):
                 goals = {KAFKA: 1} if ours == CONFLUENT else {KAFKA: 1.5, JETSTREAM: 3}
+                if ours == NATIVE:
+                    goals[KAFKA_PER_RECORD] = 1.5
                 what = f"throughput, written in batches of {size:,}, {ours}"
                 row = partial(compare, what, rates, "records/s", ours=ours)
                 rows += [

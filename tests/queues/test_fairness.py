@@ -72,3 +72,12 @@ async def test_request_cannot_renew_the_same_locks_without_limit(world):
         await member.ack(jobs * 100, RENEW)
     assert caught.value.code == ErrorCode.INVALID_REQUEST
     await member.ack(jobs * 2, RENEW)
+
+
+@simulated(brokers=1)
+async def test_due_records_do_not_keep_later_delays_unread(world):
+    await world.send(3001, due_ms=lambda number: world.now_ms + (2000 if number else 60_000))
+    await world.create()
+    await asyncio.sleep(4)
+    await world.send(10, due_ms=lambda _: world.now_ms + 30_000)
+    assert (await world.status()).waiting == 11

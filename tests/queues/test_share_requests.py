@@ -256,3 +256,18 @@ def test_other_brokers_name_the_leader_and_report_its_lag(tmp_path):
             [found], [endpoint] = response.responses[0].partitions, response.node_endpoints
             assert found.error_code == Code.NOT_LEADER_OR_FOLLOWER
             assert found.current_leader.leader_id == endpoint.node_id == leader
+
+
+def test_only_fast_members_get_more_of_their_last_batch(client, monkeypatch):
+    monkeypatch.setattr("streambus_broker.queues.scanner._SLICE_S", 60)
+    for _ in range(2):
+        client.produce("t", kafka.encode_record_batch([b"v"] * 3000, base_timestamp_ms=0))
+    member = Member(client)
+    [held] = member.fetch(500).acquired_records
+    steps = [(0, 500, 0, 999), (60, 100, 0, 1099), (60, 500, 1, 1599), (60, 500, 0, 3199)]
+    for fast_s, count, mode, last in steps:
+        monkeypatch.setattr("streambus_broker.kafka.share.sessions._FAST_S", fast_s)
+        limits = {"max_records": count, "share_acquire_mode": mode}
+        response = member.send("ShareFetch", (*held[:2], [ACCEPT]), **limits)
+        [held] = response.responses[0].partitions[0].acquired_records
+        assert held[1] == last

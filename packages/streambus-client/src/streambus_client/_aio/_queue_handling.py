@@ -178,9 +178,7 @@ class AsyncHandlingClient(AsyncQueueClient, TypedReader):
                 lock.acquire()
                 try:
                     now = clock()
-                    if task is not None:
-                        core.end_task(run, task, now)
-                    task = core.begin_task(run, signal, now)
+                    task = core.next_task(run, signal, task, now)
                 finally:
                     lock.release()
                 if task is not None:

@@ -180,9 +180,7 @@ class HandlingClient(QueueClient, TypedReader):
                     acquire_contended(lock)
                 try:
                     now = clock()
-                    if task is not None:
-                        core.end_task(run, task, now)
-                    task = core.begin_task(run, signal, now)
+                    task = core.next_task(run, signal, task, now)
                 finally:
                     lock.release()
                 if task is not None:

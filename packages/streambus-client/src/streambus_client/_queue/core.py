@@ -20,7 +20,14 @@ from streambus_client._group.workers import Action, Verdict, already_running_err
 from streambus_client._queue.demand import HOLD_S, WINDOW_MAX, Polls, Window
 from streambus_client._queue.fetcher import QueueFetcher
 from streambus_client._queue.ledger import Ledger, acknowledgements_of, positions_of
-from streambus_client._queue.tasks import ACCEPT, CURRENT_TASK, GROUP_BACKOFF, outcome_of, released
+from streambus_client._queue.tasks import (
+    ACCEPT,
+    CURRENT_TASK,
+    GROUP_BACKOFF,
+    QueueTask,
+    outcome_of,
+    released,
+)
 from streambus_client._types import TopicPartition
 from streambus_client.errors import (
     AcknowledgeError,
@@ -40,7 +47,6 @@ if TYPE_CHECKING:
     from streambus_client._network.operations import Session
     from streambus_client._queue.demand import Run, Waiter
     from streambus_client._queue.leader import Exchange
-    from streambus_client._queue.tasks import QueueTask
 
 _LINGER_S = 0.005
 """How long an acknowledgement waits for others while the program is busy."""
@@ -284,7 +290,32 @@ class QueueCore:
             return self.ledger.ready[0].arrived_at + run.options.batch_wait_ms / 1000
         return -math.inf
 
-    def begin_task(self, run: Run, worker: Waiter, now: float) -> QueueTask | None:
+    def next_task(
+        self, run: Run, worker: Waiter, task: QueueTask | None, now: float
+    ) -> QueueTask | None:
+        """End a worker's task, if it has one, and begin its next.
+
+        A backlog of single records takes a fast path, which saves four calls for each. The first
+        and last records of a delivery or an acknowledgement are left to the general path.
+        """
+        if task is None:
+            return self._begin_task(run, worker, now)
+        if run.batch_size == 1 and task.records and not (run.stopping or run.idle):
+            delivery, offset, active = task.deliveries[0], task.records[0][2], run.active
+            started, accepted = delivery.started, delivery.outcomes.get(ACCEPT)
+            has_next = len(delivery.unstarted) > 1 and now < delivery.expires_at
+            if has_next and accepted and offset in started and task in active:
+                del started[offset], delivery.owners[offset]
+                accepted.append(offset)
+                self._window.finished += 1
+                self._window.busy_s += now - active.pop(task)
+                task = QueueTask([record := delivery.unstarted.popleft()], [delivery])
+                started[record[2]] = active[task] = now
+                return task
+        self.end_task(run, task, now)
+        return self._begin_task(run, worker, now)
+
+    def _begin_task(self, run: Run, worker: Waiter, now: float) -> QueueTask | None:
         """Start a worker's next task, and wake another worker; or else list the worker as idle."""
         ledger = self.ledger
         must_wait = run.stopping or (run.options.batch_wait_ms and self._batch_due_at(run) > now)
