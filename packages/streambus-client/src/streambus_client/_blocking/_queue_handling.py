@@ -22,6 +22,7 @@ from streambus_client._group.failure_log import (
 from streambus_client._group.hazards import Hazard
 from streambus_client._group.retries import ATTEMPT
 from streambus_client._group.workers import Action
+from streambus_client._producer.outcome import LAST_SUBMITTED
 from streambus_client._queue.tasks import ACCEPT, CURRENT_TASK, RETURN
 from streambus_client._typed.reader import TypedReader
 from streambus_client._types import Record
@@ -174,6 +175,8 @@ class HandlingClient(QueueClient, TypedReader):
     def _work(self, run: Run) -> None:
         core, lock, clock = self._core, self._network.lock, self._session.clock
         signal, task = self._new_signal(), None
+        ATTEMPT.set(1)  # Python caches the lookup of a context variable only if it is set
+        LAST_SUBMITTED.set(None)
         try:
             while True:
                 if not lock.acquire(False):

@@ -48,7 +48,7 @@ if TYPE_CHECKING:
     from streambus_client._queue.demand import Run, Waiter
     from streambus_client._queue.leader import Exchange
 
-_LINGER_S = 0.005
+_LINGER_S = 0.025
 """How long an acknowledgement waits for others while the program is busy."""
 
 

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from streambus_client._group.options import RunOptions
     from streambus_client._queue.tasks import QueueTask
 
-HORIZON_S = 0.025
+HORIZON_S = 0.05
 HOLD_S = 0.2
 """A fetched record that has not started after this time goes back to the queue."""
 WINDOW_MAX = 2_500
