@@ -25,4 +25,6 @@ def test_each_failure_has_a_test(table: str, count: int) -> None:
         assert named, f"failure {number} has no test"
         for name, path in named:
             source = (FOLDER / path).read_text("utf-8")
-            assert re.search(rf"^def {name}\(", source, re.MULTILINE), f"{number}: {path}: {name}"
+            assert re.search(rf"^(async )?def {name}\(", source, re.MULTILINE), (
+                f"{number}: {path}: {name}"
+            )
