@@ -244,7 +244,7 @@ async def test_polls_follow_the_programs_speed_and_unstarted_records_return(worl
         assert (sizes[0], len(sizes) < 25) == (1, True), sizes
         await asyncio.sleep(1)
         assert (await world.status()).acquired == 0
-        assert len(await queue.poll()) == 25  # 25 ms of work, at 1,000 records a second
+        assert len(await queue.poll()) == sizes[-1] // 20  # 50 ms of last second's work
         assert {job.attempt for job in await raw.fetch()} == {1}
 
 

@@ -181,10 +181,10 @@ def test_state_agrees_with_the_model_and_finishes_every_record(seed):
 
 
 def test_load_drops_records_beyond_a_lowered_cursor():
-    state = QueueState(GroupSettings(), START)
+    state = QueueState(GroupSettings().for_queue("queue"), START)
     state.add(1000, 1024, (), [5] * 24, 0)
     state.add(1024, 1030, (), [3] * 6, 0)
-    loaded = QueueState(GroupSettings(), START._replace(cursor=1010))
+    loaded = QueueState(GroupSettings().for_queue("queue"), START._replace(cursor=1010))
     for page in state.take_changes().pages:
         loaded.load(page)
     assert (loaded.waiting, loaded.table.next_due_ms()) == (10, 5)
@@ -192,7 +192,7 @@ def test_load_drops_records_beyond_a_lowered_cursor():
 
 
 def test_only_the_latest_dead_records_are_kept_for_redrive():
-    state = QueueState(GroupSettings(), START)
+    state = QueueState(GroupSettings().for_queue("queue"), START)
     for offset in range(0, (DEAD_PAGES_MAX + 3) * 1024, 1024):
         state.add(offset, offset + 1, (), (), 0)
         state.acquire("a", state.next_range("a", 1), 0)

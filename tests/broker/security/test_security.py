@@ -48,12 +48,16 @@ from streambus_protocol import (
     LinkOffsetsRequest,
     LinkPauseRequest,
     LinkProgressRequest,
+    QueueOwner,
     RaftMessagesRequest,
+    ReadQueueStateRequest,
     ReplicaEndsRequest,
     ReplicaFetchRequest,
     ReplicaProgressRequest,
     SavedObject,
+    WriteDeadLettersRequest,
     WriteMarkersRequest,
+    WriteQueueStateRequest,
 )
 from tests.broker.conftest import config_for
 from tests.broker.raw import RawClient
@@ -67,6 +71,11 @@ if TYPE_CHECKING:
 
 NO_OBJECT = SavedObject("", 0, b"", ())
 BETWEEN_BROKERS: dict[str, Any] = {
+    "read queue": lambda sender: ReadQueueStateRequest(
+        sender, QueueOwner("q", 1, "t", 0, 0, 1), 0, False
+    ),
+    "write queue": lambda sender: WriteQueueStateRequest(sender, ()),
+    "dead letters": lambda sender: WriteDeadLettersRequest(sender, "t", 0, ()),
     "fetch": lambda node: ReplicaFetchRequest(node, 0, b"x" * 16, 0, 1 << 20, (), ()),
     "keepalive": lambda node: KeepaliveRequest(node, 0, b"x" * 16, 0),
     "raft": lambda node: RaftMessagesRequest(node, ()),

@@ -42,11 +42,11 @@ DEFAULT_MIN_IN_SYNC = DEFAULT_PREFIX + "min_insync_replicas"
 _QUEUE_DEFAULTS: dict[str, dict[str, Any]] = {
     QUEUE_KIND: {
         "auto_offset_reset": "earliest", "isolation_level": "read_committed",
-        "retry_wait_ms": 100, "dead_letter_copy": "true",
+        "retry_wait_ms": 100, "dead_letter_copy": "true", "locks_max": 10_000,
     },
     SHARE_KIND: {
         "auto_offset_reset": "latest", "isolation_level": "read_uncommitted",
-        "retry_wait_ms": 0, "dead_letter_copy": "false",
+        "retry_wait_ms": 0, "dead_letter_copy": "false", "locks_max": 2_000,
     },
 }  # fmt: skip
 LOCKS_MAX = 10_000
@@ -138,8 +138,10 @@ class GroupSettings:
         minimum=100, maximum=DAY_MS,
     )  # fmt: skip
     locks_max: int = setting(
-        2_000, "records of one partition that a queue's members may hold together",
-        minimum=1, maximum=LOCKS_MAX,
+        -1,
+        "records of one partition that a queue's members may hold together; -1 means 10,000, or "
+        "2,000 if a Kafka client created the group",
+        minimum=1, maximum=LOCKS_MAX, unlimited=True,
     )  # fmt: skip
     attempts_max: int = setting(
         5, "failed attempts after which a queue stops retrying a record", minimum=1, maximum=255

@@ -18,7 +18,7 @@ HORIZON_S = 0.05
 HOLD_S = 0.2
 """A fetched record that has not started after this time goes back to the queue."""
 WINDOW_MAX = 2_500
-"""A quarter of the ``locks_max`` that ``create_queue`` sets."""
+"""A quarter of a native queue's default ``locks_max``."""
 
 
 class Window:
