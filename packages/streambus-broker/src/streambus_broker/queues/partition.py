@@ -1,7 +1,7 @@
 """One queue in one partition, from its load until this broker loses the partition or the state.
 
 Every event ends in `wake`: a new record, an acknowledgement, a stored change, a timer. The next
-loop iteration then applies what is due, and serves the waiting fetches in the order of arrival.
+loop iteration then expires locks and delays, and serves the waiting fetches in arrival order.
 """
 
 from __future__ import annotations
@@ -195,7 +195,7 @@ class SharePartition:
     # --- events --------------------------------------------------------------------------------
 
     def wake(self) -> None:
-        """Apply what is due and serve the waiting fetches, soon."""
+        """Expire locks and delays, and serve the waiting fetches, in the next loop iteration."""
         if not self._is_awake:
             self._is_awake = True
             self._node.loop.call_soon(self._dispatch)
@@ -229,7 +229,7 @@ class SharePartition:
         self._watch_log()
 
     def _advance(self, wanted: int) -> bool:
-        """Apply what is due, and read new records; return whether any can be delivered."""
+        """Expire locks, delays and deleted records, and scan; return whether any is available."""
         state, now_s, now_ms = self.state, self._node.loop.time(), self._context.now_ms()
         if state.lock_deadline_s <= now_s:
             state.expire_locks(now_s, self._context.failure_time_ms())

@@ -122,7 +122,7 @@ class ShareGroupHeartbeat(ShareHandler):
         return response._replace(member_epoch=known.epoch, heartbeat_interval_ms=interval_ms)
 
     def _set_timeouts(self, group: KafkaGroup) -> None:
-        """Set the member's timeout. Nobody waits for its partitions, so only silence ends it."""
+        """Set the session timeout. A disconnect does not shorten it: members own no partitions."""
         if session := group.sessions.by_member.get(self.request.member_id):
             text = self.group_setting("share.session.timeout.ms")
             timeout_s = int(text) / 1000 if text else SESSION_TIMEOUT_S

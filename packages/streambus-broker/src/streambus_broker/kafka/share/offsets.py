@@ -61,7 +61,7 @@ class DescribeShareGroupOffsets(ShareHandler):
         self.native = NamedGroups(tuple(each.group_id for each in request.groups))
 
     async def serve(self, call: Any) -> Any:
-        """Describe each group; one that is no share group has no offsets."""
+        """Describe each group; a group of another type has no offsets."""
         groups, time_slice = [], TimeSlice(self.node.server, self.node.steady_s)
         for each in self.request.groups:
             await time_slice.yield_if_expired()

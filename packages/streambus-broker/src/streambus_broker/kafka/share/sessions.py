@@ -1,6 +1,6 @@
 """Share sessions: a member's partitions on this broker, its request counter, and its locks.
 
-As in Kafka, any connection can use a session. The session ends with the one that opened it.
+As in Kafka, any connection can use a session. A session ends when its first connection closes.
 """
 
 from __future__ import annotations
