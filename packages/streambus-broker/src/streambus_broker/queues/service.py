@@ -138,8 +138,9 @@ class QueueService:
         _check_ranges(acks)
         session = self._sessions.get(call.connection, {}).get((group, request.member_id))
         outcomes = (session or Session()).acknowledge(acks)
-        if request.closing:
-            self.close_session(call.connection, group, request.member_id, is_clean=True)
+        if request.closing and session is not None:
+            del self._sessions[call.connection][group, request.member_id]
+            session.close(is_clean=True)
         results = await self.committed(outcomes)
         lock_ms = self._node.state.scoped_settings.of_group(group).lock_duration_ms
         return QueueAcknowledgeResponse(0, lock_ms, results)
@@ -152,13 +153,6 @@ class QueueService:
             each if isinstance(each, tuple) else each.result() if each.done() else _TIMED_OUT
             for each in outcomes
         )
-
-    def close_session(
-        self, connection: Connection, group: str, member_id: str, *, is_clean: bool
-    ) -> None:
-        """End a session, if it exists. Unless the end is clean, its attempts have failed."""
-        if session := self._sessions.get(connection, {}).pop((group, member_id), None):
-            session.close(is_clean=is_clean)
 
     def _session(self, connection: Connection, group: str, member_id: str) -> Session:
         if connection.transport.is_closing():
