@@ -27,6 +27,7 @@ from streambus_storage import LSMTree, Options
 ENDINGS = ("stop", "kill")
 HAS_FORMAT_2 = hasattr(client.Admin, "create_link")
 """Whether the release has groups, transactions, compaction, schemas, security, links and backup."""
+HAS_QUEUES = hasattr(client.Admin, "create_queue")
 PASSWORD = "the password of a sample"
 FOR_EVER = {"retention_ms": -1}
 
@@ -257,6 +258,35 @@ def write_format_2(brokers):
             admin.schema_registry("POST", "/subjects/orders-value/versions", {"schema": schema})
 
 
+def write_queue(brokers):
+    """A queue whose finished, dead and unfinished jobs alternate."""
+    with brokers.admin() as admin, brokers.producer() as producer:
+        for topic in ("jobs", "jobs.dead"):
+            admin.create_topic(topic, config=FOR_EVER)
+        admin.create_queue("mail", "jobs", retry=client.Retry(8), dead_letters="jobs.dead")
+        for number in range(12):
+            producer.send("jobs", b"job %d" % number)
+        with client.QueueConsumer(brokers.address, "jobs", group="mail") as queue:
+            jobs = sorted((next(queue) for _ in range(12)), key=lambda job: job.offset)
+            for job in jobs[::3]:
+                queue.done(job)
+            for job in jobs[1::3]:
+                queue.reject(job)
+            queue.commit()
+        wait_for(lambda: _read_queue(admin)["dead"] == 4, "the dead letters are written")
+        time.sleep(3)  # the state of the queue is stored after its dead letters
+
+
+def _read_queue(admin):
+    queue = admin.describe_queue("mail")
+    (jobs,) = queue.partitions
+    return {
+        "settings": [queue.settings[key] for key in ("attempts_max", "dead_letter_topic")],
+        "unfinished": jobs.available + jobs.acquired + jobs.waiting,
+        "dead": jobs.dead,
+    }
+
+
 def write_kafka_batches(address):
     from confluent_kafka import Producer
 
@@ -286,7 +316,8 @@ def read_brokers(brokers, has_format_2=HAS_FORMAT_2):
         names = sorted(each.name for each in admin.list_topics() if each.name[:2] != "__")
         found = {"topics": {name: _read_topic(brokers, admin, name) for name in names}}
         if has_format_2:
-            groups = [admin.describe_group(each.name) for each in admin.list_groups()]
+            listed = [each.name for each in admin.list_groups() if each.name != "mail"]
+            groups = [admin.describe_group(name) for name in listed]
             found["groups"] = {
                 group.name: sorted([each.partition, each.offset or 0] for each in group.partitions)
                 for group in groups
@@ -295,6 +326,8 @@ def read_brokers(brokers, has_format_2=HAS_FORMAT_2):
             path = "/subjects/orders-value/versions"
             schemas = [admin.schema_registry("GET", f"{path}/{each}") for each in (1, 2)]
             found["schemas"] = [[each["id"], each["schema"]] for each in schemas]
+        if "jobs" in names:
+            found["queue"] = _read_queue(admin)
         if brokers.security:
             found["grants"] = {each.name: sorted(each.grants) for each in admin.list_users()}
             found["quotas"] = admin.alter_quota()
@@ -387,6 +420,8 @@ def write_all(root):
                     write_kafka_batches(kafka)
                 if HAS_FORMAT_2:
                     write_format_2(brokers)
+                if HAS_QUEUES:
+                    write_queue(brokers)
                 expected[brokers.folder.name] = read_brokers(brokers)
                 if HAS_FORMAT_2 and size == 1:
                     name = f"copy-{ending}"
