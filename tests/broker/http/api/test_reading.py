@@ -10,7 +10,7 @@ from streambus_broker.errors import RefusedError
 from streambus_broker.http.api.cursor import parse_cursor
 from streambus_broker.http.api.parameters import READ, parse_query
 from streambus_client import Producer
-from tests.broker.http.api.conftest import BINARY, values
+from tests.broker.http.api.conftest import BINARY, serving, values
 from tests.support.waiting import wait_until
 
 
@@ -156,6 +156,14 @@ def test_compacted_offsets_are_skipped(api, new_topic):
     with api.follow(topic, offset=3) as events:
         api.write(topic, {"key": "d", "value": "d"})
         assert values(events.records(3)) == ["a", None, "d"]
+
+
+def test_a_refused_reconnect_keeps_the_position():
+    with serving(http_api_streams_max=1) as (_, api), api.follow("t") as first:
+        cursor = first.block()["id"]
+        with api.follow("t", cursor) as refused:
+            assert refused.problem()["error"] == "TOO_BUSY"
+            assert refused.last_id == cursor
 
 
 def test_expired_offsets_are_an_error(api, admin, new_topic):

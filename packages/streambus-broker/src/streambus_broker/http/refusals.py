@@ -32,9 +32,12 @@ def problem_event(error: RefusedError | ProtocolError) -> bytes:
 def retry_response(scope: Scope, status: int, error: RefusedError) -> Response:
     """Report a temporary error so that the client tries again.
 
-    ``EventSource`` gives up after any status but 200, and reconnects after a stream's end.
+    ``EventSource`` gives up after any status but 200, and reconnects after a stream's end. Each
+    response resets its last event id (WHATWG HTML 9.2.6), so the event repeats the client's id.
     """
+    headers = Headers(scope=scope)
     is_stream = scope["method"] == "GET" and scope["path"].endswith("/events")
-    if is_stream and EVENT_STREAM in Headers(scope=scope).get("accept", ""):
-        return Response(problem_event(error), 200, HEADERS, EVENT_STREAM)
+    if is_stream and EVENT_STREAM in headers.get("accept", ""):
+        last_id = b"id: %b\n" % headers.get("last-event-id", "").encode("latin-1")
+        return Response(last_id + problem_event(error), 200, HEADERS, EVENT_STREAM)
     return JSONResponse(describe(error), status, {**HEADERS, "Retry-After": "1"})

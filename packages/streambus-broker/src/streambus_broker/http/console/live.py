@@ -198,12 +198,14 @@ async def _events(console: Console, page: PageRequest) -> AsyncIterator[str]:
     end_s += _STREAM_LIFETIME_S
     search = read_search(page)
     # A reconnecting browser resumes at its last event; a new stream starts after the page's rows.
-    tail = _Tail(search.node, page.request.headers.get("last-event-id") or page.param("after"))
+    last_id = page.request.headers.get("last-event-id", "")
+    tail = _Tail(search.node, last_id or page.param("after"))
     topic_id, event_id = page.param("id"), ""
     console.streams += 1
     try:
         async with page.reader:
-            yield "retry: 3000\n\n"
+            # A first event without an id would erase the browser's position.
+            yield (f"id: {last_id}\n" if last_id else "") + "retry: 3000\n\n"
             while loop.time() < end_s:
                 began_s, failure, topic = loop.time(), tail.trouble, page.topic()
                 topic_id = topic_id or topic.topic_id.hex()
