@@ -76,8 +76,11 @@ class DecodeError(ClientError):
         record: the record, with key and value as bytes.
     """
 
+    _is_type_incompatible = False  # whether the record is known to be valid for its topic
+
     def __init__(self, record: Record, part: str, problem: str) -> None:
         self.record = record
+        self._part = part
         self.topic, self.partition, self.offset = record[:3]
         where = f"{self.topic}[{self.partition}] at offset {self.offset}"
         super().__init__(f"cannot decode the {part} of {where}: {problem}")

@@ -99,7 +99,7 @@ class WorkerTasks:
             try:
                 argument = await self._decode(task, decoder)
             except DecodeError as error:
-                return await self._on_undecodable(task, error)
+                return await self._on_undecodable(task, decoder, error)
             if argument is None:
                 return False
         if (transform := self._workers.transform) is not None:
@@ -134,9 +134,10 @@ class WorkerTasks:
             self._workers.split(task, len(decoded))
         return task.argument(decoded)
 
-    async def _on_undecodable(self, task: Task, error: DecodeError) -> bool:
+    async def _on_undecodable(self, task: Task, decoder: Decoder, error: DecodeError) -> bool:
+        failure = await self._client._run(decoder.diagnose(self._client._session, error))
         self._workers.split(task, 1)
-        return await self._on_failure(task, task.argument(task.records), error)
+        return await self._on_failure(task, task.argument(task.records), failure)
 
     async def _on_failure(self, task: Task, argument: object, error: Exception) -> bool:
         """Report a failed attempt; return whether a dead letter has finished the task."""

@@ -222,6 +222,7 @@ class QueueConsumer(HandlingClient, KeyValueGeneric[K, V]):
             An empty list on timeout, also during an outage, which the log and ``health`` report.
 
         Raises:
+            DecodeError: a topic's type cannot read a valid record, which stays in the queue.
             QueueLimitError: the wait ended while a limit withheld records. Poll again.
             TopicNotFoundError: a topic has not existed since the consumer joined.
             WrongGroupKindError: the name belongs to a consumer group.

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Self
 from streambus_client._arguments import check_result
 from streambus_client._blocking._queue_io import QueueClient
 from streambus_client._blocking._worker_pool import acquire_contended
+from streambus_client._group.causes import OUTAGE_WAIT_S
 from streambus_client._group.failure_log import (
     log_failed_run,
     log_unfinished,
@@ -26,7 +27,7 @@ from streambus_client._producer.outcome import LAST_SUBMITTED
 from streambus_client._queue.tasks import ACCEPT, CURRENT_TASK, RETURN
 from streambus_client._typed.reader import TypedReader
 from streambus_client._types import Record
-from streambus_client.errors import ClientClosedError, InvalidArgumentError
+from streambus_client.errors import ClientClosedError, DecodeError, InvalidArgumentError
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -93,24 +94,39 @@ class HandlingClient(QueueClient, TypedReader):
     def _decode(self, task: QueueTask, run: Run | None) -> list[Record[Any, Any]]:
         """Decode a task's records, and reject the invalid ones.
 
-        If the registry is unavailable or denies access, the records return without an attempt.
+        After an outage or an error of the deployment, the records return without an attempt.
         """
         decoder, decoded, asked = self._decoder, list[Record[Any, Any]](), None
         assert decoder is not None
-        while (obstacle := task.decode(decoder, decoded)) is not None:
-            if not isinstance(obstacle, int):
-                self._on_failure(run, *obstacle, obstacle[0].records)
-                continue
-            if asked == (needed := (obstacle, task.records[len(decoded)])):
-                self._finish(task, RETURN)
-                return []
-            asked = needed
-            try:
-                self._fetch_schema(*needed)
-            except BaseException:
-                self._finish(task, RETURN)
-                raise
-        return decoded
+        try:
+            while (obstacle := task.decode(decoder, decoded)) is not None:
+                if not isinstance(obstacle, int):
+                    if not self._reject_if_invalid(run, *obstacle):
+                        break
+                elif asked == (needed := (obstacle, task.records[len(decoded)])):
+                    break
+                else:
+                    asked = needed
+                    self._fetch_schema(*needed)
+            else:
+                return decoded
+        except BaseException:
+            self._finish(task, RETURN)
+            raise
+        self._finish(task, RETURN)
+        return []
+
+    def _reject_if_invalid(self, run: Run | None, task: QueueTask, error: DecodeError) -> bool:
+        """Return whether an undecodable record was rejected; otherwise it returns to the queue."""
+        assert self._decoder is not None
+        try:
+            failure = self._run(self._decoder.diagnose(self._session, error))
+            action = self._on_failure(run, task, failure, task.records)
+        finally:
+            self._finish(task, RETURN)  # unless it has an outcome
+        if action is Action.FAIL:
+            raise failure
+        return action is Action.GIVE_UP
 
     def _fetch_schema(self, schema_id: int, record: Record) -> None:
         assert self._decoder is not None
@@ -229,12 +245,14 @@ class HandlingClient(QueueClient, TypedReader):
         with self._network.lock:
             if run is not None and run is not self._core.run:
                 return None
-            verdict = self._core.on_failure(task, error, run.options.retry if run else None)
+            verdict = self._core.on_failure(task, error, run)
         log_verdict(verdict, error)
         if run is not None and (on_error := run.options.on_error) is not None:
             argument = records.copy() if run.options.batch_size else records[0]
             with logging_callback_errors():
                 check_result("on_error", on_error(argument, error, verdict.attempt))
+        if verdict.action is Action.WAIT and run is not None:
+            self._wait(lambda: run.stopping, self._deadline(OUTAGE_WAIT_S))
         return verdict.action
 
 

@@ -170,7 +170,7 @@ class WorkerThreads:
             try:
                 argument = self._decode(task, decoder)
             except DecodeError as error:
-                return self._on_undecodable(task, error)
+                return self._on_undecodable(task, decoder, error)
             if argument is None:
                 return False
         if (transform := self.workers.transform) is not None:
@@ -202,10 +202,11 @@ class WorkerThreads:
                 self.workers.split(task, len(decoded))
         return task.argument(decoded)
 
-    def _on_undecodable(self, task: Task, error: DecodeError) -> bool:
+    def _on_undecodable(self, task: Task, decoder: Decoder, error: DecodeError) -> bool:
+        failure = self._client._run(decoder.diagnose(self._client._session, error))
         with self._lock:
             self.workers.split(task, 1)
-        return self._on_failure(task, task.argument(task.records), error)
+        return self._on_failure(task, task.argument(task.records), failure)
 
     def _on_failure(self, task: Task, argument: object, error: Exception) -> bool:
         """Report a failed attempt; return whether a dead letter has finished the task."""

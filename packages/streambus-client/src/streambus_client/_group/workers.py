@@ -25,6 +25,7 @@ from enum import Enum
 from fnmatch import fnmatchcase
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from streambus_client._group.causes import OUTAGE_WAIT_S, Cause, cause_of
 from streambus_client._group.health import describe_error
 from streambus_client._group.retries import retry_delay_s
 from streambus_client.errors import InvalidArgumentError
@@ -51,7 +52,7 @@ class Task:
         batch: The records for a batch handler; None for a record handler.
         claim: The member's ownership state for the record's partition.
         ordering_key: Records with the same ordering key are handled in order.
-        failures: How often its handler has raised.
+        failures: The number of its failed attempts.
         next_task: The next task with the same ordering key, if any.
     """
 
@@ -90,6 +91,7 @@ class Action(Enum):
     """What follows a failed attempt, as the log words it."""
 
     RETRY = "retrying"
+    WAIT = "not counting the attempt, and retrying"
     SPLIT = "splitting the batch"
     DEAD_LETTER = "writing a dead letter"
     GIVE_UP = "giving up"
@@ -254,14 +256,20 @@ class Workers:
 
     def on_failure(self, task: Task, error: Exception) -> Verdict:
         """Decide what follows a failed attempt. A retry is scheduled by `reschedule`."""
-        attempt = task.failures = task.failures + 1
+        retry, dead_letters = self.options.retry, self.options.dead_letters
+        attempt, cause = task.failures + 1, cause_of(error, retry)
         summary = f"{task}, attempt {attempt}: {describe_error(error)}"
         self._status.failures += 1
         self._status.last_error = summary
-        delay_s = retry_delay_s(self.options.retry, error, attempt)
+        delay_s = None
+        if cause is Cause.RECORD:
+            task.failures, delay_s = attempt, retry_delay_s(retry, error, attempt)
         if delay_s is not None:
             action, self._delays_s[task] = Action.RETRY, delay_s
-        elif self.options.dead_letters is None:
+        elif cause is Cause.OUTAGE and (retry or dead_letters):
+            action = Action.WAIT
+            delay_s = self._delays_s[task] = OUTAGE_WAIT_S
+        elif cause is Cause.DEPLOYMENT or dead_letters is None:
             action = Action.FAIL
             self.fail(error)
         elif len(task.records) > 1:

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, NamedTuple, TypedDict
 from streambus_client._arguments import validate_duration
 from streambus_client._consumer.core import validate_topics
 from streambus_client._consumer.membership import Membership
+from streambus_client._group.causes import Cause, cause_of
 from streambus_client._group.hazards import Hazards
 from streambus_client._group.health import HandlerStatus, describe_error
 from streambus_client._group.options import NAME_CHARACTERS_MAX, ConsumerHealth, check_name
@@ -24,6 +25,7 @@ from streambus_client._queue.tasks import (
     ACCEPT,
     CURRENT_TASK,
     GROUP_BACKOFF,
+    RETURN,
     QueueTask,
     outcome_of,
     released,
@@ -336,18 +338,23 @@ class QueueCore:
             self._window.finished += len(task.records)
             self._window.busy_s += now - started_at
 
-    def on_failure(self, task: QueueTask, error: Exception, retry: Retry | None) -> Verdict:
-        """Release or reject the records of a failed attempt.
+    def on_failure(self, task: QueueTask, error: Exception, run: Run | None) -> Verdict:
+        """Release or reject the records of a failed attempt; return them if they did not cause it.
 
         A batch without a further attempt must be split instead, so that only its bad records fail.
         """
-        attempt = task.deliveries[0].attempt
+        attempt, retry = task.deliveries[0].attempt, run.options.retry if run else None
         kind, delay_ms, reason = outcome = outcome_of(error, attempt, retry)
         action, when = (
             Action.RETRY,
             "" if delay_ms == GROUP_BACKOFF else f" in {delay_ms / 1e3:g} s",
         )
-        if kind == AcknowledgeType.REJECT or attempt >= self.fetcher.attempts_max:
+        if (cause := cause_of(error, retry)) is not Cause.RECORD:
+            action = Action.WAIT if cause is Cause.OUTAGE else Action.FAIL
+            outcome, when = RETURN, ""
+            if action is Action.FAIL and run is not None:
+                run.fail(error)
+        elif kind == AcknowledgeType.REJECT or attempt >= self.fetcher.attempts_max:
             action, when = Action.SPLIT if len(task.records) > 1 else Action.GIVE_UP, ""
         if action is not Action.SPLIT:
             self.ledger.finish(task, outcome)

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from streambus_client._codecs.base import SchemaCodec
 from streambus_client._codecs.topic import unwrap
+from streambus_client._typed.diagnosis import Diagnosis
 from streambus_client._typed.registry import FRAME_BYTES, MAGIC, fetch
 from streambus_client._types import Record
 from streambus_client.errors import ClientError, DecodeError, SchemaNotFoundError
@@ -35,15 +36,19 @@ class Decoder:
         self._schemas: dict[int, Schema] = {}
         # An unknown id holds for only one record, because the schema may still be imported.
         self._unknown: dict[tuple[Any, ...], int] = {}
+        self._diagnosis = Diagnosis()
 
     def add(self, topics: Iterable[Topic[Any, Any]]) -> None:
         """Decode these topics from now on; a name may be a group's pattern."""
         self._topics = self._topics | {topic.name: topic for topic in topics}
         self._parts = {}
 
-    def _parts_of(self, name: str) -> tuple[_PartDecoder, _PartDecoder] | None:
+    def _topic_of(self, name: str) -> Topic[Any, Any] | None:
         matches = (each for pattern, each in self._topics.items() if fnmatchcase(name, pattern))
-        topic, parts = self._topics.get(name) or next(matches, None), None
+        return self._topics.get(name) or next(matches, None)
+
+    def _parts_of(self, name: str) -> tuple[_PartDecoder, _PartDecoder] | None:
+        topic, parts = self._topic_of(name), None
         if topic is not None:
             parts = (
                 _PartDecoder(topic._key, self._schemas),
@@ -95,6 +100,20 @@ class Decoder:
                 return decoded or result
             decoded.append(result)
         return decoded
+
+    def diagnose(self, session: Session, error: DecodeError) -> Operation[ClientError]:
+        """Find out whether the record or its declared type is at fault, before giving it up.
+
+        Returns:
+            The error, marked accordingly; or else the registry's error.
+        """
+        codec, _ = unwrap(getattr(self._topic_of(error.topic), f"_{error._part}"))
+        try:
+            if isinstance(codec, SchemaCodec):
+                yield from self._diagnosis.examine(session, codec, error)
+        except ClientError as failure:
+            return failure
+        return error
 
     def fetch(self, session: Session, schema_id: int, record: Record) -> Operation[None]:
         """Fetch the schema that a record needs.

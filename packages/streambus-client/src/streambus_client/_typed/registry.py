@@ -45,6 +45,11 @@ def fetch(session: Session, schema_id: int, deadline: float) -> Operation[Schema
     return _fetch(session, f"/schemas/ids/{schema_id}?format=serialized", deadline, {})
 
 
+def subjects_of(session: Session, schema_id: int, deadline: float) -> Operation[list[str]]:
+    """List the subjects that have, or had, a schema as one of their versions."""
+    return _call(session, "GET", f"/schemas/ids/{schema_id}/subjects?deleted=true", None, deadline)
+
+
 def _fetch(
     session: Session, path: str, deadline: float, fetched: dict[str, Schema]
 ) -> Operation[Schema]:

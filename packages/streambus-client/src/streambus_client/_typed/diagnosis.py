@@ -1,0 +1,117 @@
+"""Tells an invalid record from a valid record that the consumer's type cannot read.
+
+The type is at fault if the record was written with a schema of its topic's subject, and that schema
+allows a structure that the type's schema does not. A value that only fails a constraint or a
+validator of the type is an invalid record.
+"""
+
+from __future__ import annotations
+
+import json
+from typing import TYPE_CHECKING, Any
+
+from streambus_client._codecs.protobuf import Protobuf
+from streambus_client._typed.registry import FRAME_BYTES, MAGIC, fetch, subjects_of
+from streambus_client.errors import NotAllowedError, SchemaNotFoundError
+
+if TYPE_CHECKING:
+    from streambus_client._codecs.base import Schema, SchemaCodec
+    from streambus_client._network.operations import Operation, Session
+    from streambus_client.errors import DecodeError
+
+_JSON_TYPES = {
+    type(None): {"null"},
+    bool: {"boolean"},
+    int: {"integer", "number"},
+    float: {"number"},
+    str: {"string"},
+    list: {"array"},
+    dict: {"object"},
+}
+
+
+class Diagnosis:
+    """Examines the decoding errors of one consumer. Safe for several threads."""
+
+    def __init__(self) -> None:
+        self._writers: dict[tuple[str, int], Schema] = {}  # by subject and id
+
+    def examine(
+        self, session: Session, codec: SchemaCodec[Any], error: DecodeError
+    ) -> Operation[None]:
+        """Mark the error if the codec's type is at fault.
+
+        Raises:
+            ClientError: the registry is unavailable.
+        """
+        data = getattr(error.record, error._part) or b""
+        if data[:1] != MAGIC or len(data) < FRAME_BYTES:
+            return
+        subject, schema_id = f"{error.topic}-{error._part}", int.from_bytes(data[1:FRAME_BYTES])
+        if (subject, schema_id) not in self._writers:
+            deadline = session.clock() + session.options.request_timeout_s
+            try:
+                if subject not in (yield from subjects_of(session, schema_id, deadline)):
+                    return
+                self._writers[subject, schema_id] = yield from fetch(session, schema_id, deadline)
+            except (SchemaNotFoundError, NotAllowedError):  # a topic's readers may read its schemas
+                return
+        if _is_incompatible(codec, self._writers[subject, schema_id], data[FRAME_BYTES:], error):
+            error._is_type_incompatible = True
+            error.add_note(
+                f"the declared type is incompatible with schema {schema_id} of subject {subject!r};"
+                " deploy a type that can read it"
+            )
+
+
+def _is_incompatible(
+    codec: SchemaCodec[Any], writer: Schema, payload: bytes, error: DecodeError
+) -> bool:
+    reader = codec._schema
+    if reader is None or reader == writer:
+        return False
+    if reader.kind != writer.kind:
+        return True
+    if isinstance(codec, Protobuf):
+        return not codec._indexes_in(writer)
+    if reader.kind == "AVRO":
+        from fastavro.read import SchemaResolutionError  # an optional library
+
+        return isinstance(error.__cause__, SchemaResolutionError)
+    try:
+        value, written, wanted = map(json.loads, (payload.decode(), writer.text, reader.text))
+        return _fits(value, written, written) and not _fits(value, wanted, wanted)
+    except (ValueError, RecursionError):
+        return False
+
+
+def _fits(value: Any, schema: Any, root: Any) -> bool:
+    """Whether a value has the types, required fields and enum members of a JSON Schema."""
+    if not isinstance(schema, dict):
+        return schema is not False
+    types = schema.get("type")
+    if types and _JSON_TYPES[type(value)].isdisjoint([types] if isinstance(types, str) else types):
+        return False
+    if value not in schema.get("enum", [schema.get("const", value)]):
+        return False
+    parts = [(value, each) for each in (*schema.get("allOf", ()), _referenced(schema, root))]
+    if isinstance(value, dict):
+        if any(name not in value for name in schema.get("required", ())):
+            return False
+        others = schema.get("additionalProperties") or True  # readers ignore unknown fields
+        parts += [(value[name], schema.get("properties", {}).get(name, others)) for name in value]
+    elif isinstance(value, list) and "prefixItems" not in schema:
+        parts += [(each, schema.get("items")) for each in value]
+    branches = schema.get("anyOf") or schema.get("oneOf") or [True]
+    return all(_fits(*part, root) for part in parts) and any(
+        _fits(value, branch, root) for branch in branches
+    )
+
+
+def _referenced(schema: dict[str, Any], root: Any) -> Any:
+    """The target of a schema's reference within its document, or None."""
+    start, *steps = schema.get("$ref", "").split("/")
+    target = root if start == "#" else None
+    for step in steps:
+        target = target.get(step) if isinstance(target, dict) else None
+    return target

@@ -1,0 +1,182 @@
+"""Only a failure that its record causes counts as an attempt, in every kind of worker."""
+
+import threading
+from dataclasses import make_dataclass
+from importlib import import_module
+
+import pytest
+
+import streambus_client
+from streambus_client import (
+    Admin,
+    Avro,
+    Codec,
+    GiveUp,
+    Json,
+    Producer,
+    QueueConsumer,
+    Retry,
+    Topic,
+    current_attempt,
+)
+from streambus_client._group.causes import Cause, cause_of
+from streambus_client.errors import (
+    BrokerUnreachableError,
+    DecodeError,
+    IncompatibleSchemaError,
+    TopicNotFoundError,
+    error_for,
+)
+from streambus_protocol import ErrorCode
+from tests.client.both import maybe_await, run_on
+
+Old = make_dataclass("Invoice", [("cents", int)])
+New = make_dataclass("Invoice", [("cents", int), ("currency", str)])
+Retyped = make_dataclass("Invoice", [("cents", str)])
+KINDS = ["run", "batch", "transform", "queue", "queue batch"]
+
+
+class Service:
+    """A worker that gives each record a single attempt."""
+
+    def __init__(self, broker, new_topic, kind, shell):
+        self.broker, self.kind, self.shell = broker, kind, shell
+        self.source, self.target, self.dead = new_topic(), new_topic(), new_topic()
+        if "queue" in kind:
+            with Admin(broker.address) as admin:
+                admin.create_queue(self.source, self.source, retry=Retry(1), dead_letters=self.dead)
+
+    def send(self, topic, value):
+        with Producer(self.broker.address) as producer:
+            producer.send(topic, value)
+
+    def run(self, step=lambda _: None, value=bytes):
+        """Run until one call of the handler succeeds; return the attempt of each call."""
+        attempts, address = [], self.broker.address
+
+        async def scenario(clients):
+            def call(tx):
+                attempts.append(current_attempt())
+                return step(tx or producer)
+
+            def handle(record, tx=None):
+                call(tx)
+                consumer.stop()
+
+            async def handle_async(record, tx=None):
+                await maybe_await(call(tx))
+                consumer.stop()
+
+            name, settings = "QueueConsumer", {}
+            options = {"batch_size": 10} if "batch" in self.kind else {}
+            if "queue" not in self.kind:
+                name, settings = "Consumer", {"start": "earliest"}
+                options["dead_letters"] = self.dead
+            kind = getattr(streambus_client, name if clients.blocking else f"Async{name}")
+            consumer = kind(address, Topic(self.source, value=value), group=self.source, **settings)
+            handler = handle if clients.blocking else handle_async
+            watchdog = threading.Timer(60, consumer.stop)
+            watchdog.start()
+            async with clients.producer(address) as producer:
+                try:
+                    if self.kind == "transform":
+                        await maybe_await(consumer.transform(handler, producer, **options))
+                    else:
+                        await maybe_await(consumer.run(handler, **options))
+                finally:
+                    watchdog.cancel()
+                    await maybe_await(consumer.close())
+
+        run_on(self.shell, scenario)
+        return attempts
+
+
+@pytest.fixture(
+    params=[(kind, shell) for kind in KINDS for shell in ("blocking", "asyncio")], ids="-".join
+)
+def service(request, shared_broker, new_topic):
+    return Service(shared_broker, new_topic, *request.param)
+
+
+class NeedsLibrary(Codec):
+    def encode(self, value):
+        return import_module("not_installed").dumps(value)
+
+    def decode(self, data):
+        return import_module("not_installed").loads(data)
+
+
+def test_a_wrong_output_stops_the_worker_and_keeps_the_record(service):
+    service.send(service.source, b"valid")
+    service.send(Topic(service.target, value=Old), Old(5))
+    with pytest.raises(IncompatibleSchemaError):
+        service.run(lambda sender: sender.send(Topic(service.target, value=New), New(5, "EUR")))
+    with pytest.raises(TopicNotFoundError):
+        service.run(lambda sender: sender.send("missing", b""))
+    assert service.run() == [1]
+    assert service.broker.records(service.dead) == []
+
+
+@pytest.mark.parametrize(("codec", "other"), [(Json, Avro), (Avro, Json)])
+def test_a_wrong_input_type_stops_the_worker_and_keeps_the_record(service, codec, other):
+    service.send(Topic(service.source, value=codec(Old)), Old(5))
+    for wrong in (codec(New), codec(Retyped), other(Old), NeedsLibrary()):
+        with pytest.raises(DecodeError):
+            service.run(value=wrong)
+    assert service.run(value=codec(Old)) == [1]
+    assert service.broker.records(service.dead) == []
+
+
+def test_invalid_and_foreign_records_become_dead_letters(service):
+    with Admin(service.broker.address) as admin:
+        schema = {"schemaType": "JSON", "schema": '{"required": ["cents"]}'}
+        found = admin.schema_registry("POST", f"/subjects/{service.source}-value/versions", schema)
+    frame = b"\0" + found["id"].to_bytes(4)
+    service.send(Topic(service.target, value=Retyped), Retyped("five"))
+    [foreign] = service.broker.records(service.target)
+    invalid = [
+        b"junk",
+        b"\0\xff\xff\xff\xff{}",
+        b"\0\0\0\0\0",
+        frame + b"{}",
+        frame + b"{",
+        foreign.value,
+    ]
+    for each in (*invalid, frame + b'{"cents": 5}'):
+        service.send(service.source, each)
+    assert service.run(value=Old) == [1]
+    letters = service.broker.records(service.dead, count=len(invalid))
+    assert sorted(each.value for each in letters) == sorted(invalid)
+
+
+def test_an_outage_is_retried_without_an_attempt(service):
+    failures = [BrokerUnreachableError({})]
+
+    def step(sender):
+        if failures:
+            raise failures.pop()
+
+    service.send(service.source, b"valid")
+    assert service.run(step) == [1, 1]
+    assert service.broker.records(service.dead) == []
+
+
+def test_a_queue_poll_raises_for_a_wrong_type(shared_broker, new_topic):
+    service = Service(shared_broker, new_topic, "queue", "blocking")
+    service.send(Topic(service.source, value=Old), Old(5))
+    topic = Topic(service.source, value=New)
+    with (
+        QueueConsumer(shared_broker.address, topic, group=service.source) as queue,
+        pytest.raises(DecodeError, match="type is incompatible with schema"),
+    ):
+        queue.poll(timeout=60)
+    assert service.run(value=Old) == [1]
+
+
+def test_causes_are_found_in_wrapped_errors_unless_the_program_decides():
+    denied, wrapped, given_up = error_for(ErrorCode.NOT_ALLOWED), RuntimeError(), GiveUp()
+    wrapped.__cause__ = given_up.__cause__ = denied
+    assert cause_of(ExceptionGroup("", [KeyError(), wrapped]), Retry()) is Cause.DEPLOYMENT
+    assert cause_of(denied, Retry(on=type(denied))) is Cause.OUTAGE
+    assert cause_of(given_up, None) is Cause.RECORD
+    assert cause_of(error_for(ErrorCode.MESSAGE_TOO_LARGE), None) is Cause.RECORD
