@@ -266,7 +266,13 @@ TABLE = (
             AlertRule(
                 "StreambusQueueRecordsExpired",
                 'max by (job) (streambus_cluster_warnings{code="queue_records_expired"}) > 0',
-                "0m", True, "A queue of {{ $labels.job }} lost unfinished records to retention.",
+                "0m", True, "A queue of {{ $labels.job }} lost unfinished records.",
+                _SEE_HEALTH,
+            ),
+            AlertRule(
+                "StreambusQueueRecordsGivenUp",
+                'max by (job) (streambus_cluster_warnings{code="queue_records_given_up"}) > 0',
+                "0m", False, "A queue of {{ $labels.job }} gave up records without dead letters.",
                 _SEE_HEALTH,
             ),
         ),

@@ -154,7 +154,14 @@ groups:
         for: 0m
         labels: {severity: critical}
         annotations:
-          summary: "A queue of {{ $labels.job }} lost unfinished records to retention."
+          summary: "A queue of {{ $labels.job }} lost unfinished records."
+          description: "streambus cluster health names the cause and the remedy."
+      - alert: StreambusQueueRecordsGivenUp
+        expr: "max by (job) (streambus_cluster_warnings{code=\"queue_records_given_up\"}) > 0"
+        for: 0m
+        labels: {severity: warning}
+        annotations:
+          summary: "A queue of {{ $labels.job }} gave up records without dead letters."
           description: "streambus cluster health names the cause and the remedy."
       - alert: StreambusTransactionHangs
         expr: "streambus_transaction_open_seconds_max > 3600"

@@ -31,7 +31,7 @@ from streambus_broker.coordinators.entries import (
     Kind,
     prepare_entries,
 )
-from streambus_broker.coordinators.group import membership, names, share
+from streambus_broker.coordinators.group import membership, names, queue_topics, share
 from streambus_broker.coordinators.group import offsets as claims
 from streambus_broker.coordinators.group.membership import NO_UPDATES
 from streambus_broker.coordinators.group.pending_heartbeats import (
@@ -64,7 +64,7 @@ from streambus_storage import StorageError
 
 if TYPE_CHECKING:
     import asyncio
-    from collections.abc import Callable, Iterable, Sequence
+    from collections.abc import Callable, Collection, Iterable, Sequence
 
     from streambus_broker.controller.truncations import Truncations
     from streambus_broker.coordinators.entries import Entry, Key, OffsetUpdate
@@ -314,6 +314,8 @@ class Coordinator:
             RefusedError: The change is invalid or cannot be stored; nothing changed.
         """
         self.check_room(name, offsets)
+        if not dry_run:
+            self.follow_topics(name, (each.topic for each in offsets))
         draft = yield from run_optimistically(
             partial(self.prepare_offsets, claims.reset, name, offsets),
             partial(self.group_version, name),
@@ -322,7 +324,7 @@ class Coordinator:
         if not dry_run:
             self.store_prepared(name, draft, offsets)
 
-    def create_queue(self, name: str, kind: str, topics: Iterable[str]) -> None:
+    def create_queue(self, name: str, kind: str, topics: Collection[str]) -> None:
         """Create a queue, or add existing topics to it.
 
         Raises:
@@ -330,12 +332,22 @@ class Coordinator:
         """
         share.check_usable(self.shard, name, kind, self._node.state.cluster.level)
         self._check_not_classic(name)
+        self.follow_topics(name, topics)
         catalogue, now_ms = self._catalogue(), self._node.local_time_ms()
         partitions = (each for topic in topics for each in catalogue.topics[topic])
         new_from = catalogue.next_partition_id
         self._store_group_change(
             name, share.create(self._group(name), kind, partitions, new_from, now_ms)
         )
+
+    def follow_topics(self, name: str, wanted: Iterable[str] = ()) -> None:
+        """If a group is a queue, add its topics' new partitions. Call this before adding topics.
+
+        Raises:
+            RefusedError: The change cannot be stored; nothing changed.
+        """
+        if (group := self._group(name)).is_queue:
+            self._write(queue_topics.follow(group, self._catalogue(), wanted))
 
     def check_room(self, name: str, offsets: Sequence[OffsetUpdate | OffsetReset]) -> None:
         """Check that a group can store offsets for these partitions.
@@ -371,7 +383,7 @@ class Coordinator:
             self.shard.groups.get(name), name, offsets, self._node.local_time_ms()
         )
         yield
-        draft = prepare_entries(entries)
+        draft = prepare_entries(claims.mark_started(entries, self._catalogue().next_partition_id))
         yield
         return draft
 
@@ -643,6 +655,7 @@ class Coordinator:
         unstable = self.shard.transactions.unstable_partitions(name)
         placed = membership.rebalance(group, sessions, self._catalogue(), now_s, unstable)
         self._write(placed.entries)
+        self.follow_topics(name)
         sessions.complete_rebalance(placed.asked_back, self._group(name), now_s)
         self._notify(name, placed.concerned)
         self._schedule_check(name, sessions.next_deadline(group))

@@ -211,6 +211,14 @@ class QueueValue(NamedTuple):
         totals = QueueTotals(*self.totals)
         return QueueProgress(self.cursor, self.start_offset, totals, self.expired_ms)
 
+    @property
+    def closed_ms(self) -> int:
+        """When a deleted partition's state was reduced to its totals; 0 if it was not.
+
+        Such a state has no cursor and no writer, and ``sequence`` holds the time.
+        """
+        return self.sequence if self.cursor < 0 and not self.token else 0
+
     def clamp_to(self, end: int) -> QueueValue:
         """Move the cursor back to a truncated log's end. The next load cuts the pages there."""
         if self.cursor <= end:

@@ -401,7 +401,10 @@ class TransactionCoordinator:
             if group and group.members and not all(group.is_assigned(each[0]) for each in offsets):
                 self._coordinator.sessions(name).is_stable = False  # unblock the pending rebalance
             if marker.commit and offsets:
-                offset_entries = claims.store_offsets(group, name, offsets, now_ms)
+                offset_entries = claims.mark_started(
+                    claims.store_offsets(group, name, offsets, now_ms),
+                    self._node.state.cluster.next_partition_id,
+                )
                 entries += claims.mark_transactional(group, name, offset_entries)
                 entries += transactions.discard_superseded(self.known, name, marker.transaction_id)
             entries.append(transactions.pending_tombstone(name, marker.transaction_id))

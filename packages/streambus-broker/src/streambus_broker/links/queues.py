@@ -70,7 +70,8 @@ def setting_changes(
 ) -> dict[str, int | bool | str | None]:
     """The settings to copy; none if the local queue also reads topics of another origin."""
     link = _link_of(state, queue.offsets[0].topic)
-    if any(_link_of(state, each.topic) != link for each in group.queues.values()):
+    topics = state.topics.keys() & {each.topic for each in group.queues.values()}
+    if any(_link_of(state, each) != link for each in topics):
         return {}
     stored, changes = state.scoped_settings.get(GROUP, group.name), {}
     for key in QUEUE_SETTINGS:
@@ -101,4 +102,4 @@ def sync_queue(
                 continue
         moved.append((partition_id, new.topic, new.partition, max(0, new.offset)))
     new_from = max(offsets) + 1  # partitions that are added later start at their first record
-    return share.create(group, kind, (), new_from, now_ms) + share.reset(group.name, moved)
+    return share.create(group, kind, (), new_from, now_ms) + share.reset(group, moved, None)

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 from streambus_broker.config.scoped import GROUP
 from streambus_broker.controller.commands import AlterSettings
 from streambus_broker.controller.link_records import FOLLOWING, REWINDING
+from streambus_broker.coordinators.group.offsets import mark_started
 from streambus_broker.coordinators.group.share import check_usable
 from streambus_broker.coordinators.shard import Group
 from streambus_broker.errors import RefusedError
@@ -197,7 +198,8 @@ class LinkService:
                 event = "the source's consumer group is not copied: a queue has its name here"
                 self._node.cluster_logger.warning("link", event, group=name, sparse=True)
             elif not _has_members(coordinator, group):
-                coordinator.store(sync_offsets(group, own, self._node.local_time_ms()))
+                entries = sync_offsets(group, own, self._node.local_time_ms())
+                coordinator.store(mark_started(entries, self._node.state.cluster.next_partition_id))
 
     def _clamp_offsets(self, coordinator: Coordinator, names: Sequence[str]) -> None:
         sealed = {name for name, link in self._node.state.links.items() if not link.is_mirroring}

@@ -198,6 +198,7 @@ class Node:
             config.producers_per_partition_max, config.producers_max
         )
         self.waits = FetchPurgatory()
+        self.on_dropped: Callable[[list[int]], None] = lambda _partition_ids: None
         self.consumer_sessions = SessionCache(
             config.fetch_session_partitions_max, self.waits.sessions
         )
@@ -617,6 +618,7 @@ class Node:
                 replica.fetches_from = NO_BROKER
                 self.fetchers.follow(replica)
         self.fetch_sessions.remove_partitions(local_ids)
+        self.on_dropped(local_ids)
         if self._ids_on_disk is not None:
             self._ids_on_disk.update(local_ids)  # recover any remaining records if they return
         if local_ids and self.is_caught_up:

@@ -127,7 +127,7 @@ class DeadLetterWriter:
             offset = failure.offset
             batch = self._reader.batch_from(offset, offset + 1)
             if batch is None or not batch.first_run(offset, offset + 1):
-                self._state.expire(offset, offset + 1)
+                self._state.expire(offset, offset + 1, self._context.now_ms())
                 continue
             letters[offset] = forms = letter_for(owner, failure, batch, copy=copy)
             key, value, headers, _ = forms[0]

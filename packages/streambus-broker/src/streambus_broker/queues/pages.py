@@ -108,6 +108,19 @@ class Page:
         return page
 
 
+def count_stored(number: int, records: bytes, stop: int) -> int:
+    """Count a stored page's unfinished records below an offset. A damaged page has none."""
+    slots = min(stop - (number << _SLOT_BITS), PAGE_OFFSETS)
+    if slots <= 0:
+        return 0
+    try:
+        data = zlib.decompress(records, _DEFLATE)
+    except zlib.error:  # a reset is the remedy for such a page, and must succeed
+        return 0
+    count = (int.from_bytes(data[:_BITMAP_BYTES], "little") & (1 << slots) - 1).bit_count()
+    return count - data.count(DEAD, _BITMAP_BYTES, _BITMAP_BYTES + count)
+
+
 class PageTable:
     """All pages of a queue's partition, indexed by state and by due time.
 

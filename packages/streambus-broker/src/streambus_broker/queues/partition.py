@@ -116,10 +116,17 @@ class SharePartition:
             self._node.waits.remove(self._new_records)
         if self.loaded.done():
             self.writer.fail(self.closed)
+            if self._is_deleted():
+                self._context.jobs.spawn(self.writer.write_final(self._log.high_watermark))
         else:
             self.loaded.set_result(None)
         for serve in list(self.waiters):
             serve(self)
+
+    def _is_deleted(self) -> bool:
+        topic = self._node.state.topics.get(self.owner.topic)
+        found = topic.partitions[self.owner.partition :][:1] if topic else ()
+        return all(each.partition_id != self.owner.partition_id for each in found)
 
     def _fail(self, error: Exception) -> None:
         if isinstance(error, RefusedError):

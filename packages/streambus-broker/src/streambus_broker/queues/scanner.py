@@ -84,10 +84,19 @@ class LogScanner:
             if (counts[NEW] if counts[DELAYED] else state.available_to_all) >= wanted:
                 break
             batch = self._reader.batch_from(state.cursor, end)
+            self._count_gap(end if batch is None else batch.header.base_offset, now_ms)
             state.cursor = end if batch is None else self._add(batch, now_ms)
             if state.cursor >= offset_max or steady_s() >= until_s:
                 return False
         return True
+
+    def _count_gap(self, stop: int, now_ms: int) -> None:
+        """Count the missing offsets at the cursor as expired, if compaction may have removed them.
+
+        Other gaps held no jobs: a migrated topic has them in place of transaction markers.
+        """
+        if self._state.cursor < stop:
+            self._state.expire_unread(min(stop, self._log.compaction.cleaning_to), now_ms)
 
     def _add(self, batch: Batch, now_ms: int) -> int:
         """Track the next consecutive records of a batch; return the new cursor."""
@@ -100,6 +109,7 @@ class LogScanner:
             return header.next_offset
         run = batch.first_run(state.cursor, header.next_offset)
         run = range(run.start, min(run.stop, run.start - run.start % PAGE_OFFSETS + PAGE_OFFSETS))
+        self._count_gap(run.start, now_ms)
         if run:
             keys = batch.key_hashes(run) if state.settings.order == "key" else ()
             due_ms = batch.delivery_times_ms(run) if self._log.settings.delay_ms_max else ()
@@ -144,7 +154,7 @@ class LogScanner:
                 if start not in known:
                     batch, end = self._locate(start, stop)
                     if batch is None:
-                        state.expire(start, end)
+                        state.expire(start, end, self._context.now_ms())
                         break
                     if current is not None and current is not batch:
                         current.slicer_for(taken)  # this work counts against the time slice

@@ -38,6 +38,7 @@ from streambus_protocol import (
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 
+    from streambus_broker.coordinators.entries import QueueValue
     from streambus_broker.coordinators.service import CoordinatorService
     from streambus_broker.jobs import Jobs
     from streambus_broker.network.calls import Call
@@ -99,6 +100,7 @@ class QueueService:
         self._partitions: dict[tuple[str, int], SharePartition] = {}  # by group and partition id
         self._sessions: dict[Connection, dict[tuple[str, str], Session]] = {}
         node.server.on_closed.append(self._on_connection_closed)
+        node.on_dropped = self._on_dropped
         jobs.every(_CHECK_S, "queues", self._check)
 
     # --- members -------------------------------------------------------------------------------
@@ -270,6 +272,13 @@ class QueueService:
 
     # --- background ----------------------------------------------------------------------------
 
+    def _on_dropped(self, partition_ids: list[int]) -> None:
+        """Have deleted partitions report their totals now, before a successor has locks to lose."""
+        if dropped := set(partition_ids):
+            for (_, partition_id), partition in self._partitions.items():
+                if partition_id in dropped:
+                    partition.wake()
+
     async def _check(self) -> None:
         for count, partition in enumerate(self._ready(), 1):
             partition.check()
@@ -283,11 +292,16 @@ class QueueService:
         Without members, a queue would otherwise write no dead letters, and report no backlog.
 
         Returns:
-            The group and the status of each partition that its leader could not load.
+            The group and the status of each partition that its leader could not load, or that was
+            deleted and has no successor.
         """
+        self.store.close_unreported()
         failed: list[tuple[str, QueuePartitionStatus]] = []
         topics = self._node.state.topics
         for group in [each for each in self._coordinators.groups() if each.queues]:
+            failed += [
+                (group.name, _closed_status(e)) for e in group.queues.values() if e.closed_ms
+            ]
             by_leader: dict[int, list[QueuePartition]] = {}
             for where in (QueuePartition(*each[:2]) for each in group.queues.values()):
                 topic = topics.get(where.topic)  # a link's copy has its backlog in the source
@@ -319,6 +333,11 @@ def _check_ranges(acks: Iterable[Acknowledgement]) -> None:
     if max(counts.values(), default=0) > _ACKNOWLEDGED_MAX:
         detail = f"a request may acknowledge {_ACKNOWLEDGED_MAX} records of each partition"
         raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
+
+
+def _closed_status(value: QueueValue) -> QueuePartitionStatus:
+    status = QueuePartitionStatus._make((value.topic, value.partition, 0, None, *_NO_STATUS))
+    return status._replace(totals=value.progress.totals, expired_ms=value.expired_ms)
 
 
 def _usable(found: SharePartition | QueueResult) -> SharePartition | QueueResult:

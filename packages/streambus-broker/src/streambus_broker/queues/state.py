@@ -150,6 +150,12 @@ class QueueState:
         start = self.cursor if first is None else first
         return QueueProgress(self.cursor, start, QueueTotals(**self._totals), self._expired_ms)
 
+    def final_progress(self, end_offset: int) -> QueueProgress:
+        """The totals after the partition's deletion, by which all unfinished records expire."""
+        counts, totals = self.table.counts, QueueTotals(**self._totals)
+        lost = sum(counts) - counts[DEAD] + max(0, end_offset - self.cursor)
+        return QueueProgress(-1, -1, totals._replace(expired=totals.expired + lost), -1)
+
     # --- loading and storing -------------------------------------------------------------------
 
     def load(self, stored: QueuePage) -> None:
@@ -416,10 +422,8 @@ class QueueState:
 
     def expire_before(self, log_start: int, now_ms: int) -> bool:
         """Drop some records that retention has deleted; return whether all are done."""
-        before, bases, count = self._totals["expired"], [], 0
-        if self.cursor < log_start:
-            self._totals["expired"] += log_start - self.cursor
-            self.cursor = log_start
+        bases, count = [], 0
+        self.expire_unread(log_start, now_ms)
         for page in self.table.pages.values():
             if page.base + page.slots[0] >= log_start or count >= _STEP_RECORDS:
                 break
@@ -427,19 +431,28 @@ class QueueState:
             deleted = bisect_left(page.slots, log_start - page.base)
             count += deleted - page.states.count(ACQUIRED, 0, deleted)
         for base in bases:
-            self.expire(base, min(base + PAGE_OFFSETS, log_start))
-        if self._totals["expired"] > before:
-            self._expired_ms = now_ms
+            self.expire(base, min(base + PAGE_OFFSETS, log_start), now_ms)
         return count < _STEP_RECORDS
 
-    def expire(self, start: int, stop: int) -> None:
+    def expire_unread(self, stop: int, now_ms: int) -> None:
+        """Move the cursor past records that were deleted before the queue read them."""
+        if self.cursor < stop:
+            self._count_expired(stop - self.cursor, now_ms)
+            self.cursor = stop
+
+    def _count_expired(self, count: int, now_ms: int) -> None:
+        self._totals["expired"] += count
+        self._expired_ms = now_ms
+
+    def expire(self, start: int, stop: int, now_ms: int) -> None:
         """Drop records that the log no longer has. Members may still finish locked ones."""
         for page, first, end in self.table.spans(start, stop):
             while first < end:
                 begin = max(first, page.states.rfind(ACQUIRED, first, end) + 1)
                 for index in range(begin, end):
                     offset, state = page.base + page.slots[index], page.states[index]
-                    self._totals["expired"] += state != DEAD
+                    if state != DEAD:
+                        self._count_expired(1, now_ms)
                     self._suspects.discard(offset)
                     self._reasons.pop(offset, None)
                     if state not in (DELAYED, BLOCKED, DEAD):

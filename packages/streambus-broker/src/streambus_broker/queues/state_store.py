@@ -7,10 +7,12 @@ accumulated since the previous one.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from streambus_broker.coordinators.coordinator import unknown_group_error
-from streambus_broker.coordinators.group import share
+from streambus_broker.coordinators.group import queue_topics, share
+from streambus_broker.coordinators.group.membership import deleted_partitions
 from streambus_broker.coordinators.roles import check_leader
 from streambus_broker.coordinators.shard import Group
 from streambus_broker.errors import RefusedError
@@ -35,12 +37,13 @@ if TYPE_CHECKING:
     from streambus_broker.jobs import Jobs
     from streambus_broker.partitions.node import Node
     from streambus_broker.quorum.raft_transport import RaftTransport
-    from streambus_protocol import QueueOwner, QueueStateChange, ReadQueueStateResponse
+    from streambus_protocol import QueueOwner, QueueStateChange, QueueTotals, ReadQueueStateResponse
 
 _ResponseT = TypeVar("_ResponseT")
 
 SUCCESS = QueueResult(0, None)
 _TIMEOUT_S = 5.0
+_REPORT_WAIT_S = 4.0
 _READS_MAX = 16
 _REQUEST_PAGES = 256
 
@@ -55,6 +58,7 @@ class StateStore:
         self._coordinators = coordinators
         self._transport = transport
         self._jobs = jobs
+        self._unreported: dict[tuple[str, int], float] = {}  # deleted partitions, and since when
         self._reads = asyncio.Semaphore(_READS_MAX)
         self._unsent: dict[int, list[tuple[QueueStateChange, asyncio.Future[QueueResult]]]] = {}
 
@@ -143,7 +147,11 @@ class StateStore:
             raise unknown_group_error(owner.group)
         share.check_kind(group, is_queue=True)
         if not request.first_page:
-            _store(coordinator, group, owner, share.take_over(group, owner, create=request.create))
+            if owner.partition_id not in group.queues:
+                # A queue begins a topic in all partitions, even if its members fetch only some.
+                topics = (owner.topic,) if request.create else ()
+                coordinator.create_queue(group.name, group.value.group_type, topics)
+            _store(coordinator, group, owner.partition_id, share.take_over(group, owner))
         response = share.read(group, owner, request.first_page)
         await coordinator.committed()
         return response
@@ -158,6 +166,8 @@ class StateStore:
             await self._coordinators.commit_gate.wait_open()
         coordinator = self._coordinators.for_partition(number)
         results = [self._apply(coordinator, request.broker_id, each) for each in request.changes]
+        for name in sorted({e.owner.group for e in request.changes if e.progress.cursor < 0}):
+            coordinator.follow_topics(name)
         await coordinator.committed()
         return WriteQueueStateResponse(tuple(results))
 
@@ -167,26 +177,48 @@ class StateStore:
         owner = change.owner
         group = coordinator.shard.groups.get(owner.group) or Group(owner.group)
         try:
-            if entries := share.write(group, change):
+            if change.progress.cursor < 0:
+                share.value_of(group, owner)
+                self._close(coordinator, group, owner.partition_id, change.progress.totals)
+            elif entries := share.write(group, change):
                 check_leader(self._node.state, sender, (owner,))
                 if change.commit:
                     coordinator.transactor.end_with(change.transaction_id, entries, commit=True)
                 else:
-                    _store(coordinator, group, owner, entries, change.transaction_id)
+                    _store(coordinator, group, owner.partition_id, entries, change.transaction_id)
         except RefusedError as error:
             return QueueResult(error.code, error.detail)
         return SUCCESS
+
+    def close_unreported(self) -> None:
+        """Close the deleted partitions whose leaders have not sent their final totals in time."""
+        before, self._unreported, now_s = self._unreported, {}, self._node.loop.time()
+        for group in [each for each in self._coordinators.groups() if each.queues]:
+            with contextlib.suppress(RefusedError):  # the next call retries
+                coordinator = self._coordinators.for_group(group.name)
+                for part in sorted(deleted_partitions(group, self._coordinators.catalogue())):
+                    key = group.name, part
+                    since_s = self._unreported[key] = before.get(key, now_s)
+                    if not group.queues[part].closed_ms and now_s - since_s >= _REPORT_WAIT_S:
+                        self._close(coordinator, group, part, None)
+                coordinator.follow_topics(group.name)
+
+    def _close(
+        self, coordinator: Coordinator, group: Group, partition_id: int, final: QueueTotals | None
+    ) -> None:
+        entries = queue_topics.close(group, partition_id, final, self._node.local_time_ms())
+        _store(coordinator, group, partition_id, entries)
 
 
 def _store(
     coordinator: Coordinator,
     group: Group,
-    owner: QueueOwner,
+    partition_id: int,
     entries: list[Entry],
     kept_id: int = -1,
 ) -> None:
     """Store entries, and abort an abandoned dead letter transaction, which would block readers."""
-    before = group.queues.get(owner.partition_id)
+    before = group.queues.get(partition_id)
     if before is None or before.transaction_id in (-1, kept_id):
         coordinator.store(entries)
     else:

@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from streambus_protocol import QueueOwner
 
 _RETRY_S = 0.1
+_FINAL_TRIES = 100
 
 
 class StateWriter:
@@ -99,6 +100,14 @@ class StateWriter:
             self._state.unblock(finished_keys)
             self._current.set_result(SUCCESS)
             on_stored()
+
+    async def write_final(self, end_offset: int) -> None:
+        """Report the totals of a deleted partition, after `run` has ended."""
+        change = self._last._replace(progress=self._state.final_progress(end_offset))
+        for _ in range(_FINAL_TRIES):
+            if (await self._store.write(change)).error in (0, ErrorCode.STALE_QUEUE_STATE):
+                return
+            await asyncio.sleep(_RETRY_S)
 
     async def _try(self, change: QueueStateChange) -> str | None:
         node, cursor = self._node, change.progress.cursor

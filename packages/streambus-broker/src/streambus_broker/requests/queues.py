@@ -68,7 +68,7 @@ class QueuesApi:
         return () if self._service is None else self._service.statuses()
 
     def health_statuses(self) -> Iterable[tuple[str, QueuePartitionStatus]]:
-        """`statuses`, and the errors of coordinated partitions that their leaders cannot load."""
+        """`statuses`, and those of coordinated partitions that are deleted or fail to load."""
         return chain(self.statuses(), self._unloaded)
 
     async def activate(self) -> float | None:

@@ -7,6 +7,7 @@ name other topics, and DESCRIBE_QUEUE gives it to callers who may see the group.
 
 from __future__ import annotations
 
+import math
 from typing import TYPE_CHECKING
 
 from streambus_protocol import BrokerCondition, PartitionName
@@ -33,12 +34,13 @@ class QueueMonitor:
     def __init__(self) -> None:
         self.conditions: tuple[BrokerCondition, ...] = ()
         self._since_s: dict[tuple[str, PartitionName, str, int], float] = {}
+        self._given_up: dict[tuple[str, PartitionName], tuple[int, float]] = {}
 
     def check(
         self, statuses: Iterable[tuple[str, QueuePartitionStatus]], now_s: float, now_ms: int
     ) -> Steps[None]:
         """Update `conditions`; ``now_s`` is monotonic time, and ``now_ms`` wall-clock time."""
-        since_s = {}
+        since_s, given_up = {}, {}
         found: dict[tuple[str, str], list[PartitionName]] = {}
         for group, status in statuses:
             yield
@@ -48,8 +50,27 @@ class QueueMonitor:
                 since_s[key] = self._since_s.get(key, now_s)
                 if now_s - since_s[key] >= after_s:
                     found.setdefault((code, group), []).append(where)
-        self._since_s = since_s
+            if status.end_offset >= 0:  # this broker leads the partition
+                at_s = _last_given_up_s(self._given_up.get((group, where)), status, now_s)
+                given_up[group, where] = status.totals.given_up, at_s
+                if (now_s - at_s) * 1000 < _RECENT_MS:
+                    found.setdefault(("queue_records_given_up", group), []).append(where)
+        self._since_s, self._given_up = since_s, given_up
         self.conditions = tuple(BrokerCondition(*key, tuple(found[key]), -1) for key in found)
+
+
+def _last_given_up_s(
+    known: tuple[int, float] | None, status: QueuePartitionStatus, now_s: float
+) -> float:
+    """When a record was last given up; ``known`` has the total and the result of the last check.
+
+    The time is not stored. So a new leader warns again, unless the queue writes dead letters.
+    """
+    total = status.totals.given_up
+    before, at_s = known or (total if status.totals.dead_lettered else 0, -math.inf)
+    if not status.dead:  # they were redriven, or deleted
+        return -math.inf
+    return now_s if total and total != before else at_s
 
 
 def _symptoms(status: QueuePartitionStatus, now_ms: int) -> Iterator[tuple[str, float, int]]:

@@ -7,6 +7,7 @@ as soon as the group exists, by the settings that it has then.
 
 from __future__ import annotations
 
+from contextlib import suppress
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any
 
@@ -74,6 +75,11 @@ def create_queue(
             yield from _prepare_topic(session, topic, delay_ms_max, validate_only, deadline)
         request = AlterSettingsRequest("group", name, changes, validate_only)
         yield from request_controller(session, request, f"queue {name!r}", _error_of, deadline)
+    if not is_new:
+        for warning in queue.start_warnings(stored.get("auto_offset_reset"), read):
+            session.warn(warning)
+    for topic in queue.topics:
+        yield from _warn_if_compacted(session, topic, deadline)
     if not dry_run:
         yield from _start(session, queue, deadline)
     return is_new
@@ -95,6 +101,16 @@ def _prepare_topic(
         own = {}
     if config.items() - own.items():
         yield from alter_topic(session, topic, None, config, validate_only, deadline)
+
+
+def _warn_if_compacted(session: Session, topic: str, deadline: float) -> Operation[None]:
+    with suppress(TopicNotFoundError, NotAllowedError):  # a dry run, or hidden settings
+        config, _ = yield from _topic_settings(session, topic, deadline)
+        if "compact" in config["cleanup_policy"]:
+            session.warn(
+                f"topic {topic!r} is compacted: a job may expire without running once a later job"
+                " has its key; set cleanup_policy=delete to run every job"
+            )
 
 
 def _topic_settings(

@@ -22,7 +22,7 @@ from streambus_client._group.retries import Retry
 from streambus_client.errors import InvalidArgumentError
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Collection, Iterator, Mapping
 
 DEFAULTS: dict[str, str | None] = {
     "auto_offset_reset": "earliest", "isolation_level": "read_committed", "retry_wait_ms": "100",
@@ -47,6 +47,19 @@ class QueueDefinition:
         """The changes of the group's stored settings. A new queue inherits none of them."""
         wanted = {**DEFAULTS, **({} if is_new else stored), **self.settings}
         return {key: value for key, value in wanted.items() if stored.get(key) != value}
+
+    def start_warnings(self, start: str | None, read: Collection[str]) -> Iterator[str]:
+        """Explain where an existing queue with this ``start``, and these topics, will not begin."""
+        wanted = self.settings.get("auto_offset_reset")
+        remedy = f"`streambus group reset {self.name}` moves it"
+        for topic in self.topics:
+            if topic in read and wanted not in (None, start):
+                yield f"queue {self.name!r} keeps its position in topic {topic!r}; {remedy}"
+            elif topic not in read and wanted is None and start not in (None, "earliest"):
+                yield (
+                    f"queue {self.name!r} has auto_offset_reset={start}, and may skip the records"
+                    f" that topic {topic!r} already has; {remedy}"
+                )
 
 
 def define_queue(

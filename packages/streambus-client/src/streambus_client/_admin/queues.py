@@ -33,7 +33,7 @@ class QueueCounts:
         accepted: the total that members finished.
         dead_lettered: the total that was copied to the dead letter topic.
         given_up: the total that failed without a dead letter topic.
-        expired: the total that retention or compaction removed while unfinished.
+        expired: the total that retention, compaction, a purge or a reset removed while unfinished.
         redriven: the total that redrives made available again.
     """
 

@@ -178,9 +178,18 @@ KINDS = {
         is_warning=True,
     ),
     "queue_records_expired": Kind(
-        "{queue} has lost unfinished records of {partitions} to retention within the last hour",
-        "Add workers, or keep records longer with `streambus topic alter {topic} -c"
-        " retention_ms=TIME`. `streambus group describe {group}` counts them as expired.",
+        "{queue} has lost unfinished records of {partitions} within the last hour, to retention,"
+        " compaction, a purge or a reset",
+        "Unless that was intended, add workers, or keep records longer with `streambus topic alter"
+        " {topic} -c cleanup_policy=delete -c retention_ms=TIME`."
+        " `streambus group describe {group}` counts them as expired.",
+        is_warning=True,
+    ),
+    "queue_records_given_up": Kind(
+        "{queue} has given up failed records of {partitions}, without dead letters",
+        "Repair the handler, then run them again with `streambus group redrive {group}` before"
+        " retention deletes them. To keep such records, use"
+        " `streambus group settings {group} -c dead_letter_topic=TOPIC`.",
         is_warning=True,
     ),
     "broker_degraded": Kind(

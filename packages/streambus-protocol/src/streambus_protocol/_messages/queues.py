@@ -162,8 +162,8 @@ class DescribeQueueRequest(NamedTuple):
 class QueueTotals(NamedTuple):
     """How many records of a partition had each outcome since the last reset.
 
-    ``given_up``: failed without a dead letter topic. ``expired``: removed by retention or
-    compaction while unfinished. ``redriven``: made available again after failing.
+    ``given_up``: failed without a dead letter topic. ``expired``: deleted, or skipped by a reset,
+    while unfinished. ``redriven``: made available again after failing.
     """
 
     accepted: Int64
@@ -307,6 +307,8 @@ class QueueStateChange(NamedTuple):
     together with this change. A change that names another id aborts it.
 
     ``check_only``: store nothing, and only confirm that the change ``sequence`` is the latest.
+
+    A cursor of -1 reports the final totals of a deleted partition, whatever the sequence.
     """
 
     owner: QueueOwner

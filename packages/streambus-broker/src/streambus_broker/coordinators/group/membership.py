@@ -31,7 +31,6 @@ from streambus_broker.coordinators.entries import (
     Kind,
     MemberValue,
     group_key,
-    queue_key,
 )
 from streambus_broker.coordinators.group import share
 from streambus_broker.coordinators.group.assignor import (
@@ -327,7 +326,7 @@ def rebalance(
     for it, and the owner would read those records again (KIP-447).
     """
     if group.is_queue:
-        return RebalanceResult(_update_queue(group, catalogue), {}, set())
+        return RebalanceResult([], {}, set())
     partitions, owners, target = plan_assignment(group, sessions, catalogue)
     deleted = deleted_partitions(group, catalogue)
     entries = [Entry(Key(Kind.CLAIM, group.name, part), None) for part in deleted]
@@ -359,25 +358,10 @@ def rebalance(
             affected.add(owners.get(entry.key.part, NO_MEMBER))
         if isinstance(entry.value, ClaimValue):
             affected.add(entry.value.owner)
-    if group.members and (epoch, new_from) != (value.epoch, value.new_from):
+    if (group.members or group.claims) and (epoch, new_from) != (value.epoch, value.new_from):
         placed_value = value._replace(epoch=epoch, new_from=new_from)
         entries.insert(0, Entry(group_key(group.name), placed_value))
     return RebalanceResult(entries, revocation_deadlines, affected)
-
-
-def _update_queue(group: Group, catalogue: TopicCatalog) -> list[Entry]:
-    """Follow the deleted and added partitions of a queue's topics. Nothing is assigned."""
-    deleted = deleted_partitions(group, catalogue)
-    entries = [Entry(queue_key(group.name, each), None) for each in sorted(deleted)]
-    if group.value is not None and not group.value.new_from:
-        started = group.value._replace(new_from=catalogue.next_partition_id)
-        entries.append(Entry(group_key(group.name), started))
-    elif (value := group.value) is not None:
-        topics = {each.topic for part, each in group.queues.items() if part not in deleted}
-        partitions = (each for name in sorted(topics) for each in catalogue.topics.get(name, ()))
-        added = (each for each in partitions if each.partition_id >= value.new_from)
-        entries += share.add_partitions(group, added)
-    return entries
 
 
 def _keep_or_revoke(

@@ -148,7 +148,7 @@ def reset(
     if group is not None and group.members:
         raise _not_empty_error(group)
     if group is not None and group.is_queue:
-        return share.reset(name, offsets)
+        return share.reset(group, offsets, now_ms)
     value = None if group is None else group.value
     value = value or GroupValue("consumer", 0, now_ms, group_type=OFFSETS_ONLY)
     epoch, entries = value.epoch, []
@@ -206,6 +206,13 @@ def store_offsets(
         return []
     value = value._replace(epoch=epoch, emptied_ms=NOT_EMPTY if has_members else now_ms)
     return [Entry(group_key(name), value), *entries]
+
+
+def mark_started(entries: list[Entry], next_partition_id: int) -> list[Entry]:
+    """Make a group start with its first offsets, so that it skips nothing in later partitions."""
+    if entries and isinstance(value := entries[0].value, GroupValue) and not value.new_from:
+        return [Entry(entries[0].key, value._replace(new_from=next_partition_id)), *entries[1:]]
+    return entries
 
 
 def mark_transactional(group: Group | None, name: str, entries: Sequence[Entry]) -> list[Entry]:
@@ -267,10 +274,14 @@ def delete(group: Group) -> list[Entry]:
 
 def expire(group: Group, retention_ms: int, now_ms: int) -> list[Entry]:
     """Expire the offsets of a group that has long been empty, and later the group itself."""
+    if group.queues:  # in an existing topic, records would be lost or repeated
+        return [
+            Entry(queue_key(group.name, partition_id), None)
+            for partition_id, each in group.queues.items()
+            if 0 < each.closed_ms <= now_ms - retention_ms
+        ]
     value = group.value
     if value is None or group.members or group.classic or value.emptied_ms == NOT_EMPTY:
-        return []
-    if group.queues:  # unfinished records would be lost, or finished ones repeated
         return []
     empty_ms = now_ms - value.emptied_ms
     is_old = empty_ms >= retention_ms

@@ -5,7 +5,7 @@ Rules:
        a truncation clears it. Changes with another token are refused, so that the leader reloads.
     2. A token's changes are numbered. A repeat is confirmed, and a gap means that this log has lost
        entries, so that the leader must reload.
-    3. The coordinator never decodes pages.
+    3. Unfinished records that a reset skips count as expired.
 
 Every function returns the entries to store, and leaves the state unchanged.
 """
@@ -27,7 +27,7 @@ from streambus_broker.coordinators.entries import (
     queue_key,
 )
 from streambus_broker.errors import RefusedError
-from streambus_protocol import SHARE_KIND, ErrorCode, QueuePage, ReadQueueStateResponse
+from streambus_protocol import SHARE_KIND, ErrorCode, QueuePage, QueueTotals, ReadQueueStateResponse
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -98,27 +98,45 @@ def add_partitions(group: Group, partitions: Iterable[AssignablePartition]) -> l
     ]
 
 
-def reset(name: str, offsets: Iterable[tuple[int, str, int, int]]) -> list[Entry]:
-    """Replace the state of partitions by start offsets; a negative offset only deletes it."""
+def reset(
+    group: Group, offsets: Iterable[tuple[int, str, int, int]], now_ms: int | None
+) -> list[Entry]:
+    """Replace the state of partitions by start offsets; a negative offset only deletes it.
+
+    Skipped records expire at ``now_ms``. It is None if another cluster has finished them.
+    """
     entries = []
     for partition_id, topic, partition, offset in offsets:
-        entries.append(Entry(key := queue_key(name, partition_id), None))
+        entries.append(Entry(key := queue_key(group.name, partition_id), None))
         if offset >= 0:
-            entries.append(Entry(key, QueueValue(topic, partition, offset, offset)))
+            value = QueueValue(topic, partition, offset, offset)
+            if now_ms is not None and (skipped := count_unfinished(group, partition_id, offset)):
+                value = value._replace(totals=QueueTotals(0, 0, 0, skipped, 0), expired_ms=now_ms)
+            entries.append(Entry(key, value))
     return entries
 
 
-def take_over(group: Group, owner: QueueOwner, *, create: bool) -> list[Entry]:
+def count_unfinished(group: Group, partition_id: int, stop: int) -> int:
+    """Count a partition's unfinished and unread offsets below ``stop``."""
+    from streambus_broker.queues.pages import count_stored  # only brokers with queues need it
+
+    value = group.queues.get(partition_id)
+    if value is None or value.cursor < 0:
+        return 0
+    pages, read_to = group.pages.get(partition_id, {}).get(Kind.PAGE, {}), min(stop, value.cursor)
+    return stop - read_to + sum(count_stored(*each, read_to) for each in pages.items())
+
+
+def take_over(group: Group, owner: QueueOwner) -> list[Entry]:
     """Make a leader the only writer of a partition's state.
 
     Raises:
-        RefusedError: The queue does not read the partition, and ``create`` is false.
+        RefusedError: The queue does not read the partition, or it was deleted.
     """
     value = group.queues.get(owner.partition_id)
-    if value is None and not create:
+    if value is None or value.closed_ms:
         detail = f"queue {group.name!r} does not read {owner.topic}[{owner.partition}]"
         raise RefusedError(ErrorCode.UNKNOWN_PARTITION, detail)
-    value = value or QueueValue(owner.topic, owner.partition)
     value = value._replace(token=owner.token, sequence=0, transaction_id=-1)
     return [Entry(queue_key(group.name, owner.partition_id), value)]
 
@@ -129,7 +147,7 @@ def read(group: Group, owner: QueueOwner, first_page: int) -> ReadQueueStateResp
     Raises:
         RefusedError: The owner is fenced.
     """
-    value, parts = _value_of(group, owner), group.pages.get(owner.partition_id, {})
+    value, parts = value_of(group, owner), group.pages.get(owner.partition_id, {})
     records, timers = parts.get(Kind.PAGE, {}), parts.get(Kind.TIMERS, {})
     numbers = sorted(filter(first_page.__le__, records))
     pages, size_bytes = [], 0
@@ -140,10 +158,6 @@ def read(group: Group, owner: QueueOwner, first_page: int) -> ReadQueueStateResp
             break
     assert group.value is not None
     is_new = 0 < group.value.new_from <= owner.partition_id
-    if is_new and value.cursor < 0 and group.value.group_type == SHARE_KIND:
-        # As in Kafka, `auto_offset_reset` also applies to a topic that is younger than the group.
-        older = (each for part, each in group.queues.items() if part < group.value.new_from)
-        is_new = any(each.topic == owner.topic for each in older)
     return ReadQueueStateResponse(
         group.value.group_type, is_new, value.progress, tuple(pages), len(pages) < len(numbers)
     )
@@ -155,7 +169,7 @@ def write(group: Group, change: QueueStateChange) -> list[Entry]:
     Raises:
         RefusedError: The leader has to reload the state.
     """
-    value, partition_id = _value_of(group, change.owner), change.owner.partition_id
+    value, partition_id = value_of(group, change.owner), change.owner.partition_id
     if change.sequence == value.sequence:
         return []
     if change.check_only or change.sequence != value.sequence + 1:
@@ -174,7 +188,12 @@ def write(group: Group, change: QueueStateChange) -> list[Entry]:
     return entries
 
 
-def _value_of(group: Group, owner: QueueOwner) -> QueueValue:
+def value_of(group: Group, owner: QueueOwner) -> QueueValue:
+    """Return a partition's state, after checking its writer.
+
+    Raises:
+        RefusedError: The owner is fenced.
+    """
     value = group.queues.get(owner.partition_id)
     if value is None or value.token != owner.token:
         raise _stale_error(owner)

@@ -32,6 +32,7 @@ from streambus_client.errors import (
     TopicExistsError,
     TopicNotFoundError,
 )
+from streambus_protocol import SHARE_KIND
 
 app = typer.Typer(
     help="Create, list, describe, alter, empty and delete topics.",
@@ -310,6 +311,7 @@ def purge(
         _reject_mirrors(admin, found)
         for name in found:
             admin.delete_topic(name, validate_only=True)
+        _warn_of_jobs(admin, found)
         if not dry_run:
             confirm(f"Delete all records of {_format_names(found)}?", yes=yes)
         _apply_to_topics(
@@ -318,6 +320,19 @@ def purge(
 
 
 app.command(name="truncate", hidden=True)(purge)
+
+
+def _warn_of_jobs(admin: Admin, names: list[str]) -> None:
+    """Name the queues that have unfinished records in these topics."""
+    with suppress(ClientError):  # a purge needs neither coordinators nor access to groups
+        for group in admin.list_groups():
+            partitions = (
+                admin.describe_queue(group.name).partitions if group.kind == SHARE_KIND else ()
+            )
+            if count := sum(each.unfinished for each in partitions if each.topic in names):
+                print_message(
+                    f"a purge discards {count} unfinished record(s) of queue {group.name}"
+                )
 
 
 def _reject_mirrors(admin: Admin, names: list[str]) -> None:
