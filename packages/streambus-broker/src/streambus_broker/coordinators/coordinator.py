@@ -118,9 +118,9 @@ class Coordinator:
         self.shard = replay.shard
         self.loaded = False
         self.foreign: set[str] = set()
-        self.transactor = TransactionCoordinator(node, self, markers)
         self._node = node
         self.replica = replica
+        self.transactor = TransactionCoordinator(node, self, markers)
         self._leading = replica.leading
         self._replay = replay
         self._catalogue = catalogue

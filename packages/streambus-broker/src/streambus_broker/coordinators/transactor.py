@@ -27,6 +27,7 @@ from streambus_broker.coordinators.group.share import check_kind
 from streambus_broker.coordinators.shard import Group
 from streambus_broker.coordinators.txn import reservation, transactional_ids
 from streambus_broker.coordinators.txn import state as transactions
+from streambus_broker.coordinators.txn.late_requests import RequestOrder
 from streambus_broker.coordinators.txn.limits import enforce_limits, owner_of
 from streambus_broker.coordinators.txn.state import HANGING_S
 from streambus_broker.errors import RefusedError
@@ -62,12 +63,19 @@ class TransactionCoordinator:
         node: This broker.
         coordinator: The coordinator that owns the state and the log.
         markers: Sends markers to partitions, and counts the outcomes.
+
+    Attributes:
+        transaction_requests: Orders the requests that extend or end Kafka producers' transactions.
+        offset_requests: Orders their offset commits, which may use another connection.
     """
 
     def __init__(self, node: Node, coordinator: CoordinatorRuntime, markers: MarkerSender) -> None:
         self._node = node
         self._coordinator = coordinator
         self._markers = markers
+        has_predecessor = coordinator.replica.stored.log.next_offset > 0
+        self.transaction_requests = RequestOrder(has_predecessor=has_predecessor)
+        self.offset_requests = RequestOrder(has_predecessor=has_predecessor)
         self._reservations = reservation.Reservations()
         self._expires_s: dict[int, float] = {}
         self._commits_from_s = -math.inf
@@ -468,6 +476,8 @@ class TransactionCoordinator:
         Raises:
             RefusedError: The deletions could not be stored.
         """
+        self.transaction_requests.expire(self._node.loop.time())
+        self.offset_requests.expire(self._node.loop.time())
         entries = transactions.expire(self.known, self._node.local_time_ms())
         for start in range(0, len(entries), _EXPIRY_BATCH_MAX):
             self._coordinator.store(entries[start : start + _EXPIRY_BATCH_MAX])

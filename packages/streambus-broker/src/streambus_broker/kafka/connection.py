@@ -18,6 +18,7 @@ from types import CoroutineType
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.controller.quotas import HANDLER
+from streambus_broker.coordinators.txn.late_requests import Origin
 from streambus_broker.errors import RefusedError
 from streambus_broker.kafka.admin.client_quotas import mutation_refusal
 from streambus_broker.kafka.authorization import (
@@ -245,6 +246,7 @@ class KafkaConnection(Connection):
         "_node",
         "_pipeline",
         "_response_queue",
+        "origin",
         "sends_without_acks",
         "uses_raw_sasl",
     )
@@ -266,6 +268,7 @@ class KafkaConnection(Connection):
         self._at_in_flight_limit = False
         self._decoding: asyncio.Task[Any] | None = None  # of the first request in the backlog
         self._mechanism = ""  # selected by SaslHandshake
+        self.origin = Origin()
         self.sends_without_acks = False
         self.uses_raw_sasl = False  # SASL tokens are exchanged without Kafka headers
 

@@ -7,7 +7,8 @@ beforehand, so that a late batch can be refused. `coordinators.txn.transactional
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+import asyncio
+from typing import TYPE_CHECKING, Any, NoReturn
 
 from streambus_broker.config.table import DAY_MS
 from streambus_broker.controller.acl_checks import is_allowed
@@ -42,6 +43,8 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
     from streambus_broker.coordinators.coordinator import Coordinator
+    from streambus_broker.coordinators.transactor import TransactionCoordinator
+    from streambus_broker.coordinators.txn.late_requests import Origin
 
 _CODES = {
     ErrorCode.INVALID_PRODUCER_EPOCH: KafkaErrorCode.PRODUCER_FENCED,
@@ -66,6 +69,8 @@ _IDEMPOTENT_CODES = {
 }
 """Replaces the codes that do not apply to a producer without a ``transactional.id``."""
 _EPOCH_BUMP_VERSION = 5
+_DRAIN_S = 0.2
+"""Delays the refusal of a late request, so that a copy queued behind it cannot pass as a retry."""
 
 
 class TransactionRequest(DirectHandler):
@@ -97,6 +102,24 @@ class TransactionRequest(DirectHandler):
             raise RefusedError(ErrorCode.UNKNOWN_PRODUCER_ID, detail)
         return coordinator
 
+    async def check_order(
+        self, call: Any, transactor: TransactionCoordinator, claimed: tuple[int, int]
+    ) -> None:
+        """Check that the request is not left over from an earlier transaction of the same epoch.
+
+        The method suspends only before it raises.
+
+        Raises:
+            RefusedError: The request may be late; a retry succeeds.
+        """
+        producer, origin = transactor.known.producers[self.name], call.connection.origin
+        if claimed != (producer.transaction_id, producer.epoch):
+            return  # the epoch decides
+        order = transactor.transaction_requests
+        if producer.repeats_epoch and order.may_be_late(producer.transaction_id, origin):
+            await _demand_retry(origin)
+        order.accept(producer.transaction_id, origin, self.groups.now_s)
+
     async def allocate_producer_id(self) -> int:
         """Allocate an unused producer id that maps to this transactional id's coordinator."""
         identity = await self.groups.producer_ids.take()
@@ -115,6 +138,14 @@ class TransactionRequest(DirectHandler):
         if code is ErrorCode.INVALID_PRODUCER_EPOCH and self.version < self._fenced_from:
             return self.error_response(KafkaErrorCode.INVALID_PRODUCER_EPOCH)
         return self.error_response(_CODES.get(code) or group_code(code))
+
+
+async def _demand_retry(origin: Origin) -> NoReturn:
+    """Refuse a request with COORDINATOR_LOAD_IN_PROGRESS, which clients retry for every API."""
+    await asyncio.sleep(_DRAIN_S)
+    origin.renew()
+    detail = "the producer has used another connection meanwhile; try again"
+    raise RefusedError(ErrorCode.OFFSET_NOT_AVAILABLE, detail)
 
 
 def authorize_transactional_id(translation: DirectHandler, call: Any, name: str) -> None:
@@ -182,6 +213,7 @@ class AddPartitionsToTxn(TransactionRequest):
             return self._response(KafkaErrorCode.OPERATION_NOT_ATTEMPTED, problems)
         claimed = (request.v3_and_below_producer_id, request.v3_and_below_producer_epoch)
         transactor = self.coordinator(call, request.v3_and_below_producer_id).transactor
+        await self.check_order(call, transactor, claimed)
         await transactor.add(self.name, claimed, list(partitions.values()), call.connection.address)
         return self.error_response(KafkaErrorCode.NONE)
 
@@ -226,6 +258,7 @@ class AddOffsetsToTxn(TransactionRequest):
         found = self.participant(COORDINATION_TOPIC, coordination_partition(request.group_id))
         assert found is not None, "this broker coordinates, so the topic exists"
         claimed = (request.producer_id, request.producer_epoch)
+        await self.check_order(call, transactor, claimed)
         await transactor.add(self.name, claimed, [found], call.connection.address)
         return self.error_response(KafkaErrorCode.NONE)
 
@@ -252,6 +285,8 @@ class EndTxn(TransactionRequest):
         transactor = self.coordinator(call, request.producer_id).transactor
         commit, bump = request.committed, self.version >= _EPOCH_BUMP_VERSION
         check_outcome(transactor.known, self.name, claimed, commit=commit, bump=bump)
+        if request.producer_id in transactor.known.incomplete:  # otherwise nothing can end
+            await self.check_order(call, transactor, claimed)
         following = await transactor.end_by_transactional_id(
             self.name, claimed, spare_id, commit=commit, bump=bump
         )
@@ -290,6 +325,10 @@ class TxnOffsetCommit(OffsetCommit):
         except RefusedError as error:
             code = ErrorCode(error.code)
             return self._response(self._refused(codes, _CODES.get(code) or group_code(code)))
+        order, origin = coordinator.transactor.offset_requests, call.connection.origin
+        if order.may_be_late(request.producer_id, origin):
+            await _demand_retry(origin)
+        order.accept(request.producer_id, origin, self.groups.now_s)
         # The member is checked after the wait: a successor may have read the offsets meanwhile.
         group = self.groups.get_any_group(request.group_id)
         codes, kept = self._validate_offsets(call, group)
