@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import time
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Self, TextIO
 
@@ -17,6 +16,7 @@ import anyio
 
 from streambus_broker._compat import BrokerAliases
 from streambus_broker.backup.coordinator import BackupCoordinator
+from streambus_broker.clocks import monotonic, perf_counter
 from streambus_broker.config.addresses import OFF, split_address
 from streambus_broker.config.advertised import check_advertised
 from streambus_broker.controller.commands import DeleteTopic
@@ -185,7 +185,7 @@ class Broker(BrokerAliases):
         self.serving = False
         self.started_s = self._started_steady_s = 0.0
         self._environment = doors or Environment(steady_s=steady_clock_s)
-        self.lag = LoopLag(self._environment.steady_s or time.monotonic)
+        self.lag = LoopLag(self._environment.steady_s or monotonic)
         self._directory = DataDirectory(config, self._environment)
         self._sink = LogSink(log_stream, self._environment.clock_ms)
         self._logger = self.logger("broker")
@@ -220,7 +220,7 @@ class Broker(BrokerAliases):
 
     async def _open(self, stack: contextlib.AsyncExitStack) -> None:
         config = self.config
-        began_s = time.perf_counter()
+        began_s = perf_counter()
         check_advertised(config)
         exporters = select_exporters(config, self._logger)
         self._directory.make()
@@ -241,7 +241,7 @@ class Broker(BrokerAliases):
         with self._directory.errors(), self._translate_raft_errors():
             await self._create_components(server)
         stack.callback(self.schemas.close)
-        self.started_s = time.monotonic()
+        self.started_s = monotonic()
         self._started_steady_s = self.node.steady_s()
         self.address = await server.listen()
         stack.callback(server.stop_listening)
@@ -271,7 +271,7 @@ class Broker(BrokerAliases):
             node_id=config.node_id,
             cluster_id=self.node.state.cluster.cluster_id,
             partitions=len(self.node.logs),
-            took_ms=round((time.perf_counter() - began_s) * 1000, 1),
+            took_ms=round((perf_counter() - began_s) * 1000, 1),
         )
         if self.kafka_address is not None:
             from streambus_broker.kafka.growth import disconnect_on_growth  # imported only if used

@@ -19,9 +19,10 @@ import time
 from typing import TYPE_CHECKING, Any, Self, TextIO, TypeVar, overload
 
 from streambus_broker.broker import Broker
+from streambus_broker.clocks import TickingClock, monotonic, unmocked_ms
 from streambus_broker.config.addresses import OFF
 from streambus_broker.config.broker import BrokerConfig, DefaultString
-from streambus_broker.environment import new_event_loop
+from streambus_broker.environment import Environment, new_event_loop, steady_clock_s, wall_clock_ms
 from streambus_broker.errors import ServeTimeoutError
 from streambus_broker.system import require_supported_system
 
@@ -227,24 +228,24 @@ class EmbeddedBroker:
             raise ClientClosedError("the broker is stopped")
         if type(count) is not int or count < 0:
             raise InvalidArgumentError("count", f"is {count!r}; use 0 or more")
-        deadline = time.monotonic() + timeout
+        deadline = monotonic() + timeout
         found: list[Record[Any, Any]] = []
         with (
             Admin(self.address, security=security) as admin,
             Consumer(self.address, topic, start="earliest", security=security) as consumer,
         ):
             name, node = topic if isinstance(topic, str) else topic.name, self.broker.node
-            while count and name not in node.state.topics and time.monotonic() < deadline:
+            while count and name not in node.state.topics and monotonic() < deadline:
                 time.sleep(_POLL_S)
             admin.offsets(name)  # raises for a missing topic, which the consumer might create
             ends = None
             while True:
-                has_expired = time.monotonic() >= deadline
+                has_expired = monotonic() >= deadline
                 if ends is None and (len(found) >= count or has_expired):
                     ends = consumer.latest()
                 if ends and all(at >= ends.get(p, 0) for p, at in consumer.positions().items()):
                     break
-                if time.monotonic() >= deadline + _TIMEOUT_S:
+                if monotonic() >= deadline + _TIMEOUT_S:
                     raise TimeoutError(f"topic {name!r} could not be read to its end")
                 found += consumer.poll(timeout=_POLL_S)
         if len(found) < count:
@@ -263,7 +264,9 @@ class EmbeddedBroker:
             started.set()
 
     async def _serve(self, config: BrokerConfig, started: threading.Event) -> None:
-        async with Broker(config, log_stream=self._log_stream) as broker:
+        clock = TickingClock(wall_clock_ms)
+        environment = Environment(clock.now_ms, steady_s=steady_clock_s, unmocked_ms=unmocked_ms)
+        async with Broker(config, doors=environment, log_stream=self._log_stream) as broker:
             self.broker = broker
             self.address = broker.address
             self.kafka_address = broker.kafka_address

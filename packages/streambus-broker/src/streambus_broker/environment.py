@@ -15,6 +15,8 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 import anyio
 
+from streambus_broker.clocks import monotonic
+
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
@@ -36,7 +38,7 @@ def wall_clock_ms() -> int:
     return time.time_ns() // 1_000_000
 
 
-steady_clock_s: Callable[[], float] = time.monotonic
+steady_clock_s: Callable[[], float] = monotonic
 """Returns monotonic time in seconds."""
 if hasattr(time, "CLOCK_BOOTTIME"):  # not available on every system; counts during suspend
     steady_clock_s = partial(time.clock_gettime, time.CLOCK_BOOTTIME)
@@ -93,6 +95,7 @@ class Environment:
             advance during a loop iteration.
         object_store: Opens the backup folder or bucket at a URL; None to use real storage.
         disk_space: Returns the free and the total bytes of ``file_system``, or None if unknown.
+        unmocked_ms: Returns the real time while a test mocks ``clock_ms``, and otherwise None.
     """
 
     clock_ms: Callable[[], int] = wall_clock_ms
@@ -102,6 +105,7 @@ class Environment:
     steady_s: Callable[[], float] | None = None
     object_store: Callable[[str], ObjectStore] | None = None
     disk_space: Callable[[], tuple[int, int] | None] = lambda: None
+    unmocked_ms: Callable[[], int | None] = lambda: None
 
     def measure_disk(self, path: str) -> tuple[int, int] | None:
         """The free and the total bytes of a path's disk; None if they are unknown."""

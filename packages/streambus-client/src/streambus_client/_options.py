@@ -21,6 +21,7 @@ from streambus_client._arguments import (
     validate_int,
 )
 from streambus_client._backoff import BackoffPolicy
+from streambus_client._clock import monotonic
 from streambus_client._security import Security, TlsFiles
 from streambus_client._types import Timestamp
 from streambus_client.errors import InvalidArgumentError
@@ -324,7 +325,7 @@ def end_of_millisecond(timestamp_ms: int) -> float:
 
     Return 0 if ``timestamp_ms`` is not the current millisecond.
     """
-    seen_at = time.monotonic()
+    seen_at = monotonic()
     now_ms, begun_ns = divmod(time.time_ns(), 1_000_000)
     return seen_at + (1_000_000 - begun_ns) / 1e9 if now_ms == timestamp_ms else 0.0
 

@@ -13,10 +13,11 @@ from __future__ import annotations
 
 from collections import deque
 from functools import partial
-from time import perf_counter, perf_counter_ns, thread_time
+from time import thread_time
 from types import CoroutineType
 from typing import TYPE_CHECKING, Any
 
+from streambus_broker.clocks import perf_counter, perf_counter_ns
 from streambus_broker.controller.quotas import HANDLER
 from streambus_broker.coordinators.txn.late_requests import Origin
 from streambus_broker.errors import RefusedError

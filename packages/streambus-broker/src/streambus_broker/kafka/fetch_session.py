@@ -14,9 +14,9 @@ room for.
 
 from __future__ import annotations
 
-from time import perf_counter
 from typing import TYPE_CHECKING, Any
 
+from streambus_broker.clocks import perf_counter
 from streambus_broker.errors import RefusedError
 from streambus_broker.kafka.fetch import ResultConverter, find_divergence
 from streambus_broker.kafka.fetch_wire import NO_SESSION, UnusualRequestError, fetch_wire

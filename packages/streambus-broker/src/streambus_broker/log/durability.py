@@ -12,10 +12,10 @@ loop several times.
 
 from __future__ import annotations
 
-import time
 from collections import deque
 from typing import TYPE_CHECKING, Any
 
+from streambus_broker.clocks import perf_counter_ns
 from streambus_storage import StorageError
 
 if TYPE_CHECKING:
@@ -120,7 +120,7 @@ class DurabilityQueue:
             raise error
 
     def _request_sync(self) -> None:
-        self._requested_ns = time.perf_counter_ns()
+        self._requested_ns = perf_counter_ns()
         self._requested_s = self._loop.time()
         try:
             self._tree.on_durable(self._tree.last_sequence, self._from_sync_thread)
@@ -136,7 +136,7 @@ class DurabilityQueue:
             return
 
     def _on_synced(self, error: Exception | None) -> None:
-        self.sync_ns_last = time.perf_counter_ns() - self._requested_ns
+        self.sync_ns_last = perf_counter_ns() - self._requested_ns
         self.sync_ns_total += self.sync_ns_last
         self._took_s = self._loop.time() - self._requested_s
         self.syncs += 1

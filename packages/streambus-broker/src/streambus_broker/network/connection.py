@@ -20,9 +20,9 @@ from __future__ import annotations
 import asyncio
 import struct
 from collections import deque
-from time import perf_counter_ns
 from typing import TYPE_CHECKING, Any, ClassVar, cast
 
+from streambus_broker.clocks import perf_counter_ns
 from streambus_broker.errors import RefusedError
 from streambus_protocol import (
     ApiKey,

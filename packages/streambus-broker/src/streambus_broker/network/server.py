@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from itertools import islice
-from time import perf_counter_ns
 from typing import TYPE_CHECKING, Any, Protocol
 
+from streambus_broker.clocks import perf_counter_ns
 from streambus_broker.config.addresses import join_address, split_address
 from streambus_broker.errors import AddressInUseError, ConfigError, SettingError
 from streambus_broker.network.admission import ConnectionQuotas, IncomingConnection

@@ -181,6 +181,7 @@ class Node:
         self.store = store
         self.server = server
         self.clock_ms = environment.clock_ms
+        self.unmocked_ms = environment.unmocked_ms
         self.steady_s = environment.steady_s or self.loop.time
         self.random = environment.random
         self.topics_logger = logger("topics")
@@ -219,7 +220,7 @@ class Node:
         self.grants_changed: Callable[[], None] = lambda: None
         self.users_changed: Callable[[], None] = lambda: None
         self.retention_deleted_bytes = self.compaction_removed_bytes = 0
-        self._retention_clock = RetentionClock(self.clock_ms(), int(self.steady_s() * 1000))
+        self._retention_clock = RetentionClock(self._real_ms(), int(self.steady_s() * 1000))
         self.topic_defaults = own = config.topic_defaults()
         self.local_defaults = {key: getattr(own, key) for key in topic_defaults.BUILT_IN}
         self.local_defaults |= {key: getattr(config, key) for key in topic_defaults.BROKER_SETTINGS}
@@ -258,11 +259,14 @@ class Node:
         """
         return self.leads_until_s != math.inf and self.steady_s() >= self.leads_until_s
 
+    def _real_ms(self) -> int:
+        return self.unmocked_ms() or self.clock_ms()
+
     def local_time_ms(self) -> int:
         """Return this broker's wall-clock time, ignoring implausible jumps of the clock."""
         now_s = self.steady_s()
         agreed_ms = self.common_time.now_ms(now_s)
-        return self._retention_clock.now_ms(self.clock_ms(), int(now_s * 1000), agreed_ms)
+        return self._retention_clock.now_ms(self._real_ms(), int(now_s * 1000), agreed_ms)
 
     def arrival_ms(self) -> int:
         """Return the arrival time from which the age of new records is measured.
@@ -273,6 +277,8 @@ class Node:
 
     def retention_now_ms(self) -> int | None:
         """Return the current time for retention, capped at the time most brokers agree on."""
+        if self.unmocked_ms() is not None:  # timestamps say nothing about the age of records
+            return None
         return self.common_time.clamp_to_median(self.local_time_ms(), self.steady_s())
 
     def partition_error(self, topic: str, partition: int) -> tuple[ErrorCode, str]:

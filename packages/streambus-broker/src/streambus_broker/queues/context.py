@@ -41,6 +41,8 @@ class QueueContext:
 
         It is negative until the controller has reported it. Rounding may have added a millisecond.
         """
+        if self.node.unmocked_ms() is not None:  # producers compute delays from the mocked time
+            return self.node.clock_ms()
         return (self.node.common_time.now_ms(self.node.steady_s()) or 0) - 1
 
     def failure_time_ms(self) -> int:

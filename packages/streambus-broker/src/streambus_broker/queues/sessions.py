@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from time import perf_counter
 from typing import TYPE_CHECKING
 
+from streambus_broker.clocks import perf_counter
 from streambus_broker.controller.quotas import HANDLER
 from streambus_broker.errors import RefusedError
 from streambus_broker.queues.partition import SharePartition

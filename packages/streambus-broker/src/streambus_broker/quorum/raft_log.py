@@ -8,12 +8,12 @@ from __future__ import annotations
 
 import contextlib
 import threading
-import time
 from typing import TYPE_CHECKING, Any
 
 import msgpack
 from xxhash import xxh3_64_intdigest
 
+from streambus_broker.clocks import monotonic
 from streambus_protocol import pack_value
 from streambus_raft import (
     EMPTY_SNAPSHOT,
@@ -104,7 +104,7 @@ class TreeLogStorage:
 
     def __init__(self, tree: LSMTree, random: Random, *, salvage: bool = False) -> None:
         self._tree = tree
-        self.clock: Callable[[], float] = time.monotonic
+        self.clock: Callable[[], float] = monotonic
         self.on_sync: Callable[[float], None] = lambda _took_s: None
         self._entries: list[Entry] = []
         self._start_index = 0

@@ -19,10 +19,10 @@ from __future__ import annotations
 import types
 from contextlib import nullcontext
 from functools import partial
-from time import perf_counter
 from types import CoroutineType
 from typing import TYPE_CHECKING, Any
 
+from streambus_broker.clocks import perf_counter
 from streambus_broker.controller.quotas import HANDLER
 from streambus_broker.errors import RefusedError, UncertainError
 from streambus_broker.network.calls import (

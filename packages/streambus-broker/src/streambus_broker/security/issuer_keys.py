@@ -11,7 +11,6 @@ import math
 import re
 import ssl
 import threading
-import time
 import urllib.error
 import urllib.request
 from contextlib import suppress
@@ -20,6 +19,7 @@ from urllib.parse import urlsplit
 
 import jwt
 
+from streambus_broker.clocks import monotonic
 from streambus_broker.config.addresses import is_loopback
 from streambus_broker.errors import BrokerError
 from streambus_client.inputs.documents import parse_json
@@ -94,9 +94,9 @@ class IssuerKeys:
         if key_id in (keys := self._keys):
             return keys[key_id]
         with self._lock:
-            is_allowed = time.monotonic() - self._tried_s > _REFETCH_INTERVAL_S_MIN
+            is_allowed = monotonic() - self._tried_s > _REFETCH_INTERVAL_S_MIN
             if is_allowed and key_id not in self._keys:
-                self._tried_s = time.monotonic()
+                self._tried_s = monotonic()
                 self._reload()
             if key_id is None and len(self._keys) == 1:
                 return next(iter(self._keys.values()))
@@ -106,7 +106,7 @@ class IssuerKeys:
 
     def is_stale(self) -> bool:
         """Whether the keys are an hour old, or the last refresh failed."""
-        return self.problem is not None or time.monotonic() - self._fetched_s > _KEYS_TTL_S
+        return self.problem is not None or monotonic() - self._fetched_s > _KEYS_TTL_S
 
     def refresh(self) -> None:
         """Read the keys again, or set `problem`. May block for some seconds."""
@@ -119,7 +119,7 @@ class IssuerKeys:
         except TokensError as error:
             self.problem = error.problem
         else:
-            self.problem, self._fetched_s = None, time.monotonic()
+            self.problem, self._fetched_s = None, monotonic()
 
     def _read(self) -> dict[str | None, SigningKey]:
         try:
@@ -176,14 +176,14 @@ def fetch(url: str, ca_file: str = "", token_file: str = "") -> bytes:
     if token_file:
         opener.addheaders.append(("Authorization", f"Bearer {_bearer_token(token_file)}"))
     without_login = parts._replace(netloc=parts.netloc.rpartition("@")[2]).geturl()
-    deadline_s = time.monotonic() + _FETCH_TIMEOUT_S
+    deadline_s = monotonic() + _FETCH_TIMEOUT_S
     with opener.open(without_login, timeout=_FETCH_TIMEOUT_S) as response:
         if response.status != http.client.OK:
             raise ValueError(f"the HTTP status is {response.status}")
         body = b""
         while chunk := response.read1(_BYTES_MAX):
             body += chunk
-            if len(body) > _BYTES_MAX or time.monotonic() > deadline_s:
+            if len(body) > _BYTES_MAX or monotonic() > deadline_s:
                 raise ValueError("the response is too large or too slow")
         return body
 

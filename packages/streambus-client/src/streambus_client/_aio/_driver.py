@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import logging
 import os
-import time
 import warnings
 from functools import partial
 from typing import TYPE_CHECKING, Any, NoReturn, Self, TypeVar
@@ -14,6 +13,7 @@ import anyio
 
 from streambus_client._aio._pool import AsyncConnectionPool
 from streambus_client._aio._tasks import BackgroundTasks, current_clock, current_loop, start_in_loop
+from streambus_client._clock import monotonic
 from streambus_client._network.discovery import discover_brokers, knows_few_brokers
 from streambus_client._network.metadata import SMALL_CLUSTER_AGE_S_MAX
 from streambus_client._network.operations import Call, LeaderCheck, Operation, Parallel, Session
@@ -34,7 +34,7 @@ def _time_before_first_use() -> float:
     try:
         return anyio.current_time()
     except RuntimeError:
-        return time.monotonic()
+        return monotonic()
 
 
 class AsyncRunner:

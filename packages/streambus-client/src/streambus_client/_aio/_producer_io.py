@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import time
 from contextlib import nullcontext
 from functools import partial
 from typing import TYPE_CHECKING
@@ -16,6 +15,7 @@ from streambus_client._aio._futures import AsyncSendFuture, AsyncSendManyFuture,
 from streambus_client._aio._pool import AsyncConnectionPool
 from streambus_client._arguments import check_topic, validate_partition, validate_timestamp
 from streambus_client._callbacks import run_callbacks
+from streambus_client._clock import monotonic
 from streambus_client._network.operations import OVERDUE_S, partition_count, refresh_metadata
 from streambus_client._options import EXIT_S, end_of_millisecond, wall_clock_ms
 from streambus_client._producer.core import (
@@ -241,7 +241,7 @@ class AsyncSendingClient(AsyncEncodingClient):
         future._index = index
         future._origin = batch.outcome, batch.where, timestamp_ms, background.done
         if index >= BURST_AFTER and may_burst:
-            core.open_burst(batch, future, key, end_of_millisecond, time.monotonic, _NO_LOCK)
+            core.open_burst(batch, future, key, end_of_millisecond, monotonic, _NO_LOCK)
         return future
 
     def _wake_after_interruption(self) -> None:

@@ -10,11 +10,13 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import sys
 from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 import anyio
 
+from streambus_client._clock import monotonic
 from streambus_client.errors import ClientClosedError
 
 if TYPE_CHECKING:
@@ -38,11 +40,24 @@ def current_loop() -> object:
 def current_clock() -> Callable[[], float]:
     """The running event loop's clock, which any thread may read."""
     try:
-        return asyncio.get_running_loop().time
+        loop = asyncio.get_running_loop()
     except RuntimeError:
         import trio
 
         return trio.lowlevel.current_clock().current_time
+    if "freezegun" in sys.modules:
+        _keep_ticking(loop)
+    return loop.time
+
+
+def _keep_ticking(loop: Any) -> None:
+    """Shield a standard loop from freezegun, under which none of its timers would fire.
+
+    The clock continues from its current reading, so that scheduled timers stay valid.
+    """
+    if getattr(loop.time, "__func__", None) is asyncio.BaseEventLoop.time:
+        offset_s = loop.time() - monotonic()
+        loop.time = lambda: monotonic() + offset_s
 
 
 def start_in_loop(loop: Any, function: Callable[[], Coroutine[Any, Any, None]]) -> None:

@@ -32,6 +32,7 @@ from streambus_client._blocking._io_loop import (
 from streambus_client._blocking._produce_exchange import ProduceExchange
 from streambus_client._blocking._signal import Signal, wake
 from streambus_client._callbacks import run_callbacks
+from streambus_client._clock import monotonic
 from streambus_client._network.operations import refresh_metadata
 from streambus_client._producer.encoding import encode_pending
 from streambus_client._producer.pacer import Pacer
@@ -139,7 +140,7 @@ class BackgroundSender:
         """At program exit: send submitted records until the deadline, then report losses."""
         interrupted = ""
         try:
-            self.flush(max(deadline - time.monotonic(), 0.0))
+            self.flush(max(deadline - monotonic(), 0.0))
         except (KeyboardInterrupt, ClientError) as error:
             interrupted = f" ({str(error) or type(error).__name__})"
         with self._lock:
@@ -308,7 +309,7 @@ class BackgroundSender:
 
     def _throttle(self, waiter: threading.Lock, batch_count: int) -> None:
         """Wait for the request rate limiter, unless a caller is waiting for the batches."""
-        now = began = time.monotonic()
+        now = began = monotonic()
         _pacer.enter(waiter)
         try:
             while True:
@@ -320,7 +321,7 @@ class BackgroundSender:
                 if until <= now or self._stopping or self.batch_completed.has_waiters:
                     return
                 waiter.acquire(timeout=until - now)
-                now = time.monotonic()
+                now = monotonic()
         finally:
             successor = _pacer.leave(waiter, batch_count, now)
             if successor is not None:
@@ -342,7 +343,7 @@ class BackgroundSender:
             if not lock.acquire(True, _LOCK_WAIT_S):
                 break
             try:
-                now = time.monotonic()
+                now = monotonic()
                 call = sender.take(node, now)
                 pause_s = sender.pause_s(now, node) if call is None else None
             finally:
@@ -365,7 +366,7 @@ class BackgroundSender:
         if not (is_acknowledged(call, exchange.result) and self._lock.acquire(True, _LOCK_WAIT_S)):
             return exchange
         try:
-            callbacks = self._core.sender.complete_call(call, exchange.result, time.monotonic())
+            callbacks = self._core.sender.complete_call(call, exchange.result, monotonic())
         finally:
             self._lock.release()
         self.batch_completed.notify()

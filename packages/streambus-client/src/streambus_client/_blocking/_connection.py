@@ -15,10 +15,10 @@ import contextlib
 import math
 import socket
 import struct
-import time
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from streambus_client._blocking._spin import BusyPoll, may_spin
+from streambus_client._clock import monotonic
 from streambus_client._network.connection import (
     CLOSED_IN_HANDSHAKE,
     LOGIN_TIMEOUT_S,
@@ -98,7 +98,7 @@ class BlockingConnection:
             RequestTimedOutError: the handshake timed out.
             ProtocolViolationError: the peer is not a StreamBus broker.
         """
-        deadline = time.monotonic() + timeout_s
+        deadline = monotonic() + timeout_s
         endpoint: Any = None
         try:
             endpoint = self._connect(deadline, endpoints)
@@ -111,7 +111,7 @@ class BlockingConnection:
             self.send_bytes(self.core.handshake())
             self._receive_until(1, deadline)
             if self._options.login is not None:
-                self._log_in(self._options.login, max(deadline, time.monotonic() + LOGIN_TIMEOUT_S))
+                self._log_in(self._options.login, max(deadline, monotonic() + LOGIN_TIMEOUT_S))
         except BaseException as error:
             closed_locally = self.closed and endpoint is None
             self.close()
@@ -140,7 +140,7 @@ class BlockingConnection:
         ):
             try:
                 self.socket = SelfClosingSocket(family, kind, protocol)  # IPv6 may be missing
-                self.socket.settimeout(max((deadline - time.monotonic()) / left, 0.001))
+                self.socket.settimeout(max((deadline - monotonic()) / left, 0.001))
                 if self.closed:
                     raise ConnectionAbortedError
                 self.socket.connect(endpoint)
@@ -175,7 +175,7 @@ class BlockingConnection:
             correlation_id, frame = self.core.request(message)
             self.send_bytes(frame)
             message = steps.on_response(self._receive_until(correlation_id, deadline))
-        self.reauthenticate_at = time.monotonic() + steps.reauth_after_s
+        self.reauthenticate_at = monotonic() + steps.reauth_after_s
 
     def is_usable(self) -> bool:
         """Whether an idle connection is still open; it is closed if the broker has ended it.
@@ -183,7 +183,7 @@ class BlockingConnection:
         Idle connections are not read, so a disconnect goes undetected. A request on such a
         connection has an unknown outcome, and with ``acks=0`` it is lost unnoticed.
         """
-        if not self.closed and time.monotonic() - self.idle_since > IDLE_S:
+        if not self.closed and monotonic() - self.idle_since > IDLE_S:
             with contextlib.suppress(ConnectionLostError):
                 if self.receive_bytes(0.0) is not None:  # no request is waiting for a response
                     self.close()
@@ -264,7 +264,7 @@ class BlockingConnection:
             ConnectionLostError: the connection was lost; the socket is now closed.
             RequestTimedOutError: no response in time; the connection is closed.
         """
-        now = time.monotonic()
+        now = monotonic()
         watch = None if gives_up is None else (LeaderCheckSchedule(now + overdue_s), gives_up)
         try:
             return self._receive_until(correlation_id, now + timeout_s, watch)
@@ -315,7 +315,7 @@ class BlockingConnection:
             responses = self.core.receive(data)
             if responses:
                 return self._match_response(responses, correlation_id)
-            return self._receive_until(correlation_id, time.monotonic() + timeout_s)
+            return self._receive_until(correlation_id, monotonic() + timeout_s)
         except BaseException:
             self.close()
             raise
@@ -420,10 +420,10 @@ class BlockingConnection:
         until = deadline if watch is None else min(watch[0].at, deadline)
         while True:
             # Round to milliseconds, so that most requests can reuse the socket's current timeout.
-            responses = self.receive(max(math.ceil((until - time.monotonic()) * 1000), 0) / 1000)
+            responses = self.receive(max(math.ceil((until - monotonic()) * 1000), 0) / 1000)
             if responses:
                 return self._match_response(responses, correlation_id)
-            now = time.monotonic()
+            now = monotonic()
             if now >= deadline:
                 self.close()
                 raise RequestTimedOutError(f"{self.name} did not respond in time")
@@ -434,7 +434,7 @@ class BlockingConnection:
                     raise RequestTimedOutError(
                         f"{self.name} is unresponsive and no longer the leader"
                     )
-                leader_checks.schedule_next(time.monotonic())
+                leader_checks.schedule_next(monotonic())
                 until = min(leader_checks.at, deadline)
 
     def _match_response(self, responses: list[Response], correlation_id: int) -> Response:

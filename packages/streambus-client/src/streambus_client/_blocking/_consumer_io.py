@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from streambus_client._arguments import validate_partitions
 from streambus_client._blocking._decoding import DecodingClient
 from streambus_client._blocking._pending_fetch import FastFetch, InFlightFetch, Wakeup, select_ready
+from streambus_client._clock import monotonic
 from streambus_client._consumer.core import ConsumerCore, all_offsets
 from streambus_client._consumer.fast_fetch import FetchTemplate
 from streambus_client._network.connection import ResponseTimeout
@@ -120,14 +121,14 @@ class FetchingClient(DecodingClient):
         fetcher, prepared = self._core.fetcher, self._prepared_fetch
         try:
             if prepared is not None and timeout > 0 and not self._in_flight:
-                began = time.monotonic()
+                began = monotonic()
                 if self._may_fast_fetch(prepared, began):
                     record = self._fast_fetch(prepared, began, timeout, fetcher.read_single_record)
                     if record is not None:
                         self._send_prefetch()
                         self._in_call = False
                         return [record]
-                    timeout -= time.monotonic() - began
+                    timeout -= monotonic() - began
             records: list[Record] = []
             if fetcher.has_records() or self._wait_for_records(timeout):
                 records = fetcher.take_records(records_max)
@@ -248,7 +249,7 @@ class FetchingClient(DecodingClient):
 
     def _wait_for_records(self, timeout: float, *, stoppable: bool = False) -> bool:
         """Fetch until a record is available or the timeout expires."""
-        fetcher, clock = self._core.fetcher, time.monotonic
+        fetcher, clock = self._core.fetcher, monotonic
         deadline = clock() + timeout
         if timeout > 0 and not self._in_flight:
             prepared = self._prepared_fetch
@@ -354,7 +355,7 @@ class FetchingClient(DecodingClient):
 
     def _wait_limit_s(self, left_s: float) -> float:
         """Return the timeout for the next receive, shortened if other work is due earlier."""
-        now = time.monotonic()
+        now = monotonic()
         due = self._core.fetcher.next_due(now)
         if due is not None:
             left_s = min(left_s, due - now)
@@ -365,12 +366,12 @@ class FetchingClient(DecodingClient):
 
     def _handle_overdue(self) -> None:
         """Abandon overdue fetches whose partitions have moved to another broker."""
-        now, fetcher = time.monotonic(), self._core.fetcher
+        now, fetcher = monotonic(), self._core.fetcher
         overdue = [fetch for fetch in self._in_flight.values() if fetch.leader_checks.at <= now]
         if not overdue:
             return
         self._run(self._core.refresh_leaders([fetch.call for fetch in overdue]))
-        now = time.monotonic()
+        now = monotonic()
         for fetch in overdue:
             fetch.leader_checks.schedule_next(now)
             if fetcher.has_moved(fetch.call, now):
@@ -380,14 +381,14 @@ class FetchingClient(DecodingClient):
                 fetcher.on_failure(fetch.call, moved, now)
 
     def _idle(self, left_s: float) -> None:
-        now = time.monotonic()
+        now = monotonic()
         due = self._core.fetcher.next_due(now)
         wait_s = left_s if due is None else min(left_s, due - now)
         if wait_s > 0:
             time.sleep(min(wait_s, self._session.options.backoff.max_s))
 
     def _update_positions(self, deadline: float) -> None:
-        now = time.monotonic()
+        now = monotonic()
         if not self._core.needs_update(now):
             return
         bounded = min(max(deadline, now + 0.2), now + self._session.options.request_timeout_s)
@@ -405,15 +406,15 @@ class FetchingClient(DecodingClient):
 
     def _send_fetches(self) -> None:
         """Send every request that should be in flight."""
-        now = time.monotonic()
+        now = monotonic()
         for call in self._core.fetcher.plan(now):
             try:
                 connection = self._connection(call.node_id)
                 connection.send_request(call.request)
             except ClientError as error:
-                self._core.fetcher.on_failure(call, error, time.monotonic())
+                self._core.fetcher.on_failure(call, error, monotonic())
                 continue
-            self._track_fetch(call, connection, time.monotonic())
+            self._track_fetch(call, connection, monotonic())
 
     def _track_fetch(
         self, call: FetchCall, connection: BlockingConnection, began: float
@@ -445,7 +446,7 @@ class FetchingClient(DecodingClient):
             while not responses and core.unfinished_bytes > received_bytes:
                 received_bytes = core.unfinished_bytes  # the rest may have arrived, too
                 responses = fetch.connection.receive(0.0)
-            now = time.monotonic()
+            now = monotonic()
             if not responses and fetch.idle_timeout.has_expired(now):
                 fetch.connection.close()
                 raise RequestTimedOutError(f"{fetch.connection.name} did not respond to a fetch")
@@ -453,7 +454,7 @@ class FetchingClient(DecodingClient):
             del self._in_flight[node]
             if isinstance(error, ConnectionLostError | RequestTimedOutError):
                 self._pool.record_failure(fetch.connection.address, error)
-            fetcher.on_failure(fetch.call, error, time.monotonic())
+            fetcher.on_failure(fetch.call, error, monotonic())
             return
         if responses and self._session.circuits.failing:
             self._session.circuits.record_success(fetch.connection.address)
@@ -474,7 +475,7 @@ class FetchingClient(DecodingClient):
             connection is None
             or connection.closed
             or connection.address != address
-            or time.monotonic() >= connection.reauthenticate_at
+            or monotonic() >= connection.reauthenticate_at
         ):
             if connection is not None:
                 connection.close()

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, NoReturn, Self, TypeVar
 from streambus_client._blocking import _finalizers
 from streambus_client._blocking._discovery import Discovery
 from streambus_client._blocking._pool import ConnectionPool
+from streambus_client._clock import monotonic
 from streambus_client._network.operations import Call, LeaderCheck, Operation, Parallel, Session
 from streambus_client.errors import ClientClosedError, ClientError, unpicklable
 
@@ -35,7 +36,7 @@ class Runner:
     """
 
     def __init__(self, options: ClientOptions) -> None:
-        self.session = Session(options, time.monotonic, _log.warning)
+        self.session = Session(options, monotonic, _log.warning)
         self.lock = threading.RLock()
         self.pool = ConnectionPool(self.session)
         self.discovery = Discovery(self.session, self.run)
@@ -107,7 +108,7 @@ class Runner:
         """The deadline for a timeout in seconds; the request timeout by default."""
         if timeout_s is None:
             timeout_s = self.session.options.request_timeout_s
-        return time.monotonic() + timeout_s
+        return monotonic() + timeout_s
 
 
 class Client:

@@ -7,6 +7,7 @@ import time
 from functools import partial
 from typing import TYPE_CHECKING
 
+from streambus_client._clock import monotonic
 from streambus_client._network.operations import (
     OVERDUE_S,
     connect_timeout_s,
@@ -91,7 +92,7 @@ class FastPaths:
             ClientError: there is no such topic or partition, or no broker was reached in time.
         """
         core, runner = self._core, self._runner
-        now = time.monotonic()
+        now = monotonic()
         if (self._fast_paths and now >= self.expire_at) or now > core.fresh_until(topic):
             self._refresh_metadata(topic)
         count = self._session.cluster.partition_count(topic) or 0
@@ -170,12 +171,12 @@ class FastPaths:
             connect_limit_s = math.inf if options.retries_max == 0 else connect_timeout_s(failures)
             try:
                 connection = pool.take(
-                    address, min(connect_limit_s, max(deadline - time.monotonic(), 0.05))
+                    address, min(connect_limit_s, max(deadline - monotonic(), 0.05))
                 )
                 break
             except (ConnectionLostError, RequestTimedOutError):
                 self._mark_unreachable(where, address)
-                if time.monotonic() >= deadline or options.retries_max == 0:
+                if monotonic() >= deadline or options.retries_max == 0:
                     raise
                 failures += 1
                 time.sleep(backoff.next_wait_s())
@@ -189,7 +190,7 @@ class FastPaths:
         )
         pool.release(connection)
         if self.expire_at == 0.0:
-            self.expire_at = time.monotonic() + self._session.options.metadata_age_s_max
+            self.expire_at = monotonic() + self._session.options.metadata_age_s_max
         fresh_until = self._core.fresh_until(where.topic)
         self.expire_at = min(self.expire_at, connection.reauthenticate_at, fresh_until)
         topic_id = self._session.cluster.topic_id(where.topic)
@@ -207,7 +208,7 @@ class FastPaths:
         self._runner.run(refresh_metadata(self._session, [topic], self._deadline()))
         with self._runner.lock:
             self.clear()
-            self.expire_at = time.monotonic() + self._session.options.metadata_age_s_max
+            self.expire_at = monotonic() + self._session.options.metadata_age_s_max
 
     def _deadline(self) -> float:
         return self._runner.deadline(self._core.options.delivery_timeout_s)

@@ -14,11 +14,11 @@ from __future__ import annotations
 import atexit
 import os
 import sys
-import time
 import warnings
 import weakref
 from typing import Protocol
 
+from streambus_client._clock import monotonic
 from streambus_client._options import EXIT_S
 
 
@@ -87,7 +87,7 @@ def _on_collected(name: str, connections: Connections, threads: Threads | None) 
 
 
 def _at_exit() -> None:
-    deadline = time.monotonic() + EXIT_S
+    deadline = monotonic() + EXIT_S
     for each in list(_unfinished):
         each.finish(deadline)
 

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import time
 from typing import TYPE_CHECKING
 
 from streambus_client._arguments import check_function, validate_timeout
 from streambus_client._callbacks import run_callbacks
+from streambus_client._clock import monotonic
 from streambus_client._producer.outcome import Submitted, ranges_of
 
 if TYPE_CHECKING:
@@ -101,9 +101,9 @@ class SendManyFuture:
         """
         first: Exception | None = None
         timeout = validate_timeout(timeout)
-        deadline = None if timeout is None else time.monotonic() + timeout
+        deadline = None if timeout is None else monotonic() + timeout
         for outcome, index, _, count in self._parts:
-            left_s = None if deadline is None else max(deadline - time.monotonic(), 0.0)
+            left_s = None if deadline is None else max(deadline - monotonic(), 0.0)
             wait_for(outcome, self._done, left_s)
             outcome.observed = True
             first = first or outcome.error_of(index, count)

@@ -10,11 +10,11 @@ from __future__ import annotations
 import contextlib
 import os
 import threading
-import time
 from typing import TYPE_CHECKING
 
 from streambus_client._blocking import _finalizers
 from streambus_client._blocking._signal import Signal, is_lock_owned
+from streambus_client._clock import monotonic
 from streambus_client._group.core import GroupCore
 from streambus_client.errors import ClientClosedError
 
@@ -87,7 +87,7 @@ class Heartbeats:
 
     def finish(self, deadline: float) -> None:
         """At process exit, commit offsets and leave the group if the consumer was not closed."""
-        if time.monotonic() < deadline:
+        if monotonic() < deadline:
             self.part()
 
     def wait(self, seconds: float) -> None:

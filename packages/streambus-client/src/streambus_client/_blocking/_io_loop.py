@@ -22,13 +22,13 @@ import math
 import os
 import socket
 import threading
-import time
 from collections import deque
 from collections.abc import Generator
 from typing import Any, TypeAlias, TypeVar
 
 from streambus_client._blocking._pending_fetch import wait_readable
 from streambus_client._blocking._signal import SharedThread, wake
+from streambus_client._clock import monotonic
 from streambus_client._network.sockets import SelfClosingSocket
 
 T = TypeVar("T")
@@ -140,7 +140,7 @@ class _Loop:
         self._poll = object() if self._reading else None
         timeout_s = 0.0
         if self.user_count and not self.started and not self.woken:
-            timeout_s = max(min(self._deadlines.values(), default=math.inf) - time.monotonic(), 0)
+            timeout_s = max(min(self._deadlines.values(), default=math.inf) - monotonic(), 0)
         if not self._reading:  # a lock is cheaper to wake than a poll
             self._waiter.acquire(timeout=min(timeout_s, threading.TIMEOUT_MAX))
             return []
@@ -157,7 +157,7 @@ class _Loop:
         while self.woken:
             if (task := self.woken.popleft()) in self._sleeping:
                 tasks.append(task)
-        now = time.monotonic()
+        now = monotonic()
         tasks += [task for task, deadline in self._deadlines.items() if deadline <= now]
         while self.started:
             tasks.append(self.started.popleft())
@@ -168,7 +168,7 @@ class _Loop:
         return list(dict.fromkeys(tasks))
 
     def _run_round(self, tasks: list[Task]) -> None:
-        late_at = time.monotonic() + ROUND_S_MAX
+        late_at = monotonic() + ROUND_S_MAX
         for start in range(0, len(tasks), _GROUP_SIZE):
             self._run_group(tasks[start : start + _GROUP_SIZE], late_at)
 
@@ -176,7 +176,7 @@ class _Loop:
         for task in tasks:  # the list grows
             assert task.steps is not None
             try:
-                wait = task.steps.send(time.monotonic() > late_at)
+                wait = task.steps.send(monotonic() > late_at)
             except BaseException as outcome:  # noqa: BLE001 - the task's own thread raises it
                 task.steps, task.outcome = None, outcome
                 task.ended.release()

@@ -20,6 +20,7 @@ from streambus_client._blocking._heartbeats import Heartbeats
 from streambus_client._blocking._pending_fetch import Wakeup
 from streambus_client._blocking._worker_pool import WorkerThreads, run_in_background
 from streambus_client._callbacks import renotify_if_interrupted
+from streambus_client._clock import monotonic
 from streambus_client._consumer.bounded_read import BoundedRead, Until
 from streambus_client._consumer.core import validate_topics
 from streambus_client._group.dead_letter_topic import check_dead_letter_topic
@@ -121,7 +122,7 @@ class MemberClient(FetchingClient):
             if running.called_from_run():
                 return
             deadline = self._deadline() + (running.workers.options.stop_timeout or 0.0)
-            while not self._closed and time.monotonic() < deadline:
+            while not self._closed and monotonic() < deadline:
                 time.sleep(WORK_CHECK_S)
         member = self._member
         if member is not None and not self._closed:
@@ -228,7 +229,7 @@ class MemberClient(FetchingClient):
         self._on_loop_start()
         while True:
             member = self._require_member()
-            group, lock, clock = member.group, self._lock, time.monotonic
+            group, lock, clock = member.group, self._lock, monotonic
             fetcher = self._core.fetcher
             record = self._run_guarded(
                 partial(self._poll_group, member, group.take_one, None, stoppable=True)
@@ -277,7 +278,7 @@ class MemberClient(FetchingClient):
         Unless commits are manual or transactional, this call marks the previously delivered records
         as processed.
         """
-        group, clock = member.group, time.monotonic
+        group, clock = member.group, monotonic
         now = clock()
         deadline = math.inf if timeout is None else now + timeout
         with self._lock:
@@ -345,7 +346,7 @@ class MemberClient(FetchingClient):
         if self._in_call or member.group.is_delivering:
             self._in_call = True
             with self._lock:
-                member.group.recover(time.monotonic())
+                member.group.recover(monotonic())
         result = super()._run_guarded(call)
         member.group.is_delivering = False
         return result
@@ -367,7 +368,7 @@ class MemberClient(FetchingClient):
     def _done(self, record: Record) -> None:
         group = self._require_member().group
         with self._lock:
-            group.done(record, time.monotonic())
+            group.done(record, monotonic())
 
     def _committed(self) -> dict[TopicPartition, int]:
         group = self._require_member().group
@@ -398,7 +399,7 @@ class MemberClient(FetchingClient):
         try:
             with contextlib.ExitStack() as stack:
                 with self._lock:
-                    group.begin_run(workers, time.monotonic())
+                    group.begin_run(workers, monotonic())
                 dead_letter = None
                 if topic is not None:
                     dead_letter = stack.enter_context(open_sink(topic)).dead_letter
@@ -420,7 +421,7 @@ class MemberClient(FetchingClient):
         finally:
             self._worker_threads = None
             with self._lock:
-                group.end_run(workers.failure, time.monotonic())
+                group.end_run(workers.failure, monotonic())
             log_failed_run(group.options.group, workers.failure)
             if self._closing:
                 self.close()
@@ -449,4 +450,4 @@ class MemberClient(FetchingClient):
         if member is None:
             return standalone_health(self._core, self._unreachable)
         with self._lock:
-            return member_health(member.group.membership, member.group.status, time.monotonic())
+            return member_health(member.group.membership, member.group.status, monotonic())

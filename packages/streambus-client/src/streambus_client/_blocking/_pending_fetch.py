@@ -5,9 +5,9 @@ from __future__ import annotations
 import contextlib
 import select
 import socket
-import time
 from typing import TYPE_CHECKING
 
+from streambus_client._clock import monotonic
 from streambus_client._network.operations import LeaderCheckSchedule
 from streambus_client._network.sockets import SelfClosingSocket
 
@@ -84,7 +84,7 @@ def select_ready(
     ready = wait_readable(fds if wakeup is None else [*fds, wakeup.number], timeout_s)
     if wakeup is not None and wakeup.number in ready:
         wakeup.clear()
-    now = time.monotonic()
+    now = monotonic()
     return [
         fetch
         for fetch, fd in zip(fetches, fds, strict=True)

@@ -16,12 +16,12 @@ from __future__ import annotations
 
 import contextlib
 import threading
-import time
 import weakref
 from collections import defaultdict, deque
 from typing import TYPE_CHECKING, Any
 
 from streambus_client._blocking._connection import BlockingConnection
+from streambus_client._clock import monotonic
 from streambus_client._network.operations import OVERDUE_S
 from streambus_client.errors import ConnectionLostError, RequestTimedOutError
 
@@ -73,7 +73,7 @@ class ConnectionPool:
         """Return a connection to the pool after its last response was fully read."""
         if self._failing:
             self._session.circuits.record_success(connection.address)
-        connection.idle_since = time.monotonic()
+        connection.idle_since = monotonic()
         self._idle[connection.address].append(connection)
         if self._waiting:
             with contextlib.suppress(IndexError):  # another thread was faster
@@ -91,7 +91,7 @@ class ConnectionPool:
             RequestTimedOutError: no connection became free before the timeout.
         """
         timeout_s = min(timeout_s, self._session.options.connect_timeout_s)
-        deadline = time.monotonic() + timeout_s
+        deadline = monotonic() + timeout_s
         while True:
             connection = self.take_idle(address)
             if connection is not None:
@@ -107,7 +107,7 @@ class ConnectionPool:
                     self._session.circuits.cancel_trial(address)
                     raise
                 return connection
-            left_s = deadline - time.monotonic()
+            left_s = deadline - monotonic()
             if left_s <= 0:
                 raise RequestTimedOutError(f"{address} has not responded to earlier requests")
             self._wait(address, min(left_s, _POLL_INTERVAL_S))
@@ -173,7 +173,7 @@ class ConnectionPool:
     ) -> None:
         """Record a connection failure, and close the address's idle connections."""
         reason = error.reason if isinstance(error, ConnectionLostError) else str(error)
-        self._session.circuits.record_failure(address, reason, time.monotonic())
+        self._session.circuits.record_failure(address, reason, monotonic())
         idle = self.idle(address)
         while idle:
             try:
@@ -219,7 +219,7 @@ class ConnectionPool:
                 connection = idle.pop()
             except IndexError:  # another thread was faster
                 break
-            if time.monotonic() >= connection.reauthenticate_at:
+            if monotonic() >= connection.reauthenticate_at:
                 connection.close()
             if connection.is_usable():
                 return connection
@@ -246,7 +246,7 @@ class ConnectionPool:
             alive = [connection for connection in self._all_connections() if not connection.closed]
             if sum(connection.address == address for connection in alive) >= CONNECTIONS_MAX:
                 return None
-            refusal = session.circuits.rejection_reason(address, time.monotonic())
+            refusal = session.circuits.rejection_reason(address, monotonic())
             if refusal is not None:
                 raise ConnectionLostError(str(address), refusal)
             fresh = BlockingConnection(address, session.options, session.cluster.cluster_id)

@@ -7,10 +7,10 @@ and continues from any stage.
 from __future__ import annotations
 
 import contextlib
-import time
 from functools import partial
 from typing import TYPE_CHECKING
 
+from streambus_client._clock import monotonic
 from streambus_client._network.operations import OVERDUE_S
 from streambus_client._producer.encoding import encode_pending
 from streambus_client.errors import ClientError, ConnectionLostError
@@ -77,7 +77,7 @@ class ProduceExchange:
             self._pool.release(connection)
             self.is_done = True
             return
-        self._sent_at = now = time.monotonic()
+        self._sent_at = now = monotonic()
         overdue_s = min(OVERDUE_S, core.sender.response_timeout_s(call, now))
         if not (yield connection.socket, now + overdue_s):
             self._receive(connection, 0.0)
@@ -91,7 +91,7 @@ class ProduceExchange:
         if self.is_done:
             return self.result
         core, call, pool = self._core, self.call, self._pool
-        began = time.monotonic() if self._sent_at is None else self._sent_at
+        began = monotonic() if self._sent_at is None else self._sent_at
         timeout_s = core.sender.response_timeout_s(call, began)
         connection = self._connection
         if connection is None:
@@ -109,10 +109,10 @@ class ProduceExchange:
         if call.is_urgent:
             self._encode_ahead()
         if self._sent_at is None:
-            self._sent_at = time.monotonic()
+            self._sent_at = monotonic()
             if self._receive(connection, timeout_s if timeout_s < OVERDUE_S else OVERDUE_S):
                 return self.result
-        waited_s = time.monotonic() - self._sent_at
+        waited_s = monotonic() - self._sent_at
         check = core.sender.leader_check(call)
         gives_up = None if check is None else partial(self._runner.run_leader_check, check)
         reply = pool.finish(

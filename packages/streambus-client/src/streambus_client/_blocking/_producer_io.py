@@ -22,6 +22,7 @@ from streambus_client._blocking._fast_send import FastPath, FastPaths
 from streambus_client._blocking._futures import SendFuture, SendManyFuture
 from streambus_client._blocking._signal import is_lock_owned
 from streambus_client._callbacks import run_callbacks
+from streambus_client._clock import monotonic
 from streambus_client._network.metadata import STALE_METADATA_CODES
 from streambus_client._network.operations import (
     OVERDUE_S,
@@ -153,7 +154,7 @@ class SendingClient(EncodingClient):
             partition = validate_partition(partition)
         elif type(topic) is str:
             fast_path = fast_paths.single_partition.get(topic)
-        if fast_path is None or time.monotonic() >= fast_paths.expire_at:
+        if fast_path is None or monotonic() >= fast_paths.expire_at:
             validate_record(topic, value, key, headers)
             self._check_open()
             fast_path = fast_paths.find(topic, key, partition)
@@ -411,7 +412,7 @@ class SendingClient(EncodingClient):
                             and partition is None
                         ):
                             core.open_burst(
-                                batch, future, key, end_of_millisecond, time.monotonic, self._lock
+                                batch, future, key, end_of_millisecond, monotonic, self._lock
                             )
                         break
                 if count:
@@ -486,7 +487,7 @@ class SendingClient(EncodingClient):
         """
         cluster = self._session.cluster
         route = cluster.topics.get(topic)
-        if route and not route.stale and (now := time.monotonic()) > self._core.refresh_at(topic):
+        if route and not route.stale and (now := monotonic()) > self._core.refresh_at(topic):
             with self._lock:
                 if now > self._core.fresh_until(topic):
                     cluster.mark_stale(topic)
@@ -502,7 +503,7 @@ class SendingClient(EncodingClient):
     def _partition_count(self, topic: str) -> int:
         check_topic(topic)
         deadline = self._deadline(self._options.delivery_timeout_s)
-        if time.monotonic() > self._core.fresh_until(topic):
+        if monotonic() > self._core.fresh_until(topic):
             self._run(refresh_metadata(self._session, [topic], deadline))
         return self._run(partition_count(self._session, topic, deadline))
 

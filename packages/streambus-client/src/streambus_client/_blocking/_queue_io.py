@@ -8,7 +8,6 @@ import os
 import selectors
 import socket
 import threading
-import time
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -19,6 +18,7 @@ from streambus_client._arguments import check_function
 from streambus_client._blocking import _finalizers
 from streambus_client._blocking._driver import Client
 from streambus_client._blocking._signal import Signal, is_lock_owned
+from streambus_client._clock import monotonic
 from streambus_client._queue.demand import Run
 
 if TYPE_CHECKING:
@@ -66,7 +66,7 @@ class _NetworkThread(threading.Thread):
 
 def _join(thread: threading.Thread, deadline: float) -> None:
     if thread.is_alive() and thread is not threading.current_thread():
-        thread.join(min(deadline - time.monotonic(), threading.TIMEOUT_MAX))
+        thread.join(min(deadline - monotonic(), threading.TIMEOUT_MAX))
 
 
 class QueueClient(Client):
@@ -106,7 +106,7 @@ class QueueClient(Client):
     def _wait_on(
         self, signal: Signal, holds: Callable[[], bool], deadline: float = math.inf
     ) -> None:
-        signal.wait_for(holds, deadline - time.monotonic())
+        signal.wait_for(holds, deadline - monotonic())
 
     def _wait(self, holds: Callable[[], bool], deadline: float = math.inf) -> None:
         """Wait for a condition, which the network checks after each of its steps."""

@@ -15,9 +15,9 @@ Rules:
 from __future__ import annotations
 
 import threading
-import time
 from typing import TYPE_CHECKING
 
+from streambus_client._clock import monotonic
 from streambus_client.errors import ClientError
 
 if TYPE_CHECKING:
@@ -84,7 +84,7 @@ class Signal:
                 "this call would deadlock: a signal handler has "
                 "interrupted the client; wait after the handler has returned"
             )
-        deadline = None if timeout_s is None else time.monotonic() + timeout_s
+        deadline = None if timeout_s is None else monotonic() + timeout_s
         waiter = threading.Lock()
         try:
             while True:
@@ -92,7 +92,7 @@ class Signal:
                     if holds():
                         return True
                     self.register(waiter)
-                left_s = -1.0 if deadline is None else deadline - time.monotonic()
+                left_s = -1.0 if deadline is None else deadline - monotonic()
                 if deadline is not None and left_s <= 0:
                     return False
                 waiter.acquire(timeout=min(left_s, threading.TIMEOUT_MAX))

@@ -16,7 +16,8 @@ from __future__ import annotations
 
 import os
 import socket
-import time
+
+from streambus_client._clock import perf_counter
 
 SPIN_S = 100e-6
 BACKOFF_REQUESTS = 30
@@ -45,7 +46,7 @@ class BusyPoll:
         if self.skip_count:
             self.skip_count -= 1
             return None
-        clock = time.perf_counter
+        clock = perf_counter
         end_s = clock() + SPIN_S
         while True:
             try:

@@ -8,9 +8,9 @@ data.
 from __future__ import annotations
 
 import ssl
-import time
 from typing import TYPE_CHECKING
 
+from streambus_client._clock import monotonic
 from streambus_client._network.sockets import NO_TLS, SelfClosingSocket, tls_reason
 
 if TYPE_CHECKING:
@@ -55,7 +55,7 @@ class TlsSocket(SelfClosingSocket):
             else:
                 self._flush()
                 return
-            self.settimeout(max(deadline - time.monotonic(), 0.001))
+            self.settimeout(max(deadline - monotonic(), 0.001))
             data = super().recv(_RECEIVE_BYTES)
             if not data:
                 raise ConnectionError(NO_TLS)

@@ -6,7 +6,6 @@ import contextlib
 import logging
 import math
 import threading
-import time
 from functools import partial
 from typing import TYPE_CHECKING, Any, Self, overload
 
@@ -16,6 +15,7 @@ from streambus_client._blocking._produce_exchange import ProduceExchange
 from streambus_client._blocking._producer_io import SendingClient
 from streambus_client._blocking._signal import Signal
 from streambus_client._callbacks import run_callbacks
+from streambus_client._clock import monotonic
 from streambus_client._group.dead_letters import (
     REASSIGNMENT_ERRORS,
     DeadLetterInput,
@@ -74,7 +74,7 @@ class _TransactionBackground(BackgroundSender):
         sender = self._core.sender
         with self._lock:
             self._core.accumulator.close_all()
-            now = time.monotonic()
+            now = monotonic()
             nodes = sender.ready_nodes(now)
             call = sender.take(nodes.pop(), now) if len(nodes) == 1 else None
         if call is not None:
@@ -84,7 +84,7 @@ class _TransactionBackground(BackgroundSender):
 
     def finish(self, deadline: float) -> None:
         """Abort an open transaction: it would hold up readers until its timeout."""
-        if self._transactions.is_open and time.monotonic() < deadline:
+        if self._transactions.is_open and monotonic() < deadline:
             with contextlib.suppress(ClientClosedError):
                 self._runner.run(self._transactions.abort())
 
@@ -327,7 +327,7 @@ class Transaction:
         consumption = self._consumption
         if self._member is not None and consumption is not None:
             with self._member.lock:
-                consumption.end(committed, time.monotonic())
+                consumption.end(committed, monotonic())
             self._consumption = None
 
     def _release(self) -> None:

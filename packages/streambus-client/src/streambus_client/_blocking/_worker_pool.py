@@ -11,6 +11,7 @@ from queue import SimpleQueue
 from typing import TYPE_CHECKING, Any
 
 from streambus_client._arguments import check_result
+from streambus_client._clock import monotonic
 from streambus_client._group.core import HANDLING
 from streambus_client._group.failure_log import log_unfinished, log_verdict, logging_callback_errors
 from streambus_client._group.retries import ATTEMPT
@@ -103,12 +104,12 @@ class WorkerThreads:
         """
         self.workers.stopping = True
         timeout_s = self.workers.options.stop_timeout
-        deadline = math.inf if timeout_s is None else time.monotonic() + timeout_s
+        deadline = math.inf if timeout_s is None else monotonic() + timeout_s
         for _ in self._threads:
             self._wakeups.put(None)
         for thread in self._threads:
             if thread.ident is not None:
-                thread.join(min(deadline - time.monotonic(), threading.TIMEOUT_MAX))
+                thread.join(min(deadline - monotonic(), threading.TIMEOUT_MAX))
         with self._lock:
             self._has_ended = True
             if self.workers.transform is not None:
@@ -116,7 +117,7 @@ class WorkerThreads:
             for number, task in enumerate(self._tasks):
                 if task is not None:
                     self._tasks[number] = None
-                    self._group.end_task(self.workers, task, time.monotonic(), handled=False)
+                    self._group.end_task(self.workers, task, monotonic(), handled=False)
                     log_unfinished(task)
 
     def called_from_run(self) -> bool:
@@ -130,7 +131,7 @@ class WorkerThreads:
             if not lock.acquire(False):
                 acquire_contended(lock)
             try:
-                now = time.monotonic()
+                now = monotonic()
                 if (task := tasks[number]) is not None:
                     group.end_task(workers, task, now, handled=handled)
                 if workers.stopping:

@@ -8,7 +8,6 @@ stream replays those, and fetches the rest again. No connection stays open betwe
 from __future__ import annotations
 
 import copy
-import time
 from collections import deque
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import closing
@@ -17,6 +16,7 @@ from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
 
+from streambus_client._clock import monotonic
 from streambus_client._codecs.topic import Nullable, Topic
 from streambus_client._consumer.bounded_read import BoundedRead, deleted_error
 from streambus_client._frames.columns import adapt, chunks_of
@@ -150,9 +150,9 @@ class Scan:
             yield from drain(0)
 
     def _decode(self, consumer: Consumer, record: Record) -> Record[Any, Any]:
-        deadline = time.monotonic() + self._timeout_s
+        deadline = monotonic() + self._timeout_s
         while isinstance(decoded := self._decoder.decode(record), int):
-            if time.monotonic() >= deadline:
+            if monotonic() >= deadline:
                 raise RequestTimedOutError(f"the registry did not return schema {decoded}")
             consumer._run(self._decoder.fetch(consumer._session, decoded, record))
         return decoded

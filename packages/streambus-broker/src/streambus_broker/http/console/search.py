@@ -13,9 +13,9 @@ from __future__ import annotations
 import asyncio
 import heapq
 from itertools import chain
-from time import perf_counter
 from typing import TYPE_CHECKING
 
+from streambus_broker.clocks import perf_counter
 from streambus_broker.errors import RefusedError
 from streambus_broker.http.console.positions import CURSOR_PARTITIONS_MAX, PageCursor
 from streambus_broker.http.console.predicates import (
