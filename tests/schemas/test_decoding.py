@@ -50,7 +50,7 @@ def test_out_of_range_time_is_shown_as_number(rest: RestClient) -> None:
 
 def test_a_decoded_record_is_json_even_with_nan(rest: RestClient) -> None:
     start = head(rest.register_ok("readings", {"type": "array"}, "JSON"))
-    assert decode(rest, start + b"[NaN, 1e999, 1.5]") == [["nan", "inf", 1.5]]
+    assert decode(rest, start + b"[NaN, Infinity, 1.5]") == [["nan", "inf", 1.5]]
 
 
 def test_many_records_of_a_large_schema_are_decoded_in_time(rest: RestClient) -> None:

@@ -1,10 +1,15 @@
 """JSON is encoded so that the formats' own libraries read it back unchanged."""
 
+import io
 import json
 
+import fastavro
 import pytest
 
 from streambus_broker.schemas.formats import Source, format_of
+from streambus_client import RecordColumns
+from streambus_client._cli._json_records import Json
+from streambus_client._cli._record_writer import JsonOutput
 
 MONEY = {"type": "bytes", "logicalType": "decimal", "precision": 22, "scale": 2}
 TIME = {"type": "long", "logicalType": "timestamp-millis"}
@@ -88,6 +93,8 @@ def test_json_is_validated_with_registered_references(name):
         ("AVRO", MONEY, "1e20", "not a valid decimal"),
         ("AVRO", MONEY, "null", "not a valid decimal"),
         ("AVRO", TIME, '"2026-01-02T03:04:05.0001"', "not a valid timestamp"),
+        ("AVRO", TIME, '"2026-01-02T03:04:05.000000001"', "not a valid timestamp"),
+        ("AVRO", "double", "9007199254740993", "not a valid double"),
         ("AVRO", "string", "bare", "not valid JSON"),
         ("JSON", {}, "NaN", "not valid JSON"),
         ("PROTOBUF", PROTO, '{"di": 1}', "no field named"),
@@ -97,3 +104,50 @@ def test_json_is_validated_with_registered_references(name):
 def test_mismatch_is_refused_with_its_place(kind, schema, text, problem):
     with pytest.raises(ValueError, match=problem):
         round_trip(kind, schema, text)
+
+
+PAID, REFUNDED = (
+    {"type": "record", "name": name, "fields": [{"name": "id", "type": "int"}]}
+    for name in ("Paid", "shop.Refunded")
+)
+DATE = {"type": "int", "logicalType": "date"}
+
+
+@pytest.mark.parametrize(
+    ("schema", "datum", "shown"),
+    [
+        ([PAID, REFUNDED], ("Paid", {"id": 1}), {"@type": "Paid", "id": 1}),
+        ([PAID, REFUNDED], ("shop.Refunded", {"id": 1}), {"@type": "shop.Refunded", "id": 1}),
+        (["null", "string", PAID], {"id": 1}, {"id": 1}),
+        (["string", "bytes"], "ab", "ab"),
+        (["string", "bytes"], b"ab", {"@type": "bytes", "value": "ab"}),
+        (["double", "string"], "nan", {"@type": "string", "value": "nan"}),
+        (["float", "double"], ("double", 0.1), 0.1),
+        (["double", "long"], ("long", 2**53 + 1), 2**53 + 1),
+        ([DATE, "long"], ("long", 5), 5),
+        ([DATE, TIME], ("long", 0), "1970-01-01T00:00:00+00:00"),
+        ([TIME, DATE], ("int", 0), "1970-01-01"),
+        (MONEY | {"scale": 10}, b"\1", "0.0000000001"),
+        (
+            [PAID, {"type": "map", "values": "string"}],
+            {"@type": "Paid"},
+            {"@type": "map", "value": {"@type": "Paid"}},
+        ),
+    ],
+)
+def test_avro_that_is_shown_and_written_again_has_the_same_bytes(schema, datum, shown):
+    codec, stored = format_of("AVRO"), io.BytesIO()
+    parsed = codec.parse(Source(json.dumps(schema), ()))
+    fastavro.schemaless_writer(stored, schema, datum)
+    text = codec.decode(parsed, stored.getvalue())
+    assert text == json.dumps(shown)
+    assert codec.encode(parsed, text, "") == stored.getvalue()
+
+
+def test_json_is_shown_with_its_stored_digits():
+    text = r'{"é": [1.123456789012345678, 1.10, 1e999, 0.5, 18446744073709551617, "\ud83d"]}'
+    codec = format_of("JSON")
+    decoded = codec.decode(codec.parse(Source("{}", ())), text.encode())
+    assert decoded == text
+    columns = RecordColumns("t", 0, [0], [0], [None], [Json(decoded.encode())], None)
+    assert text.replace(" ", "").encode() in JsonOutput(array=False).records(columns)

@@ -265,3 +265,10 @@ def test_arbitrary_input_is_parsed_or_refused(line: str) -> None:
             assert bounds.partitions is None or each.partition in bounds.partitions
             assert bounds.since_ms is None or each.timestamp_ms >= bounds.since_ms
             assert bounds.until_ms is None or each.timestamp_ms < bounds.until_ms
+
+
+def test_numbers_are_compared_by_all_their_digits() -> None:
+    amount = subject(b'{"a": 12345678901234567.89}', key=b"9007199254740993")
+    assert fits("value.a = 12345678901234567.890 and value.a > 12345678901234567.88", amount)
+    assert not fits("value.a = 12345678901234567.88", amount)
+    assert fits("key > 9007199254740992", amount)

@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
+import pyarrow as pa
 import pytest
 
-from streambus_client import Consumer, Record
+from streambus_client import Consumer, Record, read_topic
 from tests.client.cli.test_command_line import streambus
 
 if TYPE_CHECKING:
@@ -161,3 +162,24 @@ def test_conflicting_options_are_rejected(arguments: list[str]) -> None:
     done = streambus("produce", "t", *arguments, address="127.0.0.1:1")
     assert done.returncode == 2
     assert done.stderr.count(b"\n") == 1
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le"])
+def test_a_json_lines_file_becomes_a_frame(address, new_topic, tmp_path, encoding):
+    topic, path = new_topic(), tmp_path / "events.jsonl"
+    lines = ['{"value": 1.10, "name": "é\u2028"}', '{"value": 2.5, "name": ""}']
+    path.write_bytes("\ufeff{}\r\n\r\n \t\r\n\ufeff{} ".format(*lines).encode(encoding))
+    refused = streambus("produce", topic, "-i", "jsonl", str(path), address=address)
+    assert b"use -i json;" in refused.stderr
+    assert streambus("produce", topic, "-i", "json", str(path), address=address).returncode == 0
+    assert [each.value.decode() for each in records(address, topic)] == lines
+    assert pa.table(read_topic(address, topic))["name"].to_pylist() == ["é\u2028", ""]
+
+
+def test_json_values_stop_at_the_first_invalid_line(address, new_topic, tmp_path):
+    topic, path = new_topic(), tmp_path / "events.jsonl"
+    path.write_bytes(b'{}\n\n{"cut":\n{}\n')
+    done = streambus("produce", topic, "-i", "json", str(path), address=address)
+    assert done.returncode != 0
+    assert b"line 3 is not JSON" in done.stderr
+    assert [each.value for each in records(address, topic)] == [b"{}"]

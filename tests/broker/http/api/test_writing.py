@@ -237,3 +237,9 @@ def test_only_a_write_creates_a_topic_automatically():
         assert api.get("new")[0] == 404
         api.write("new", {"value": "x"})
         assert values(api.read("new")) == ["x"]
+
+
+def test_json_numbers_are_stored_with_their_digits(api, broker, new_topic):
+    topic, value = new_topic(), b'{"a":[12345678901234567.89,1.10,1e-400,0.5],"b":"1.10"}'
+    api.write(topic, b'{"value": {"json": %b}}' % value)
+    assert [each.value for each in broker.records(topic)] == [value]

@@ -6,11 +6,13 @@ Bytes that are UTF-8 are written as text, all others as ``{"base64": "..."}``.
 from __future__ import annotations
 
 import base64
+import codecs
 import json
 from typing import TYPE_CHECKING
 
 from streambus_client.errors import InputError
 from streambus_client.inputs.documents import parse_json
+from streambus_client.inputs.exact_json import dump_json, parse_fraction
 from streambus_client.inputs.records import ParsedRecord, parse_record
 
 if TYPE_CHECKING:
@@ -28,7 +30,7 @@ def record_as_json(record: Record) -> str:
         "value": _encode_field(record.value),
         "headers": [[name, _encode_field(value)] for name, value in record.headers],
     }
-    return json.dumps(document, separators=(",", ":"), ensure_ascii=False)
+    return dump_json(document)
 
 
 def from_json(line: bytes) -> ParsedRecord:
@@ -45,7 +47,27 @@ def from_json(line: bytes) -> ParsedRecord:
         raise ValueError(f"is not a JSON object: {error}") from None
     if isinstance(document, list):
         raise ValueError("is a JSON array; write one object per line, as `jq -c '.[]'` does")
-    return parse_record(document)
+    try:
+        return parse_record(document)
+    except ValueError as error:
+        raise ValueError(f"{error}; to send each line as a value, use -i json") from None
+
+
+def json_value(line: bytes) -> bytes:
+    """Return the JSON value of a line as it is written; empty for a blank line.
+
+    Raises:
+        ValueError: the line is not one JSON value; the message gives the reason.
+    """
+    value = line.removeprefix(codecs.BOM_UTF8).strip()  # concatenated files have a mark each
+    try:
+        if value:
+            parse_json(value.decode(), "it")
+    except UnicodeDecodeError:
+        raise ValueError("is not text in UTF-8") from None
+    except InputError as error:
+        raise ValueError(f"{error.problem}; write one value per line, as `jq -c` does") from None
+    return value
 
 
 class Json(bytes):
@@ -58,7 +80,7 @@ def _encode_field(data: bytes | None) -> object:
     if data is None:
         return None
     if isinstance(data, Json):
-        return json.loads(data)
+        return json.loads(data, parse_float=parse_fraction)
     try:
         return data.decode()
     except UnicodeDecodeError:

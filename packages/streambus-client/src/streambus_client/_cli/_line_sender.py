@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from random import Random
 from typing import TYPE_CHECKING, NamedTuple
 
-from streambus_client._cli._json_records import from_json
+from streambus_client._cli._json_records import from_json, json_value
 from streambus_client._cli._lines import LINE_BYTES_MAX, NO_NEWLINE, Lines, split_keys
 from streambus_client._producer.batch import slices
 from streambus_client._producer.partitioners import make_partitioner
@@ -182,6 +182,25 @@ class LineSender:
             self._send_record(
                 source, lines.numbers[index], key, value, headers, self._partition, None
             )
+
+    def send_json_values(self, source: str, lines: Lines) -> None:
+        """Send each line's JSON value, and skip blank lines.
+
+        Raises:
+            BadLineError: a line is not JSON; the earlier lines are submitted.
+        """
+        numbers: list[int] = []
+        valid = lines._replace(numbers=numbers, texts=[])
+        for number, line in zip(lines.numbers, lines.texts, strict=True):
+            try:
+                value = json_value(line)
+            except ValueError as error:
+                self.send_lines(source, valid)
+                raise BadLineError(f"{source}line {number} {error}") from error
+            if value:
+                numbers.append(number)
+                valid.texts.append(value)
+        self.send_lines(source, valid)
 
     def send_json(self, source: str, lines: Lines, *, keep_partitions: bool) -> None:
         """Send records that were written as JSON.

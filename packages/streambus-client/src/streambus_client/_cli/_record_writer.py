@@ -11,6 +11,8 @@ from streambus_client._cli._lines import NO_NEWLINE, Format, LineWriter
 if TYPE_CHECKING:
     from streambus_client import RecordColumns
 
+_ESCAPE = "backslashreplace"  # writes an unpaired surrogate as its JSON escape
+
 
 class RecordFormat(StrEnum):
     """The output format for consumed records."""
@@ -79,10 +81,10 @@ class JsonOutput:
         """Write a batch."""
         objects = list(map(record_as_json, columns.records()))
         if not self._array:
-            return "".join(f"{each}\n" for each in objects).encode()
+            return "".join(f"{each}\n" for each in objects).encode(errors=_ESCAPE)
         before = ",\n" if self._begun else "[\n"
         self._begun = self._begun or bool(objects)
-        return (before + ",\n".join(objects)).encode() if objects else b""
+        return (before + ",\n".join(objects)).encode(errors=_ESCAPE) if objects else b""
 
     def end(self) -> bytes:
         """Return the bytes that follow the last record."""

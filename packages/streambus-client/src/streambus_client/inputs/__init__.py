@@ -9,6 +9,7 @@ result as the canonical form. Ambiguous or invalid input raises
 - ``paths``: ``~``, ``-`` for standard input, pipes, size limits.
 - ``text``: encodings and line ends; files with one secret.
 - ``documents``: JSON, JSON lines and TOML.
+- ``exact_json``: JSON numbers with all their digits.
 - ``records``: records as JSON objects.
 - ``pem``: certificates and keys.
 - ``quantities``: integers, durations and sizes.

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import json
+import math
 import re
 from typing import Any, NoReturn
 
 from streambus_client.errors import InputError
+from streambus_client.inputs.exact_json import Digits, parse_fraction
 
 DEPTH_MAX = 100
 _TOO_DEEP = f"is nested more than {DEPTH_MAX} levels deep"
@@ -29,16 +31,18 @@ def parse_json(text: str, source: str) -> Any:
     return values[0]
 
 
-def parse_json_values(text: str, source: str) -> list[Any]:
+def parse_json_values(text: str, source: str, *, exact: bool = False) -> list[Any]:
     """Parse a sequence of JSON values: JSON lines, also indented or with blank lines between.
+
+    With ``exact``, fractions keep their digits for ``dump_json``; overflow is an error.
 
     Raises:
         InputError: As for `parse_json`.
     """
-    values, position = [], 0
+    values, position, decoder = [], 0, _EXACT_DECODER if exact else _DECODER
     try:
         while start := _VALUE_START.search(text, position):
-            value, position = _DECODER.raw_decode(text, start.start())
+            value, position = decoder.raw_decode(text, start.start())
             values.append(value)
     except RecursionError:
         raise InputError(source, _TOO_DEEP) from None
@@ -107,5 +111,14 @@ def _constant(name: str) -> NoReturn:
     raise ValueError(f"{name} is not a JSON number")
 
 
+def _fraction(text: str) -> float | Digits:
+    if math.isinf(float(text)):
+        raise ValueError(f"{text:.60} is out of range")
+    return parse_fraction(text)
+
+
 _VALUE_START = re.compile(r"[^ \t\r\n\ufeff]")  # concatenated files have a byte order mark each
 _DECODER = json.JSONDecoder(object_pairs_hook=_object, parse_constant=_constant)
+_EXACT_DECODER = json.JSONDecoder(
+    object_pairs_hook=_object, parse_constant=_constant, parse_float=_fraction
+)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.errors import RefusedError
@@ -11,6 +10,7 @@ from streambus_broker.http.api.problems import InvalidRequestError, check_partit
 from streambus_client import partition_for_key
 from streambus_client.errors import InputError
 from streambus_client.inputs.documents import parse_json_values
+from streambus_client.inputs.exact_json import dump_json
 from streambus_client.inputs.records import ParsedRecord, parse_record
 from streambus_protocol import (
     DELIVER_AT_HEADER,
@@ -26,7 +26,6 @@ if TYPE_CHECKING:
     from streambus_broker.http.api.parameters import Query
 
 JSON, JSON_LINES, BINARY = "application/json", "application/x-ndjson", "application/octet-stream"
-_to_json = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode
 
 
 class Batch(NamedTuple):
@@ -53,7 +52,7 @@ def parse_body(
     if media_type == BINARY:
         return [_parse_object({"value": None}, query, now_ms, delay_ms_max)._replace(value=body)]
     try:
-        objects = parse_json_values(body.decode("utf-8-sig"), "the body")
+        objects = parse_json_values(body.decode("utf-8-sig"), "the body", exact=True)
     except UnicodeDecodeError:
         raise InvalidRequestError(f"the body is not UTF-8; send bytes as {BINARY}") from None
     except InputError as error:
@@ -84,10 +83,7 @@ def _parse_object(given: Any, query: Query, now_ms: int, delay_ms_max: int) -> P
             raise ValueError(f"has a {name} that is not an integer from 0 to {MILLISECONDS_MAX}")
     match fields["value"]:
         case {"json": value, **others} if not others:
-            try:
-                fields["value"] = _to_json(value)
-            except ValueError:
-                raise ValueError("has a number that is out of range") from None
+            fields["value"] = dump_json(value)
         case None | str() | {"base64": _}:
             pass
         case _:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+from decimal import Decimal
 from itertools import chain
 from typing import TYPE_CHECKING, Any
 
@@ -17,6 +18,7 @@ from streambus_broker.http.console.query import (
     read_number,
 )
 from streambus_client import Record
+from streambus_client.inputs.exact_json import Digits, dump_json, parse_fraction
 from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
@@ -103,7 +105,7 @@ def _read_json(source: str | bytes | None) -> Any:
     if source is None:
         return None
     try:
-        return json.loads(source)
+        return json.loads(source, parse_float=parse_fraction)
     except (ValueError, RecursionError):
         return _NOT_JSON
 
@@ -320,10 +322,7 @@ def _raw_predicate(node: Compare) -> Callable[[bytes | None], bool]:
         if data is None:
             return False
         if isinstance(node.literal, int | float):
-            try:
-                return compare(float(data), node.literal)
-            except ValueError:
-                return False
+            return _compare_numbers(op, data.decode(errors="replace"), text)
         return compare(data, text.encode())
 
     return test
@@ -380,7 +379,7 @@ def _scalar_predicate(op: str, literal: Scalar, text: str) -> Callable[[Any], bo
         return lambda found: folded in _as_text(found).casefold()
     compare = _COMPARATORS[op]
     if type(literal) in (int, float):
-        return lambda found: (number := _number(found)) is not None and compare(number, literal)
+        return lambda found: _is_number(found) and _compare_numbers(op, str(found), text)
     if op != "=":
         return lambda found: type(found) is str and compare(found, text)
     if literal is None:
@@ -388,15 +387,23 @@ def _scalar_predicate(op: str, literal: Scalar, text: str) -> Callable[[Any], bo
     return lambda found: found is not None and _as_text(found) == text
 
 
-def _number(found: Any) -> int | float | None:
-    """A field as a number: Protobuf's 64-bit integers and Avro's decimals are strings in JSON."""
+def _compare_numbers(op: str, one: str, other: str) -> bool:
+    """Compare two numbers by all their digits; False if one is not a number."""
+    try:
+        return _COMPARATORS[op](Decimal(one), Decimal(other))
+    except ArithmeticError:
+        return False
+
+
+def _is_number(found: Any) -> bool:
+    """Whether a field is a number: Protobuf's 64-bit integers and Avro's decimals are strings."""
     if type(found) is str:
-        return read_number(found)
-    return found if type(found) in (int, float) else None
+        return read_number(found) is not None
+    return type(found) in (int, float, Digits)
 
 
 def _as_text(found: Any) -> str:
-    return found if isinstance(found, str) else json.dumps(found, ensure_ascii=False)
+    return found if isinstance(found, str) else dump_json(found, compact=False)
 
 
 _COMPARATORS: dict[str, Callable[[Any, Any], bool]] = {

@@ -21,8 +21,8 @@ import avro.schema
 from avro.errors import AvroException
 
 from streambus_broker.schemas.formats import InvalidSchemaError
-from streambus_broker.schemas.formats.avro_encoding import encode_value
-from streambus_broker.schemas.formats.plain import from_json, to_json
+from streambus_broker.schemas.formats.avro_encoding import encode_value, name_branch
+from streambus_broker.schemas.formats.plain import from_json, to_json, to_json_value
 from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
@@ -40,6 +40,8 @@ _STRING_OR_COMMENT = re.compile(
 _DEFAULT_ATTRIBUTES: dict[str, Any] = {"order": "ascending", "aliases": [], "doc": None}
 _KEPT_DOC = "streambus.doc"
 """An attribute of parsed types that lets `normalized` see their documentation."""
+_PLAIN_SCALE_MAX = 100
+"""Decimals with more fraction digits may be shown with an exponent."""
 _VALUES_MAX = 1_000_000
 """The most values to decode from one record.
 
@@ -304,6 +306,12 @@ class _Reader(avro.io.DatumReader):  # type: ignore[misc]  # the library has no 
         self.values += 1
         if self.values > _VALUES_MAX:
             raise ValueError(f"the record has more than {_VALUES_MAX:,} values")
+        if writers.type == "union":  # the library would read it as the first similar branch
+            return self._read_branch(writers, decoder)
+        if getattr(writers, "logical_type", "") == "decimal":  # the library rounds to the precision
+            data = decoder.read(writers.size) if writers.type == "fixed" else decoder.read_bytes()
+            number = Decimal(f"{int.from_bytes(data, signed=True)}e-{writers.scale}")
+            return f"{number:f}" if writers.scale <= _PLAIN_SCALE_MAX else str(number)
         if writers.type not in ("int", "long"):
             return super().read_data(writers, readers, decoder)
         start = decoder.reader.tell()
@@ -312,6 +320,15 @@ class _Reader(avro.io.DatumReader):  # type: ignore[misc]  # the library has no 
         except (OverflowError, ValueError):  # a date or time that Python's calendar lacks
             decoder.reader.seek(start)
             return decoder.read_long()
+
+    def _read_branch(self, union: Any, decoder: Any) -> Any:
+        if not 0 <= (index := decoder.read_long()) < len(union.schemas):
+            raise IndexError(f"a union has no branch {index}")
+        branch = union.schemas[index]
+        value = self.read_data(branch, branch, decoder)
+        if value is None or all(each is branch or each.type == "null" for each in union.schemas):
+            return value
+        return name_branch(union, branch, to_json_value(value))
 
 
 def decode(parsed: AvroSchema, data: bytes) -> str:

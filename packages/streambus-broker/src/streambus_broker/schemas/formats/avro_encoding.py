@@ -1,7 +1,11 @@
 """Encodes a JSON value as Avro: the inverse of the decoded form that the registry shows.
 
 The Avro library's own writer takes Python objects for logical types, ignores defaults, and does not
-say which field is wrong. Here a union takes its first branch that accepts the value.
+say which field is wrong.
+
+A union takes the branch that the value names in ``"@type"``, as in the JSON of Protobuf's ``Any``:
+beside a record's fields, or beside ``"value"`` for other types. An unnamed value takes the first of
+the best-fitting branches that accept it.
 
 Source: the Avro specification, "Binary Encoding" and "Logical Types".
 """
@@ -11,6 +15,7 @@ from __future__ import annotations
 import datetime as dt
 import json
 import math
+import re
 import struct
 from contextlib import suppress
 from decimal import Decimal
@@ -30,6 +35,8 @@ _BITS = {"int": 31, "long": 63}
 _FLOATS = {"float": "<f", "double": "<d"}
 _NOT_FINITE = ("nan", "inf", "-inf", "NaN", "Infinity", "-Infinity")
 _EXPONENT_MAX = 1000
+_TYPE = "@type"
+_BELOW_MICROSECONDS = re.compile(r"[.,]\d{6}0*[1-9]")
 
 
 def encode_value(schema: Any, value: Any, path: str = "$", *, is_default: bool = False) -> bytes:
@@ -68,6 +75,9 @@ def encode_value(schema: Any, value: Any, path: str = "$", *, is_default: bool =
                 [_sized(k.encode()) + inner(schema.values, v, f".{k}") for k, v in value.items()]
             )
     with suppress(ValueError, ArithmeticError):
+        is_converted = schema.type in _FLOATS and type(value) is int and not is_default
+        if is_converted and _rounded(schema.type, value) != value:
+            raise ValueError(value)
         return _encode_scalar(schema, _to_base_type(schema, logical, value))
     expected = logical or getattr(schema, "fullname", schema.type)
     raise ValueError(f"{path}: {json.dumps(value, default=float):.60} is not a valid {expected}")
@@ -75,13 +85,75 @@ def encode_value(schema: Any, value: Any, path: str = "$", *, is_default: bool =
 
 def _encode_union(schema: Any, value: Any, path: str, *, is_default: bool) -> bytes:
     problems = []
-    for index, branch in enumerate(schema.schemas):
+    in_order = [(index, branch, value) for index, branch in enumerate(schema.schemas)]
+    for index, branch, part in in_order if is_default else _candidates(schema, value):
         try:
-            return zigzag_varint(index) + encode_value(branch, value, path, is_default=is_default)
+            return zigzag_varint(index) + encode_value(branch, part, path, is_default=is_default)
         except ValueError as error:
             if branch.type != "null":
                 problems.append(str(error))
     raise ValueError("; ".join(problems) or f"{path} must be null")
+
+
+def _candidates(union: Any, value: Any) -> list[tuple[int, Any, Any]]:
+    """The branches to try, in order: each with its index, and the value without a branch name."""
+    branches = list(enumerate(union.schemas))
+    if isinstance(value, dict) and _TYPE in value:
+        rest = {name: each for name, each in value.items() if name != _TYPE}
+        for index, branch in branches:
+            is_record = branch.type == "record"
+            if _name_of(branch) == value[_TYPE] and (is_record or rest.keys() == {"value"}):
+                return [(index, branch, rest if is_record else rest["value"])]
+    branches.sort(key=lambda each: _misfit(each[1], value))
+    return [(index, branch, value) for index, branch in branches]
+
+
+def _misfit(branch: Any, value: Any) -> int:
+    """How much a branch would change a value that it accepts: not, in its kind, or by rounding."""
+    if branch.type in _FLOATS and type(value) in (int, float, Decimal):
+        with suppress(OverflowError):
+            if Decimal(repr(_rounded(branch.type, value))) == Decimal(str(value)):
+                return int(type(value) is int)
+        return 2 if branch.type == "double" else 3
+    logical = getattr(branch, "logical_type", "")
+    if isinstance(value, str) and logical.startswith(("date", "timestamp")):
+        return int((":" in value) == (logical == "date"))
+    return int(bool(logical) and not isinstance(value, str))
+
+
+def _rounded(kind: str, number: Any) -> float:
+    return float(struct.unpack(_FLOATS[kind], struct.pack(_FLOATS[kind], float(number)))[0])
+
+
+def _name_of(branch: Any) -> str:
+    if branch.type in ("record", "enum", "fixed"):
+        return str(branch.fullname)
+    return str(getattr(branch, "logical_type", branch.type))
+
+
+def name_branch(union: Any, branch: Any, value: Any) -> Any:
+    """Add the branch's name to a decoded value that could be taken for another branch.
+
+    A number is equal in each numeric branch, so it needs no name.
+    """
+    is_record = branch.type == "record"
+    if type(value) in (int, float) and not getattr(branch, "logical_type", ""):
+        return value
+    for _, other, part in _candidates(union, value):
+        is_like_named = part is not value  # a map with the key "@type"
+        if is_like_named or (other is not branch and _accepts(other, value)):
+            return {_TYPE: _name_of(branch)} | (value if is_record else {"value": value})
+        if other is branch and not is_record:  # records of one shape are all named, for symmetry
+            break
+    return value
+
+
+def _accepts(schema: Any, value: Any) -> bool:
+    try:
+        encode_value(schema, value)
+    except ValueError:
+        return False
+    return True
 
 
 def _check_fields(schema: Any, value: dict[str, Any], path: str) -> None:
@@ -103,7 +175,7 @@ def _to_base_type(schema: Any, logical: str, value: Any) -> Any:
     at = dt.datetime.fromisoformat(f"1970-01-01T{value}" if logical.startswith("time-") else value)
     elapsed = at.replace(tzinfo=at.tzinfo or dt.UTC) - _EPOCH
     count, rest = divmod(elapsed, _UNITS[logical.rpartition("-")[2]])
-    if rest:
+    if rest or _BELOW_MICROSECONDS.search(value):  # `fromisoformat` drops such digits
         raise ValueError(value)
     return count
 

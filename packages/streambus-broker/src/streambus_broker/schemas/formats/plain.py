@@ -7,10 +7,13 @@ import json
 import math
 from typing import Any
 
+from streambus_client.inputs.exact_json import Digits, dump_json
+
 
 def to_json(value: Any) -> str:
     """Write a value as JSON text."""
-    return json.dumps(_to_json_value(value), ensure_ascii=False)
+    text = dump_json(to_json_value(value), compact=False)
+    return text.encode(errors="backslashreplace").decode()  # escapes unpaired surrogates
 
 
 def from_json(text: str, fraction: type = float) -> Any:
@@ -29,18 +32,18 @@ def _reject_constant(name: str) -> None:
     raise ValueError(f"{name} is not a JSON number")
 
 
-def _to_json_value(value: Any) -> Any:
+def to_json_value(value: Any) -> Any:
     """Convert a value to JSON types; bytes become one character each, as in Avro's JSON."""
     if isinstance(value, dict):
-        return {str(key): _to_json_value(each) for key, each in value.items()}
+        return {str(key): to_json_value(each) for key, each in value.items()}
     if isinstance(value, (list, tuple)):
-        return [_to_json_value(each) for each in value]
+        return [to_json_value(each) for each in value]
     if isinstance(value, bytes):
         return value.decode("latin-1")
     if isinstance(value, (dt.datetime, dt.date, dt.time)):
         return value.isoformat()
     if isinstance(value, float) and not math.isfinite(value):
         return str(value)
-    if value is None or isinstance(value, (str, int, float)):
+    if value is None or isinstance(value, (str, int, float, Digits)):
         return value
     return str(value)  # a decimal, a UUID

@@ -50,6 +50,7 @@ class InputFormat(StrEnum):
 
     lines = "lines"
     csv = "csv"
+    json = "json"
     jsonl = "jsonl"
     whole = "whole"
 
@@ -92,9 +93,9 @@ def produce(
         InputFormat,
         typer.Option(
             *("--input", "-i"),
-            metavar="lines|csv|jsonl|whole",
-            help="The unit of a record: a line; a CSV row, newlines within quotes included; a JSON"
-            " object as `consume -o jsonl` writes it; a whole file.",
+            metavar="lines|csv|json|jsonl|whole",
+            help="The unit of a record: a line; a CSV row, newlines within quotes included; a value"
+            " of a JSON Lines file; a record as `consume -o jsonl` writes it; a whole file.",
         ),
     ] = InputFormat.lines,
     delimiter: Annotated[
@@ -245,7 +246,7 @@ def _check(
         raise typer.BadParameter("cannot be combined with --key-separator", param_hint="--key")
     if form is not InputFormat.lines and ending != b"\n":
         raise typer.BadParameter("requires -i lines", param_hint="--delimiter")
-    if form in (InputFormat.jsonl, InputFormat.whole) and separator is not None:
+    if form not in (InputFormat.lines, InputFormat.csv) and separator is not None:
         raise typer.BadParameter("requires -i lines or -i csv", param_hint="--key-separator")
     if form is InputFormat.jsonl and key is not None:
         raise typer.BadParameter(
@@ -283,11 +284,12 @@ def _send_file(
         sender.send_lines(source, _read_whole(path))
     elif form is InputFormat.csv:
         _send_rows(sender, source, to_utf8(read_chunks(path), source_name(path)), separator)
+    elif form is InputFormat.json:
+        for lines in _text_lines(path):
+            sender.send_json_values(source, lines)
     elif form is InputFormat.jsonl:
-        splitter = LineSplitter()
-        for chunk in with_lf(to_utf8(read_chunks(path), source_name(path))):
-            sender.send_json(source, splitter.feed(chunk), keep_partitions=keep_partitions)
-        sender.send_json(source, splitter.finish(), keep_partitions=keep_partitions)
+        for lines in _text_lines(path):
+            sender.send_json(source, lines, keep_partitions=keep_partitions)
     else:
         splitter = LineSplitter(ending)
         for index, chunk in enumerate(read_chunks(path)):
@@ -295,6 +297,12 @@ def _send_file(
                 _warn_of_bom(path, chunk, has_keys=separator is not None)
             sender.send_lines(source, splitter.feed(chunk))
         sender.send_lines(source, splitter.finish(), open_ended=True)
+
+
+def _text_lines(path: str) -> Iterator[Lines]:
+    splitter = LineSplitter()
+    yield from map(splitter.feed, with_lf(to_utf8(read_chunks(path), source_name(path))))
+    yield splitter.finish()
 
 
 def _send_rows(
@@ -315,10 +323,10 @@ def _send_rows(
 def _warn_of_bom(path: str, head: bytes, *, has_keys: bool) -> None:
     """Warn of a byte order mark, which would end up in a record: lines are never decoded."""
     encoding, bom_bytes = detect_encoding(head)
-    if bom_bytes and (has_keys or encoding != UTF_8):
+    if bom_bytes and (has_keys or encoding != UTF_8 or head.startswith(b"{", bom_bytes)):
         print_message(
             f"{source_name(path)} starts with a byte order mark ({encoding.upper()}); lines are"
-            " sent byte for byte, while -i csv and -i jsonl decode their input"
+            " sent byte for byte, while -i csv, -i json and -i jsonl decode their input"
         )
 
 
