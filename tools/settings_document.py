@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from streambus_broker import BrokerConfig, TopicSettings
-from streambus_broker.config.kafka_definitions import DEFINITIONS
 from streambus_broker.config.scoped import BrokerSettings, GroupSettings
 from streambus_broker.config.table import SettingSpec, settings_of
+from streambus_protocol.kafka.settings import DEFINITIONS
 from tools import ROOT
 
 DOCUMENT = ROOT / "docs/reference/settings.md"

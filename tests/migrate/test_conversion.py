@@ -37,10 +37,10 @@ def test_every_key_of_kafka_is_known(kind: str) -> None:
 def test_every_rule_has_target_or_reason(kind: str) -> None:
     for key, rules in TABLES[kind].rules.items():
         for rule in rules:
-            if rule.target:
-                assert rule.target in TABLES[kind].targets, key
-            else:
+            if not rule.target:
                 assert len(rule.reason) > 10, key
+            elif kind in ("producer", "consumer"):  # test_targets.py asks the broker for the others
+                assert rule.target in TABLES[kind].targets, key
             assert not rule.reason.endswith("."), key
 
 
@@ -57,8 +57,8 @@ def test_every_entry_ends_in_a_finding(kind: str) -> None:
         assert {finding.line for finding in conversion.findings} - {0} == set(
             range(1, len(lines) + 1)
         )
-        for name, value in conversion.settings.items():
-            assert TABLES[kind].targets[name].problem(value) == ""
+        for name in conversion.settings.keys() & TABLES[kind].targets.keys():
+            assert TABLES[kind].targets[name].problem(conversion.settings[name]) == ""
 
 
 @pytest.mark.parametrize(
@@ -144,7 +144,7 @@ def test_consumer_settings(text: str, settings: dict[str, object]) -> None:
         ("server", "node.id=1", Disposition.SAME),
         ("topic", "retention.ms=1000", Disposition.SAME),
         ("topic", "retention.ms=+1000", Disposition.CONVERTED),
-        ("topic", "retention.ms=-2", Disposition.NOT_SUPPORTED),
+        ("topic", "retention.ms=-2", Disposition.INVALID),
         ("topic", "retention.ms=1_000", Disposition.INVALID),
         ("topic", "retention.ms=\u0661", Disposition.INVALID),
         ("topic", "retention.ms=" + "9" * 5000, Disposition.INVALID),
@@ -153,7 +153,7 @@ def test_consumer_settings(text: str, settings: dict[str, object]) -> None:
         ("topic", "min.cleanable.dirty.ratio=1.5", Disposition.INVALID),
         ("topic", "cleanup.policy=shred", Disposition.INVALID),
         ("topic", "cleanup.policy=", Disposition.CONVERTED),
-        ("topic", "max.message.bytes=9999999999", Disposition.NOT_SUPPORTED),
+        ("topic", "max.message.bytes=9999999999", Disposition.INVALID),
         ("topic", "remote.storage.enable=FALSE", Disposition.NOT_NEEDED),
         ("topic", "remote.storage.enable=true", Disposition.NOT_SUPPORTED),
         ("topic", "segment.bytes=1", Disposition.NOT_NEEDED),

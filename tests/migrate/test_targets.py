@@ -17,6 +17,7 @@ from streambus_migrate.config.kinds import TABLES
 from streambus_migrate.config.properties import parse
 from streambus_migrate.config.report import as_toml
 from streambus_migrate.config.rules import Target
+from streambus_protocol.kafka.settings import DEFINITIONS
 
 FILES = Path(__file__).parent / "files"
 
@@ -74,6 +75,24 @@ def test_clients_accept_converted_settings(
     assert conversion.settings["brokers"]
     settings = tomllib.loads(as_toml("f", conversion))
     client(**settings).close()
+
+
+@pytest.mark.parametrize(("kind", "model"), [("server", BrokerConfig), ("topic", TopicSettings)])
+def test_broker_accepts_every_converted_value(kind, model):
+    numbers = [-(2**63), -2, -1, 0, 1, 2**15, 2**31 - 9, 2**31 - 1, 2**31, 2**63 - 1, 2**63]
+    words = {word for each in DEFINITIONS["topic"].values() for word in each.choices}
+    for key, rules in TABLES[kind].rules.items():
+        if rules[0].target:
+            assert rules[0].target in settings_of(model), key
+            for value in [*numbers, *words, "", "TRUE", "1e-5", "delete, compact"]:
+                (section,) = parse("f", f"{key}={value}".encode())
+                model(**convert(section, TABLES[kind]).settings)
+
+
+def test_every_setting_that_the_broker_defines_is_known():
+    synonyms = {each.synonym for scope in DEFINITIONS.values() for each in scope.values()} - {""}
+    assert synonyms | DEFINITIONS["broker"].keys() <= TABLES["server"].rules.keys()
+    assert DEFINITIONS["topic"].keys() <= TABLES["topic"].rules.keys()
 
 
 def converted_toml(name: str, kind: str, tmp_path: Path) -> Path:

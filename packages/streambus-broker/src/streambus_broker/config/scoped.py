@@ -1,6 +1,7 @@
 """Settings of single brokers and groups, which change at run time and are stored in the metadata.
 
-A new setting needs a field here and a cluster level; `kafka_definitions` gives it a Kafka name.
+A new setting needs a field here and a cluster level; `streambus_protocol.kafka.settings` gives it
+a Kafka name.
 """
 
 from __future__ import annotations
@@ -213,7 +214,7 @@ def parse_scoped_setting(scope: str, key: str, value: str | None) -> int | bool 
     Raises:
         SettingError: The key is unknown, or the value is invalid.
     """
-    from streambus_broker.config.kafka_definitions import parse_kafka_text
+    from streambus_broker.config.kafka_text import parse_kafka_text
 
     check_key(scope, key)
     if value is None:

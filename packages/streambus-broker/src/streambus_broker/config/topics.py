@@ -311,7 +311,7 @@ def parse_topic_setting(key: str, value: object) -> int | bool | str:
     if not key.startswith(KAFKA_PREFIX):
         is_ratio = key == "min_cleanable_dirty_ratio"  # a number in YAML and TOML
         return parse_setting(TopicSettings, key, str(value) if is_ratio else value)
-    from streambus_broker.config.kafka_definitions import parse_kafka_text
+    from streambus_broker.config.kafka_text import parse_kafka_text
 
     return parse_kafka_text("topic", key, value)
 

@@ -10,18 +10,19 @@ from __future__ import annotations
 from enum import IntEnum
 from typing import TYPE_CHECKING
 
-from streambus_broker.config.kafka_definitions import (
+from streambus_broker.config.scoped import BROKER, DEFAULT_PREFIX, GROUP, level_of_scoped_key
+from streambus_broker.config.table import KAFKA_PREFIX, format_setting, settings_of
+from streambus_broker.config.topics import EXTENDED_LEVEL, TopicSettings, is_extended
+from streambus_broker.errors import RefusedError
+from streambus_protocol import ErrorCode, NamedTuple
+from streambus_protocol.kafka.errors import KafkaSettingError
+from streambus_protocol.kafka.settings import (
     DEFINITIONS,
     TOPIC_DEFINITIONS,
     ConfigType,
     Definition,
     split_list,
 )
-from streambus_broker.config.scoped import BROKER, DEFAULT_PREFIX, GROUP, level_of_scoped_key
-from streambus_broker.config.table import KAFKA_PREFIX, format_setting, settings_of
-from streambus_broker.config.topics import EXTENDED_LEVEL, TopicSettings, is_extended
-from streambus_broker.errors import RefusedError, SettingError
-from streambus_protocol import ErrorCode, NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -66,7 +67,7 @@ class StoredSetting(NamedTuple):
         """The native changes that store a value; None resets the setting.
 
         Raises:
-            SettingError: The value is invalid.
+            KafkaSettingError: The value is invalid.
         """
         definition = self.definition
         text = None if text is None else definition.parse(text)
@@ -137,7 +138,7 @@ def to_native(
         if setting := CHANGEABLE[scope].get(name):
             try:
                 changes |= setting.write(text)
-            except SettingError as error:
+            except KafkaSettingError as error:
                 raise RefusedError(ErrorCode.INVALID_CONFIG, str(error)) from error
         # MirrorMaker deletes every setting that is unset in its source, which may be a later Kafka.
         # A setting that is deleted by its native name, however, would silently stay in effect.

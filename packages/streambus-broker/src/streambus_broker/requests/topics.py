@@ -329,7 +329,7 @@ def _parse_config(config: Mapping[str, str]) -> dict[str, int | bool | str]:
 def _check_config_keys(keys: tuple[str, ...]) -> None:
     unknown = [key for key in keys if key not in settings_of(EffectiveSettings)]
     if any(key.startswith(KAFKA_PREFIX) for key in unknown):
-        from streambus_broker.config.kafka_definitions import DEFINITIONS
+        from streambus_protocol.kafka.settings import DEFINITIONS
 
         stored = {each.text_key for each in DEFINITIONS["topic"].values()}
         unknown = [key for key in unknown if key not in stored]

@@ -150,7 +150,8 @@ def _convert_value(base: Finding, value: str, rule: Rule, table: Table) -> Findi
         return replace(base, fate=Disposition.INVALID, reason=reason)
     except NoCounterpartError as problem:
         return replace(base, fate=Disposition.NOT_SUPPORTED, reason=str(problem))
-    if problem_text := table.targets[rule.target].problem(result):
+    target = table.targets.get(rule.target)
+    if target and (problem_text := target.problem(result)):
         reason = f"{rule.target} {problem_text}"
         return replace(base, fate=Disposition.NOT_SUPPORTED, reason=reason)
     same_name = base.key.replace(".", "_") == rule.target

@@ -95,7 +95,7 @@ class Table:
         kind: ``server``, ``topic``, ``producer`` or ``consumer``.
         rules: Key → its rules, at least one.
         families: Rules by key prefix, in which ``*`` is a wildcard; tried in order.
-        targets: The settings that rules may name.
+        targets: The ranges of the settings whose conversion does not check the range itself.
         defaults: Kafka key → Kafka's default, for keys whose StreamBus default behaves noticeably
             differently.
         pairs: Pairs of settings in which the first must not exceed the second.

@@ -13,7 +13,6 @@ from streambus_migrate.config.topic_keys import (
     CLEANING,
     ENGINE_FILES,
     INT64_MAX,
-    MIN_IN_SYNC,
     NO_FLUSH_INTERVAL,
     NO_TIERING,
     NO_TIMESTAMP_LIMITS,
@@ -41,9 +40,8 @@ def internal_rows() -> Rows:
 def _log_files() -> Rows:
     yield from not_needed(
         ENGINE_FILES,
-        """log.segment.bytes log.roll.ms log.roll.hours log.roll.jitter.ms log.roll.jitter.hours
-        log.index.size.max.bytes log.index.interval.bytes log.segment.delete.delay.ms
-        log.preallocate log.initial.task.delay.ms log.dir.failure.timeout.ms""",
+        """log.roll.ms log.roll.hours log.roll.jitter.hours
+        log.initial.task.delay.ms log.dir.failure.timeout.ms""",
     )
     yield from not_needed(
         NO_FLUSH_INTERVAL,
@@ -65,14 +63,10 @@ def _log_files() -> Rows:
         log.message.timestamp.after.max.ms""",
         harmless=[str(INT64_MAX)],
     )
-    yield from not_supported("compression levels are fixed", "compression.gzip.level", ["-1"])
-    yield from not_supported("compression levels are fixed", "compression.lz4.level", ["9"])
-    yield from not_supported("compression levels are fixed", "compression.zstd.level", ["3"])
     yield from not_supported(NO_TIERING, "remote.log.storage.system.enable", harmless=["false"])
     yield from not_supported(
         NO_TIERING,
-        """log.local.retention.ms log.local.retention.bytes
-        remote.log.storage.manager.impl.prefix remote.log.metadata.manager.impl.prefix
+        """remote.log.storage.manager.impl.prefix remote.log.metadata.manager.impl.prefix
         remote.log.storage.manager.class.name remote.log.storage.manager.class.path
         remote.log.metadata.manager.class.name remote.log.metadata.manager.class.path
         remote.log.metadata.manager.listener.name remote.log.metadata.custom.metadata.max.bytes
@@ -86,13 +80,11 @@ def _log_files() -> Rows:
         remote.log.manager.fetch.max.bytes.per.second remote.log.manager.fetch.quota.window.num
         remote.log.manager.fetch.quota.window.size.seconds remote.fetch.max.wait.ms
         remote.list.offsets.request.timeout.ms""",
-        harmless=["-2"],
     )
 
 
 def _replication() -> Rows:
     yield from maps_to("default.replication.factor", "default_replication_factor", integer)
-    yield from maps_to("min.insync.replicas", "default_min_insync_replicas", integer, MIN_IN_SYNC)
     yield from maps_to("replica.lag.time.max.ms", "replica_lag_ms_max", integer)
     yield from maps_to("broker.session.timeout.ms", "broker_timeout_ms", integer)
     yield from maps_to(

@@ -25,15 +25,9 @@ from streambus_migrate.config.server_conversions import (
 from streambus_migrate.config.server_internal_keys import internal_rows
 from streambus_migrate.config.server_listeners import advertise, listen, unsafe_settings
 from streambus_migrate.config.server_security_keys import security_rows
-from streambus_migrate.config.topic_keys import (
-    INT64_MAX,
-    TOPIC_TARGETS,
-    cleanup_policy,
-    limit,
-    stored_codec,
-    timestamp_type,
-)
+from streambus_migrate.config.topic_keys import INT64_MAX, REPLICA_COUNT, definition_rows
 from streambus_migrate.config.values import boolean, hours, integer, minutes, text
+from streambus_protocol.kafka.settings import DEFINITIONS, TOPIC_DEFINITIONS
 
 KIB, MIB, GIB = 1024, 1024**2, 1024**3
 HOUR_MS = 3600 * 1000
@@ -61,9 +55,10 @@ SERVER_TARGETS = {
     "transaction_timeout_ms": Target(int, 1000, DAY_MS, default=60_000),
     "producer_idle_ms_max": Target(int, 1000, INT64_MAX, default=DAY_MS),
     "session_ms_max": Target(int, 1000, INT64_MAX, unlimited=True, default=HOUR_MS),
-    "default_replication_factor": Target(int, 1, 32_767, unlimited=True, default=-1),
+    "default_replication_factor": REPLICA_COUNT,
     "retention_check_ms": Target(int, 10, DAY_MS, default=60_000),
-    **{f"default_{name}": target for name, target in TOPIC_TARGETS.items()},
+    "default_min_insync_replicas": REPLICA_COUNT,
+    "default_retention_ms": Target(int, 0, INT64_MAX, unlimited=True, default=7 * DAY_MS),
 }
 
 PER_LISTENER = "settings apply to listen and kafka_listen alike, not to one listener"
@@ -127,21 +122,12 @@ def _topics() -> Rows:
     yield from maps_to("log.retention.ms", retention, integer, rank=0)
     yield from maps_to("log.retention.minutes", retention, minutes, "minutes into ms", rank=1)
     yield from maps_to("log.retention.hours", retention, hours, "hours into ms", rank=2)
-    yield from maps_to("log.retention.bytes", "default_retention_bytes", integer)
     yield from maps_to("log.retention.check.interval.ms", "retention_check_ms", integer)
-    yield from maps_to(
-        "log.message.timestamp.type", "default_message_timestamp_type", timestamp_type
+    yield from not_supported(
+        "set decompressed_bytes_max on the topics",
+        "max.decompressed.message.bytes",
+        harmless=[TOPIC_DEFINITIONS["max.decompressed.message.bytes"].default],
     )
-    yield from maps_to("log.cleanup.policy", "default_cleanup_policy", cleanup_policy)
-    yield from maps_to("log.cleaner.delete.retention.ms", "default_delete_retention_ms", integer)
-    yield from maps_to(
-        "log.cleaner.min.compaction.lag.ms", "default_min_compaction_lag_ms", integer
-    )
-    yield from maps_to("log.cleaner.max.compaction.lag.ms", "default_max_compaction_lag_ms", limit)
-    yield from maps_to(
-        "message.max.bytes", "default_max_message_bytes", integer, "per batch, as sent on the wire"
-    )
-    yield from maps_to("compression.type", "default_compression", stored_codec)
     yield from not_supported(
         "topics can always be deleted; restrict deletion with `streambus grant`",
         "delete.topic.enable",
@@ -170,6 +156,15 @@ def _identity() -> Rows:
     yield from maps_to("broker.rack", "rack", text)
 
 
+def _defaults_of_resources() -> Rows:
+    """Rules for the defaults of topics and groups; a rule that is written out overrides these."""
+    for each in TOPIC_DEFINITIONS.values():
+        if each.synonym:
+            yield from definition_rows(each, each.synonym, "default_")
+    for each in DEFINITIONS["group"].values():
+        yield from not_supported(f"set {each.name} on the groups", each.synonym, [each.default])
+
+
 def _prefix_rules() -> dict[str, Rule]:
     rules = {
         prefix: Rule(Disposition.NOT_SUPPORTED, reason)
@@ -187,5 +182,6 @@ SERVER = Table(
     families=_prefix_rules(),
     defaults={"auto.create.topics.enable": "true"},
     withheld=unsafe_settings,
-    rules=table(_network(), _topics(), _identity(), internal_rows(), security_rows()),
+    rules=table(_defaults_of_resources())
+    | table(_network(), _topics(), _identity(), internal_rows(), security_rows()),
 )

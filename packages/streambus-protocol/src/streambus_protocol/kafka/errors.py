@@ -74,3 +74,23 @@ class UnsupportedKafkaVersionError(KafkaProtocolError):
         super().__init__(f"API {api_key}, version {version}: {known}")
         self.api_key = api_key
         self.version = version
+
+
+class KafkaSettingError(KafkaProtocolError):
+    """The value of a Kafka setting is invalid, or needs a feature that StreamBus lacks.
+
+    Attributes:
+        key: Kafka's name of the setting.
+        value: the refused value.
+        problem: why the value is refused.
+        remedy: advice on a valid value.
+    """
+
+    kafka_code = KafkaErrorCode.INVALID_CONFIG
+
+    def __init__(self, key: str, value: str, problem: str, remedy: str) -> None:
+        self.key = key
+        self.value = value
+        self.problem = problem
+        self.remedy = remedy
+        super().__init__(f"{key} = {value!r}: {problem}; {remedy}")

@@ -7,7 +7,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from streambus_broker.config.broker import BrokerConfig
-from streambus_broker.config.kafka_definitions import TOPIC_DEFINITIONS, ConfigType, Definition
 from streambus_broker.config.scoped import ALL_BROKERS, BROKER, DEFAULT_PREFIX, GROUP, TABLES
 from streambus_broker.config.table import (
     DAY_MS,
@@ -25,6 +24,7 @@ from streambus_broker.kafka.group import classic
 from streambus_broker.kafka.settings import CHANGEABLE, MIN_IN_SYNC, TOPIC, StoredSetting
 from streambus_protocol import COORDINATION_PARTITIONS, COORDINATION_TOPIC, NamedTuple
 from streambus_protocol.kafka.messages.describe_configs import DescribeConfigsSynonym as Synonym
+from streambus_protocol.kafka.settings import TOPIC_DEFINITIONS, ConfigType, Definition
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

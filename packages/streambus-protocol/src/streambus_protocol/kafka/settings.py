@@ -5,7 +5,7 @@ A setting is one of four kinds:
 - It has a native equivalent, and is stored as that.
 - It affects only Kafka's clients. It is stored as text, which the Kafka listener reads.
 - It tunes something that clients cannot observe, such as Kafka's segment files or thread pools. It
-  is validated and stored as text under `KAFKA_PREFIX`, and has no effect.
+  is validated and stored as text under `Definition.text_key`, and has no effect.
 - It enables a feature that StreamBus lacks. Only its default is accepted.
 
 Source: the settings that Apache Kafka 4.4 describes.
@@ -18,9 +18,11 @@ from dataclasses import dataclass, field
 from decimal import Decimal
 from enum import IntEnum
 
-from streambus_broker.config.table import INT32_MAX, INT64_MAX, KAFKA_PREFIX, MIB
-from streambus_broker.errors import SettingError
+from streambus_protocol.kafka.errors import KafkaSettingError
 
+__all__ = ["DEFINITIONS", "TOPIC_DEFINITIONS", "ConfigType", "Definition", "split_list"]
+
+INT32_MAX, INT64_MAX = 2**31 - 1, 2**63 - 1
 _INTEGER = re.compile(r"[+-]?[0-9]{1,30}")
 _DECIMAL = re.compile(r"[+-]?([0-9]{1,30}(\.[0-9]{0,30})?|\.[0-9]{1,30})([eE][+-]?[0-9]{1,3})?")
 _LONG_MAX = str(INT64_MAX)
@@ -74,13 +76,13 @@ class Definition:
     @property
     def text_key(self) -> str:
         """The key under which Kafka's text of a value is stored."""
-        return KAFKA_PREFIX + self.name
+        return f"kafka.{self.name}"
 
     def parse(self, text: str) -> str:
         """Validate a value, and return it as Kafka describes it.
 
         Raises:
-            SettingError: The value is invalid, or needs a missing feature.
+            KafkaSettingError: The value is invalid, or needs a missing feature.
         """
         items, choices = [text.strip()], self.choices
         if self.type is _LIST:
@@ -91,13 +93,15 @@ class Definition:
             items = [self._parse_number(items[0])]
         if choices and not set(items) <= set(choices):
             remedy = f"choose from {', '.join(choices)}"
-            raise SettingError(self.name, text[:100], "is not a known choice", remedy)
+            raise KafkaSettingError(self.name, text[:100], "is not a known choice", remedy)
         value = ",".join(items)
         if self.type is _STRING and self.native and self.default and not value:
-            raise SettingError(self.name, value, "is empty", "delete it to restore the default")
+            raise KafkaSettingError(
+                self.name, value, "is empty", "delete it to restore the default"
+            )
         if self.missing and value != self.default:
             problem = f"is not supported: StreamBus has no {self.missing}"
-            raise SettingError(self.name, value[:100], problem, f"use {self.default!r}")
+            raise KafkaSettingError(self.name, value[:100], problem, f"use {self.default!r}")
         return value
 
     def _parse_number(self, text: str) -> str:
@@ -110,7 +114,7 @@ class Definition:
             problem = "is out of range"
         else:
             return _java_double(float(text)) if self.type is _DOUBLE else str(int(text))
-        raise SettingError(self.name, text[:100], problem, f"use {low} to {high}")
+        raise KafkaSettingError(self.name, text[:100], problem, f"use {low} to {high}")
 
     def to_native(self, value: str) -> str:
         """Translate a parsed value into the text of the native setting."""
@@ -196,7 +200,7 @@ TOPIC_DEFINITIONS = _table(
     _D("remote.storage.enable", _BOOLEAN, "false", missing="tiered storage"),
     _D("retention.bytes", _LONG, "-1", native="retention_bytes", synonym="log.retention.bytes"),
     _D("retention.ms", _LONG, "604800000", -1, native="retention_ms", synonym="log.retention.ms"),
-    _D("segment.bytes", _INT, "1073741824", MIB, synonym="log.segment.bytes"),
+    _D("segment.bytes", _INT, "1073741824", 1024**2, synonym="log.segment.bytes"),
     _D("segment.index.bytes", _INT, "10485760", 4, synonym="log.index.size.max.bytes"),
     _D("segment.jitter.ms", _LONG, "0", 0, synonym="log.roll.jitter.ms"),
     _D("segment.ms", _LONG, "604800000", 1, native="segment_ms", values=_NO_LIMIT,
@@ -267,18 +271,3 @@ DEFINITIONS = {
     "group": GROUP_DEFINITIONS,
 }
 """The definitions for each kind of resource."""
-
-
-def parse_kafka_text(scope: str, key: str, value: object) -> str:
-    """Parse a value whose key begins with `KAFKA_PREFIX`.
-
-    Raises:
-        SettingError: Kafka has no such setting, or the value is invalid.
-    """
-    definition = DEFINITIONS[scope].get(key.removeprefix(KAFKA_PREFIX))
-    if definition is None:
-        raise SettingError(key[:100], None, f"is not a {scope} setting of Kafka", "check its name")
-    text = definition.parse(str(value))
-    if definition.native and definition.to_kafka(definition.to_native(text)) == text:
-        raise SettingError(key, None, "would have no effect", f"set {definition.native}")
-    return text
