@@ -17,7 +17,7 @@ from streambus_broker.log.delayed_fetch import DelayedFetch
 from streambus_broker.network.calls import TimeSlice
 from streambus_broker.queues.batches import BatchReader
 from streambus_broker.queues.dead_letters import DeadLetterWriter
-from streambus_broker.queues.pages import ACQUIRED, BLOCKED, DEAD, FAILED
+from streambus_broker.queues.pages import ACQUIRED, BLOCKED, DEAD, FAILED, SUSPECT
 from streambus_broker.queues.scanner import LogScanner
 from streambus_broker.queues.state import QueueState
 from streambus_broker.queues.state_store import SUCCESS
@@ -353,6 +353,11 @@ class SharePartition:
                 return RedrivenPartition(*result, count, unavailable)
             count += step
         return RedrivenPartition(0, None, dead if dry_run else count, unavailable)
+
+    @property
+    def has_suspects(self) -> bool:
+        """Whether a record is available that may have crashed its earlier members."""
+        return bool(self.state.table.counts[SUSPECT]) and not self.closed
 
     @property
     def limit(self) -> str:

@@ -27,13 +27,13 @@ class FetchBudget:
     Beyond ``records``, it may take ``extra_records`` more from the rest of its last batch.
     """
 
-    __slots__ = ("extra_records", "is_untouched", "records", "size_bytes")
+    __slots__ = ("extra_records", "is_untouched", "records", "size_bytes", "takes_suspect")
 
     def __init__(self, records: int, size_bytes: int, extra_records: int) -> None:
         self.extra_records = extra_records
         self.records = records
         self.size_bytes = max(size_bytes, 1)
-        self.is_untouched = True
+        self.is_untouched = self.takes_suspect = True
 
     @property
     def records_max(self) -> int:
@@ -141,7 +141,9 @@ class LogScanner:
         chosen: dict[int, tuple[Batch, list[Range]]] = {}
         current: Batch | None = None
         known, taken = range(0), 0  # offsets that the current batch has, and how many are acquired
-        while budget.records_max and (found := state.next_range(owner, budget.records_max)):
+        while budget.records_max and (
+            found := state.next_range(owner, budget.records_max, takes_suspect=budget.takes_suspect)
+        ):
             start, stop, attempt = found
             is_alone = attempt > ALONE_AFTER_FAILURES
             if is_alone and not budget.is_untouched:

@@ -129,7 +129,10 @@ class QueueService:
             pending.complete()
         settings = self._node.state.scoped_settings.of_group(request.group)
         results = () if session.is_closed else tuple(pending.results)
-        return QueueFetchResponse(0, settings.lock_duration_ms, settings.attempts_max, results)
+        has_suspects = session.holds_suspect or any(each.has_suspects for each in ready)
+        return QueueFetchResponse(
+            0, settings.lock_duration_ms, settings.attempts_max, results, has_suspects
+        )
 
     async def acknowledge(
         self, call: Call, request: QueueAcknowledgeRequest

@@ -40,15 +40,25 @@ class Session:
         fetch_count: Rotates the partition that is served first.
         extra_records: By how much a fetch may exceed its limit, within its last batch.
         is_closed: Whether it has ended.
+        suspect_in: The partition of the last suspect that it acquired.
     """
 
-    __slots__ = ("extra_records", "fetch", "fetch_count", "is_closed", "partitions")
+    __slots__ = ("extra_records", "fetch", "fetch_count", "is_closed", "partitions", "suspect_in")
 
     def __init__(self) -> None:
         self.partitions: dict[tuple[str, int], SharePartition] = {}
         self.fetch: PendingFetch | None = None
         self.fetch_count = self.extra_records = 0
         self.is_closed = False
+        self.suspect_in: SharePartition | None = None
+
+    @property
+    def holds_suspect(self) -> bool:
+        """Whether it has locked a record that may have crashed its earlier members."""
+        partition = self.suspect_in
+        return (
+            partition is not None and not partition.closed and partition.state.holds_suspect(self)
+        )
 
     def acknowledge(
         self, acks: Sequence[Acknowledgement], *, by_partition: bool = False
@@ -63,12 +73,18 @@ class Session:
         for ack in acks if by_partition else ():
             if error := _attempt(SharePartition.check_acknowledgement, ready, self, ack):
                 refused.setdefault(ack[:2], error)
-        return [
+        results = [
             refused.get(ack[:2])
             or _attempt(SharePartition.acknowledge, ready, self, ack)
             or ready[ack[:2]].confirm(ack)
             for ack in acks
         ]
+        if self.suspect_in is not None and not self.holds_suspect:
+            self.suspect_in = None
+            for partition in held.values():  # the waiting fetch may take the next suspect
+                if partition.has_suspects:
+                    partition.wake()
+        return results
 
     def close(self, *, is_clean: bool) -> None:
         """End the fetch and the locks. Unless the end is clean, their attempts have failed."""
@@ -113,6 +129,7 @@ class PendingFetch:
         self._call = call
         self._session = session
         self._grants = grants
+        self._takes_suspect = request.takes_suspect
         quota_bytes = _RESPONSE_BYTES_MAX if call.meter is None else call.meter.fetch_bytes_max
         limits = request.bytes_max, node.config.fetch_bytes_max, quota_bytes, _RESPONSE_BYTES_MAX
         self._budget = FetchBudget(request.records_max, int(min(limits)), session.extra_records)
@@ -172,8 +189,11 @@ class PendingFetch:
 
     def _acquire(self, partition: SharePartition) -> None:
         is_wanted = self._budget.has_room and partition.is_ready
+        self._budget.takes_suspect = self._takes_suspect and not self._session.holds_suspect
         if is_wanted and (acquired := partition.acquire(self._session, self._budget)):
             self.results.append(acquired)
+            if partition.state.holds_suspect(self._session):
+                self._session.suspect_in = partition
         elif partition.closed and not self.done.done():
             self._add_error(partition, *partition.closed)
 

@@ -11,6 +11,7 @@ Rules:
        becomes active when the end of its predecessor is stored, so failover cannot reverse them.
     6. After two failures a record is delivered alone. If it last lost its lock, a member also gets
        only one such record at a time: a record that crashes members takes no others with it.
+       Sessions extend this rule to all partitions, and native clients to all leaders.
 
 Source: KIP-932 (share groups), KIP-1222 (lock renewal).
 """
@@ -237,10 +238,12 @@ class QueueState:
         is_suspect = page.base + page.slots[index] in self._suspects
         self.table.set_state(page, index, SUSPECT if is_suspect else AVAILABLE)
 
-    def next_range(self, owner: object, count_max: int) -> AcquiredRange | None:
+    def next_range(
+        self, owner: object, count_max: int, *, takes_suspect: bool = True
+    ) -> AcquiredRange | None:
         """Choose consecutive records for `acquire`."""
         count_max = min(count_max, self.free_locks)
-        if not count_max or (found := self._next_record(owner)) is None:
+        if not count_max or (found := self._next_record(owner, takes_suspect)) is None:
             return None
         page, index = found
         start, failures = page.base + page.slots[index], page.failures[index]
@@ -248,13 +251,13 @@ class QueueState:
         count = 1 if is_single else page.run_length(index, count_max)
         return AcquiredRange(start, start + count, failures + 1)
 
-    def _next_record(self, owner: object) -> tuple[Page, int] | None:
+    def _next_record(self, owner: object, takes_suspect: bool) -> tuple[Page, int] | None:
         """Prefer retried and due records to new ones, or in an ordered queue the older of them.
 
         There, each accepted record unblocks a later one, so busy keys would starve the others.
         """
         table, counts = self.table, self.table.counts
-        if counts[SUSPECT] and not self._has_suspect(owner):
+        if counts[SUSPECT] and takes_suspect and not self.holds_suspect(owner):
             return table.first(SUSPECT)
         is_ordered = self.settings.order == "key"
         if is_ordered and counts[AVAILABLE] and counts[NEW]:
@@ -264,9 +267,10 @@ class QueueState:
             return table.first(AVAILABLE, continues=not is_ordered)
         return table.first(NEW) if counts[NEW] else None
 
-    def _has_suspect(self, owner: object) -> bool:
-        offset = self._held_suspects.get(owner, -1)
-        return self._locks.holds(owner, offset, offset + 1)
+    def holds_suspect(self, owner: object) -> bool:
+        """Whether an owner has locked a record that may have crashed its earlier members."""
+        offset = self._held_suspects.get(owner)
+        return offset is not None and self._locks.holds(owner, offset, offset + 1)
 
     def acquire(self, owner: object, chosen: AcquiredRange, now_s: float) -> None:
         """Lock the result of `next_range`, or its beginning."""

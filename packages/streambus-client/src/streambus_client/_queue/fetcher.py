@@ -5,6 +5,8 @@ Rules:
     2. Leaders with a backlog share the demand, and the one served least recently goes first. All
        other leaders get a long poll, so a new record arrives at once wherever it is written.
     3. A partition that has failed is left out for a backoff, so it cannot delay the others.
+    4. Only one leader may deliver suspects, which are records that may have crashed earlier
+       members, until it has none left. So a record that crashes this member fails no other suspect.
 """
 
 from __future__ import annotations
@@ -71,6 +73,7 @@ class QueueFetcher:
         self._retries: dict[Hashable, tuple[float, Backoff]] = {}  # with the time of the next one
         self._is_stale = True
         self._refreshed_at = -math.inf
+        self._suspects_from: Leader | None = None
 
     # --- Problems ---------------------------------------------------------------------------------
 
@@ -180,12 +183,20 @@ class QueueFetcher:
             partitions = [each for each in partitions if self._may_try(each, now)]
         if partitions:
             self._ledger.flush(now, is_forced=False)  # free the locks first
+            if len(self.routes) == 1:
+                self._allow_suspects(leader)
             request = QueueFetchRequest(
                 self._membership.group, leader.member_id, tuple(partitions), count,
-                _FETCH_BYTES_MAX, int(wait_s * 1000),
+                _FETCH_BYTES_MAX, int(wait_s * 1000), leader is self._suspects_from,
             )  # fmt: skip
             leader.fetch = leader.send(request, now)
         return bool(partitions)
+
+    def _allow_suspects(self, leader: Leader) -> None:
+        """Take suspects from a leader, unless another may still have locks for this member."""
+        current = self._suspects_from
+        if current is None or current.error is not None or current.address not in self.routes:
+            self._suspects_from = leader
 
     def on_response(
         self,
@@ -218,6 +229,10 @@ class QueueFetcher:
     def _on_fetched(self, fetch: Exchange, response: QueueFetchResponse, now: float) -> None:
         assert isinstance(fetch.request, QueueFetchRequest)
         self._ledger.lock_s, self.attempts_max = response.lock_ms / 1000, response.attempts_max
+        if response.has_suspects:
+            self._allow_suspects(fetch.leader)
+        elif fetch.leader is self._suspects_from:
+            self._suspects_from = None
         failed, moved = set(), set()
         for part in response.partitions:
             if not part.error:

@@ -6,9 +6,10 @@ on one connection. The locks end with that connection.
 """
 
 from enum import IntEnum
+from typing import Annotated
 
 from streambus_protocol._tuples import NamedTuple
-from streambus_protocol._wire.shape import Int8, Int32, Int64, UInt16, UInt32
+from streambus_protocol._wire.shape import Int8, Int32, Int64, Since, UInt16, UInt32
 
 SHARE_KIND = "share"
 """The kind of every queue. A request of this kind creates a group with Kafka's defaults."""
@@ -52,6 +53,9 @@ class QueueFetchRequest(NamedTuple):
 
     The last batch may exceed ``bytes_max``. A session has one waiting fetch: a new one completes
     the previous one. Other requests may be sent on the connection meanwhile.
+
+    A *suspect* is a record that may have crashed its earlier members. A session holds at most one,
+    and gets none without ``takes_suspect``. A member sets that for one leader at a time.
     """
 
     group: str
@@ -60,6 +64,7 @@ class QueueFetchRequest(NamedTuple):
     records_max: UInt32
     bytes_max: UInt32
     wait_max_ms: UInt32
+    takes_suspect: Annotated[bool, Since(1)] = True
 
 
 class AcquiredRange(NamedTuple):
@@ -89,12 +94,14 @@ class QueueFetchResponse(NamedTuple):
 
     The locks expire after ``lock_ms``. A record that fails in attempt ``attempts_max`` is not
     retried. QUEUE_LIMIT_REACHED is reported only when the wait ends without records.
+    ``has_suspects``: the session holds a suspect, or one is available.
     """
 
     throttle_ms: UInt32
     lock_ms: UInt32
     attempts_max: UInt16
     partitions: tuple[AcquiredPartition, ...]
+    has_suspects: Annotated[bool, Since(1)] = False
 
 
 class Acknowledgement(NamedTuple):
