@@ -24,7 +24,7 @@ LETTERS = "dead"
 PROGRESS_S = 10.0
 _FAILED_MAX = 5
 _SMALL_LIMITS = {
-    "pages._SLOT_BITS": 4,
+    "pages.SLOT_BITS": 4,
     "pages.PAGE_OFFSETS": 16,
     "state.PAGE_OFFSETS": 16,
     "scanner.PAGE_OFFSETS": 16,

@@ -15,6 +15,7 @@ from bisect import bisect_left, bisect_right, insort
 from itertools import compress
 from typing import TYPE_CHECKING
 
+from streambus_broker.coordinators.page_format import BITMAP_BYTES, DEAD_STATE, DEFLATE, SLOT_BITS
 from streambus_protocol import QueuePage
 
 if TYPE_CHECKING:
@@ -28,7 +29,7 @@ BACKOFF = 2
 """Waits for its retry, and blocks later records of its key."""
 FAILED = 3
 """Has no attempts left, and its dead letter is not written yet."""
-DEAD = 4
+DEAD = DEAD_STATE
 """Finished without success; tracked only for a redrive."""
 NEW = 5
 """Available since it was read from the log. This and the later states are stored as AVAILABLE."""
@@ -39,11 +40,8 @@ ACQUIRED = 8
 _STATES = range(ACQUIRED + 1)
 _STORED_STATES = bytes(range(NEW)).ljust(256, b"\0")
 
-_SLOT_BITS = 10
-PAGE_OFFSETS = 1 << _SLOT_BITS
+PAGE_OFFSETS = 1 << SLOT_BITS
 _SLOTS = array("H", range(PAGE_OFFSETS))
-_BITMAP_BYTES = PAGE_OFFSETS // 8
-_DEFLATE = -_SLOT_BITS  # raw deflate with a window of 1 KiB
 
 
 class Page:
@@ -87,38 +85,25 @@ class Page:
 
     def encode(self, *, with_timers: bool) -> QueuePage:
         """Build the stored form. Timers are large, so they are rewritten only if one was added."""
-        bitmap = self.bitmap.to_bytes(_BITMAP_BYTES, "little")
+        bitmap = self.bitmap.to_bytes(BITMAP_BYTES, "little")
         records = bitmap + self.states.translate(_STORED_STATES) + self.failures
         timers = None
         if with_timers or not self.timers:
             timers = struct.pack(f"<{len(self.timers)}q", *self.timers)
-        return QueuePage(self.base >> _SLOT_BITS, zlib.compress(records, 1, _DEFLATE), timers)
+        return QueuePage(self.base >> SLOT_BITS, zlib.compress(records, 1, DEFLATE), timers)
 
     @classmethod
     def decode(cls, stored: QueuePage) -> Page:
         """Read the stored form."""
-        page, records = cls(stored.number << _SLOT_BITS), zlib.decompress(stored.records, _DEFLATE)
-        page.bitmap = int.from_bytes(records[:_BITMAP_BYTES], "little")
+        page, records = cls(stored.number << SLOT_BITS), zlib.decompress(stored.records, DEFLATE)
+        page.bitmap = int.from_bytes(records[:BITMAP_BYTES], "little")
         page.slots.extend(compress(_SLOTS, map("1".__eq__, f"{page.bitmap:b}"[::-1])))
-        page.states += records[_BITMAP_BYTES : -len(page.slots)]
+        page.states += records[BITMAP_BYTES : -len(page.slots)]
         page.failures += records[-len(page.slots) :]
         if stored.timers:
             page.timers.extend(struct.unpack(f"<{len(stored.timers) // 8}q", stored.timers))
             page.drop_stale_timers()
         return page
-
-
-def count_stored(number: int, records: bytes, stop: int) -> int:
-    """Count a stored page's unfinished records below an offset. A damaged page has none."""
-    slots = min(stop - (number << _SLOT_BITS), PAGE_OFFSETS)
-    if slots <= 0:
-        return 0
-    try:
-        data = zlib.decompress(records, _DEFLATE)
-    except zlib.error:  # a reset is the remedy for such a page, and must succeed
-        return 0
-    count = (int.from_bytes(data[:_BITMAP_BYTES], "little") & (1 << slots) - 1).bit_count()
-    return count - data.count(DEAD, _BITMAP_BYTES, _BITMAP_BYTES + count)
 
 
 class PageTable:
@@ -261,7 +246,7 @@ class PageTable:
         return tuple(
             self.pages[base].encode(with_timers=has_new_timer)
             if base in self.pages
-            else QueuePage(base >> _SLOT_BITS, b"", b"")
+            else QueuePage(base >> SLOT_BITS, b"", b"")
             for base, has_new_timer in dirty.items()
         )
 
@@ -269,7 +254,7 @@ class PageTable:
 
     def add_timer(self, page: Page, index: int, due_ms: int) -> None:
         """Set the due time of a record that has none."""
-        timer = due_ms << _SLOT_BITS | page.slots[index]
+        timer = due_ms << SLOT_BITS | page.slots[index]
         insort(page.timers, timer)
         self.dirty[page.base] = True
         if page.timers[0] == timer:
@@ -280,7 +265,7 @@ class PageTable:
         while self._due:
             due_ms, base = self._due[0]
             page = self.pages.get(base)
-            if page is not None and page.timers and page.timers[0] >> _SLOT_BITS == due_ms:
+            if page is not None and page.timers and page.timers[0] >> SLOT_BITS == due_ms:
                 return due_ms
             heapq.heappop(self._due)
         return math.inf
@@ -290,7 +275,7 @@ class PageTable:
         page = self.pages[self._due[0][1]]
         slot = page.timers.pop(0) % PAGE_OFFSETS
         if page.timers:
-            heapq.heapreplace(self._due, (page.timers[0] >> _SLOT_BITS, page.base))
+            heapq.heapreplace(self._due, (page.timers[0] >> SLOT_BITS, page.base))
         else:
             heapq.heappop(self._due)
         return page, bisect_left(page.slots, slot)
@@ -298,6 +283,6 @@ class PageTable:
     def _index_timers(self, page: Page) -> None:
         if len(self._due) > 2 * len(self.pages) + 100:  # most entries are stale
             timed = (each for each in self.pages.values() if each.timers)
-            self._due = sorted((each.timers[0] >> _SLOT_BITS, each.base) for each in timed)
+            self._due = sorted((each.timers[0] >> SLOT_BITS, each.base) for each in timed)
         elif page.timers:
-            heapq.heappush(self._due, (page.timers[0] >> _SLOT_BITS, page.base))
+            heapq.heappush(self._due, (page.timers[0] >> SLOT_BITS, page.base))

@@ -26,6 +26,7 @@ from streambus_broker.coordinators.entries import (
     page_key,
     queue_key,
 )
+from streambus_broker.coordinators.page_format import count_stored
 from streambus_broker.errors import RefusedError
 from streambus_protocol import SHARE_KIND, ErrorCode, QueuePage, QueueTotals, ReadQueueStateResponse
 
@@ -118,8 +119,6 @@ def reset(
 
 def count_unfinished(group: Group, partition_id: int, stop: int) -> int:
     """Count a partition's unfinished and unread offsets below ``stop``."""
-    from streambus_broker.queues.pages import count_stored  # only brokers with queues need it
-
     value = group.queues.get(partition_id)
     if value is None or value.cursor < 0:
         return 0
