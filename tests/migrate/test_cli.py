@@ -27,7 +27,7 @@ def run(*arguments: str) -> Result:
         ("topic.properties", 0),
         ("producer.properties", 7),
         ("consumer.properties", 7),
-        ("zookeeper-broker.properties", 0),
+        ("zookeeper-broker.properties", 7),  # it advertises an address, and has no listener
         ("kraft-server.properties", 7),
     ],
 )

@@ -9,7 +9,7 @@ import pytest
 from streambus_migrate.config.conversion import convert
 from streambus_migrate.config.kinds import detect_table
 from streambus_migrate.config.report import as_json
-from streambus_migrate.config.variables import parse_variables
+from streambus_migrate.config.sources import read_sections
 from streambus_migrate.errors import NotPropertiesError
 
 EXPECTED = {"node_id": 2, "default_partitions": 3, "auto_create_topics": True}
@@ -35,7 +35,9 @@ services:
 
 
 def converted(text):
-    return [convert(each, detect_table("f", each)) for each in parse_variables("f", text.encode())]
+    return [
+        convert(each, detect_table("f", each)) for each in read_sections("f", text.encode(), print)
+    ]
 
 
 @pytest.mark.parametrize(
@@ -91,13 +93,15 @@ def test_unusable_compose_files_are_refused(text, problem):
 
 
 def test_properties_are_not_mistaken_for_variables():
-    assert parse_variables("f", b"broker.id=1\nKAFKA_OPTS=x\n") is None
+    (section,) = read_sections("f", b"broker.id=1\nKAFKA_OPTS=x\n", print)
+    assert [entry.key for entry in section.entries] == ["broker.id", "KAFKA_OPTS"]
 
 
 def test_one_service_is_written(tmp_path):
     (tmp_path / "compose.yaml").write_text(COMPOSE, encoding="utf-16")
     command = [sys.executable, "-m", "streambus_client", "migrate", "config", "compose.yaml"]
-    subprocess.run([*command, "--service=two", "--output=b.toml"], cwd=tmp_path, check=True)
+    done = subprocess.run([*command, "--service=two", "--output=b.toml"], cwd=tmp_path, check=False)
+    assert done.returncode == 7, "two brokers need voters"
     assert tomllib.loads((tmp_path / "b.toml").read_text()) == EXPECTED
 
 

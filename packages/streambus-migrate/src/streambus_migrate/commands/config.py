@@ -2,8 +2,8 @@
 
 Exit codes:
 
-- 0: success. 7: at least one Kafka setting has no StreamBus equivalent.
-- 1: the file is malformed. 2: wrong usage.
+- 0: success. 7: at least one Kafka setting has no StreamBus equivalent, or one is missing.
+- 1: the file is malformed, or has an unsupported format. 2: wrong usage.
 - 4: permission denied. 5: a file does not exist. 6: the output exists.
 """
 
@@ -71,17 +71,26 @@ def config(
         str | None,
         typer.Option(metavar="NAME", help="Convert only this service of a Compose file."),
     ] = None,
+    resource: Annotated[
+        str | None,
+        typer.Option(
+            metavar="NAME", help="Convert only this Kubernetes resource, or ConfigMap key."
+        ),
+    ] = None,
 ) -> None:
     """Convert Kafka settings, and report the outcome for each key.
 
     Reads server.properties, topic, producer and consumer properties, what
-    kafka-configs --describe prints, and KAFKA_* variables in env files and Compose files.
-    Exits with 7 if something has no counterpart.
+    kafka-configs --describe prints, KAFKA_* variables in env files, Compose files and pods,
+    Strimzi resources and ConfigMaps.
+    Exits with 7 if something has no counterpart, or if the broker needs further settings.
     """
     try:
-        complete = _run(files, kind, output_format, output, overwrite=yes, service=service)
+        complete = _run(
+            files, kind, output_format, output, overwrite=yes, service=service, resource=resource
+        )
     except MigrateError as error:
-        print_message(f"streambus-migrate: {error}")
+        _warn(f"streambus-migrate: {error}")
         raise typer.Exit(error.exit_code) from error
     raise typer.Exit(EXIT_OK if complete else EXIT_PARTIAL)
 
@@ -94,42 +103,60 @@ def _run(
     *,
     overwrite: bool,
     service: str | None,
+    resource: str | None,
 ) -> bool:
     """Convert the files, write the output and print the report; return whether all converted."""
     from streambus_migrate.config.conversion import convert
     from streambus_migrate.config.kinds import TABLES, detect_table
-    from streambus_migrate.config.properties import parse, read_bytes
+    from streambus_migrate.config.properties import read_bytes
     from streambus_migrate.config.report import as_toml, summary
-    from streambus_migrate.config.variables import parse_variables
+    from streambus_migrate.config.requirements import check_requirements
+    from streambus_migrate.config.sources import YAML_BYTES_MAX, read_sections
 
-    contents = [(path, read_bytes(path)) for path in files]
+    contents = [(path, read_bytes(path, YAML_BYTES_MAX)) for path in files]
     sections = [
-        (path, part)
-        for path, content in contents
-        for part in parse_variables(path, content) or parse(path, content)
+        (path, part) for path, content in contents for part in read_sections(path, content, _warn)
     ]
     if service is not None:
         sections = [(path, part) for path, part in sections if part.name == f"service {service}"]
         if not sections:
             raise NotPropertiesError(files[0], f"has no broker service named {service!r}")
+    if resource is not None:
+        sections = [(path, part) for path, part in sections if _is_named(part.name, resource)]
+        if not sections:
+            raise NotPropertiesError(files[0], f"has no Kafka settings named {resource!r}")
     results = []
     for path, section in sections:
-        table = TABLES[kind] if kind is not None else detect_table(path, section)
-        results.append((path, convert(section, table)))
+        is_strimzi = section.notes or section.creation  # its kind is never ambiguous
+        where = f"{path} {section.name}".strip()
+        table = TABLES[kind] if kind and not is_strimzi else detect_table(where, section)
+        results.append((path, check_requirements(section, convert(section, table))))
     if output is not None:
         if output in set(OutputFormat):
             problem = f"--output names a file; to show the report as {output}: -o {output}"
             raise OutputError(output, problem, EXIT_USAGE)
         if len(results) != 1:
             problem = f"can hold one configuration, but there are {len(results)}; split them"
-            if results and results[0][1].name.startswith("service "):
-                problem += ", or choose one with --service"
+            if results and (name := results[0][1].name):
+                flag = "--service" if name.startswith("service ") else "--resource"
+                problem += f", or choose one with {flag}"
             raise OutputError(output, problem, EXIT_USAGE)
         write_atomically(output, as_toml(*results[0]), overwrite=overwrite)
     _show(results, output_format)
     for path, conversion in results:
-        print_message(f"{path}: {summary(conversion)}")
+        _warn(f"{path} {conversion.name}".strip() + f": {summary(conversion)}")
     return all(conversion.complete for _, conversion in results)
+
+
+def _is_named(title: str, wanted: str) -> bool:
+    """Whether ``wanted`` is one or more consecutive parts of ``Kind namespace/name/key``."""
+    return f"/{wanted}/".replace(" ", "/") in f"/{title}/".replace(" ", "/")
+
+
+def _warn(message: str) -> None:
+    from streambus_migrate.config.conversion import printable
+
+    print_message(printable(message))
 
 
 def _show(results: Sequence[tuple[str, Conversion]], output_format: OutputFormat) -> None:

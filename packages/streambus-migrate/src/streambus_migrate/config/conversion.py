@@ -23,6 +23,7 @@ from streambus_migrate.config.values import InvalidValueError, NoCounterpartErro
 
 DEFAULT_LINE = 0
 VALUE_CHARACTERS_MAX = 200
+_REFERENCE = re.compile(r"\$[{(]|\{\{|<%|^\$\w")  # to a variable, or of a template
 _KEY_SHAPE = re.compile(
     r"[a-z_-]{1,24}|[a-z0-9_-]{1,40}(?:\.[a-zA-Z0-9_-]{1,40}){1,12}", re.ASCII
 )  # strict, because a line of a pasted private key or token also parses as a configuration key
@@ -60,16 +61,18 @@ class Conversion:
         name: The entity's name, as in ``kafka-configs --describe``; empty for a properties file.
         findings: The outcome for each line, in file order, and then for Kafka's defaults.
         settings: The resulting StreamBus settings, in order of lines.
+        creation: A topic's ``name``, ``partitions`` and ``replication_factor``, where stated.
     """
 
     kind: str
     name: str
     findings: list[Finding]
     settings: dict[str, Value] = field(default_factory=dict)
+    creation: dict[str, Value] = field(default_factory=dict)
 
     @property
     def complete(self) -> bool:
-        """Whether every requested setting has a counterpart."""
+        """Whether every requested setting has a counterpart, and no setting is missing."""
         return not any(finding.fate.lost for finding in self.findings)
 
 
@@ -110,6 +113,16 @@ def convert(section: Section, table: Table) -> Conversion:
         )
         for line, name in section.unneeded
     )
+    findings.extend(
+        Finding(
+            note.line,
+            _shown_key(note.key),
+            note.fate,
+            note.reason,
+            note.given and _truncate(note.given),
+        )
+        for note in section.notes
+    )
     findings = _resolve_ranks(findings, ranks)
     findings.sort(key=lambda finding: finding.line)
     findings.extend(_defaults(findings, last, table))
@@ -119,16 +132,16 @@ def convert(section: Section, table: Table) -> Conversion:
         if finding.value is not None and finding.fate in {Disposition.SAME, Disposition.CONVERTED}
     }
     findings.extend(_clamp_pairs(settings, table))
-    return Conversion(table.kind, section.name, findings, settings)
+    return Conversion(table.kind, section.name, findings, settings, section.creation)
 
 
 def _finding(entry: Entry, rule: Rule, table: Table) -> Finding:
     value = entry.value.strip()
     shown = None if entry.hidden or is_secret(entry.key, value) else _truncate(value)
     base = Finding(entry.line, entry.key, rule.fate, rule.reason, shown)
-    if "${" in value and not rule.target:
+    if _REFERENCE.search(value) and not rule.target:
         return base
-    if "${" in value:
+    if _REFERENCE.search(value):
         reason = "its value is an external reference; write the actual value into the file"
         return replace(base, fate=Disposition.NOT_SUPPORTED, reason=reason)
     if shown is None and rule.target:

@@ -16,7 +16,8 @@ from __future__ import annotations
 
 import re
 from codecs import BOM_UTF8
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
 
 import javaproperties
 
@@ -24,6 +25,10 @@ from streambus_client.errors import InputError
 from streambus_client.inputs import paths
 from streambus_client.inputs.text import to_utf8
 from streambus_migrate.errors import NotPropertiesError, UnreadableFileError
+
+if TYPE_CHECKING:
+    from streambus_migrate.config.rules import Disposition
+    from streambus_migrate.config.values import Value
 
 BYTE_ORDER_MARK = BOM_UTF8.decode("latin-1")
 FILE_BYTES_MAX = 256 * 1024  # Kafka's own longest sample has 8 KiB
@@ -63,6 +68,17 @@ class Entry:
 
 
 @dataclass(frozen=True, slots=True)
+class Note:
+    """The outcome for a resource's field that is not a Kafka setting; see `conversion.Finding`."""
+
+    line: int
+    key: str
+    fate: Disposition
+    reason: str
+    given: str | None = None
+
+
+@dataclass(frozen=True, slots=True)
 class Section:
     """The configuration entries of one broker, topic or client.
 
@@ -72,6 +88,9 @@ class Section:
         entries: The entries in file order, duplicates included.
         ignored: Lines that are neither entries nor comments: ``(line, why)``.
         unneeded: Variables that configure a container image, not Kafka: ``(line, name)``.
+        notes: The other fields of a Kubernetes resource.
+        brokers: The number of brokers, if the input describes a whole cluster; 0 if it omits them.
+        creation: A topic's ``name``, ``partitions`` and ``replication_factor``, where stated.
     """
 
     name: str
@@ -79,9 +98,12 @@ class Section:
     entries: tuple[Entry, ...]
     ignored: tuple[tuple[int, str], ...] = ()
     unneeded: tuple[tuple[int, str], ...] = ()
+    notes: tuple[Note, ...] = ()
+    brokers: int | None = None
+    creation: dict[str, Value] = field(default_factory=dict)
 
 
-def read_bytes(path: str) -> bytes:
+def read_bytes(path: str, bytes_max: int = FILE_BYTES_MAX) -> bytes:
     """Read a whole file; UTF-16 is converted to UTF-8.
 
     A UTF-8 byte order mark is kept: Kafka reads it as part of the first key, and the converter
@@ -89,10 +111,10 @@ def read_bytes(path: str) -> bytes:
 
     Raises:
         UnreadableFileError: The file does not exist, is a directory, or may not be read.
-        NotPropertiesError: The file is larger than `FILE_BYTES_MAX`.
+        NotPropertiesError: The file is larger than ``bytes_max``.
     """
     try:
-        content = paths.read_bytes(path, FILE_BYTES_MAX)
+        content = paths.read_bytes(path, bytes_max)
         return content if content.startswith(BOM_UTF8) else b"".join(to_utf8((content,), path))
     except IsADirectoryError as exc:
         raise UnreadableFileError(path, "is a directory; name the files", EXIT_USAGE) from exc

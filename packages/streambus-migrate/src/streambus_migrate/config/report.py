@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shlex
 from collections import Counter
 from typing import TYPE_CHECKING, Any
 
@@ -28,6 +29,7 @@ _STYLES = {
     Disposition.NOT_SUPPORTED: "yellow",
     Disposition.UNKNOWN: "red",
     Disposition.INVALID: "red",
+    Disposition.MISSING: "red",
 }
 _USAGE = {
     "server": "streambus serve --config FILE",
@@ -46,6 +48,7 @@ def as_object(path: str, conversion: Conversion) -> dict[str, Any]:
         "complete": conversion.complete,
         "counts": dict(Counter(str(finding.fate) for finding in conversion.findings)),
         "settings": conversion.settings,
+        "topic": conversion.creation or None,
         "findings": [finding_object(finding) for finding in conversion.findings],
     }
 
@@ -93,7 +96,10 @@ def print_table(console: Console, path: str, conversion: Conversion) -> None:
         setting = f"{finding.setting} = {_toml(finding.value)}" if finding.setting else ""
         table.add_row(
             Text(line),
-            Text(f"{finding.key} = {given}", overflow="fold"),
+            Text(
+                f"{finding.key} = {given}" if finding.line or given else finding.key,
+                overflow="fold",
+            ),
             Text(str(finding.fate), style=_STYLES[finding.fate]),
             Text(setting),
             Text(finding.reason),
@@ -107,7 +113,8 @@ def summary(conversion: Conversion) -> str:
     parts = [
         f"{counts[disposition]} {disposition}" for disposition in Disposition if counts[disposition]
     ]
-    return ", ".join(parts) or "nothing to convert"
+    missing = ", ".join(it.key for it in conversion.findings if it.fate is Disposition.MISSING)
+    return (", ".join(parts) or "nothing to convert") + (f" ({missing})" if missing else "")
 
 
 def as_toml(path: str, conversion: Conversion) -> str:
@@ -115,7 +122,7 @@ def as_toml(path: str, conversion: Conversion) -> str:
     source = printable(f"{path} {conversion.name}".strip())
     lines = [
         f"# StreamBus {conversion.kind} settings, converted from Kafka: {source}",
-        f"# For: {_USAGE[conversion.kind]}",
+        f"# For: {_usage(conversion)}",
         "",
     ]
     converted = {finding.setting: finding for finding in conversion.findings if finding.setting}
@@ -124,7 +131,11 @@ def as_toml(path: str, conversion: Conversion) -> str:
         origin = f"line {finding.line}" if finding.line else "not in the file"
         lines.append(f"# {printable(finding.key)} ({origin})" + _reason_suffix(finding.reason))
         lines.append(f"{name} = {_toml(value)}")
-    lost = [finding for finding in conversion.findings if finding.fate.lost]
+    missing = [it for it in conversion.findings if it.fate is Disposition.MISSING]
+    if missing:
+        lines += ["", "# Missing; set these before you start the broker:"]
+        lines += [f"# {item.key}" + _reason_suffix(item.reason) for item in missing]
+    lost = [it for it in conversion.findings if it.fate.lost and it not in missing]
     if lost:
         lines += ["", "# Without a counterpart:"]
         lines += [
@@ -132,6 +143,17 @@ def as_toml(path: str, conversion: Conversion) -> str:
             for item in lost
         ]
     return "\n".join(lines) + "\n"
+
+
+def _usage(conversion: Conversion) -> str:
+    if not conversion.creation:
+        return _USAGE[conversion.kind]
+    words = ["streambus", "topic", "create"]
+    for key, value in conversion.creation.items():
+        words += [str(value)] if key == "name" else [f"--{key.replace('_', '-')}", str(value)]
+    for key, value in conversion.settings.items():
+        words += ["--config", f"{key}={str(value).lower()}"]
+    return printable(shlex.join(words))
 
 
 def _reason_suffix(reason: str) -> str:

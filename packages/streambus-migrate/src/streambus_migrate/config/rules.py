@@ -25,11 +25,17 @@ class Disposition(enum.StrEnum):
     NOT_SUPPORTED = "not supported"
     UNKNOWN = "unknown"
     INVALID = "invalid"
+    MISSING = "missing"
 
     @property
     def lost(self) -> bool:
-        """Whether this outcome means that the Kafka setting could not be carried over."""
-        return self in {Disposition.NOT_SUPPORTED, Disposition.UNKNOWN, Disposition.INVALID}
+        """Whether this outcome means that the result is incomplete."""
+        return self in {
+            Disposition.NOT_SUPPORTED,
+            Disposition.UNKNOWN,
+            Disposition.INVALID,
+            Disposition.MISSING,
+        }
 
 
 @dataclass(frozen=True, slots=True)

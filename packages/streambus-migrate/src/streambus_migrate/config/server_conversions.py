@@ -31,6 +31,8 @@ def data_dir(value: str) -> str:
         )
     if "\0" in directories[0]:
         raise InvalidValueError("holds a NUL character")
+    if directories[0].startswith("~"):  # Kafka does not expand it, and StreamBus would
+        directories[0] = "./" + directories[0]
     return directories[0].rstrip("/") + "-streambus"
 
 

@@ -75,8 +75,7 @@ UNSUPPORTED_PREFIXES = {
 def _network() -> Rows:
     listener_note = (
         "the listener for StreamBus's clients; for Kafka's clients set kafka_listen, on another "
-        "port; no controller listener is needed; a non-loopback address needs `streambus security"
-        " init`, or insecure = true; set advertise if the host is 0.0.0.0"
+        "port; no controller listener is needed"
     )
     yield from maps_to("listeners", "listen", listen, listener_note)
     yield from maps_to(

@@ -10,6 +10,7 @@ Source: KafkaConfig.effectiveListenerSecurityProtocolMap of Kafka 3.9.
 
 from __future__ import annotations
 
+import ipaddress
 from typing import TYPE_CHECKING
 
 from streambus_migrate.config.values import (
@@ -52,9 +53,34 @@ def listen(value: str) -> str:
 
 def advertise(value: str) -> str:
     """Convert ``advertised.listeners`` to the advertised address of the client listener."""
-    return _client_address(
+    address = _client_address(
         value, "a broker has one address for each protocol: set advertise and kafka_advertise"
     )
+    if is_wildcard(address):
+        raise NoCounterpartError(
+            "it names no host, and StreamBus does not look up the machine's name as Kafka does:"
+            " set advertise to the HOST:PORT at which clients reach this broker"
+        )
+    return address
+
+
+def is_wildcard(address: str) -> bool:
+    """Whether ``HOST:PORT`` stands for all of a machine's addresses."""
+    host = _ip_address(address)
+    return host is not None and host.is_unspecified
+
+
+def is_loopback(address: str) -> bool:
+    """Whether only the same machine can reach ``HOST:PORT``."""
+    host = _ip_address(address)
+    return address.startswith("localhost:") if host is None else host.is_loopback
+
+
+def _ip_address(address: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
+    try:
+        return ipaddress.ip_address(address.rpartition(":")[0].strip("[]"))
+    except ValueError:
+        return None
 
 
 def is_plaintext_map(value: str) -> bool:

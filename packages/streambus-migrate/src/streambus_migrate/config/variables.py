@@ -1,4 +1,4 @@
-"""Read Kafka settings from ``KAFKA_*`` variables, in an env file or a Compose file.
+"""Read Kafka settings from ``KAFKA_*`` variables, in an env file, a Compose file or a pod.
 
 The Apache and Confluent images spell ``num.partitions`` as ``KAFKA_NUM_PARTITIONS``, with ``__``
 for ``_`` and ``___`` for ``-``. Bitnami's images use the prefix ``KAFKA_CFG_``. Other variables are
@@ -8,18 +8,20 @@ skipped. References such as ``$HOST`` are not expanded: they are reported as unr
 from __future__ import annotations
 
 import re
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
-import yaml
-
-from streambus_client.errors import InputError
-from streambus_client.inputs.text import decode_text, with_lf
 from streambus_migrate.config.properties import Entry, Section
 from streambus_migrate.config.server_keys import SERVER
+from streambus_migrate.config.yaml_file import is_null, line_of, text_of
 from streambus_migrate.errors import NotPropertiesError
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
+
+    import yaml
+
+    from streambus_migrate.config.yaml_file import YamlFile
 
 _PREFIX, _BITNAMI_PREFIX = "KAFKA_", "KAFKA_CFG_"
 _SEPARATORS = {"_": ".", "__": "_", "___": "-"}
@@ -32,9 +34,6 @@ _BROKER_KEYS = frozenset(
 )
 """Keys that distinguish a broker from consoles and proxies that also use ``KAFKA_*`` variables."""
 
-_COMPOSE_FILE = re.compile(rb"^[ \t]+(?:environment|env_file)[ \t]*:|^services:\s*$", re.MULTILINE)
-_ENV_FILE = re.compile(rb"^(?:\xef\xbb\xbf)?[ \t]*(?:export[ \t]+)?KAFKA_\w+[ \t]*=", re.MULTILINE)
-_PROPERTY = re.compile(rb"^[a-z]+(?:\.[a-z]+)+[ \t]*=", re.MULTILINE)
 _ENV_LINE = re.compile(
     r"""[ \t]*(?:export[ \t]+)?(?P<name>\w+)[ \t]*
         (?:=[ \t]*(?:"(?P<double>(?:[^"\\]|\\[\s\S])*)"[ \t]*(?:\#.*)?
@@ -43,32 +42,10 @@ _ENV_LINE = re.compile(
         |(?P<other>.*)\n""",
     re.VERBOSE,
 )
-_MERGE_TAG, _NULL_TAG = "tag:yaml.org,2002:merge", "tag:yaml.org,2002:null"
-_NODES_MAX = 200_000
-"""A limit on the YAML nodes that are visited: aliases let a small file stand for a huge one."""
 
 
-def parse_variables(path: str, content: bytes) -> list[Section] | None:
-    """Parse an env file into one section, or a Compose file into one for each broker service.
-
-    Returns:
-        None if the content is neither an env file nor a Compose file.
-
-    Raises:
-        NotPropertiesError: The content is not valid text or YAML, or no service has Kafka settings.
-    """
-    content = b"".join(with_lf((content,)))
-    is_compose = _COMPOSE_FILE.search(content)
-    if not is_compose and (not _ENV_FILE.search(content) or _PROPERTY.search(content)):
-        return None
-    try:
-        text = decode_text(content, path)
-    except InputError as exc:
-        raise NotPropertiesError(path, exc.problem) from exc
-    return _ComposeFile(path).parse(text) if is_compose else [_parse_env_file(text)]
-
-
-def _parse_env_file(text: str) -> Section:
+def read_env_file(text: str) -> Section:
+    """Read lines of ``NAME=VALUE``."""
     variables, ignored, line = [], [], 1
     for match in _ENV_LINE.finditer(text + "\n"):
         if match["name"]:
@@ -84,7 +61,7 @@ def _parse_env_file(text: str) -> Section:
         elif match["other"].strip()[:1] not in ("", "#"):
             ignored.append((line, "is not NAME=VALUE, or has an unmatched quote"))
         line += match[0].count("\n")
-    return _section("", variables, ignored)
+    return section_of("", variables, ignored)
 
 
 def _normalize_references(name: str, value: str | None) -> str:
@@ -99,7 +76,10 @@ def _key(variable: str) -> str:
     return re.sub("_{1,3}", lambda match: _SEPARATORS[match[0]], name)
 
 
-def _section(name: str, variables: Iterable[Entry], ignored: Iterable[tuple[int, str]]) -> Section:
+def section_of(
+    name: str, variables: Iterable[Entry], ignored: Iterable[tuple[int, str]] = ()
+) -> Section:
+    """Translate variables into the properties that they stand for."""
     entries, unneeded = [], []
     # The last entry for a key wins, so sort KAFKA_CFG_* last: it overrides KAFKA_*.
     for each in sorted(variables, key=lambda each: each.key.startswith(_BITNAMI_PREFIX)):
@@ -111,77 +91,65 @@ def _section(name: str, variables: Iterable[Entry], ignored: Iterable[tuple[int,
     return Section(name, kind, tuple(entries), tuple(ignored), tuple(unneeded))
 
 
-class _ComposeFile:
-    """Reads YAML nodes instead of objects: nodes have line numbers, and keep values as text."""
+def read_compose_file(file: YamlFile, root: yaml.Node) -> list[Section]:
+    """Return a section for each service that is a Kafka broker; none if there is no service.
 
-    def __init__(self, path: str) -> None:
-        self._path = path
-        self._nodes_left = _NODES_MAX
-
-    def parse(self, text: str) -> list[Section]:
-        """Return a section for each service that is a Kafka broker."""
-        try:
-            root = self._mapping(yaml.compose(text, yaml.SafeLoader))
-            services = self._mapping(root["services"]) if "services" in root else root
-            sections = [self._service(name, node) for name, node in services.items()]
-        except yaml.YAMLError as exc:  # its message quotes the file, which may hold secrets
-            mark = getattr(exc, "problem_mark", None)
-            line = mark.line + 1 if mark else 1
-            raise NotPropertiesError(self._path, "is not valid YAML", line) from None
-        except RecursionError:
-            raise NotPropertiesError(self._path, "is nested too deeply") from None
-        brokers = [each for each in sections if each.kind] or [
-            Section(each.name, "server", each.entries, each.ignored, each.unneeded)
-            for each in sections
-            if any(entry.key in SERVER.rules for entry in each.entries)
-        ]
-        if not brokers:
-            problem = "no service has broker settings in its environment; pass its env_file instead"
-            raise NotPropertiesError(self._path, problem)
-        return brokers
-
-    def _service(self, name: str, node: yaml.Node) -> Section:
-        service = self._mapping(node)
+    Raises:
+        NotPropertiesError: No service has Kafka settings.
+    """
+    sections = []
+    for name, node in (file.mapping(root, "services") or file.mapping(root)).items():
+        service = file.mapping(node)
         ignored = [
-            (_line(service[key]), f"{key} is not followed; convert `docker compose config` instead")
+            (
+                line_of(service[key]),
+                f"{key} is not followed; convert `docker compose config` instead",
+            )
             for key in ("env_file", "extends")
             if key in service
         ]
-        return _section(f"service {name}", self._variables(service.get("environment")), ignored)
-
-    def _variables(self, node: yaml.Node | None) -> Iterator[Entry]:
-        for name, value in self._mapping(node).items():
-            is_set = isinstance(value, yaml.ScalarNode) and value.tag != _NULL_TAG
-            yield Entry(
-                _line(value), name, _normalize_references(name, value.value if is_set else None)
-            )
-        if isinstance(node, yaml.SequenceNode):
-            for item in self._children(node):
-                if isinstance(item, yaml.ScalarNode):
-                    name, equals, text = item.value.partition("=")
-                    yield Entry(
-                        _line(item), name, _normalize_references(name, text if equals else None)
-                    )
-
-    def _mapping(self, node: yaml.Node | None) -> dict[str, yaml.Node]:
-        """Return a YAML mapping's values by key, with ``<<`` merged; empty for other nodes."""
-        found: dict[str, yaml.Node] = {}
-        if isinstance(node, yaml.MappingNode):
-            for key, value in self._children(node):
-                if key.tag == _MERGE_TAG:
-                    is_list = isinstance(value, yaml.SequenceNode)
-                    for merged in self._children(value) if is_list else [value]:
-                        found = self._mapping(merged) | found
-                elif isinstance(key, yaml.ScalarNode):
-                    found[key.value] = value
-        return found
-
-    def _children(self, node: yaml.Node) -> list[yaml.Node]:
-        self._nodes_left -= len(node.value)
-        if self._nodes_left < 0:
-            raise NotPropertiesError(self._path, "has aliases that expand to too many values")
-        return list(node.value)
+        if ignored or "environment" in service:
+            found = _service_variables(file, service.get("environment"))
+            sections.append(section_of(f"service {name}", found, ignored))
+    brokers = [each for each in sections if each.kind] or [
+        each for each in sections if any(entry.key in SERVER.rules for entry in each.entries)
+    ]
+    if not brokers and (sections or file.mapping(root, "services")):
+        problem = "no service has broker settings in its environment; pass its env_file instead"
+        raise NotPropertiesError(file.path, problem)
+    return [replace(each, kind="server", brokers=len(brokers)) for each in brokers]
 
 
-def _line(node: yaml.Node) -> int:
-    return int(node.start_mark.line) + 1
+def _service_variables(file: YamlFile, node: yaml.Node | None) -> Iterator[Entry]:
+    for name, value in file.mapping(node).items():
+        is_set = isinstance(value.value, str) and not is_null(value)
+        yield Entry(
+            line_of(value), name, _normalize_references(name, value.value if is_set else None)
+        )
+    for item in file.sequence(node):
+        name, equals, text = text_of(item).partition("=")
+        yield Entry(line_of(item), name, _normalize_references(name, text if equals else None))
+
+
+def read_containers(file: YamlFile, workload: yaml.Node, title: str) -> list[Section]:
+    """Return a section for each Kafka broker among the containers of a Kubernetes workload."""
+    spec = file.mapping(workload, "spec")
+    pod = file.mapping(spec.get("template"), "spec") or spec
+    replicas = text_of(spec.get("replicas"))[:9]
+    # A workload with one replica may be one of several.
+    brokers = int(replicas) if replicas.isdecimal() and int(replicas) > 1 else None
+    sections = []
+    for container in map(file.mapping, file.sequence(pod.get("containers"))):
+        found = []
+        for node in file.sequence(container.get("env")):
+            fields = file.mapping(node)
+            name, value = text_of(fields.get("name")), fields.get("value")
+            is_known = "valueFrom" not in fields and (value is None or isinstance(value.value, str))
+            found.append(Entry(line_of(node), name, text_of(value) if is_known else f"${{{name}}}"))
+        ignored = [
+            (line_of(container[key]), f"{key} is not followed, and may change settings")
+            for key in ("envFrom", "command", "args")
+            if key in container
+        ]
+        sections.append(section_of(f"{title}/{text_of(container.get('name'))}", found, ignored))
+    return [replace(each, brokers=brokers) for each in sections if each.kind]
