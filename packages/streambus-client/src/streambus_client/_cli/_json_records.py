@@ -66,7 +66,10 @@ def json_value(line: bytes) -> bytes:
     except UnicodeDecodeError:
         raise ValueError("is not text in UTF-8") from None
     except InputError as error:
-        raise ValueError(f"{error.problem}; write one value per line, as `jq -c` does") from None
+        command = "jq -c '.[]'" if value.startswith(b"[") else "jq -c ."
+        raise ValueError(
+            f"{error.problem}; write one value per line, as `{command}` does"
+        ) from None
     return value
 
 

@@ -18,7 +18,7 @@ from streambus_broker.http.console.query import (
     read_number,
 )
 from streambus_client import Record
-from streambus_client.inputs.exact_json import Digits, dump_json, parse_fraction
+from streambus_client.inputs.exact_json import Digits, dump_json
 from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
@@ -34,6 +34,7 @@ _PATH_VALUES_MAX = 1000
 _PLAIN = re.compile(r"[A-Za-z0-9_.:@ -]+")
 """Text that JSON encoders do not normally escape."""
 _NO_ESCAPE = re.compile(r'\\(?!["/bfnrt]|u[0-9a-fA-F]{4})')
+_EXACT = json.JSONDecoder(parse_float=Digits)
 _LENIENT = json.JSONDecoder(strict=False)
 
 
@@ -105,7 +106,9 @@ def _read_json(source: str | bytes | None) -> Any:
     if source is None:
         return None
     try:
-        return json.loads(source, parse_float=parse_fraction)
+        if not isinstance(source, str):
+            source = source.decode(json.detect_encoding(source), "surrogatepass")
+        return _EXACT.decode(source)
     except (ValueError, RecursionError):
         return _NOT_JSON
 
