@@ -5,6 +5,7 @@ from __future__ import annotations
 import importlib.util
 import json
 import re
+import socket
 import subprocess
 import sys
 from pathlib import Path
@@ -51,13 +52,41 @@ def test_the_page_about_the_example_shows_its_code() -> None:
         assert block in program
 
 
-def example_machine() -> Any:
+def example() -> Any:
     spec = importlib.util.spec_from_file_location("locks_and_values", EXAMPLE)
     assert spec is not None
     assert spec.loader is not None
     module = importlib.util.module_from_spec(spec)
     spec.loader.exec_module(module)
-    return module.LocksAndValues
+    return module
+
+
+def example_machine() -> Any:
+    return example().LocksAndValues
+
+
+def test_example_rejects_bad_requests_and_keeps_serving(tmp_path):
+    module = example()
+    module.make_certificate(str(tmp_path))
+    raft_port, port = module.free_ports(2)
+    lines = [
+        *('["lock", "a", "ann"]', '["lock", "a", "ann", "9"]', '["lock", "a", "ann", NaN]'),
+        *('["set", 1, 2]', '["set", "a", 1, [], 1]', '["drop", "a", 1]', '["get"]', '["get", []]'),
+        *("[]", "{}", "7", "text", "[" * 50_000, f'["set", "a", {"[" * 900}{"]" * 900}]'),
+        f'["lock", "a", "ann", {10**400}]',
+    ]
+    command = [sys.executable, EXAMPLE, "serve", "1", tmp_path, str(raft_port), str(port), "first"]
+    with subprocess.Popen(command) as process:
+        try:
+            module.ask([port], "who")
+            with socket.create_connection(("127.0.0.1", port)) as link, link.makefile() as replies:
+                for line in lines:
+                    link.sendall(line.encode() + b"\n")
+                    assert "error" in json.loads(replies.readline()), line
+                link.sendall(bytes(70_000))
+            assert module.ask([port], "lock", "a", "bob", 5) == 1
+        finally:
+            process.kill()
 
 
 def draw_command(random: Random) -> bytes:

@@ -18,6 +18,7 @@ import subprocess
 import sys
 import tempfile
 import time
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -48,15 +49,25 @@ class LocksAndValues:
 
     def apply(self, index: int, commands: Sequence[bytes]) -> list[Any]:  # noqa: ARG002 - not needed
         """Apply commands; a rejection is returned as a result, never raised."""
-        return [self._apply(*json.loads(command)) for command in commands]
+        return [self._try_apply(command) for command in commands]
+
+    def _try_apply(self, command: bytes) -> Any:
+        try:
+            return self._apply(*json.loads(command))
+        except (TypeError, ValueError, OverflowError, RecursionError) as exc:
+            return ValueError(f"invalid command: {exc}")  # raised to the proposer alone
 
     def _apply(self, now: float, operation: str, *arguments: Any) -> Any:
         self.now = max(self.now, now)
-        if operation == "lock":
-            return self._lock(*arguments)
-        if operation == "unlock":
-            return self._unlock(*arguments)
-        return self._set(*arguments)
+        # Check types before any change: a snapshot would turn the key 1 into "1".
+        match operation, *arguments:
+            case "lock", str(name), str(owner), int() | float() as seconds if seconds >= 0:
+                return self._lock(name, owner, float(seconds))
+            case "unlock", str(name), int(token):
+                return self._unlock(name, token)
+            case "set", str(), value, *_ if is_shallow(value):
+                return self._set(*arguments)
+        raise ValueError("use lock NAME OWNER SECONDS, unlock NAME TOKEN or set KEY VALUE")
 
     def _lock(self, name: str, owner: str, seconds: float) -> int | None:
         """Acquire or renew a lock; return its fencing token, or None if another owner holds it."""
@@ -98,6 +109,14 @@ class LocksAndValues:
         self.locks = {name: tuple(lock) for name, lock in locks.items()}
 
 
+def is_shallow(value: Any, levels: int = 32) -> bool:
+    """Whether a JSON value is nested little enough that a snapshot can certainly encode it."""
+    if not isinstance(value, list | dict):
+        return True
+    parts = value.values() if isinstance(value, dict) else value
+    return levels > 0 and all(is_shallow(each, levels - 1) for each in parts)
+
+
 def tls_context(directory: str, protocol: int) -> ssl.SSLContext:
     """Build an mTLS context that presents and requires the certificate in ``directory``."""
     context = ssl.SSLContext(protocol)
@@ -133,15 +152,14 @@ async def serve(
     async def handle(stream: SocketStream) -> None:
         async with stream:
             lines = BufferedByteReceiveStream(stream)
-            while True:
-                try:
+            with suppress(anyio.IncompleteRead, anyio.DelimiterNotFound, anyio.BrokenResourceError):
+                while True:
                     line = await lines.receive_until(b"\n", 65536)
-                except (anyio.EndOfStream, anyio.IncompleteRead, anyio.BrokenResourceError):
-                    return
-                await stream.send(json.dumps(await answer(json.loads(line))).encode() + b"\n")
+                    await stream.send(json.dumps(await answer(line)).encode() + b"\n")
 
-    async def answer(request: list[Any]) -> dict[str, Any]:
+    async def answer(line: bytes) -> dict[str, Any]:
         try:
+            request = json.loads(line)
             with anyio.fail_after(5):
                 if request[0] == "get":
                     return {"ok": await server.read(request[1])}
@@ -150,7 +168,7 @@ async def serve(
                 # A session retries when leadership changes; the command is applied once.
                 command = json.dumps([time.time(), *request]).encode()
                 return {"ok": await session.propose(command)}
-        except (RaftError, TimeoutError) as exc:
+        except (RaftError, TimeoutError, ValueError, TypeError, LookupError, RecursionError) as exc:
             return {"error": f"{type(exc).__name__}: {exc}"}
 
     async with server:
