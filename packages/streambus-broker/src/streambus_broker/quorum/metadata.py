@@ -70,6 +70,8 @@ The limit allows for two queued syncs of 2 s each.
 SLOW_SYNC_S = 0.5
 SNAPSHOT_LOG_BYTES = 4 * 1024 * 1024
 _PROMOTE_TICKS = 100  # a broker that has just joined may not have answered the controller yet
+_CHANGE_TIMEOUT_S = 4.0
+"""How long the controller waits for a change of voters; it fences no broker meanwhile."""
 _HANDSHAKE_TIMEOUT_S = 2.0
 _BOOTSTRAP_BYTES = 1024 * 1024
 """The bootstrap command lies within this many bytes of the start of the log."""
@@ -492,7 +494,7 @@ class MetadataQuorum:
         """
         status = self.server.metrics().status
         step = votes.next_step(self.state, status)
-        with contextlib.suppress(RefusedError, UncertainError, RaftError):
+        with contextlib.suppress(RefusedError, UncertainError, RaftError, TimeoutError):
             if step.changes:
                 await self._change_voters(step.changes)
             elif step.command is not None:
@@ -519,7 +521,8 @@ class MetadataQuorum:
             self._is_adding_voter = True
             self.before_add_voter()
         try:
-            await self.server.change_membership(changes)
+            async with asyncio.timeout(_CHANGE_TIMEOUT_S):
+                await self.server.change_membership(changes)
         finally:
             self._is_adding_voter = False
 

@@ -216,6 +216,13 @@ class TreeLogStorage:
 
     def write(self, write: Write) -> None:
         """Apply one of Raft's writes atomically; see ``LogStorage``."""
+        if write.snapshot is None:
+            self._apply(write)
+        else:
+            with self._snapshot_lock:
+                self._apply(write)
+
+    def _apply(self, write: Write) -> None:
         batch = WriteBatch()
         if write.hard_state is not None:
             batch.put(_HARD_STATE, pack_value(write.hard_state))
@@ -271,8 +278,9 @@ class TreeLogStorage:
         batch.put(_SNAPSHOT, _pack_meta(meta))
         batch.put(_SNAPSHOT_DATA, data)
         with self._snapshot_lock:
-            self._write(batch, sync=True)
-            self._snapshot, self._snapshot_data = meta, data
+            if index >= self._snapshot.index:  # else the leader's snapshot arrived meanwhile
+                self._write(batch, sync=True)
+                self._snapshot, self._snapshot_data = meta, data
         return meta
 
     def compact(self, index: int) -> None:
