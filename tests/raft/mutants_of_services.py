@@ -109,7 +109,7 @@ MUTANTS = [
     Mutant(
         "change-before-first-commit",
         "_core.conf_change",
-        "propose_changes",
+        "check_none_pending",
         "if not node.committed_in_term():",
         "if not node.term_start:",
         "two leaders each remove a node and both find a majority (2015)",
@@ -119,7 +119,7 @@ MUTANTS = [
     Mutant(
         "two-changes-at-once",
         "_core.conf_change",
-        "propose_changes",
+        "check_none_pending",
         "if is_pending(node):",
         "if node.conf_history.current.is_joint:",
         "a second change begins before the first is committed",

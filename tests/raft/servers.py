@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import anyio
 import msgpack
 
+from streambus_broker.testing import Simulation
 from streambus_raft import (
     Config,
     LogStorage,
@@ -184,6 +185,19 @@ def run(test: Callable[[], Awaitable[None]], backend: str = "asyncio", seconds: 
     name = "trio" if backend == "trio" else "asyncio"
     try:
         anyio.run(limited, backend=name, backend_options=options)
+    except BaseExceptionGroup as group:
+        raise first_leaf_error(group) from None
+
+
+def run_simulated(test: Callable[[], Awaitable[None]], seconds: float = 300) -> None:
+    """Run a test under virtual time, so that its timeouts do not depend on the machine's load."""
+
+    async def limited() -> None:
+        with anyio.fail_after(seconds):
+            await test()
+
+    try:
+        Simulation(1).run(limited)
     except BaseExceptionGroup as group:
         raise first_leaf_error(group) from None
 

@@ -1,14 +1,16 @@
-"""Regression: StopIteration in a query, or retrying a result with tuple keys, stopped the node."""
+"""An unusual result of a command or a query affects only its caller."""
 
 from __future__ import annotations
 
+from contextlib import nullcontext
 from typing import TYPE_CHECKING, Any
 
 import anyio
 import pytest
 
 from streambus_raft import SessionRequest
-from tests.raft.servers import BACKENDS, Cluster, Register, run
+from streambus_raft.errors import BusyError, ResultEncodingError
+from tests.raft.servers import BACKENDS, Cluster, Register, run, running
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -47,5 +49,48 @@ def test_result_with_tuple_keys_survives_retry() -> None:
             first = await server.propose(b"", request=request)
             assert await server.propose(b"", request=request) == first
             await cluster.stop(1)
+
+    run(test)
+
+
+class Unlistable(dict):
+    def items(self):
+        raise RuntimeError
+
+
+class Hashable(dict):
+    __hash__ = object.__hash__
+
+
+@pytest.mark.parametrize(
+    ("result", "first_error"),
+    [
+        (ValueError("no funds \ud800"), ValueError),
+        (BusyError(1, 1, "jobs"), BusyError),
+        (StopIteration(), RuntimeError),
+        ({Hashable(): 1}, None),
+        *((each, ResultEncodingError) for each in ({1}, 1 << 64, ["\ud800"], Unlistable(a=1))),
+    ],
+)
+def test_unencodable_result_is_applied_once_and_fails_only_its_proposer(result, first_error):
+    class Machine(Register):
+        def apply(self, index, commands):
+            self.count += len(commands)
+            return [result for _ in commands]
+
+    async def test():
+        async with running(0, forward=True) as cluster:
+            cluster.make_machine = lambda _node: Machine()
+            server = await cluster.start(1, [1])
+            request = SessionRequest((await server.open_session()).number, 1, 1)
+            with pytest.raises(first_error) if first_error else nullcontext():
+                await server.propose(b"", request=request)
+            for _ in ("from the log", "from a snapshot"):
+                await cluster.stop(1)
+                server = await cluster.start(1, [1])
+                with pytest.raises(ResultEncodingError, match="was applied"):
+                    await server.propose(b"", request=request)
+                assert await server.read(None) == 1
+                await server.take_snapshot()
 
     run(test)

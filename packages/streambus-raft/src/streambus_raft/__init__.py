@@ -57,8 +57,9 @@ from streambus_raft._version import __version__
 
 if TYPE_CHECKING:
     from streambus_raft._offline import Replayed, encode_snapshot, replay_log
+    from streambus_raft._server.client_session import ClientSession
     from streambus_raft._server.persister import SelfSyncing
-    from streambus_raft._server.server import ClientSession, RaftServer
+    from streambus_raft._server.server import RaftServer
     from streambus_raft._storage.file import FileLogStorage
     from streambus_raft._storage.filesystem import (
         AppendFile,
@@ -73,7 +74,7 @@ if TYPE_CHECKING:
 else:
     # A program that uses `RaftCore` alone should not load the event loop, sockets and TLS.
     _LOADED_AT_FIRST_USE = {
-        "ClientSession": "_server.server",
+        "ClientSession": "_server.client_session",
         "FileLogStorage": "_storage.file",
         "AppendFile": "_storage.filesystem",
         "DirectoryLock": "_storage.filesystem",

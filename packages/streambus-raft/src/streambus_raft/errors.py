@@ -74,7 +74,7 @@ class RestoringError(BusyError):
 
 
 class ProposalTooLargeError(RaftError):
-    """One command exceeds ``Config.command_bytes_max``; nothing was appended."""
+    """One command exceeds ``command_bytes_max`` or the transport's limit; it was not appended."""
 
     def __init__(self, command_bytes: int, bytes_max: int) -> None:
         self.command_bytes = command_bytes
@@ -105,6 +105,19 @@ class TransferPendingError(MembershipPendingError):
     def __init__(self, target: int) -> None:
         self.target = target
         super().__init__(f"leadership is being transferred to node {target}")
+
+
+class MemberNotReadyError(MembershipPendingError):
+    """A change of voters was not made: it needs nodes that do not respond or do not catch up.
+
+    ``problems`` maps each such node to the reason. Start the node, or give the nodes each other's
+    addresses, and retry.
+    """
+
+    def __init__(self, problems: dict[int, str]) -> None:
+        self.problems = problems
+        reasons = "; ".join(f"node {node} {text}" for node, text in sorted(problems.items()))
+        super().__init__(f"the voters were not changed: {reasons}")
 
 
 class TransferError(RaftError):
@@ -324,6 +337,20 @@ class AnswerForgottenError(SessionError):
         self.session = session
         self.sequence = sequence
         super().__init__(f"the result of request {sequence} of session {session} has expired")
+
+
+class ResultEncodingError(RaftError):
+    """A session's command was applied, once, but msgpack cannot store its result for retries.
+
+    ``result`` names the result's type, with the message if the result is an exception. Return plain
+    data from ``apply``.
+    """
+
+    def __init__(self, result: str) -> None:
+        self.result = result
+        super().__init__(
+            f"the command was applied, but a session cannot store its result: {result}"
+        )
 
 
 class MessageError(RaftError):

@@ -34,17 +34,20 @@ def is_pending(node: Node) -> bool:
     return node.conf_history.index > node.commit or node.conf_history.current.is_joint
 
 
-def propose_changes(node: Node, changes: Iterable[Change]) -> Index:
-    """Append the next configuration and return its index.
-
-    Raises:
-        MembershipPendingError: a change is in progress, or nothing of this term is committed yet.
-        MembershipError, InvalidTypeError: the changes are invalid.
-    """
+def check_none_pending(node: Node) -> None:
+    """Raise ``MembershipPendingError`` unless this leader may start a membership change."""
     if not node.committed_in_term():
         raise MembershipPendingError("this leader has not committed an entry of its term yet")
     if is_pending(node):
         raise MembershipPendingError(f"the change at {node.conf_history.index} is in progress")
+
+
+def propose_changes(node: Node, changes: Iterable[Change]) -> Index:
+    """Append the next configuration and return its index; ``check_none_pending`` must pass.
+
+    Raises:
+        MembershipError, InvalidTypeError: the changes are invalid.
+    """
     changes = validate_changes(changes)
     after = change_membership(node.conf_history.current, changes)
     changed = {change.node for change in changes}

@@ -30,8 +30,8 @@ class Config:
     """
     priority: int = PRIORITY_MAX
     """0 to 100. A node with a lower priority waits longer before its first campaign: up to twice
-    ``election_ticks`` more. 0 never campaigns. This is a preference, not a veto: such a node can
-    still win, and its later campaigns wait no longer than others'."""
+    ``election_ticks`` more. This is a preference, not a veto: such a node can still win, and its
+    later campaigns wait no longer than others'. 0 never campaigns, except as the only voter."""
     pre_vote: bool = True
     """Whether a node checks that it could win an election before it increments its term.
 

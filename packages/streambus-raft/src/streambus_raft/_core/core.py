@@ -18,6 +18,7 @@ from streambus_raft._arguments import (
     validate_node_id,
 )
 from streambus_raft._core import (
+    catch_up,
     conf_change,
     election,
     identity,
@@ -30,6 +31,7 @@ from streambus_raft._core.dispatch import step_message
 from streambus_raft._core.election import past_election_timeout
 from streambus_raft._core.progress import ProgressState
 from streambus_raft._core.quorum import has_quorum
+from streambus_raft._core.readiness import ReadinessCheck
 from streambus_raft._core.ready import Ready, Standing
 from streambus_raft._core.restart import open_node
 from streambus_raft._core.state import become_follower
@@ -141,6 +143,7 @@ class RaftCore:
             return
         for progress in node.progress.values():
             snapshots.count_idle_tick(progress)
+            catch_up.tick(node, progress)
         if node.elapsed_ticks >= config.election_ticks:
             node.elapsed_ticks = 0
             if config.check_quorum and self._has_lost_quorum():
@@ -231,7 +234,8 @@ class RaftCore:
         """Append a configuration entry with ``changes`` applied; it takes effect immediately.
 
         If more than one voter changes, this is a joint configuration. The leader leaves the joint
-        configuration automatically.
+        configuration automatically. Use :meth:`check_readiness` first: a configuration without a
+        reachable quorum cannot be undone.
 
         Raises:
             NotLeaderError, QuarantinedError: as for ``propose_many``.
@@ -240,12 +244,31 @@ class RaftCore:
             TransferPendingError: leadership is being transferred.
             MembershipError, InvalidTypeError: the changes are invalid.
         """
-        if self._node.transfer.target != NO_NODE:
-            raise TransferPendingError(self._node.transfer.target)
-        self._check_can_propose()
+        self.check_can_change_membership()
         index = conf_change.propose_changes(self._node, changes)
         self._process_progress()
         return Proposal(index, self._node.term)
+
+    def check_can_change_membership(self) -> None:
+        """Raise as :meth:`propose_membership` would if no change can start now."""
+        if self._node.transfer.target != NO_NODE:
+            raise TransferPendingError(self._node.transfer.target)
+        self._check_can_propose()
+        conf_change.check_none_pending(self._node)
+
+    def check_readiness(self) -> ReadinessCheck:
+        """Send heartbeats to find the members that respond and are up to date.
+
+        Returns:
+            The running check. A change keeps the cluster available once ``blockers(changes)`` is
+            empty.
+
+        Raises:
+            NotLeaderError, QuarantinedError: as for ``propose_many``.
+        """
+        self._check_can_propose()
+        self._node.reads.round_wanted = True
+        return ReadinessCheck(self._node)
 
     def _check_can_propose(self) -> None:
         node = self._node
@@ -550,6 +573,7 @@ class RaftCore:
         node.delivered = entries[-1].index
         size = entries_bytes(entries)
         node.applying.add(node.delivered, size)
+        catch_up.record_committed(node, node.delivered, size)
         return entries
 
     # Queries
@@ -569,6 +593,20 @@ class RaftCore:
         if not membership.voters:
             raise MembershipError(f"the configuration at {index} is unknown to this node")
         return membership
+
+    def is_snapshot_in_use(self) -> bool:
+        """Whether a new snapshot should wait, because a member is receiving the stored one."""
+        node = self._node
+        return any(
+            each.snapshot is not None and catch_up.retained_after(node, each) is not None
+            for each in node.progress.values()
+        )
+
+    def compactable(self, index: Index) -> Index:
+        """Lower a compaction's last index, to keep the entries of members that are catching up."""
+        node = self._node
+        retained = (catch_up.retained_after(node, each) for each in node.progress.values())
+        return min([index, *(each for each in retained if each is not None)])
 
     def status(self) -> Status:
         """Return a copy of the node's observable state."""

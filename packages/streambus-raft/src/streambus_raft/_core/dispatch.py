@@ -73,6 +73,9 @@ def _enter_higher_term(node: Node, message: Message) -> bool:
             return False
         if message.pre_vote:
             return True
+        if election.is_from_removed_node(node, message):
+            node.ignored += 1
+            return False
     elif isinstance(message, VoteReply) and message.pre_vote and message.granted:
         return True
     leader = message.sender if isinstance(message, _FROM_LEADER) else NO_NODE

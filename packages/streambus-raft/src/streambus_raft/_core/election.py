@@ -82,7 +82,7 @@ def on_election_timeout(node: Node) -> None:
     """
     if node.role == Role.CANDIDATE and node.config.pre_vote:  # a majority was reachable
         node.lost_campaigns = min(node.lost_campaigns + 1, _BACKOFF_EXPONENT_MAX)
-    if node.config.priority and may_campaign(node):
+    if (node.config.priority or node.is_only_voter()) and may_campaign(node):
         campaign(node)
     else:
         become_follower(node, node.term, NO_NODE)
@@ -128,6 +128,19 @@ def _request_votes(node: Node, term: Term, *, pre_vote: bool, transfer: bool) ->
             node.send(request)
         else:
             node.send_durable(request)
+
+
+def is_from_removed_node(node: Node, message: VoteRequest) -> bool:
+    """Whether a non-member with an outdated log challenges a known leader.
+
+    A removed node never receives the entry that removes it, and keeps campaigning. Without
+    ``pre_vote`` and ``check_quorum``, each of its terms would depose the leader.
+    """
+    return (
+        node.leader != NO_NODE
+        and message.sender not in node.conf_history.current.members()
+        and not node.log.is_up_to_date(message.last_index, message.last_term)
+    )
 
 
 def handle_vote_request(node: Node, message: VoteRequest) -> None:

@@ -72,9 +72,11 @@ class Progress:
     """One member as its leader sees it; mutable, owned by the leader's state."""
 
     __slots__ = (
+        "abandoned_snapshot_index",
         "active",
         "commit_sent",
         "foreign",
+        "lag",
         "match",
         "next",
         "probe_sent",
@@ -83,6 +85,7 @@ class Progress:
         "snapshot",
         "snapshot_idle_ticks",
         "snapshot_offset",
+        "stalled_ticks",
         "state",
         "storage_id",
         "window",
@@ -113,6 +116,12 @@ class Progress:
         """The byte offset of the snapshot chunk in flight."""
         self.snapshot_idle_ticks = 0
         """Ticks since the in-flight snapshot chunk was sent."""
+        self.stalled_ticks = 0
+        """Ticks that the member has spent behind the commit index since its last progress."""
+        self.lag: Backlog | None = None
+        """While the member catches up from a snapshot: the entries committed since it began."""
+        self.abandoned_snapshot_index: Index = 0
+        """The newest snapshot at the time when ``lag`` last exceeded its limit."""
 
     def become_probe(self) -> None:
         """Probe for the last matching entry, starting from the known match."""
@@ -150,6 +159,7 @@ class Progress:
         if index <= self.match:
             return False
         self.window.grow()
+        self.stalled_ticks = 0
         self.match = index
         self.next = max(self.next, index + 1)
         return True

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from streambus_raft._core import catch_up
 from streambus_raft._core.progress import Progress, ProgressState
 from streambus_raft._model.messages import SnapshotChunk, SnapshotReply
 from streambus_raft._model.storage import SnapshotPiece
@@ -71,6 +72,8 @@ def handle_snapshot_reply(node: Node, message: SnapshotReply, progress: Progress
     if meta is None or message.index != meta.index:
         node.ignored += 1
         return False
+    if message.done or message.offset > progress.snapshot_offset:
+        catch_up.record_chunk(progress, meta.index)
     if message.done:
         progress.record_ack(meta.index)
         progress.become_probe()

@@ -136,6 +136,7 @@ class Driver:
         self._durable = 0
         self._to_apply: deque[SnapshotMeta | list[Entry]] = deque()
         self._restoring: SnapshotMeta | None = None
+        self._is_restore_superseded = False
         self._membership_waiters: list[tuple[Proposal, Waiter[Membership]]] = []
         self._is_processing = False
         self._blocked_ready: Ready | None = None
@@ -242,6 +243,11 @@ class Driver:
                     (waiter,), lambda: ProposalUnknownError("a snapshot replaced its log entry")
                 )
             self._membership_waiters = []
+        self._signal.set()
+
+    def on_restore_superseded(self) -> None:
+        """Handle a restore whose snapshot was replaced: skip ahead to the newer snapshot."""
+        self._is_restore_superseded = True
         self._signal.set()
 
     @property
@@ -467,6 +473,11 @@ class Driver:
         self._on_soft_state(soft_state)
 
     def _apply_all(self) -> None:
+        while self._is_restore_superseded and self._to_apply:
+            if isinstance(self._to_apply[0], list):
+                self._to_apply.popleft()
+            else:
+                self._is_restore_superseded, self._restoring = False, None
         while self._to_apply and self._restoring is None and self.failure is None:
             step = self._to_apply.popleft()
             if isinstance(step, list):

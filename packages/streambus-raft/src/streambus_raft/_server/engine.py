@@ -161,6 +161,11 @@ class Engine:
                 with anyio.move_on_after(self._tick_seconds):
                     await watcher.wait()
 
+    def connection_problem(self, member: NodeId) -> str | None:
+        """Return why the transport cannot reach a member, if the transport reports that."""
+        report = getattr(self._transport, "connection_problem", None)
+        return report(member) if report else None
+
     async def wait_stopped(self) -> RaftError | None:
         """Wait until this node has failed or is stopped; return the failure, if there is one."""
         with self._watch.watcher(self.loop) as watcher:
@@ -177,7 +182,8 @@ class Engine:
             self._ticker.reschedule()
             if driver.failure is not None:  # even if role, term and leader are unchanged
                 self._watch.wake()
-            if limit and driver.applied_bytes >= limit and not snapshotter.is_busy:
+            if limit and driver.applied_bytes >= limit and snapshotter.can_start():
+                snapshotter.is_busy = True  # more turns may run before the task starts
                 self._tasks.start_soon(snapshotter.try_save)
             await signal.wait()
 

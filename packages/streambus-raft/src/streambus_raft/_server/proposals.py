@@ -242,10 +242,12 @@ def resolve_waiters(waiters: Sequence[Waiter[Any]], results: Sequence[Any]) -> N
     """Resolve each waiter. A result that is an exception is raised in the waiting task."""
     for waiter, value in zip(waiters, results, strict=True):
         if not waiter.done():
-            if isinstance(value, Exception):
-                waiter.set_exception(value)
-            else:
+            if not isinstance(value, Exception):
                 waiter.set_result(value)
+            elif isinstance(value, StopIteration):  # asyncio futures reject StopIteration
+                waiter.set_exception(RuntimeError("the command's result is StopIteration"))
+            else:
+                waiter.set_exception(value)
 
 
 def fail_waiters(waiters: Sequence[Waiter[Any]], make_error: Callable[[], Exception]) -> None:

@@ -10,7 +10,7 @@ import struct
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Final
 
-from streambus_raft._model.envelope import OPEN_SESSION, Envelope, SessionRequest
+from streambus_raft._model.envelope import OPEN_SESSION, Envelope
 from streambus_raft._server.sessions import Sessions
 from streambus_raft.errors import StateMachineError, StorageError
 
@@ -76,7 +76,7 @@ class Replica:
                 results[slot] = result
                 request = envelope.requests[slot]
                 if request is not None:
-                    self._cache_result(index, request, result)
+                    results[slot] = self.sessions.cache_result(request, result)
         for slot, earlier in repeated:
             results[slot] = results[earlier]
         return results
@@ -93,13 +93,6 @@ class Replica:
             problem = f"{count} results for {len(commands)} commands"
             raise StateMachineError(index, "apply", problem)
         return results
-
-    def _cache_result(self, index: int, request: SessionRequest, result: Any) -> None:
-        try:
-            self.sessions.cache_result(request, result)
-        except (TypeError, ValueError, OverflowError) as exc:
-            problem = f"the result of a session's command cannot be serialized: {exc}"
-            raise StateMachineError(index, "apply", problem) from exc
 
     def query(self, query: Any) -> Any:
         """Serve a read. Raises whatever the state machine raises."""

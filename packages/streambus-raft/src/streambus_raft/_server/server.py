@@ -11,9 +11,10 @@ The ``engine`` module runs the server's background tasks.
 from __future__ import annotations
 
 from contextlib import aclosing, asynccontextmanager
+from dataclasses import replace
 from functools import partial
 from random import SystemRandom
-from typing import TYPE_CHECKING, Any, Final, Self
+from typing import TYPE_CHECKING, Any, Self
 
 import anyio
 
@@ -38,10 +39,12 @@ from streambus_raft._model.membership import (
 )
 from streambus_raft._model.storage import LogStorage
 from streambus_raft._server.bootstrap import initialize_log
+from streambus_raft._server.client_session import ClientSession, propose_with_retries
 from streambus_raft._server.engine import Engine
 from streambus_raft._server.metrics import Leadership, ServerMetrics
 from streambus_raft._server.pending_reads import PendingRead
 from streambus_raft._server.proposals import ResultCollector
+from streambus_raft._server.reconfiguration import Reconfiguration
 from streambus_raft._server.sessions import EXPIRE_AFTER_ENTRIES_DEFAULT
 from streambus_raft._server.state_machine import StateMachine
 from streambus_raft._server.watch import LeadershipWatch
@@ -51,9 +54,7 @@ from streambus_raft.errors import (
     ConfigError,
     InvalidTypeError,
     MembershipError,
-    MembershipPendingError,
     ProposalTooLargeError,
-    ProposalUnknownError,
     RaftError,
     RestoringError,
     StoppedError,
@@ -67,8 +68,6 @@ if TYPE_CHECKING:
     from streambus_raft._event_loop import Waiter
     from streambus_raft._model.storage import SnapshotMeta
 
-_BACKOFF_SECONDS_MIN: Final = 0.02
-_BACKOFF_SECONDS_MAX: Final = 1.0
 ENVELOPE_BYTES = 128
 """The maximum overhead in bytes of encoding a command as a log entry."""
 
@@ -88,7 +87,8 @@ class RaftServer:
             state from the snapshot and the log.
         storage: The log of this node, new or from an earlier run.
         transport: The network to the other nodes.
-        config: The core's settings; by default ``Config(node_id=node_id)``.
+        config: The core's settings; by default ``Config(node_id=node_id)``. Sizes above the
+            transport's message limit are lowered to fit.
         bootstrap: Bootstrap a cluster of ``peers`` if the storage is empty. Pass True only at the
             first start. Otherwise a node that has lost its disk may bootstrap a second cluster, and
             a sole initial voter always will.
@@ -96,10 +96,10 @@ class RaftServer:
             for a node that has lost its disk.
         forward: Whether this node forwards proposals to the leader when it is not the leader.
         snapshot_log_bytes: Bytes of applied entries after which the server takes a snapshot; 0
-            for never.
+            for never. A leader postpones the snapshot while a member receives the previous one.
         keep_entries: Entries before a snapshot that stay in the log, for slow followers.
-        patience_ticks: The timeout for forwarded proposals, and for reads without a leader. Four
-            times ``config.election_ticks`` by default.
+        patience_ticks: The timeout for forwarded proposals, reads without a leader, and
+            membership changes that cannot start. Four times ``config.election_ticks`` by default.
         clock: The clock used for leases, in seconds. It must be monotonic, and should continue
             while the machine sleeps. The event loop's by default.
         random: Chooses election timeouts. Seed it to repeat a run under virtual time.
@@ -158,9 +158,10 @@ class RaftServer:
         )
         self._watch = LeadershipWatch()
         self._timeout_ticks = patience_ticks or 4 * self.config.election_ticks
+        fitted = _fit_to_transport(self.config, transport)
         self._make_engine = partial(
             Engine,
-            self.config,
+            fitted,
             state_machine,
             storage,
             transport,
@@ -174,7 +175,7 @@ class RaftServer:
         )
         self._storage = storage
         self._transport = transport
-        self._command_bytes_max = self.config.command_bytes_max - ENVELOPE_BYTES
+        self._command_bytes_max = fitted.command_bytes_max - ENVELOPE_BYTES
         self._stop_reason: str | None = "it was not started"
         self._run_context = self._running()
         self._engine: Engine  # set when the server starts
@@ -391,7 +392,13 @@ class RaftServer:
         The call waits while another change or a leadership transfer is in progress, or until a new
         leader has committed its first entry. Call this method on the leader.
 
+        A change of voters also waits until a majority of the new voters, and each promoted learner,
+        respond and have caught up. If that majority needs nodes that are not members, they become
+        learners first. They stay learners if the call is cancelled or the leader changes.
+
         Raises:
+            MemberNotReadyError: a needed node made no progress for ``patience_ticks``, and at least
+                three seconds. The change was not made.
             NotLeaderError: this node is not the leader.
             MembershipPendingError: the change could not start within ``patience_ticks``.
             MembershipError, InvalidTypeError: the changes are invalid.
@@ -401,30 +408,18 @@ class RaftServer:
         """
         changes = validate_changes(changes)
         self._check_running()
-        self._engine.driver.catch_up_ticks()
-        deadline = self._engine.driver.ticks + self._timeout_ticks
-        while True:
-            self._check_running()
-            try:
-                proposal = self._engine.driver.core.propose_membership(changes)
-                break
-            except MembershipPendingError:
-                if self._engine.driver.ticks >= deadline:
-                    raise
-            await anyio.sleep(self.config.tick_seconds)
-        waiter: Waiter[Membership] = self._engine.loop.create_waiter()
-        self._engine.driver.expect_membership(proposal, waiter)
-        return await waiter
+        return await Reconfiguration(
+            self._engine, self._check_running, self.config.tick_seconds, self._timeout_ticks
+        ).run(changes)
 
     async def add_learner(self, node: int) -> Membership:
         """Add a node that receives the log and has no vote. Raises as :meth:`change_membership`."""
         return await self.change_membership([Change(ChangeKind.LEARNER, NodeId(node))])
 
     async def promote(self, node: int) -> Membership:
-        """Give a learner a vote; raises as :meth:`change_membership`.
+        """Give a learner a vote once it has caught up; raises as :meth:`change_membership`.
 
-        The node must already be a member. Otherwise a mistyped id would add a nonexistent voter,
-        and a small cluster could lose its quorum.
+        The node must already be a member. Otherwise a mistyped id could add a nonexistent voter.
         """
         changes = validate_changes([Change(ChangeKind.VOTER, NodeId(node))])
         self._check_running()
@@ -512,6 +507,9 @@ class RaftServer:
     async def take_snapshot(self) -> SnapshotMeta:
         """Write a snapshot of the current state, and drop the log that it replaces.
 
+        A leader first waits while a member is receiving the previous snapshot, and keeps the
+        entries that this member still needs.
+
         Raises:
             StorageError: the disk failed. The node continues without the snapshot.
             RestoringError: the state machine is restoring a leader's snapshot.
@@ -519,6 +517,9 @@ class RaftServer:
             StoppedError: the server is not running, or has failed.
         """
         self._check_running()
+        while self._engine.driver.core.is_snapshot_in_use():
+            await anyio.sleep(self.config.tick_seconds)
+            self._check_running()
         return await self._engine.snapshotter.save()
 
     async def wait_failed(self) -> RaftError:
@@ -562,56 +563,17 @@ class RaftServer:
         )
 
 
-class ClientSession:
-    """A client session, whose commands are applied exactly once even if they are retried.
-
-    Create it with :meth:`RaftServer.open_session`. Any number of tasks may share it.
-
-    Attributes:
-        number: The session's number, identical on every node. A remote client that contacts several
-            nodes through the application's own protocol sends this number with each request.
-    """
-
-    def __init__(self, server: RaftServer, number: int) -> None:
-        self.number = number
-        self._server = server
-        self._sequence = 0
-        self._pending: set[int] = set()
-
-    async def propose(self, command: BytesLike) -> Any:
-        """Propose a command, retrying until there is a result. The command is applied once.
-
-        This keeps trying while there is no leader. Set a timeout with a cancel scope, such as
-        ``anyio.fail_after``.
-
-        Raises:
-            InvalidTypeError: the command is not bytes-like.
-            SessionExpiredError: the session was idle for too long. Whether the command was
-                applied is unknown.
-            StoppedError: the server has stopped. Whether the command was applied is unknown.
-            RaftError: any other error that a retry cannot fix.
-        """
-        command = validate_command(command)
-        self._sequence += 1
-        sequence = self._sequence
-        self._pending.add(sequence)
-        try:
-            request = SessionRequest(self.number, sequence, min(self._pending))
-            return await propose_with_retries(self._server, command, request)
-        finally:
-            self._pending.discard(sequence)
-
-
-async def propose_with_retries(server: RaftServer, command: bytes, request: SessionRequest) -> Any:
-    """Propose a session's request until it has a result."""
-    backoff = _BACKOFF_SECONDS_MIN
-    while True:
-        try:
-            return await server.propose(command, request=request)
-        except ProposalUnknownError:
-            pass  # if it was applied, the next attempt gets its result
-        except RaftError as exc:
-            if not exc.retriable:
-                raise
-        await anyio.sleep(backoff)
-        backoff = min(2 * backoff, _BACKOFF_SECONDS_MAX)
+def _fit_to_transport(config: Config, transport: Transport) -> Config:
+    """Lower the size limits to the transport's: an entry that cannot be sent blocks the log."""
+    limit: int | None = getattr(transport, "payload_bytes_max", None)
+    if limit is None:
+        return config
+    if limit <= ENVELOPE_BYTES:
+        raise ConfigError("the transport's message size limit leaves no room for a command")
+    return replace(
+        config,
+        command_bytes_max=min(config.command_bytes_max, limit),
+        # The other half is for the entries' terms, or the snapshot's membership.
+        append_bytes_max=min(config.append_bytes_max, limit // 2),
+        snapshot_chunk_bytes=min(config.snapshot_chunk_bytes, limit // 2),
+    )

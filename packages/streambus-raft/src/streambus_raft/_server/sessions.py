@@ -9,15 +9,23 @@ These rules depend only on the log, so every node applies them identically:
   recently used session also expires when the table is full (``SESSIONS_MAX``). A request of an
   expired session is *refused*, never applied: no node could tell whether it is a retry.
 - A retry whose result is no longer kept is refused, too.
+- A result that msgpack cannot encode is cached as a description, and a retry gets an error.
 """
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
 import msgpack
 
-from streambus_raft.errors import AnswerForgottenError, SessionError, SessionExpiredError
+from streambus_raft._model.membership import UNPACK_ERRORS
+from streambus_raft.errors import (
+    AnswerForgottenError,
+    ResultEncodingError,
+    SessionError,
+    SessionExpiredError,
+)
 
 if TYPE_CHECKING:
     from streambus_raft._model.envelope import SessionRequest
@@ -25,6 +33,8 @@ if TYPE_CHECKING:
 RESULTS_MAX: Final = 1024
 SESSIONS_MAX: Final = 65_536
 EXPIRE_AFTER_ENTRIES_DEFAULT: Final = 1_000_000
+_UNENCODABLE: Final = b"\xc1"
+"""Precedes the description of a result that cannot be encoded; msgpack never uses this byte."""
 
 
 class _Session:
@@ -74,24 +84,35 @@ class Sessions:
         session.last_used_index = index
         self._sessions[request.session] = self._sessions.pop(request.session)
         if request.acknowledged_below > session.min_sequence:
+            acknowledged = range(session.min_sequence, request.acknowledged_below)
             session.min_sequence = request.acknowledged_below
-            for sequence in [s for s in session.results if s < session.min_sequence]:
-                del session.results[sequence]
+            is_shorter = len(acknowledged) < len(session.results)
+            for sequence in acknowledged if is_shorter else list(session.results):
+                if sequence < session.min_sequence:
+                    session.results.pop(sequence, None)
         if request.sequence < session.min_sequence:
             return AnswerForgottenError(request.session, request.sequence)
         packed = session.results.get(request.sequence)
         return None if packed is None else (_unpack_result(packed),)
 
-    def cache_result(self, request: SessionRequest, result: Any) -> None:
-        """Keep the result of a request that was just applied.
+    def cache_result(self, request: SessionRequest, result: Any) -> Any:
+        """Keep the result of a request that was just applied; return the proposer's result.
 
-        Raises:
-            TypeError: msgpack cannot serialize the result.
+        That is ``ResultEncodingError`` if the result is neither encodable nor an exception.
         """
-        packed = msgpack.packb(result)
+        try:
+            packed = msgpack.packb(result)
+        except Exception:  # noqa: BLE001 - encoding may call methods of the program's objects
+            packed = _UNENCODABLE + _describe(result).encode(errors="replace")
+            if not isinstance(result, Exception):
+                result = _unpack_result(packed)
+        self._store(request, packed)
+        return result
+
+    def _store(self, request: SessionRequest, packed: bytes) -> None:
         session = self._sessions.get(request.session)
-        if session is None:
-            return  # evicted by a session opened in the same entry
+        if session is None or request.sequence < session.min_sequence:
+            return  # evicted or acknowledged by a later request of the same entry
         session.results[request.sequence] = packed
         if len(session.results) > RESULTS_MAX:
             oldest = min(session.results)
@@ -126,11 +147,20 @@ class Sessions:
         self._last_number = last_number
 
 
+def _describe(result: object) -> str:
+    """Describe a result identically on all nodes; a ``repr`` may contain a memory address."""
+    arguments = result.args if isinstance(result, Exception) else ()
+    texts = [each for each in arguments if isinstance(each, str)]
+    return ": ".join([type(result).__name__, *texts])[:200]
+
+
 def _unpack_result(packed: bytes) -> Any:
-    try:
-        return msgpack.unpackb(packed, strict_map_key=False)
-    except TypeError:  # the result has tuple keys, which are unhashable if decoded as lists
-        return msgpack.unpackb(packed, strict_map_key=False, use_list=False)
+    if packed.startswith(_UNENCODABLE):
+        return ResultEncodingError(packed[1:].decode())
+    for use_list in (True, False):  # tuple keys are unhashable if decoded as lists
+        with suppress(*UNPACK_ERRORS):
+            return msgpack.unpackb(packed, strict_map_key=False, use_list=use_list)
+    return ResultEncodingError("a value that msgpack cannot decode")
 
 
 def _expired(session: _Session, index: int) -> bool:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 import anyio
 
+from streambus_raft._core.progress import ProgressState
 from streambus_raft._event_loop import run_blocking
 from streambus_raft._model.storage import snapshot_chunks
 from streambus_raft.errors import (
@@ -15,6 +16,7 @@ from streambus_raft.errors import (
     MembershipError,
     RaftError,
     RestoringError,
+    SnapshotGoneError,
     StateMachineError,
     StorageError,
 )
@@ -53,6 +55,11 @@ class Snapshotter:
     def _lock(self) -> anyio.Lock:
         return anyio.Lock()  # created lazily: it loads the rest of anyio
 
+    def can_start(self) -> bool:
+        """Whether no snapshot is being written, restored, or sent to a member."""
+        driver = self._driver
+        return not (self.is_busy or driver.is_restoring or driver.core.is_snapshot_in_use())
+
     async def save(self) -> SnapshotMeta:
         """Write a snapshot of the current state, and drop the log that it replaces.
 
@@ -79,6 +86,7 @@ class Snapshotter:
             driver.applied_bytes = 0
             return storage.snapshot()
         membership = driver.core.membership_at(index)
+        self._warn_of_restarts()
         try:
             chunks = self._replica.take_snapshot()
             driver.applied_bytes = 0
@@ -87,11 +95,22 @@ class Snapshotter:
             driver.fail(exc)
             raise
         self.saved_count += 1
-        keep_from = index - self._keep_entries
+        keep_from = driver.core.compactable(index - self._keep_entries)
         if keep_from >= storage.first_index() and driver.failure is None:
             storage.compact(keep_from)
             driver.core.compacted()
         return meta
+
+    def _warn_of_restarts(self) -> None:
+        core = self._driver.core
+        for member, each in core.status().members.items():
+            has_begun = each.state == ProgressState.SNAPSHOT and each.snapshot_offset
+            if has_begun and not core.is_snapshot_in_use():
+                logger.warning(
+                    "node %d has stalled or is slower than the writes; its snapshot transfer must"
+                    " start again",
+                    member,
+                )
 
     async def try_save(self) -> None:
         """Write a snapshot; a failure is logged, and retried after another snapshot interval."""
@@ -114,6 +133,9 @@ class Snapshotter:
                 await run_blocking(self._replica.restore, meta.index, chunks)
                 self.restored_count += 1
         except RaftError as exc:
+            if isinstance(exc, SnapshotGoneError) and self._storage.snapshot().index > meta.index:
+                self._driver.on_restore_superseded()
+                return
             failure = exc
         except Exception as exc:
             logger.exception("a snapshot could not be restored")

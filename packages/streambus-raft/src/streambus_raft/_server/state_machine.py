@@ -31,9 +31,9 @@ class StateMachine(Protocol):
 
         Returns:
             As many results as commands. A result that is an exception is raised to the
-            proposer. In a client session, a result must be serializable by msgpack, which excludes
-            exceptions; otherwise every node stops. A retry receives the deserialized result, and
-            msgpack does not distinguish tuples from lists.
+            proposer. A client session stores results with msgpack. A retry receives the decoded
+            result, with lists for tuples. The proposer gets ``ResultEncodingError`` for a value
+            that msgpack cannot encode, and for an exception if the request had to be retried.
         """
 
     def query(self, query: Any) -> Any:
@@ -51,5 +51,6 @@ class StateMachine(Protocol):
         """Replace the whole state with the contents of a snapshot.
 
         The chunk boundaries may differ from those of ``snapshot``. No other method is called
-        meanwhile.
+        meanwhile. If a newer snapshot arrives, reading ``chunks`` may raise; ``restore`` is then
+        called again.
         """

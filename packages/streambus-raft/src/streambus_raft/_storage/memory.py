@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from typing import TYPE_CHECKING
 
 from xxhash import xxh3_64_intdigest
@@ -40,6 +41,7 @@ class MemoryLogStorage:
         self._hard_state = HardState()
         self._index = LogIndex(0, Term(0))
         self._snapshot = (EMPTY_SNAPSHOT, b"")
+        self._snapshot_lock = threading.Lock()  # snapshots are saved by another thread
         self._data_loss: str | None = None
         self._partial: SnapshotMeta | None = None
         self._partial_data = bytearray()
@@ -106,7 +108,8 @@ class MemoryLogStorage:
         data = bytes(self._partial_data) if self._partial == meta else b""
         if len(data) != meta.size_bytes or (data and _checksum(data) != meta.checksum):
             raise SnapshotMismatchError(meta.index, "size or checksum is wrong")
-        self._snapshot = (meta, data)
+        with self._snapshot_lock:
+            self._snapshot = (meta, data)
         self._partial = None
         self._partial_data = bytearray()
         self._index = LogIndex(meta.index, meta.term)
@@ -121,7 +124,9 @@ class MemoryLogStorage:
         term = self._index.term(index)
         data = b"".join(chunks)
         meta = SnapshotMeta(index, term, membership, len(data), _checksum(data))
-        self._snapshot = (meta, data)
+        with self._snapshot_lock:
+            if index >= self._snapshot[0].index:  # else a leader's snapshot arrived meanwhile
+                self._snapshot = (meta, data)
         return meta
 
     def compact(self, index: Index) -> None:

@@ -6,6 +6,10 @@ messages, deliver them to the wrong node, or block the event loop.
 
 A ``Forward`` must not be duplicated: it carries proposals, and a leader recognises only recent
 duplicates.
+
+Two members are optional. A transport that limits its messages must state ``payload_bytes_max``, the
+largest entry that fits into one. ``connection_problem(node_id)`` returns why a node is unreachable,
+or None; the server quotes it in errors.
 """
 
 from __future__ import annotations

@@ -61,6 +61,9 @@ if TYPE_CHECKING:
 logger = logging.getLogger("streambus_raft.transport")
 
 _RECEIVE_BYTES = 256 * 1024
+_HEADER_BYTES_MAX = 160
+"""The most that a frame adds to one entry, apart from the cluster's name."""
+_NO_ADDRESS = "its address is unknown: call set_peer() on every node's transport"
 _CONNECTION_ERRORS = (
     anyio.EndOfStream,
     anyio.ClosedResourceError,
@@ -75,8 +78,8 @@ class TcpOptions:
     """Limits and timeouts of a :class:`TcpTransport`.
 
     Attributes:
-        message_bytes_max: Longest message that is accepted. It must exceed the longest message that
-            the core sends.
+        message_bytes_max: Longest message that is accepted. Use the same value on all nodes. The
+            server refuses commands that would exceed it.
         queue_bytes_max: Bytes that may wait for one peer. Further messages are dropped.
         greeting_seconds_max: How long a new connection may take to identify itself. That
             includes its TLS handshake.
@@ -133,6 +136,7 @@ class TcpTransport:
 
     Attributes:
         metrics: Counts messages, bytes and connections.
+        payload_bytes_max: The largest log entry that fits into a message.
         port: The port on which the transport listens; 0 until it has started.
 
     Raises:
@@ -166,6 +170,9 @@ class TcpTransport:
         self._client_ssl = client_ssl
         self._random = random or random_module.Random()  # noqa: S311 - spreads pauses, no secret
         self._codec = Codec(cluster, self.options.message_bytes_max)
+        overhead_bytes = _HEADER_BYTES_MAX + len(cluster.encode())
+        self.payload_bytes_max = self.options.message_bytes_max - overhead_bytes
+        self._reported_unknown: set[int] = set()
         self._peers: dict[int, _Peer] = {}
         self._accepted: dict[int, anyio.CancelScope] = {}
         self._handshaking = 0
@@ -183,6 +190,7 @@ class TcpTransport:
         if node_id == self._node_id or self._addresses.get(node_id) == address:
             return
         self._addresses[node_id] = address
+        self._reported_unknown.discard(node_id)
         if self._group is not None:
             self._dial(node_id, address)
 
@@ -192,6 +200,24 @@ class TcpTransport:
         peer = self._peers.pop(node_id, None)
         if peer is not None:
             peer.scope.cancel()
+
+    def connection_problem(self, node_id: int) -> str | None:
+        """Return why this node cannot exchange messages with a peer; None if it can."""
+        if node_id not in self._addresses:
+            return _NO_ADDRESS
+        peer = self._peers.get(node_id)
+        if peer is None or not peer.connected:
+            host, port = self._addresses[node_id]
+            return f"there is no connection to {host}:{port}"
+        if node_id not in self._accepted:
+            return f"it has not connected back, and may lack the address of node {self._node_id}"
+        return None
+
+    def _report_if_unknown(self, node_id: int) -> None:
+        """Warn once of a node without an address."""
+        if node_id not in self._addresses and node_id not in self._reported_unknown:
+            self._reported_unknown.add(node_id)
+            logger.warning("node %d cannot reach node %d: %s", self._node_id, node_id, _NO_ADDRESS)
 
     @asynccontextmanager
     async def running(self, receiver: Receiver) -> AsyncIterator[None]:
@@ -225,6 +251,7 @@ class TcpTransport:
         peer = self._peers.get(to)
         if peer is None or not peer.connected:
             self.metrics.messages_dropped += len(messages)
+            self._report_if_unknown(to)
             return
         for message in messages:
             size = _estimated_bytes(message)
@@ -257,6 +284,8 @@ class TcpTransport:
                 except MessageError as exc:
                     self.metrics.garbage += 1
                     logger.warning("node %d at %s: %s", peer.node_id, peer.address, exc)
+                except Exception as exc:  # noqa: BLE001 - a malformed host name must not stop the node
+                    logger.warning("node %d at %s: %r", peer.node_id, peer.address, exc)
                 finally:
                     peer.connected = False
                     peer.queue.clear()
@@ -405,6 +434,7 @@ class TcpTransport:
                 await stream.send(encode_frame(FrameKind.WELCOME, b"\x91\x01"))
         finally:
             self._handshaking -= 1
+        self._report_if_unknown(hello.sender)
         reader.bytes_max = self.options.message_bytes_max
         if (previous := self._accepted.pop(hello.sender, None)) is not None:
             previous.cancel()  # the node has connected again: the older connection is dead

@@ -7,14 +7,18 @@ A seed gives the same events in the same order on every machine.
 
 from __future__ import annotations
 
+from contextlib import suppress
+from dataclasses import replace
 from typing import TYPE_CHECKING, NamedTuple
 
+from streambus_raft._model.membership import Change, ChangeKind
+from streambus_raft._types import NodeId
 from streambus_raft.errors import RaftError
 from streambus_raft.testing._clients import Client, CommandClient
 from streambus_raft.testing._errors import BreachError, StuckError
 from streambus_raft.testing._faults import Faults
 from streambus_raft.testing._linearizability import find_violation
-from streambus_raft.testing._machine import REGISTERS
+from streambus_raft.testing._machine import REGISTERS, write_command
 from streambus_raft.testing._world import SimulatedNode, World
 
 if TYPE_CHECKING:
@@ -24,6 +28,10 @@ if TYPE_CHECKING:
 
 HEAL_SECONDS = 120.0
 """How long a cluster may make no progress after the last fault."""
+CATCH_UP_SECONDS = 30.0
+"""How long a new member may take to catch up under steady writes; it needs about a second."""
+_DELAY_SECONDS = 0.005
+_SNAPSHOT_CHUNKS = 40
 
 
 class Report(NamedTuple):
@@ -66,7 +74,8 @@ class Simulation(World):
 
         Raises:
             BreachError: a rule was broken.
-            StuckError: the cluster did not converge after the last fault.
+            StuckError: the cluster did not converge after the last fault, or a new member did not
+                catch up afterwards.
         """
         for node in list(self.nodes.values()):
             node.start()
@@ -82,6 +91,8 @@ class Simulation(World):
         self.faults.finish()
         self._converge()
         self._check_outcome()
+        if self.subject is REGISTERS:
+            self._check_catch_up()
         return Report(
             seed=self.plan.seed,
             seconds=self.kernel.now,
@@ -141,6 +152,43 @@ class Simulation(World):
             self.nodes[member].machine.index == status.commit
             for member in status.membership.members()
         )
+
+    def _check_catch_up(self) -> None:
+        """Add a learner under steady writes, with several snapshots due during one transfer.
+
+        A command arrives every three round trips, so even the smallest window outpaces the writes.
+        """
+        plan = self.plan
+        self.plan = replace(
+            plan,
+            delay_min=_DELAY_SECONDS,
+            delay_max=_DELAY_SECONDS,
+            straggler=0.0,
+            snapshot_entries=3,
+            retained_entries=0,
+        )
+        new = NodeId(max(self.nodes) + 1)
+        self.ensure_node(new)
+        for node in self.nodes.values():
+            node.sync_max = 0.0
+        padding = bytes(_SNAPSHOT_CHUNKS * plan.snapshot_chunk_bytes)
+        deadline = self.kernel.now + CATCH_UP_SECONDS
+        while self.kernel.now < deadline:
+            self.kernel.run_until(self.kernel.now + 6 * _DELAY_SECONDS)
+            leader = self.faults.leader()
+            if leader is None:
+                continue
+            if self.nodes[new].machine.index >= leader.machine.index:
+                self.plan = plan
+                return
+            with suppress(RaftError):
+                if leader.disk.snapshot().size_bytes < len(padding):
+                    leader.propose_many([write_command("padding", padding)])
+                elif new not in leader.core.membership().learners:
+                    leader.act(lambda c: c.propose_membership([Change(ChangeKind.LEARNER, new)]))
+                else:
+                    leader.propose_many([b"filler"])
+        raise StuckError(f"a new member did not catch up: {self.nodes[new].core.status()}")
 
     def _check_outcome(self) -> None:
         leader = self.faults.leader()

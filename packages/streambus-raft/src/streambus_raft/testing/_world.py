@@ -393,14 +393,15 @@ class SimulatedNode:
                 result(self.machine.machine.query(key), True)
 
     def _save_snapshot(self) -> None:
+        if self.core.is_snapshot_in_use():
+            return
         index = self.machine.index
         try:
             membership = self.core.membership_at(index)
         except MembershipError:
             return
         self.disk.save_snapshot(index, membership, self.machine.save())
-        self.disk.compact(
-            max(index - self.simulation.plan.retained_entries, self.disk.first_index() - 1)
-        )
+        last = self.core.compactable(index - self.simulation.plan.retained_entries)
+        self.disk.compact(max(last, self.disk.first_index() - 1))
         self.core.compacted()
         self.simulation.trace("snapshot", self.id, index)
