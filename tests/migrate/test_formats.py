@@ -141,6 +141,7 @@ def test_skipped_parts_are_named(run):
         (TOPICS.replace('"1000"', "{{ .Values.size }}"), "template"),
         (TOPICS.replace("partitions: 6", "partitions: many"), ":6: a count"),
         (TOPICS.replace("kafka.strimzi.io", "example.org"), "not Strimzi's"),
+        (TOPICS.replace("name: clicks", ""), "needs a name"),
         (CLUSTER.partition("---")[0], "with its Kafka resource"),
         ("{% if big %}\nnum.partitions=3\n{% endif %}", "template"),
         ("[kafka]\nnum.partitions = 3\n", "TOML"),

@@ -5,6 +5,7 @@ Source: Strimzi's custom resources Kafka, KafkaNodePool and KafkaTopic, versions
 
 from __future__ import annotations
 
+import re
 from typing import TYPE_CHECKING, NamedTuple
 
 from streambus_migrate.config.properties import Note, Section
@@ -59,6 +60,7 @@ _FIELDS = {
 }
 _UNKNOWN = (Disposition.UNKNOWN, "unknown field of a Strimzi resource")
 _COUNT_DIGITS_MAX = 9
+_TOPIC_NAME = re.compile(r"[A-Za-z0-9._-]{1,249}")
 
 
 class Resource(NamedTuple):
@@ -96,10 +98,14 @@ def read_topic(file: YamlFile, topic: Resource) -> Section:
     """Read a KafkaTopic.
 
     Raises:
-        NotPropertiesError: A count or the settings are malformed.
+        NotPropertiesError: The name, a count or the settings are malformed.
     """
     spec = file.mapping(topic.node, "spec")
-    creation: dict[str, Value] = {"name": text_of(spec.pop("topicName", None)) or topic.name}
+    name = text_of(spec.pop("topicName", None)) or topic.name
+    if not _TOPIC_NAME.fullmatch(name):
+        problem = "a KafkaTopic needs a name of 1 to 249 ASCII letters, digits, '.', '_' or '-'"
+        raise NotPropertiesError(file.path, problem, line_of(topic.node))
+    creation: dict[str, Value] = {"name": name}
     entries, notes = file.settings(spec.pop("config", None)), []
     for key, argument in (("partitions", "partitions"), ("replicas", "replication_factor")):
         if not is_null(node := spec.pop(key, None)):
