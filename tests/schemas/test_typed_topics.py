@@ -208,6 +208,15 @@ def test_a_grant_on_the_topic_is_enough(world, kind):
         send(world.broker, topic, value, security=world.login)
 
 
+def test_a_write_grant_is_enough_to_change_the_class(world):
+    world.admin.create_topic("changing")
+    world.grant("write changing")
+    old = make_model("dataclasses", "Order", id=int)
+    for model in (old, Order, old):
+        send(world.broker, Topic("changing", value=model), model(1), security=world.login)
+    assert world.admin.schema_registry("GET", "/subjects/changing-value/versions") == [1, 2]
+
+
 def test_protobuf_imports_need_a_grant_only_to_produce(world):
     order, _ = messages()
     topic = Topic("imports", value=order)

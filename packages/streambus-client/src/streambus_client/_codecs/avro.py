@@ -2,19 +2,26 @@
 
 from __future__ import annotations
 
+import datetime as dt
 import json
-from enum import Enum
-from functools import partial
+from array import array
+from functools import cache, partial
 from io import BytesIO
+from math import isnan
 from typing import TYPE_CHECKING, Any, overload
 
-from streambus_client._codecs.avro_schema import derive_schema
+from streambus_client._codecs.annotations import classes_in
+from streambus_client._codecs.avro_schema import derive_schema, in_utc
 from streambus_client._codecs.base import Schema, SchemaCodec, T, import_extra
-from streambus_client._codecs.models import check_class, model_of
+from streambus_client._codecs.evolution import Outline, avro_outline, class_outline
+from streambus_client._codecs.models import check_class, model_of, uses_pydantic
+from streambus_client._codecs.round_trip import RoundTrip, locate
 from streambus_client.errors import InvalidArgumentError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
+
+    from streambus_client._codecs.avro_types import AvroType
 
 
 class Avro(SchemaCodec[T]):
@@ -41,14 +48,21 @@ class Avro(SchemaCodec[T]):
         if isinstance(of, str | dict) or (of is None and schema is None):
             raise InvalidArgumentError("Avro", "takes a class, schema=..., or both")
         self._fastavro = import_extra("fastavro", "avro", "Avro")
+        from streambus_client._codecs import avro_types, avro_writing  # they import fastavro
+
         self._type = of
+        self._is_derived = schema is None
         try:
             self._model = None if of is None else model_of(of)
             if schema is None:
                 schema = json.dumps(derive_schema(of, {}))
             self._text = schema if isinstance(schema, str) else json.dumps(schema)
             self._schema = Schema("AVRO", self._text)
-            self._parsed = self._parse(self._schema, {}, set())
+            self._parsed, self._root = avro_types.parse(self._schema)
+            self._wire = avro_types.wire_schema(self._root, logical_types=False)
+            self._prepare = avro_writing.Writing(from_model=of is not None).compile(self._root)
+            self._read = self._reader_of(self._root)
+            self._round_trip = RoundTrip(of, _is_stored_form)
         except InvalidArgumentError:
             raise
         except Exception as error:  # fastavro's errors have no common base class
@@ -57,50 +71,98 @@ class Avro(SchemaCodec[T]):
             raise InvalidArgumentError("schema", "is only bytes; declare the type bytes instead")
 
     def encode(self, value: T, /) -> bytes:
-        """Serialize a value with this codec's schema, without framing."""
-        datum = value
-        if self._model is not None:
-            check_class(value, self._type)
-            datum = _normalize(self._model.to_builtins(value))
-            self._model.from_builtins(datum)  # fail here, not in each consumer
-        self._fastavro.validate(datum, self._parsed)  # the writer would coerce some wrong types
-        output = BytesIO()
-        self._fastavro.schemaless_writer(output, self._parsed, datum, strict_allow_default=True)
-        return output.getvalue()
+        """Serialize a value without framing, unless consumers would read another value or none."""
+        if self._model is None:
+            return self._write(value, None)
+        check_class(value, self._type)
+        try:
+            datum = self._model.to_builtins(value)
+        except (TypeError, ValueError) as error:
+            raise locate(error, value, self._model.part_to_json) from error
+        try:
+            data = self._write(datum, value)
+        except ValueError:
+            self._model.from_builtins(datum)  # prefer an error in terms of the model's types
+            raise
+        if not self._round_trip.is_same(value, read := self._read(data)):
+            self._round_trip.check(value, read)
+        return data
 
     def decode(self, data: bytes, /) -> T:
         """Deserialize unframed data that was written with this codec's schema."""
-        return self._read(self._parsed, None, data)
+        return self._read(data)
+
+    def _write(self, datum: Any, source: Any) -> bytes:
+        output = BytesIO()
+        self._fastavro.schemaless_writer(output, self._wire, self._prepare(datum, source))
+        return output.getvalue()
 
     def _reader(self, writer: Schema) -> Callable[[bytes], T]:
-        if json.loads(writer.text) == json.loads(self._text):
-            return self.decode
-        return partial(self._read, self._parse(writer, {}, set()), self._parsed)
+        from streambus_client._codecs.avro_types import parse
 
-    def _read(self, writer: Any, reader: Any, data: bytes) -> T:
-        stream = BytesIO(data)
-        datum = self._fastavro.schemaless_reader(stream, writer, reader)
-        if stream.tell() != len(data):
-            raise ValueError(f"{len(data) - stream.tell()} bytes follow the Avro value")
-        value: T = datum if self._model is None else self._model.from_builtins(datum)
-        return value
+        written = json.loads(writer.text)
+        if isinstance(written, dict):
+            written.pop("$comment", None)
+        return (
+            self._read if written == json.loads(self._text) else self._reader_of(parse(writer)[1])
+        )
 
-    def _parse(self, schema: Schema, named: dict[str, Any], seen: set[str]) -> Any:
-        """Parse a schema after the schemas that it references, each of them once."""
-        for name, referenced in schema.references:
-            if name not in seen:
-                seen.add(name)
-                self._parse(referenced, named, seen)
-        return self._fastavro.parse_schema(json.loads(schema.text), named)
+    def _reader_of(self, writer: AvroType) -> Callable[[bytes], T]:
+        from streambus_client._codecs.avro_reading import Reading, unchanged
+        from streambus_client._codecs.avro_types import wire_schema
+
+        wire, load = wire_schema(writer, logical_types=True), self._fastavro.schemaless_reader
+        build = unchanged if self._model is None else self._model.from_builtins
+        builders = _builders(self._type) if self._root.contains_choice() else {}
+        by_name = Reading(builders).compile(writer, self._root)
+        by_fields = Reading({}).compile(writer, self._root)
+
+        def read(data: bytes) -> Any:
+            stream = BytesIO(data)
+            datum = load(stream, wire, None)
+            if stream.tell() != len(data):
+                raise ValueError(f"{len(data) - stream.tell()} bytes follow the Avro value")
+            try:
+                return build(by_name(datum))
+            except Exception:
+                if not builders:
+                    raise
+            return build(by_fields(datum))  # for a model whose validators expect dicts
+
+        return read
+
+    def _outline_of(self, schema: Schema) -> Outline:
+        from streambus_client._codecs.avro_types import parse
+
+        return avro_outline(parse(schema)[1])
+
+    def _class_outline(self) -> Outline | None:
+        return class_outline(self._type, {}) if self._is_derived else None
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return partial(Avro, schema=self._text), (self._type,)
+        return partial(Avro, schema=None if self._is_derived else self._text), (self._type,)
 
 
-def _normalize(datum: Any) -> Any:
-    """Convert a dumped model to the types that fastavro expects."""
-    if isinstance(datum, dict):
-        return {name: _normalize(each) for name, each in datum.items()}
-    if isinstance(datum, list | tuple | set | frozenset):  # to fastavro, a tuple names a branch
-        return [_normalize(each) for each in datum]
-    return datum.value if isinstance(datum, Enum) else datum
+def _builders(annotation: Any) -> dict[str, Callable[[Any], Any]]:
+    """The constructors of a type's classes, by name. msgspec allows no ambiguous unions."""
+    if not uses_pydantic(annotation):
+        return {}
+    adapter = import_extra("pydantic", "pydantic", "Avro").TypeAdapter
+    validator = cache(lambda cls: adapter(cls).validator)  # only the branches of unions need one
+
+    def build(cls: Any, datum: Any) -> Any:
+        return validator(cls).validate_python(datum, strict=False)
+
+    return {cls.__name__: partial(build, cls) for cls in classes_in(annotation)}
+
+
+def _is_stored_form(sent: Any, read: Any) -> bool:
+    """Whether a scalar only took on the time zone or the precision of its Avro type."""
+    if isinstance(sent, dt.datetime) and isinstance(read, dt.datetime):
+        if read.tzinfo is not None:
+            sent = in_utc(sent)
+    elif not isinstance(sent, dt.time):
+        if not (isinstance(sent, float) and isinstance(read, float)):
+            return False
+        return isnan(read) if isnan(sent) else array("f", [sent])[0] == read
+    return bool(read == sent or read == sent.replace(microsecond=sent.microsecond // 1000 * 1000))

@@ -65,6 +65,14 @@ def derive_schema(annotation: Any, named: dict[str, type]) -> Any:
     raise TypeError(f"no Avro type is derived for {annotation!r}; pass schema=")
 
 
+def in_utc(moment: dt.datetime) -> dt.datetime:
+    """The instant that an Avro timestamp stores for a datetime; a naive one is local time."""
+    if moment.tzinfo is not None:
+        return moment.astimezone(dt.UTC)
+    seconds = round(moment.timestamp() - moment.microsecond / 1e6)
+    return dt.datetime.fromtimestamp(seconds, dt.UTC) + dt.timedelta(0, 0, moment.microsecond)
+
+
 def _named_schema(cls: type, named: dict[str, type]) -> Any:
     name = cls.__name__
     if name in named:

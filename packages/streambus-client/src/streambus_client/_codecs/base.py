@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
+from functools import cached_property
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
 
@@ -10,6 +11,8 @@ from streambus_client.errors import InvalidArgumentError
 
 if TYPE_CHECKING:
     from collections.abc import Callable
+
+    from streambus_client._codecs.evolution import Outline
 
 T = TypeVar("T")
 
@@ -63,6 +66,30 @@ class SchemaCodec(Codec[T]):
         """Return a function that decodes the bytes after the id of this writer's schema."""
         return self.decode
 
+    @abstractmethod
+    def _outline_of(self, schema: Schema) -> Outline:
+        """Return what a schema of this format says about the meaning of its fields."""
+
+    def _class_outline(self) -> Outline | None:
+        """Return the outline of the class, if the schema is derived from it."""
+        return None
+
+    @cached_property
+    def _outlined_schema(self) -> Schema:
+        from streambus_client._codecs.evolution import with_outline  # it imports this module
+
+        assert self._schema is not None
+        return with_outline(self._schema, self._class_outline())
+
+    def _equivalents(self) -> list[Schema]:
+        """List the schemas that other serializers register for the same class."""
+        return []
+
+    def _successor(self, latest: Schema) -> Schema:  # noqa: ARG002 - for subclasses
+        """Return the form of the schema that can follow a subject's latest version."""
+        assert self._schema is not None
+        return self._schema
+
 
 class BytesCodec(Codec[bytes]):
     """Passes bytes through."""
@@ -94,7 +121,7 @@ def check_instance(value: object, expected: type) -> None:
 
 _REQUIREMENTS = {
     "arrow": "'pyarrow>=21'",
-    "avro": "'fastavro>=1.10,<2' 'msgspec>=0.19,<1'",
+    "avro": "'fastavro>=1.14,<2' 'msgspec>=0.19,<1'",
     "msgspec": "'msgspec>=0.19,<1'",
     "pandas": "'pandas>=2.2' 'pyarrow>=21'",
     "protobuf": "'protobuf>=5.26'",

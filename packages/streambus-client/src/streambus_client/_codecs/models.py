@@ -26,6 +26,10 @@ class Model(NamedTuple):
     to_builtins: Callable[[Any], Any]
     from_builtins: Callable[[Any], Any]
     json_schema: Callable[[], dict[str, Any]]
+    default_json_schema: Callable[[], dict[str, Any]]
+    """The schema that the library generates without options."""
+    part_to_json: Callable[[Any], bytes]
+    """Serializes a value of any type."""
 
 
 class Field(NamedTuple):
@@ -43,22 +47,27 @@ def is_model(annotation: Any) -> bool:
     return isinstance(cls, type) and any(hasattr(cls, mark) for mark in marks)
 
 
-def _uses_pydantic(annotation: Any) -> bool:
+def uses_pydantic(annotation: Any) -> bool:
+    """Whether pydantic, rather than msgspec, converts a type."""
     arguments = get_args(annotation)
-    return hasattr(annotation, "__pydantic_fields__") or any(map(_uses_pydantic, arguments))
+    return hasattr(annotation, "__pydantic_fields__") or any(map(uses_pydantic, arguments))
 
 
 def model_of(annotation: Any) -> Model:
     """Prepare the conversions of a type, with pydantic if it names a pydantic model."""
-    if _uses_pydantic(annotation):
+    if uses_pydantic(annotation):
         adapter = import_extra("pydantic", "pydantic", repr(annotation)).TypeAdapter(annotation)
-        options = {"by_alias": True, "round_trip": True, "warnings": "error"}
+        adapter.rebuild(raise_errors=False)  # for models with defer_build
+        # The adapter's own methods cost as much again as a small model's conversion.
+        write, read = adapter.serializer, adapter.validator
         return Model(
-            partial(adapter.dump_json, **options),
-            adapter.validate_json,
-            partial(adapter.dump_python, **options),
-            partial(adapter.validate_python, strict=False),
+            lambda value: write.to_json(value, by_alias=True, round_trip=True, warnings="error"),
+            read.validate_json,
+            lambda value: write.to_python(value, by_alias=True, round_trip=True, warnings="error"),
+            lambda datum: read.validate_python(datum, strict=False),
             partial(adapter.json_schema, mode="serialization"),
+            adapter.json_schema,
+            import_extra("pydantic_core", "pydantic", repr(annotation)).to_json,
         )
     msgspec = import_extra("msgspec", "msgspec", repr(annotation))
     return Model(
@@ -67,6 +76,8 @@ def model_of(annotation: Any) -> Model:
         partial(msgspec.to_builtins, builtin_types=_AVRO_NATIVE),
         partial(msgspec.convert, type=annotation),
         partial(msgspec.json.schema, annotation),
+        partial(msgspec.json.schema, annotation),
+        msgspec.json.encode,
     )
 
 
@@ -76,7 +87,9 @@ def check_class(value: object, annotation: Any) -> None:
         cls = get_origin(annotation) or annotation
         check_instance(value, cls)
         if type(value) is not cls and len(fields_of(type(value))) > len(fields_of(cls)):
-            raise TypeError(f"{type(value).__name__} has fields that {cls.__name__} lacks")
+            known = {each.name for each in fields_of(cls)}
+            added = ", ".join(e.name for e in fields_of(type(value)) if e.name not in known)
+            raise TypeError(f"{type(value).__name__} has fields that {cls.__name__} lacks: {added}")
 
 
 def fields_of(cls: Any) -> list[Field]:

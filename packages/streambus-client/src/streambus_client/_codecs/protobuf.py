@@ -14,6 +14,8 @@ from streambus_client._codecs.base import Schema, SchemaCodec, check_instance, i
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
+    from streambus_client._codecs.evolution import Outline
+
 _BUILT_IN = ("google/protobuf/", "google/type/", "confluent/")
 """Imports that the registry resolves without a reference."""
 
@@ -51,16 +53,32 @@ class Protobuf(SchemaCodec[Any]):
 
         return read
 
+    def _outline_of(self, schema: Schema) -> Outline:
+        outline: Outline = {}
+        messages = [(each.name, each) for each in _parse(schema).message_type]
+        for name, message in messages:
+            messages += ((f"{name}.{each.name}", each) for each in message.nested_type)
+            for field in message.field:
+                kind = field.Type.Name(field.type).removeprefix("TYPE_").lower()
+                found = outline[f"{field.number} of {name}"] = [{"type": kind}]
+                if field.label == field.LABEL_REPEATED:
+                    found.append({"type": "list"})
+        return outline
+
     def _indexes_in(self, schema: Schema) -> list[bytes]:
         """Return the encodings of this class's message indexes in a file, shortest first."""
-        descriptors = import_extra("google.protobuf.descriptor_pb2", "protobuf", "Protobuf")
-        file = descriptors.FileDescriptorProto.FromString(base64.b64decode(schema.text))
+        file = _parse(schema)
         paths = dict(_message_paths(file.message_type, file.package, ()))
         path = paths.get(self._class.DESCRIPTOR.full_name)
         if path is None:
             return []
         encoded = b"".join(map(_zigzag, (len(path), *path)))
         return [b"\0", encoded] if path == (0,) else [encoded]
+
+
+def _parse(schema: Schema) -> Any:
+    descriptors = import_extra("google.protobuf.descriptor_pb2", "protobuf", "Protobuf")
+    return descriptors.FileDescriptorProto.FromString(base64.b64decode(schema.text))
 
 
 def _schema_of(file: Any) -> Schema:

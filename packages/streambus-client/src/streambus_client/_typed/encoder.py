@@ -30,13 +30,12 @@ class Encoder:
         """Register the topic's schemas; ``frames`` caches the results by subject and schema."""
         for part in (self.key, self.value):
             codec, subject = part.codec, f"{self.topic.name}-{part.name}"
-            if not isinstance(codec, SchemaCodec) or (schema := codec._schema) is None:
+            if not isinstance(codec, SchemaCodec) or codec._schema is None:
                 continue
+            schema = codec._outlined_schema  # different classes can have the same plain schema
             if (subject, schema) not in frames:
                 try:
-                    frames[subject, schema] = yield from register(
-                        session, subject, schema, deadline
-                    )
+                    frames[subject, schema] = yield from register(session, subject, codec, deadline)
                 except SchemaRegistryError as error:
                     error.add_note(f"while registering the schema of subject {subject!r}")
                     raise

@@ -2,13 +2,20 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote
 
 from streambus_client._admin.schemas import request_schemas
-from streambus_client._codecs.base import Schema
+from streambus_client._codecs.base import Schema, SchemaCodec
+from streambus_client._codecs.evolution import misread_fields, with_outline
 from streambus_client._network.operations import RetryDeadline
-from streambus_client.errors import ClientError, SchemaNotFoundError, SchemaRegistryError
+from streambus_client.errors import (
+    ClientError,
+    IncompatibleSchemaError,
+    SchemaNotFoundError,
+    SchemaRegistryError,
+)
 
 if TYPE_CHECKING:
     from streambus_client._network.operations import Operation, Session
@@ -16,15 +23,74 @@ if TYPE_CHECKING:
 MAGIC = b"\0"
 FRAME_BYTES = 5
 """Framed data starts with the magic byte and a big-endian 32-bit schema id."""
+_INCOMPATIBLE = 409
 _TRANSIENT_CODES = (42901, 50301)
 """The registry is busy, or has no controller."""
 
 
-def register(session: Session, subject: str, schema: Schema, deadline: float) -> Operation[bytes]:
-    """Register a schema and its imports, unless they exist; return the frame for its records."""
-    body = yield from _request_body(session, schema, deadline)
-    found = yield from _call(session, "POST", f"{_path(subject)}/versions", body, deadline)
-    return MAGIC + int(found["id"]).to_bytes(FRAME_BYTES - 1)
+def register(
+    session: Session, subject: str, codec: SchemaCodec[Any], deadline: float
+) -> Operation[bytes]:
+    """Find or register a codec's schema and its imports; return the frame for its records.
+
+    Raises:
+        IncompatibleSchemaError: the schema is new, and breaks the subject's compatibility level.
+    """
+    schema, outline, path = codec._schema, codec._class_outline(), _path(subject)
+    assert schema is not None
+    # A key contains its schema's id, so all releases must register the same text for it.
+    stored = None if subject.endswith("-key") else outline
+    try:
+        versions = yield from _call(session, "GET", f"{path}/versions", None, deadline)
+    except SchemaNotFoundError:
+        versions = []
+    if versions:
+        known = [with_outline(schema, stored), schema, *codec._equivalents()]
+        if frame := (yield from _find(session, subject, known, deadline)):
+            return frame
+        earlier = yield from _versions_to_read(session, subject, versions, deadline)
+        earlier = {number: each for number, each in earlier.items() if each.kind == schema.kind}
+        if earlier and (successor := codec._successor(earlier[max(earlier)])) != schema:
+            schema = successor
+            if frame := (
+                yield from _find(session, subject, [with_outline(schema, stored)], deadline)
+            ):
+                return frame
+        for number, old in earlier.items():
+            if problems := "; ".join(misread_fields(old, schema, outline, codec._outline_of)):
+                detail = f"the new type cannot read all records of version {number}: {problems}"
+                raise IncompatibleSchemaError(_INCOMPATIBLE, detail)
+    body = yield from _request_body(session, with_outline(schema, stored), deadline)
+    return _frame((yield from _call(session, "POST", f"{path}/versions", body, deadline)))
+
+
+def _frame(version: dict[str, Any]) -> bytes:
+    return MAGIC + int(version["id"]).to_bytes(FRAME_BYTES - 1)
+
+
+def _find(
+    session: Session, subject: str, schemas: list[Schema], deadline: float
+) -> Operation[bytes | None]:
+    """Return the frame of the first of these schemas that the subject has."""
+    for schema in dict.fromkeys(schemas):
+        body = yield from _request_body(session, schema, deadline)
+        with suppress(SchemaNotFoundError):
+            return _frame((yield from _call(session, "POST", _path(subject), body, deadline)))
+    return None
+
+
+def _versions_to_read(
+    session: Session, subject: str, versions: list[int], deadline: float
+) -> Operation[dict[int, Schema]]:
+    """Fetch the versions whose records a new one must read, by the subject's level."""
+    path = f"/config/{quote(subject, safe='')}?defaultToGlobal=true"
+    config = yield from _call(session, "GET", path, None, deadline)
+    level, schemas = config.get("compatibilityLevel", "BACKWARD"), {}
+    if level.startswith(("BACKWARD", "FULL")):
+        for number in versions if level.endswith("TRANSITIVE") else versions[-1:]:
+            path = f"{_path(subject)}/versions/{number}?format=serialized&deleted=true"
+            schemas[number] = yield from _fetch(session, path, deadline, {})
+    return schemas
 
 
 def _request_body(session: Session, schema: Schema, deadline: float) -> Operation[dict[str, Any]]:

@@ -1,0 +1,158 @@
+"""Converts data that fastavro read with a writer's wire schema to the reader's type.
+
+This is the "Schema Resolution" of the Avro specification. fastavro's own resolution promotes a
+value although its union has the exact type, and ignores the logical types of defaults.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from fastavro.read import LOGICAL_READERS
+
+from streambus_client._codecs.round_trip import FieldError
+
+if TYPE_CHECKING:
+    from streambus_client._codecs.avro_types import AvroType
+
+Convert = Callable[[Any], Any]
+
+
+def unchanged(datum: Any) -> Any:
+    """The conversion between equal types."""
+    return datum
+
+
+_PROMOTIONS: dict[tuple[str, str], Convert] = {
+    ("int", "long"): unchanged,
+    ("int", "float"): float,
+    ("int", "double"): float,
+    ("long", "float"): float,
+    ("long", "double"): float,
+    ("float", "double"): unchanged,
+    ("string", "bytes"): str.encode,
+    ("bytes", "string"): bytes.decode,
+}
+
+
+def _matches(writer: AvroType, reader: AvroType) -> bool:
+    if writer.kind != reader.kind:
+        return (writer.kind, reader.kind) in _PROMOTIONS
+    names = [reader.name, *(each.rpartition(".")[2] for each in reader.spec.get("aliases", ()))]
+    return writer.name in names and writer.spec.get("size") == reader.spec.get("size")
+
+
+def _distance(writer: AvroType, reader: AvroType) -> tuple[bool, ...]:
+    return (
+        writer.spec != reader.spec,
+        writer.logical != reader.logical,
+        writer.kind != reader.kind,
+        writer.spec.get("name") != reader.spec.get("name"),
+    )
+
+
+def _refuse(problem: str, _: Any) -> Any:
+    raise FieldError(problem)
+
+
+class Reading:
+    """Compiles conversions. A mismatch raises FieldError only for the data that it concerns.
+
+    Args:
+        builders: by name, the constructors of records and enums that are branches of a choice.
+    """
+
+    def __init__(self, builders: Mapping[str, Convert]) -> None:
+        self._builders = builders
+        self._records: dict[tuple[AvroType, AvroType], Convert] = {}
+
+    def compile(self, writer: AvroType, reader: AvroType) -> Convert:
+        """Return the function that converts the writer's data."""
+        if writer is reader and not writer.contains_choice():
+            return unchanged
+        if writer.kind == "union":
+            return self._union(writer, reader)
+        matching = [each for each in reader.branches if _matches(writer, each)]
+        if not matching:
+            return partial(_refuse, f"was written as {writer}, and cannot be read as {reader}")
+        branch = min(matching, key=partial(_distance, writer))
+        convert = self._matched(writer, branch)
+        rivals = ("enum", "string", "bytes") if branch.kind == "enum" else ("record", "map")
+        if branch.name in self._builders and sum(e.kind in rivals for e in reader.branches) > 1:
+            return partial(_build, self._builders[branch.name], convert)
+        return convert
+
+    def _matched(self, writer: AvroType, reader: AvroType) -> Convert:
+        if writer.logical in LOGICAL_READERS:  # fastavro has converted the value
+            return str if str(writer) == "uuid" and str(reader) == "string" else unchanged
+        if writer.kind == "record":
+            return self._records.get((writer, reader)) or self._record(writer, reader)
+        if writer.kind == "enum":
+            return partial(_symbol, reader)
+        if not writer.members:
+            return _PROMOTIONS.get((writer.kind, reader.kind), unchanged)
+        item = self.compile(writer.members[0], reader.members[0])
+        if item is unchanged:
+            return unchanged
+        if writer.kind == "array":
+            return lambda datum: list(map(item, datum))
+        return lambda datum: {key: item(each) for key, each in datum.items()}
+
+    def _union(self, writer: AvroType, reader: AvroType) -> Convert:
+        if not writer.is_choice:
+            by_null = {each.kind == "null": self.compile(each, reader) for each in writer.members}
+            return lambda datum: by_null[datum is None](datum)
+        branches = {str(n): self.compile(each, reader) for n, each in enumerate(writer.members)}
+
+        def convert(datum: Any) -> Any:
+            [(index, value)] = datum.items()
+            return branches[index](value)
+
+        return convert
+
+    def _record(self, writer: AvroType, reader: AvroType) -> Convert:
+        steps: list[tuple[str, str | None, Convert, Any]] = []
+
+        def convert(datum: Any) -> Any:
+            result = {}
+            try:
+                for name, written, field, default in steps:
+                    value = datum.get(written, default)
+                    result[name] = value if field is unchanged else field(value)
+            except FieldError as error:
+                error.within(f".{name}")
+                raise
+            return result
+
+        self._records[writer, reader] = convert  # before the fields, which may refer to this record
+        for spec, (name, node) in zip(reader.spec["fields"], reader.fields.items(), strict=True):
+            aliases = (each for each in spec.get("aliases", ()) if each not in reader.fields)
+            written = next((each for each in (name, *aliases) if each in writer.fields), None)
+            if written is not None:
+                steps.append((name, written, self.compile(writer.fields[written], node), None))
+            elif "default" not in spec:
+                steps.append((name, None, partial(_refuse, "is missing, and has no default"), None))
+            elif isinstance(spec["default"], list | dict):  # records must not share it
+                steps.append((name, None, node.default, spec["default"]))
+            else:
+                steps.append((name, None, unchanged, node.default(spec["default"])))
+        return convert
+
+
+def _symbol(reader: AvroType, symbol: str) -> Any:
+    if symbol in reader.spec["symbols"]:
+        return symbol
+    if "default" not in reader.spec:
+        raise FieldError(f"is {symbol!r}, which the enum {reader} lacks")
+    return reader.spec["default"]
+
+
+def _build(builder: Convert, convert: Convert, datum: Any) -> Any:
+    datum = convert(datum)
+    try:
+        return builder(datum)
+    except ValueError:
+        # Writers of bare dicts take the first branch with fitting fields, whatever its tag says.
+        return datum

@@ -1,0 +1,230 @@
+"""Typed topics whose class changes, or that take over from Confluent's serializers."""
+
+import datetime as dt
+import itertools
+import json
+from decimal import Decimal
+from typing import Annotated, Literal
+from uuid import UUID
+
+import msgspec
+import pydantic
+import pytest
+
+pytest.importorskip("confluent_kafka.schema_registry", reason="confluent-kafka is not installed")
+
+from confluent_kafka.schema_registry import Schema, SchemaRegistryClient
+from confluent_kafka.schema_registry.avro import AvroDeserializer, AvroSerializer
+from confluent_kafka.schema_registry.json_schema import JSONDeserializer, JSONSerializer
+from confluent_kafka.serialization import SerializationContext
+from google.protobuf import descriptor_pb2, message_factory
+
+from streambus_broker import EmbeddedBroker
+from streambus_client import Admin, Avro, Json, Producer, Topic
+from streambus_client.errors import IncompatibleSchemaError
+from tests.client.typed.generated import MOMENT, SCALARS, Colour, Generator
+from tests.client.typed.models import LIBRARIES, make_model
+
+pytestmark = pytest.mark.filterwarnings("ignore::DeprecationWarning")
+each_codec = pytest.mark.parametrize("kind", [Json, Avro])
+
+
+class Bus:
+    """Sends to the newest of its topics, and reads it."""
+
+    def __init__(self, broker, admin, producer, registry):
+        self.broker, self.admin, self.producer, self.registry = broker, admin, producer, registry
+        self.numbers = itertools.count()
+
+    def new_topic(self):
+        self.name = f"topic-{next(self.numbers)}"
+        self.subject, self.context = f"{self.name}-value", SerializationContext(self.name, "value")
+        self.admin.create_topic(self.name, partitions=1)
+
+    def send(self, codec, value):
+        self.producer.send(Topic(self.name, value=codec), value)
+
+    def values(self, codec):
+        return [each.value for each in self.broker.records(Topic(self.name, value=codec))]
+
+
+@pytest.fixture(scope="module")
+def running():
+    with (
+        EmbeddedBroker(http="127.0.0.1:0") as broker,
+        Admin(broker.address) as admin,
+        Producer(broker.address) as producer,
+        SchemaRegistryClient({"url": broker.registry_url}) as registry,
+    ):
+        yield Bus(broker, admin, producer, registry)
+
+
+@pytest.fixture
+def bus(running):
+    running.new_topic()
+    return running
+
+
+def order(library, annotation):
+    return make_model(library, "Order", due=list[annotation])
+
+
+def record(*fields):
+    return {"type": "record", "name": "acme.Order", "fields": fields}
+
+
+@each_codec
+@pytest.mark.parametrize("library", LIBRARIES)
+def test_generated_models_pass_through_confluents_serializers(bus, kind, library):
+    for seed in range(8):
+        bus.new_topic()
+        model, draw = Generator(seed, library).model()
+        bus.send(codec := kind(model), value := draw())
+        schema = bus.registry.get_latest_version(bus.subject).schema.schema_str
+        if kind is Json:
+            write = JSONSerializer(schema, bus.registry)
+            read = JSONDeserializer(None, schema_registry_client=bus.registry)
+        else:
+            write, read = AvroSerializer(bus.registry, schema), AvroDeserializer(bus.registry)
+        bus.send(bytes, write(read(bus.values(bytes)[0], bus.context), bus.context))
+        assert bus.values(codec) == [value, value]
+
+
+def test_confluent_agrees_on_the_branch_of_a_union(bus):
+    paid, refunded = (make_model("pydantic", each, id=int) for each in ("Paid", "Refunded"))
+    model = order("pydantic", paid | refunded)
+    bus.send(Avro(model), sent := model(due=[refunded(id=1), paid(id=2)]))
+    read = AvroDeserializer(bus.registry, return_record_name=True)
+    datum = read(bus.values(bytes)[0], bus.context)
+    assert datum == {"due": [("Refunded", {"id": 1}), ("Paid", {"id": 2})]}
+    schema = bus.registry.get_latest_version(bus.subject).schema.schema_str
+    bus.send(bytes, AvroSerializer(bus.registry, schema)(datum, bus.context))
+    reordered = order("pydantic", int | refunded | paid)
+    assert [each.due for each in bus.values(Avro(reordered))] == [sent.due] * 2
+
+
+@each_codec
+@pytest.mark.parametrize("libraries", [("dataclasses", "pydantic"), ("pydantic", "msgspec")])
+def test_every_accepted_change_of_a_scalar_reads_the_old_records(bus, kind, libraries):
+    for before, (values, _) in SCALARS.items():
+        bus.new_topic()
+        old = order(libraries[0], before)
+        bus.send(kind(old), old(due=values))
+        for after in SCALARS:
+            new = order(libraries[1], after)
+            try:
+                bus.send(kind(new), new(due=[]))
+            except IncompatibleSchemaError:
+                assert before is not after or (kind, before) == (Json, bytes)
+                continue
+            read = bus.values(kind(new))[0].due
+            assert before is not after or read == values
+            for version in bus.registry.get_versions(bus.subject)[1:]:
+                bus.registry.delete_version(bus.subject, version)
+
+
+@each_codec
+@pytest.mark.parametrize(
+    ("library", "narrow", "wide", "value"),
+    [
+        ("dataclasses", UUID, str, UUID(int=1)),
+        ("dataclasses", Literal["a"], Literal["b", "a"], "a"),
+        ("dataclasses", set[int], list[int], {1}),
+        ("msgspec", Annotated[int, msgspec.Meta(ge=1)], Annotated[int, msgspec.Meta(ge=0)], 1),
+        ("pydantic", Annotated[str, pydantic.Field(max_length=1)], str, "a"),
+        ("pydantic", dt.date, dt.date | dt.datetime, MOMENT.date()),
+        ("pydantic", Colour, Colour | None, Colour.RED),
+    ],
+)
+def test_a_type_may_widen_but_not_narrow(bus, kind, library, narrow, wide, value):
+    narrow, wide = order(library, narrow), order(library, wide)
+    bus.send(kind(narrow), narrow(due=[value]))
+    bus.send(kind(wide), wide(due=[]))
+    assert [len(each.due) for each in bus.values(kind(wide))] == [1, 0]
+    bus.new_topic()
+    bus.send(kind(wide), wide(due=[]))
+    with pytest.raises(IncompatibleSchemaError):
+        bus.send(kind(narrow), narrow(due=[]))
+
+
+@pytest.mark.parametrize("types", [(str, dt.datetime), (dict[str, int], dict[int, int])])
+def test_a_change_that_json_schema_cannot_express_follows_the_level(bus, types):
+    old, new = (order("dataclasses", each) for each in types)
+    bus.send(old, old([]))
+    with pytest.raises(IncompatibleSchemaError, match=r"field due\[\].* was str"):
+        bus.send(new, new([]))
+    bus.registry.set_compatibility(bus.subject, "NONE")
+    bus.send(new, new([]))
+
+
+@each_codec
+def test_a_version_without_an_outline_is_reused_and_checked(bus, kind):
+    old, new = order("dataclasses", dt.date), order("dataclasses", dt.datetime)
+    bus.producer.send(Topic(bus.name, key=kind(old)), b"", key=old([]))
+    plain = bus.registry.get_latest_version(f"{bus.name}-key").schema
+    assert "$comment" not in plain.schema_str
+    bus.registry.register_schema(bus.subject, Schema(plain.schema_str, plain.schema_type))
+    bus.send(kind(old), old([]))
+    assert bus.registry.get_versions(bus.subject) == [1]
+    with pytest.raises(IncompatibleSchemaError, match="was date, and is now datetime"):
+        bus.send(kind(new), new([]))
+
+
+def test_a_protobuf_integer_may_widen_but_not_narrow(bus):
+    def message(kind):
+        field = {"name": "cents", "number": 1, "type": kind, "label": "LABEL_OPTIONAL"}
+        file = descriptor_pb2.FileDescriptorProto(
+            name="m.proto", syntax="proto3", message_type=[{"name": "Money", "field": [field]}]
+        )
+        return message_factory.GetMessages([file])["Money"]
+
+    for cls in map(message, ("TYPE_UINT32", "TYPE_INT64")):
+        bus.send(cls, cls(cents=2**31))
+    with pytest.raises(IncompatibleSchemaError, match="field 1 of Money was int64"):
+        bus.send(cls := message("TYPE_INT32"), cls())
+
+
+def test_old_avro_records_get_defaults_aliases_and_exact_branches(bus):
+    state = {"type": "enum", "name": "State", "symbols": ["new", "lost"]}
+    old = record({"name": "state", "type": state}, {"name": "n", "type": "long"})
+    bus.send(Avro(schema=old), {"state": "new", "n": 2**53 + 1})
+    bus.send(Avro(schema=old), {"state": "lost", "n": 2**53 + 1})
+    money = {"type": "bytes", "logicalType": "decimal", "precision": 9, "scale": 2}
+    days = {"type": "array", "items": {"type": "int", "logicalType": "date"}}
+    state |= {"symbols": ["new"], "default": "new"}
+    new = record(
+        {"name": "was", "type": ["null", state], "default": None},
+        {"name": "state", "type": "State"},
+        {"name": "id", "aliases": ["n"], "type": ["double", "long"]},
+        {"name": "tax", "type": [money, "null"], "default": "\xff"},
+        {"name": "days", "type": days, "default": [1]},
+    )
+    bus.send(Avro(schema=new), given := {"state": "new", "id": 2**53 + 1})
+    read = bus.values(Avro(schema=new))
+    defaults = {"was": None, "tax": Decimal("-0.01"), "days": [dt.date(1970, 1, 2)]}
+    assert read == [given | defaults] * 3
+    assert read[0]["days"] is not read[1]["days"]
+
+
+@pytest.mark.parametrize("source", ["generated", "edited", "given"])
+def test_a_model_moves_over_from_confluents_json_serializer(bus, source):
+    line = make_model("pydantic", "Line", at=dt.datetime, note=(str, ""))
+    model = order("pydantic", line)
+    schema = model.model_json_schema() | ({} if source == "generated" else {"description": "x"})
+    sent = model(due=[line(at=MOMENT)])
+    write = JSONSerializer(json.dumps(schema), bus.registry)
+    bus.send(bytes, write(sent.model_dump(mode="json"), bus.context))
+    bus.send(Json(model, schema=schema if source == "given" else None), sent)
+    assert bus.values(model) == [sent, sent]
+    assert len(bus.registry.get_versions(bus.subject)) == 1 + (source == "edited")
+
+
+def test_a_model_moves_over_from_confluents_avro_serializer(bus):
+    at = {"type": "long", "logicalType": "timestamp-millis"}
+    schema = record({"name": "id", "type": "int"}, {"name": "at", "type": at})
+    fields = {"id": 1, "at": MOMENT.replace(microsecond=0)}
+    bus.send(bytes, AvroSerializer(bus.registry, json.dumps(schema))(fields, bus.context))
+    model = make_model("dataclasses", "Order", id=int, at=dt.datetime)
+    for codec in (Avro(model, schema=schema), Avro(model)):
+        bus.send(codec, model(**fields))
+    assert bus.values(Avro(model)) == [model(**fields)] * 3
