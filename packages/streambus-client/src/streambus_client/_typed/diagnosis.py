@@ -11,6 +11,7 @@ import json
 from typing import TYPE_CHECKING, Any
 
 from streambus_client._codecs.protobuf import Protobuf
+from streambus_client._codecs.round_trip import FieldError
 from streambus_client._typed.registry import FRAME_BYTES, MAGIC, fetch, subjects_of
 from streambus_client.errors import NotAllowedError, SchemaNotFoundError
 
@@ -75,9 +76,7 @@ def _is_incompatible(
     if isinstance(codec, Protobuf):
         return not codec._indexes_in(writer)
     if reader.kind == "AVRO":
-        from fastavro.read import SchemaResolutionError  # an optional library
-
-        return isinstance(error.__cause__, SchemaResolutionError)
+        return isinstance(error.__cause__, FieldError)  # raised only by schema resolution
     try:
         value, written, wanted = map(json.loads, (payload.decode(), writer.text, reader.text))
         return _fits(value, written, written) and not _fits(value, wanted, wanted)
