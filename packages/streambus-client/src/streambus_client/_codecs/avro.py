@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Any, overload
 
 from streambus_client._codecs.annotations import classes_in
 from streambus_client._codecs.avro_schema import derive_schema, in_utc
-from streambus_client._codecs.base import Schema, SchemaCodec, T, import_extra
-from streambus_client._codecs.evolution import Outline, avro_outline, class_outline
+from streambus_client._codecs.base import Outline, Schema, SchemaCodec, T, import_extra
+from streambus_client._codecs.evolution import avro_outline, class_outline
 from streambus_client._codecs.models import check_class, model_of, uses_pydantic
 from streambus_client._codecs.round_trip import RoundTrip, locate
 from streambus_client.errors import InvalidArgumentError
@@ -78,7 +78,7 @@ class Avro(SchemaCodec[T]):
         try:
             datum = self._model.to_builtins(value)
         except (TypeError, ValueError) as error:
-            raise locate(error, value, self._model.part_to_json) from error
+            raise locate(error, value, partial(self._model.try_part, "python")) from error
         try:
             data = self._write(datum, value)
         except ValueError:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from functools import cached_property
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
 
@@ -12,9 +11,9 @@ from streambus_client.errors import InvalidArgumentError
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from streambus_client._codecs.evolution import Outline
-
 T = TypeVar("T")
+Outline = dict[str, list[dict[str, Any]]]
+"""By a field's path, its alternatives: a ``type`` with its limits or its only ``values``."""
 
 
 class Schema(NamedTuple):
@@ -73,13 +72,6 @@ class SchemaCodec(Codec[T]):
     def _class_outline(self) -> Outline | None:
         """Return the outline of the class, if the schema is derived from it."""
         return None
-
-    @cached_property
-    def _outlined_schema(self) -> Schema:
-        from streambus_client._codecs.evolution import with_outline  # it imports this module
-
-        assert self._schema is not None
-        return with_outline(self._schema, self._class_outline())
 
     def _equivalents(self) -> list[Schema]:
         """List the schemas that other serializers register for the same class."""

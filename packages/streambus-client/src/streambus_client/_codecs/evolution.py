@@ -18,10 +18,8 @@ from streambus_client._codecs.annotations import alternatives, attributes_of, ha
 
 if TYPE_CHECKING:
     from streambus_client._codecs.avro_types import AvroType
-    from streambus_client._codecs.base import Schema
+    from streambus_client._codecs.base import Outline, Schema
 
-Outline = dict[str, list[dict[str, Any]]]
-"""By a field's path, its alternatives: a ``type`` with its limits or its only ``values``."""
 _Found = Iterator[tuple[str | None, Any]]
 """Pairs of a step and the type that it leads to, or of None and an alternative."""
 

@@ -8,8 +8,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, overload
 
 from streambus_client._arguments import validate_bool
-from streambus_client._codecs.base import Schema, SchemaCodec, T
-from streambus_client._codecs.evolution import Outline, class_outline, json_outline
+from streambus_client._codecs.base import Outline, Schema, SchemaCodec, T
+from streambus_client._codecs.evolution import class_outline, json_outline
 from streambus_client._codecs.models import check_class, model_of
 from streambus_client._codecs.plain_values import plain_test
 from streambus_client._codecs.round_trip import RoundTrip, locate
@@ -83,7 +83,7 @@ class Json(SchemaCodec[T]):
         try:
             data = to_json(value)
         except (TypeError, ValueError, OverflowError) as error:
-            raise locate(error, value, self._model.part_to_json) from error
+            raise locate(error, value, partial(self._model.try_part, "json")) from error
         if is_plain and is_plain(value):
             return data
         if not is_same(value, read := from_json(data)):

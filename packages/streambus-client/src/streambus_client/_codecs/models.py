@@ -28,8 +28,8 @@ class Model(NamedTuple):
     json_schema: Callable[[], dict[str, Any]]
     default_json_schema: Callable[[], dict[str, Any]]
     """The schema that the library generates without options."""
-    part_to_json: Callable[[Any], bytes]
-    """Serializes a value of any type."""
+    try_part: Callable[[str, Any, Any, Any], object]
+    """Serializes only one part of a value; takes "json" or "python", the value, step and part."""
 
 
 class Field(NamedTuple):
@@ -67,7 +67,7 @@ def model_of(annotation: Any) -> Model:
             lambda datum: read.validate_python(datum, strict=False),
             partial(adapter.json_schema, mode="serialization"),
             adapter.json_schema,
-            import_extra("pydantic_core", "pydantic", repr(annotation)).to_json,
+            _try_pydantic_part,
         )
     msgspec = import_extra("msgspec", "msgspec", repr(annotation))
     return Model(
@@ -77,8 +77,18 @@ def model_of(annotation: Any) -> Model:
         partial(msgspec.convert, type=annotation),
         partial(msgspec.json.schema, annotation),
         partial(msgspec.json.schema, annotation),
-        msgspec.json.encode,
+        lambda _mode, _value, _step, part: msgspec.json.encode(part),
     )
+
+
+def _try_pydantic_part(mode: str, value: Any, step: Any, part: Any) -> None:
+    if serializer := getattr(value, "__pydantic_serializer__", None):  # it knows the field's type
+        include = {step.removeprefix(".")}
+    else:
+        adapter = import_extra("pydantic", "pydantic", "pydantic").TypeAdapter(Any)
+        serializer, value, include = adapter.serializer, part, None
+    serialize = serializer.to_json if mode == "json" else serializer.to_python
+    serialize(value, include=include, round_trip=True, warnings="error")
 
 
 def check_class(value: object, annotation: Any) -> None:

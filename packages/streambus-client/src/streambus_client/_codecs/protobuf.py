@@ -14,7 +14,7 @@ from streambus_client._codecs.base import Schema, SchemaCodec, check_instance, i
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-    from streambus_client._codecs.evolution import Outline
+    from streambus_client._codecs.base import Outline
 
 _BUILT_IN = ("google/protobuf/", "google/type/", "confluent/")
 """Imports that the registry resolves without a reference."""

@@ -122,13 +122,13 @@ class RoundTrip:
         return not _equal(sent, sent) and not _equal(read, read)  # NaN
 
 
-def locate(error: Exception, value: Any, serialize: Callable[[Any], object]) -> FieldError:
+def locate(error: Exception, value: Any, try_part: Callable[[Any, Any, Any], object]) -> FieldError:
     """Add the innermost field that a serializer refuses to the serializer's error."""
     located = FieldError(f"cannot be serialized: {error}")
     for _ in range(_DEPTH_MAX):
         for step, each in (_parts(value) or {}).items():
             try:
-                serialize(each)
+                try_part(value, step, each)
             except Exception:  # noqa: BLE001 - the libraries' errors have no common base class
                 located.path, value = located.path + _step_text(step), each
                 break

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from functools import lru_cache
 from typing import TYPE_CHECKING, Any
 
 from streambus_client._arguments import encode_str
 from streambus_client._codecs.base import SchemaCodec
+from streambus_client._codecs.evolution import with_outline
 from streambus_client._codecs.topic import RAW, unwrap
 from streambus_client._typed.registry import register
 from streambus_client.errors import EncodeError, SchemaRegistryError
@@ -32,7 +34,7 @@ class Encoder:
             codec, subject = part.codec, f"{self.topic.name}-{part.name}"
             if not isinstance(codec, SchemaCodec) or codec._schema is None:
                 continue
-            schema = codec._outlined_schema  # different classes can have the same plain schema
+            schema = _outlined(codec)
             if (subject, schema) not in frames:
                 try:
                     frames[subject, schema] = yield from register(session, subject, codec, deadline)
@@ -40,6 +42,13 @@ class Encoder:
                     error.add_note(f"while registering the schema of subject {subject!r}")
                     raise
             part.prefix = frames[subject, schema] + codec._preamble
+
+
+@lru_cache(maxsize=256)
+def _outlined(codec: SchemaCodec[Any]) -> Schema:
+    """Identify a codec's registration; different classes can have the same plain schema."""
+    assert codec._schema is not None
+    return with_outline(codec._schema, codec._class_outline())
 
 
 class _PartEncoder:
