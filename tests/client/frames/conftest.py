@@ -2,7 +2,12 @@ import json
 
 import pytest
 
-from streambus_client import Producer
+from streambus_client import Consumer, Producer
+
+
+def records_of(address, topic):
+    with Consumer(address, topic, start="earliest") as consumer:
+        return [each for batch in consumer.batches(until="end") for each in batch.records()]
 
 
 @pytest.fixture

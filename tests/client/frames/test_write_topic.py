@@ -18,7 +18,6 @@ from google.protobuf.type_pb2 import Type
 
 from streambus_client import (
     Avro,
-    Consumer,
     Json,
     Nullable,
     Producer,
@@ -27,6 +26,7 @@ from streambus_client import (
     write_topic,
 )
 from streambus_client.errors import EncodeError, InvalidArgumentError, TopicNotFoundError
+from tests.client.frames.conftest import records_of
 
 NOON = dt.datetime(2026, 1, 1, 12, tzinfo=dt.UTC)
 
@@ -61,11 +61,6 @@ class Click(msgspec.Struct, omit_defaults=True, rename="camel", tag=True):
 
 ORDERS = [Order(UUID(int=1), NOON, Size.SMALL, [Line(1)], {name: 1}, b"\xff") for name in "ab"]
 POINT = {"type": "record", "name": "Point", "fields": [{"name": "x", "type": "long"}]}
-
-
-def records_of(address, topic):
-    with Consumer(address, topic, start="earliest") as consumer:
-        return [each for batch in consumer.batches(until="end") for each in batch.records()]
 
 
 @pytest.mark.parametrize(

@@ -1,5 +1,5 @@
 """Topics as data frames, through the Arrow stream protocol.
 
 ``api`` has the public names, and imports the other modules, which need pyarrow, on first use.
-``scan`` and ``writer`` do the I/O; the rest is pure.
+``scan``, ``sources`` and ``writer`` do the I/O; the rest is pure.
 """

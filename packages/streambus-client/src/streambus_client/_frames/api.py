@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from streambus_client._codecs.topic import Topic
     from streambus_client._consumer.bounded_read import Until
     from streambus_client._frames.scan import Scan
-    from streambus_client._options import Start
+    from streambus_client._options import PartitionerChoice, Start
     from streambus_client._security import Security
 
 
@@ -68,6 +68,7 @@ def read_topic(
     schema: object = None,
     headers: bool = False,
     errors: Literal["raise", "keep"] = "raise",
+    exact: bool | None = None,
     timeout: float = 30.0,
     security: Security | None = None,
 ) -> TopicRows:
@@ -86,6 +87,9 @@ def read_topic(
         headers: whether to add the column ``_headers``.
         errors: with "keep", an invalid record becomes a row with null fields, the reason in
             ``_error`` and its value in ``_raw``.
+        exact: which rows get an ``_outline``, from which ``write_topic`` restores missing fields,
+            integers and JSON text. True: all rows, which is slower. False: none. By default, the
+            rows in which a value became JSON text; without such rows, there is no such column.
         timeout: seconds to wait for a broker, or for the next record.
         security: for an encrypted cluster; None connects without TLS.
 
@@ -114,7 +118,11 @@ def read_topic(
     except (TypeError, ValueError) as error:
         raise InvalidArgumentError("schema", f"is not an Arrow schema: {error}") from error
     converter = Converter(
-        topic, fields, headers=validate_bool("headers", headers), keeps_errors=errors == "keep"
+        topic,
+        fields,
+        headers=validate_bool("headers", headers),
+        keeps_errors=errors == "keep",
+        exact=None if exact is None else validate_bool("exact", exact),
     )
     connect = partial(
         Consumer, brokers, name, start=start, request_timeout_ms=timeout_s * 1000, security=security
@@ -128,18 +136,22 @@ def write_topic(
     frame: object,
     *,
     key: str | None = None,
+    partitioner: PartitionerChoice = "xxhash",
     security: Security | None = None,
 ) -> int:
     """Write each row of a frame as a record. Needs the extra ``arrow``.
 
     The columns ``_key``, ``_timestamp``, ``_headers`` and ``_tombstone`` set those parts of the
-    record. ``_partition`` and ``_offset`` are ignored. The other columns form the value.
+    record. ``_partition`` and ``_offset`` are ignored. The other columns form the value, with the
+    help of ``_outline``. A pandas index is a column, unless it is unnamed and holds integers.
 
     Args:
         brokers: bootstrap servers: ``"host:port,host:port"``, or a sequence of such strings.
         topic: a name, to write JSON objects; or a ``Topic``, whose types validate each row.
         frame: a polars or pandas frame, a DuckDB relation, or any other Arrow stream.
         key: the column that holds the keys, instead of ``_key``.
+        partitioner: as for ``Producer``. It must match the topic's other producers, or updates and
+            tombstones miss their key's partition.
         security: for an encrypted cluster; None connects without TLS.
 
     Returns:
@@ -147,12 +159,15 @@ def write_topic(
 
     Raises:
         InvalidArgumentError: an argument is invalid, or the topic's type lacks a column.
-        EncodeError: a row is invalid. The rows before it are written.
+        EncodeError: a value cannot be written unchanged. The error names the field, and the row
+            before which all rows are written.
         ClientError: as for ``Producer.send``. Some rows may have been written.
     """
     import_extra("pyarrow", "arrow", "write_topic")
     from streambus_client._frames.writer import write_frame
 
     check_topic(topic_name(topic))
-    with Producer(brokers, acks="all", security=security) as producer:
-        return write_frame(producer, topic, frame, key)
+    with Producer(brokers, acks="all", partitioner=partitioner, security=security) as producer:
+        return write_frame(
+            producer, topic, frame._scan if isinstance(frame, TopicRows) else frame, key
+        )

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from array import array
+from contextlib import contextmanager
 from itertools import chain
 from typing import TYPE_CHECKING, Any
 
@@ -24,6 +25,7 @@ METADATA = (
     "_headers",
     "_error",
     "_raw",
+    "_outline",
 )
 TIMESTAMP = pa.timestamp("ms", "UTC")
 CHUNK_BYTES = 2 * 1024 * 1024
@@ -40,6 +42,31 @@ def column_name(field: str) -> str:
 def field_name(column: str) -> str:
     """Undo the prefix of `column_name`."""
     return column.removeprefix("value.") if _RESERVED.fullmatch(column) else column
+
+
+class FieldError(ValueError):
+    """A value does not fit its field. Users get it as an EncodeError or a DecodeError."""
+
+    def __init__(self, path: str, problem: object) -> None:
+        super().__init__(f"field {path.removeprefix('.') or 'value'!r}: {problem}")
+
+
+@contextmanager
+def in_field(path: str) -> Iterator[None]:
+    """Add a field's path to the errors of a conversion, unless they name an inner field."""
+    try:
+        yield
+    except FieldError:
+        raise
+    except (
+        ValueError,
+        TypeError,
+        KeyError,
+        OverflowError,
+        RecursionError,
+        pa.ArrowException,
+    ) as error:
+        raise FieldError(path, error) from error
 
 
 class Chunk:

@@ -2,26 +2,43 @@
 
 from __future__ import annotations
 
+import copy
+import json
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
 
-from streambus_client._frames.columns import METADATA, Chunk, column_name, field_name
+from streambus_client._frames.branches import Branches
+from streambus_client._frames.casts import cast_parsed, cast_values
+from streambus_client._frames.columns import METADATA, Chunk, FieldError, column_name, field_name
 from streambus_client._frames.json_values import parse_one
-from streambus_client._frames.shapes import finish, shape_for, to_array, widen
-from streambus_client._frames.typed_values import declared_shape, to_plain
+from streambus_client._frames.outlines import outline_of
+from streambus_client._frames.shapes import (
+    TEXT,
+    UNSEEN,
+    adds_fields,
+    arrow_type,
+    finish,
+    has_mixed,
+    lacks_fields,
+    shape_for,
+    to_cells,
+    widen,
+)
+from streambus_client._frames.text import from_json, from_json_for_cast, to_json
+from streambus_client._frames.typed_values import declared_shape, may_omit_fields, to_plain
 from streambus_client.errors import DecodeError, InvalidArgumentError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Sequence
 
     from streambus_client._codecs.topic import Topic
     from streambus_client._frames.shapes import Shape
     from streambus_client._types import Record
 
 _SAMPLE_RECORDS = 100
-_CAST_ERRORS = (pa.ArrowInvalid, pa.ArrowNotImplementedError, pa.ArrowTypeError)
+_FIXED = ("bytes", TEXT)
 
 
 class Converter:
@@ -32,21 +49,35 @@ class Converter:
         schema: the value's columns; None to infer them.
         headers: whether to add the column of headers.
         keeps_errors: whether an invalid record becomes a row, instead of an exception.
+        exact: whether every row gets an outline, or none; None lets the records decide.
 
     Attributes:
         key: the shape of the keys so far.
         value: the shape of the values so far.
+        is_revised: whether the first batches lack outlines that later records made necessary.
     """
 
     def __init__(
-        self, topic: str | Topic[Any, Any], schema: Any, *, headers: bool, keeps_errors: bool
+        self,
+        topic: str | Topic[Any, Any],
+        schema: Any,
+        *,
+        headers: bool,
+        keeps_errors: bool,
+        exact: bool | None,
     ) -> None:
         self._is_json = isinstance(topic, str)
         self._headers = headers
+        self._exact = exact
         self._keeps_errors = keeps_errors
         self.key: Shape = "bytes" if isinstance(topic, str) else declared_shape(topic._key)
         self.value: Shape = {} if isinstance(topic, str) else declared_shape(topic._value)
         self._is_raw = self.key == self.value == "bytes"
+        codecs = () if isinstance(topic, str) else (topic._value, topic._key)
+        self._branches = Branches(*codecs)
+        self._may_omit = list(map(may_omit_fields, codecs)) or [False, False]
+        self._is_undeclared = self.value == UNSEEN
+        self._has_rows = self.is_revised = False
         self._target = None
         if schema is not None:
             if not isinstance(self.value, dict):
@@ -58,6 +89,17 @@ class Converter:
                 raise InvalidArgumentError("schema", "needs one or more distinct value fields")
             self._target = pa.struct(fields)
             self.value = shape_for(self._target)
+            self._exact = "_outline" in schema.names if exact is None else exact
+        elif exact is None and self._branches.classes:
+            self._exact = True
+
+    def with_all_outlines(self) -> Converter | None:
+        """A copy that outlines every row; None if the caller chose, or outlines add nothing."""
+        if self._exact is not None or (self.value in _FIXED and self.key in _FIXED):
+            return None
+        converter = copy.copy(self)
+        converter._exact = True
+        return converter
 
     def needs_inference(self) -> bool:
         """Whether the column types depend on the records."""
@@ -72,8 +114,8 @@ class Converter:
         return self.convert(Chunk(), None, lambda record: record).schema
 
     def json_shape(self, chunk: Chunk) -> Shape | None:
-        """The shape with which to try ``parse_many`` on a chunk; None for a typed topic."""
-        if not self._is_json:
+        """The shape with which to try ``parse_many`` on a chunk; None if Python must parse it."""
+        if not self._is_json or self._exact:
             return None
         shape = self.value
         if shape == {} or self._target is not None:
@@ -98,16 +140,16 @@ class Converter:
             DecodeError: a record is invalid, and errors are not kept.
         """
         errors: dict[int, str] = {}
-        keys, values = chunk.keys, parsed
+        keys, values, outlines = None, parsed, None
         if self._is_raw:
             values = pa.array(chunk.values, pa.binary())
         elif parsed is not None and self._target is not None:
             try:
-                values = parsed.cast(self._target)
-            except _CAST_ERRORS:
+                values = cast_parsed(parsed, self._target)
+            except FieldError:
                 values = None
         if values is None:
-            keys, values = self._convert_singly(list(chunk.records()), decode, errors)
+            keys, values, outlines = self._convert_singly(list(chunk.records()), decode, errors)
         columns = {"value": values}
         if pa.types.is_struct(values.type):
             names = (column_name(field.name) for field in values.type)
@@ -115,21 +157,44 @@ class Converter:
         if self._is_json or self._is_raw:
             columns["_key"] = pa.array(chunk.keys, pa.binary())
         else:
-            columns["_key"], self.key = to_array(keys, self.key)
+            columns["_key"] = pa.array(keys, arrow_type(self.key))
         columns |= chunk.metadata(headers=self._headers)
         if self._keeps_errors:
             raw = [each if at in errors else None for at, each in enumerate(chunk.values)]
             columns["_error"] = pa.array(list(map(errors.get, range(len(raw)))), pa.string())
             columns["_raw"] = pa.array(raw, pa.binary())
+        if self._has_outlines():
+            columns["_outline"] = pa.array(outlines or [None] * len(values), pa.string())
         return pa.record_batch(columns)
+
+    def _has_outlines(self) -> bool:
+        return has_mixed(self.value) or has_mixed(self.key) if self._exact is None else self._exact
+
+    def _needs_all_outlines(
+        self, values: list[Any], keys: list[Any], before: tuple[Shape, Shape]
+    ) -> bool:
+        """Whether a typed record lacks a field, where its type may refuse a null."""
+        if self._is_undeclared and isinstance(self.value, dict) and list(self.value) == ["value"]:
+            return True  # the only field would pass for the whole value
+        parts = zip(self._may_omit, (values, keys), before, (self.value, self.key), strict=True)
+        return any(
+            lacks_fields(plain, shape) or (self._has_rows and adds_fields(earlier, shape))
+            for may_omit, plain, earlier, shape in parts
+            if may_omit
+        )
+
+    def _outline(self, value: Any, key: Any, marks: Sequence[Any]) -> str:
+        outline = outline_of(value, self.value, self._is_json)
+        rest = f",{to_json(marks)[1:-1]}" if marks else ""
+        return f"[{outline},{outline_of(key, self.key, False)}{rest}]"
 
     def _convert_singly(
         self,
         records: list[Record],
         decode: Callable[[Record], Record[Any, Any]],
         errors: dict[int, str],
-    ) -> tuple[list[Any], Any]:
-        """Return the plain keys and the array of values; fill ``errors`` by row."""
+    ) -> tuple[list[Any], Any, list[str | None] | None]:
+        """Return the keys' cells, the values' array and the outlines; fill ``errors`` by row."""
 
         def reject(row: int, cause: Exception) -> None:
             error = cause
@@ -141,33 +206,53 @@ class Converter:
                 raise error
             errors[row] = str(error)
 
+        loads: Callable[[str], Any] = json.loads if self._target is None else from_json_for_cast
+        if self._exact:
+            loads = from_json
         keys: list[Any] = [None] * len(records)
         values = keys.copy()
+        marks: list[Sequence[Any]] = [()] * len(records)
         for row, record in enumerate(records):
             try:
                 if not self._is_json:
                     decoded = decode(record)
                     keys[row], values[row] = to_plain(decoded.key), to_plain(decoded.value)
+                    if self._branches.classes:
+                        marks[row] = self._branches.marks([decoded.value, decoded.key])
                 elif record.value is not None:
-                    values[row] = parse_one(record.value)
+                    values[row] = parse_one(record.value, loads)
             except (DecodeError, ValueError, RecursionError) as error:
                 reject(row, error)
                 with suppress(DecodeError, ValueError):
                     keys[row] = to_plain(decode(record._replace(value=None)).key)
+        key_cells, before = keys, (self.value, self.key)
+        if not self._is_json:
+            key_cells, self.key = to_cells(keys, self.key)
         if self._target is None:
-            array, self.value = to_array(values, self.value)
-            return keys, array
-        names = [field.name for field in self._target]
-        selected = [each and {name: each.get(name) for name in names} for each in values]
-        return keys, self._cast(selected, 0, reject)
+            cells, self.value = to_cells(values, self.value)
+            array = pa.array(cells, arrow_type(self.value))
+        else:
+            cells, array = values, self._cast(values, 0, reject)
+        if self._exact is None and self._needs_all_outlines(values, keys, before):
+            self._exact, self.is_revised = True, self._has_rows
+        self._has_rows = True
+        if not self._has_outlines():
+            return key_cells, array, None
+        outlines = [
+            self._outline(value, key, mark)
+            if self._exact or cell != value or key_cell != key
+            else None
+            for value, cell, key, key_cell, mark in zip(
+                values, cells, keys, key_cells, marks, strict=True
+            )
+        ]
+        return key_cells, array, outlines
 
     def _cast(self, values: list[Any], row: int, reject: Callable[[int, Exception], None]) -> Any:
         """Cast values, which begin at a row, to the given schema; bisect to find the misfits."""
-        if not values:
-            return pa.nulls(0, self._target)
         try:
-            return to_array(values, self.value)[0].cast(self._target)
-        except _CAST_ERRORS as error:
+            return cast_values(values, self._target, is_json=self._is_json)
+        except FieldError as error:
             if len(values) == 1:
                 reject(row, error)
                 return pa.nulls(1, self._target)

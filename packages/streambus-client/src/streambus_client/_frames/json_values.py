@@ -12,11 +12,12 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.json
 
-from streambus_client._frames.shapes import EXACT_MAX, ListOf, arrow_type, to_json
+from streambus_client._frames.shapes import EXACT_MAX, ListOf, arrow_type
+from streambus_client._frames.text import to_json
 from streambus_client._typed.registry import FRAME_BYTES, MAGIC
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Callable, Sequence
 
     from streambus_client._frames.shapes import Shape
 
@@ -24,14 +25,14 @@ _NESTING_MAX = 200
 """Far enough below the recursion limit that an accepted value can be formatted again."""
 
 
-def parse_one(data: bytes) -> dict[str, Any]:
+def parse_one(data: bytes, loads: Callable[[str], Any] = json.loads) -> dict[str, Any]:
     """Parse a JSON object, with or without Confluent's framing.
 
     Raises:
         ValueError: the data is anything else.
     """
     try:
-        value = json.loads(_unframe(data).decode())
+        value = loads(_unframe(data).decode())
     except (ValueError, RecursionError) as error:
         raise ValueError(f"invalid JSON: {error}") from error
     if not isinstance(value, dict):
@@ -102,6 +103,6 @@ def _is_exact(array: Any, shape: Shape) -> bool:
         return all(map(_is_exact, array.flatten(), shape.values()))
     if isinstance(shape, ListOf):
         return _is_exact(array.flatten(), shape.item)
-    if shape not in ("int", "float"):
+    if shape not in ("int", "float", "long float"):
         return True
     return all(abs(each or 0) < EXACT_MAX for each in pc.min_max(array).as_py().values())

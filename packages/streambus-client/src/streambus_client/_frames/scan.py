@@ -8,6 +8,7 @@ stream replays those, and fetches the rest again. No connection stays open betwe
 from __future__ import annotations
 
 import copy
+import logging
 from collections import deque
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import closing
@@ -21,10 +22,10 @@ from streambus_client._codecs.topic import Nullable, Topic
 from streambus_client._consumer.bounded_read import BoundedRead, deleted_error
 from streambus_client._frames.columns import adapt, chunks_of
 from streambus_client._frames.json_values import parse_many
-from streambus_client._frames.shapes import TEXT
+from streambus_client._frames.shapes import MIXED
 from streambus_client._typed.decoder import Decoder
 from streambus_client._types import TopicPartition
-from streambus_client.errors import RequestTimedOutError
+from streambus_client.errors import ClientError, RequestTimedOutError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterator
@@ -34,6 +35,8 @@ if TYPE_CHECKING:
     from streambus_client._frames.columns import Chunk
     from streambus_client._frames.converter import Converter
     from streambus_client._types import Record
+
+_log = logging.getLogger("streambus_client")
 
 CACHE_BYTES_MAX = 128 * 1024 * 1024
 _PARSERS_MAX = 4
@@ -56,7 +59,7 @@ class Scan:
 
     def __init__(
         self,
-        connect: Callable[[], Consumer],
+        connect: Callable[..., Consumer],
         topic: str | Topic[Any, Any],
         until: Until,
         converter: Converter,
@@ -74,6 +77,7 @@ class Scan:
             consumer._run(read.resolve(consumer._deadline()))
             self._ends, self._topic_ids = read.ends, read.topic_ids
             self._starts = self._positions(consumer)  # of the records that are not cached
+        self._range_starts = self._starts.copy()
         self._cache: list[Any] = []
         first = self._infer() if converter.needs_inference() else []
         self.schema = converter.finish()
@@ -85,8 +89,8 @@ class Scan:
             self._cache.append(adapted)
             self._starts |= next_offsets
 
-    def _open(self) -> Consumer:
-        consumer = self._connect()
+    def _open(self, **options: Any) -> Consumer:
+        consumer = self._connect(**options)
         consumer._session.auto_create_topics = False
         return consumer
 
@@ -110,8 +114,8 @@ class Scan:
                         TopicPartition(*each[:2]): each.offsets[-1] + 1 for each in chunk.batches
                     }
                     first.append((batch, after))
-        if self._converter.value is TEXT:
-            return []  # earlier batches may still have a column for each field
+        if self._converter.value is MIXED or self._converter.is_revised:
+            return []  # earlier batches may still have a column for each field, or no outlines
         if first and size_bytes <= CACHE_BYTES_MAX:
             first[-1][1].update(self._ends)
         return first
@@ -122,6 +126,28 @@ class Scan:
         with closing(self._convert(copy.copy(self._converter))) as converted:
             for _, batch in converted:
                 yield batch
+
+    def for_copy(self) -> tuple[Any, Iterator[Any]]:
+        """Return the schema and the batches for ``write_topic``: with an outline in every row."""
+        if (converter := self._converter.with_all_outlines()) is None:
+            return self.schema, self.batches()
+        scan = copy.copy(self)
+        scan._converter, scan._cache, scan._starts = converter, [], self._range_starts
+        if not scan._is_stored():  # the cache may be the only copy now
+            _log.warning(
+                "the records cannot be fetched again, so missing fields are copied as nulls"
+            )
+            return self.schema, self.batches()
+        return converter.finish(), scan.batches()
+
+    def _is_stored(self) -> bool:
+        """Whether the brokers still have the start of the range."""
+        try:
+            with self._open(start="earliest") as consumer:
+                earliest = self._positions(consumer)
+        except ClientError:
+            return False
+        return all(earliest[where] <= self._starts[where] for where in self._ends)
 
     def _convert(self, converter: Converter) -> Generator[tuple[Chunk, Any], None, None]:
         """Fetch and convert the records that are not cached. Threads parse JSON meanwhile."""

@@ -2,20 +2,24 @@
 
 A *shape* describes the values seen so far: a dict of shapes for objects, `ListOf`, `MapOf`,
 `Digits`, `Unseen`, or the name of a scalar type. Shapes are never mutated, and only widen.
-The widest is `TEXT`, which holds strings as they are and other values as JSON.
+The widest is `MIXED`: text that holds strings as they are and other values as JSON.
 """
 
 from __future__ import annotations
 
-import base64
 import datetime as dt
-import json
 from dataclasses import dataclass
 from decimal import Decimal
-from typing import Any, TypeAlias
-from uuid import UUID
+from functools import partial
+from itertools import chain
+from typing import TYPE_CHECKING, Any, TypeAlias
 
 import pyarrow as pa
+
+from streambus_client._frames.text import LongNumber, to_text
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
 
 COLUMNS_MAX = 1000
 NESTED_FIELDS_MAX = 200
@@ -25,7 +29,13 @@ EXACT_MAX = 2**53
 """A float represents every integer below this magnitude."""
 _PRECISION = 38
 
+LISTS = (
+    pa.ListType | pa.LargeListType | pa.FixedSizeListType | pa.ListViewType | pa.LargeListViewType
+)
+BINARIES = {each.id for each in (pa.binary(), pa.binary(1), pa.large_binary(), pa.binary_view())}
+
 TEXT = "text"
+MIXED = "mixed"
 SCALARS: dict[type, str] = {
     str: TEXT,
     bool: "bool",
@@ -37,7 +47,12 @@ SCALARS: dict[type, str] = {
     dt.time: "time",
     dt.timedelta: "duration",
 }
+BY_TYPE: dict[type, str] = {str: TEXT, bool: "bool", float: "float"}
+"""The scalars whose shape does not depend on their value."""
+_WIDER = {"int": ("large int", "float", "long float"), "float": ("long float",)}
 _ARROW = {
+    MIXED: pa.string(),
+    "long float": pa.float64(),
     TEXT: pa.string(),
     "bool": pa.bool_(),
     "int": pa.int64(),
@@ -87,14 +102,14 @@ UNSEEN = Unseen()
 
 def widen(shape: Shape, value: Any, depth: int = 0) -> Shape:
     """Return a shape that also holds the value: the same object if the value fits already."""
-    if value is None or shape is TEXT:
+    if value is None or shape is MIXED:
         return shape
     kind = type(value)
     if kind is not dict and kind is not list:
         found = _scalar_shape(value)
         return shape if found == shape else _merge_scalars(shape, found)
     if depth >= DEPTH_MAX:
-        return TEXT
+        return MIXED
     is_object = kind is dict
     if isinstance(shape, Unseen):
         shape = {} if is_object else ListOf(UNSEEN)
@@ -103,15 +118,21 @@ def widen(shape: Shape, value: Any, depth: int = 0) -> Shape:
     if isinstance(shape, ListOf | MapOf) and isinstance(shape, MapOf) == is_object:
         item = shape.item
         for each in value.values() if is_object else value:
-            item = widen(item, each, depth + 1)
+            if BY_TYPE.get(type(each)) is not item:
+                item = widen(item, each, depth + 1)
         return shape if item is shape.item else type(shape)(item)
-    return TEXT
+    return MIXED
 
 
 def _widen_object(shape: dict[str, Shape], value: dict[str, Any], depth: int) -> Shape:
     changed = {}
     for name, each in value.items():
         known = shape.get(name)
+        kind = type(each)
+        if BY_TYPE.get(kind, MIXED) is known or (
+            kind is int and known == "int" and abs(each) < EXACT_MAX
+        ):
+            continue
         wider = widen(UNSEEN if known is None else known, each, depth + 1)
         if wider is not known:
             changed[name] = wider
@@ -119,9 +140,9 @@ def _widen_object(shape: dict[str, Shape], value: dict[str, Any], depth: int) ->
         return shape
     shape = shape | changed
     if not depth:
-        return shape if len(shape) <= COLUMNS_MAX else TEXT
+        return shape if len(shape) <= COLUMNS_MAX else MIXED
     has_nul = any("\0" in name for name in changed)  # Arrow's C interface would cut the name
-    return TEXT if has_nul or _count_fields(shape) > NESTED_FIELDS_MAX else shape
+    return MIXED if has_nul or _count_fields(shape) > NESTED_FIELDS_MAX else shape
 
 
 def _count_fields(shape: Shape) -> int:
@@ -134,37 +155,37 @@ def _count_fields(shape: Shape) -> int:
 def _scalar_shape(value: Any) -> Shape:
     kind = type(value)
     if kind is int and abs(value) >= EXACT_MAX:
-        return "large int" if -(2**63) <= value < 2**63 else TEXT
+        return "large int" if -(2**63) <= value < 2**63 else MIXED
     if kind is dt.datetime and value.tzinfo is None:
         return "naive datetime"
     if kind is dt.time and value.tzinfo is not None:
-        return TEXT
+        return MIXED
     if kind is Decimal and value.is_finite():
         return _digits(max(value.adjusted() + 1, 0), max(-value.as_tuple().exponent, 0))
-    return SCALARS.get(kind, TEXT)
+    return "long float" if kind is LongNumber else SCALARS.get(kind, MIXED)
 
 
 def _digits(whole: int, scale: int) -> Shape:
-    return Digits(whole, scale) if whole + scale <= _PRECISION else TEXT
+    return Digits(whole, scale) if whole + scale <= _PRECISION else MIXED
 
 
 def _merge_scalars(shape: Shape, found: Shape) -> Shape:
-    if isinstance(shape, Unseen) or (shape == "int" and found in ("float", "large int")):
+    if isinstance(shape, Unseen) or (isinstance(shape, str) and found in _WIDER.get(shape, ())):
         return found
-    if found == "int" and shape in ("float", "large int"):
+    if isinstance(found, str) and shape in _WIDER.get(found, ()):
         return shape
     if isinstance(shape, Digits) and isinstance(found, Digits):
         wider = _digits(max(shape.whole, found.whole), max(shape.scale, found.scale))
         return shape if wider == shape else wider
-    return TEXT
+    return MIXED
 
 
 def finish(shape: Shape) -> Shape:
     """Replace the types that some libraries reject: null, and structs without fields."""
     if isinstance(shape, dict):
-        return {name: TEXT if each == {} else finish(each) for name, each in shape.items()}
+        return {name: MIXED if each == {} else finish(each) for name, each in shape.items()}
     if isinstance(shape, ListOf | MapOf):
-        return type(shape)(TEXT if shape.item == {} else finish(shape.item))
+        return type(shape)(MIXED if shape.item == {} else finish(shape.item))
     return shape.default if isinstance(shape, Unseen) else shape
 
 
@@ -188,56 +209,91 @@ def arrow_type(shape: Shape) -> Any:
 def shape_for(target: Any) -> Shape:
     """The shape in which to collect values before they are cast to an Arrow type."""
     kinds = pa.types
+    if isinstance(target, pa.BaseExtensionType):
+        return shape_for(target.storage_type)
+    if kinds.is_dictionary(target):
+        return shape_for(target.value_type)
     if kinds.is_struct(target):
         return {field.name: shape_for(field.type) for field in target}
     if kinds.is_map(target):
         return MapOf(shape_for(target.item_type))
-    if kinds.is_list(target) or kinds.is_large_list(target) or kinds.is_fixed_size_list(target):
+    if isinstance(target, LISTS):
         return ListOf(shape_for(target.value_type))
     if kinds.is_integer(target):
         return "int"
     if kinds.is_floating(target):
         return "float"
-    if kinds.is_temporal(target) or target in (pa.binary(), pa.large_binary(), pa.binary_view()):
+    if kinds.is_temporal(target) or target.id in BINARIES:
         return UNSEEN
     return "bool" if kinds.is_boolean(target) else TEXT  # a cast from text never rounds a decimal
 
 
+def has_mixed(shape: Shape) -> bool:
+    """Whether some text in a shape stands for a value that is not a string."""
+    if isinstance(shape, dict):
+        return any(map(has_mixed, shape.values()))
+    return has_mixed(shape.item) if isinstance(shape, ListOf | MapOf) else shape is MIXED
+
+
+def lacks_fields(values: list[Any], shape: Shape) -> bool:
+    """Whether some object lacks a field that its shape has."""
+    present = [each for each in values if each is not None]
+    if isinstance(shape, dict):
+        return sum(map(len, present)) < len(present) * len(shape) or any(
+            lacks_fields([each[name] for each in present], inner)
+            for name, inner in shape.items()
+            if not isinstance(inner, str)
+        )
+    if isinstance(shape, ListOf | MapOf) and not isinstance(shape.item, str):
+        groups = present if isinstance(shape, ListOf) else map(dict.values, present)
+        return lacks_fields(list(chain.from_iterable(groups)), shape.item)
+    return False
+
+
+def adds_fields(shape: Shape, wider: Shape) -> bool:
+    """Whether the objects of a shape lack a field of a wider shape."""
+    if isinstance(shape, dict) and isinstance(wider, dict):
+        return len(shape) < len(wider) or any(map(adds_fields, shape.values(), wider.values()))
+    if isinstance(shape, ListOf | MapOf) and isinstance(wider, ListOf | MapOf):
+        return adds_fields(shape.item, wider.item)
+    return False
+
+
 def to_array(values: list[Any], shape: Shape) -> tuple[Any, Shape]:
     """Convert values to an Arrow array; also return the shape, widened as they require."""
+    cells, shape = to_cells(values, shape)
+    return pa.array(cells, arrow_type(shape)), shape
+
+
+def to_cells(values: list[Any], shape: Shape) -> tuple[list[Any], Shape]:
+    """Prepare values for `to_array`. A cell equals its value, unless a part was converted."""
     for value in values:
         shape = widen(shape, value)
-    return pa.array([_conform(value, shape) for value in values], arrow_type(shape)), shape
+    convert = _cell_converter(shape)
+    return (values if convert is None else list(map(convert, values))), shape
 
 
-def _conform(value: Any, shape: Shape) -> Any:
-    if value is None or type(value) is str:
-        return value
-    if type(shape) is str:
-        return to_text(value) if shape is TEXT else value
+def _cell_converter(shape: Shape) -> Callable[[Any], Any] | None:
+    """The function that makes a shape's cells; None if Arrow takes the values as they are."""
+    if shape is MIXED:
+        return lambda value: value if value is None or type(value) is str else to_text(value)
+    if shape == "long float":
+        return lambda value: float(value.text) if type(value) is LongNumber else value
     if isinstance(shape, dict):
-        return {name: _conform(each, shape[name]) for name, each in value.items()}
-    if isinstance(shape, ListOf):
-        return [_conform(each, shape.item) for each in value]
-    if isinstance(shape, MapOf):
-        return [(name, _conform(each, shape.item)) for name, each in value.items()]
-    return value
+        parts = [(name, part) for name, each in shape.items() if (part := _cell_converter(each))]
+        return partial(_convert_fields, parts) if parts else None
+    if isinstance(shape, ListOf | MapOf) and (item := _cell_converter(shape.item)):
+        if isinstance(shape, ListOf):
+            return lambda value: value and list(map(item, value))
+        return lambda value: value and {name: item(each) for name, each in value.items()}
+    return None
 
 
-def to_text(value: Any) -> str:
-    """Format a value as JSON, or as the string that represents it in JSON; or raise TypeError."""
-    if isinstance(value, dict | list | int | float):
-        return to_json(value)
-    if isinstance(value, dt.date | dt.time):
-        return value.isoformat()
-    if isinstance(value, dt.timedelta):
-        sign, size = "-" * (value.days < 0), abs(value)
-        return f"{sign}P{size.days}DT{size.seconds}.{size.microseconds:06}S"
-    if isinstance(value, bytes):
-        return base64.b64encode(value).decode()
-    if isinstance(value, Decimal | UUID):
-        return str(value)
-    raise TypeError(f"{type(value).__name__} has no JSON form")
-
-
-to_json = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), default=to_text).encode
+def _convert_fields(parts: list[tuple[str, Callable[[Any], Any]]], value: Any) -> Any:
+    if value is None:
+        return None
+    cell = value.copy()
+    for name, convert in parts:
+        if name in cell:
+            cell[name] = convert(cell[name])
+    return cell

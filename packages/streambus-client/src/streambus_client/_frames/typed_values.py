@@ -1,4 +1,4 @@
-"""Converts the keys and values of typed topics to plain dicts, lists and scalars, and back."""
+"""Converts the keys and values of typed topics to plain dicts, lists and scalars."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from collections import deque
 from collections.abc import Mapping, Sequence, Set
 from decimal import Decimal
 from enum import Enum
+from functools import cache
 from types import NoneType, UnionType
 from typing import TYPE_CHECKING, Annotated, Any, Union, get_args, get_origin
 
@@ -19,12 +20,12 @@ from streambus_client._codecs.topic import unwrap
 from streambus_client._frames.shapes import SCALARS, UNSEEN, Digits, ListOf, MapOf, Unseen
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from streambus_client._codecs.base import Codec
     from streambus_client._frames.shapes import Shape
 
 _PLAIN = frozenset((*SCALARS, Decimal, NoneType))
+_TEXT = frozenset((str,))
+_dataclass_fields = cache(dataclasses.fields)
 
 
 def declared_shape(codec: Codec[Any]) -> Shape:
@@ -41,6 +42,11 @@ def declared_shape(codec: Codec[Any]) -> Shape:
         shape = _annotation_shape(codec._type, ())
         return {} if isinstance(shape, MapOf) or codec._type is dict else shape
     return UNSEEN
+
+
+def may_omit_fields(codec: Codec[Any]) -> bool:
+    """Whether a missing field may differ from a null one; in Protobuf it does not."""
+    return not isinstance(unwrap(codec)[0], BytesCodec | StrCodec | Protobuf)
 
 
 def _avro_shape(schema: Any) -> Shape:
@@ -89,14 +95,22 @@ def to_plain(value: Any) -> Any:
     cls: Any = type(value)
     if cls in _PLAIN:
         return value
+    if cls is list:
+        return [each if type(each) in _PLAIN else to_plain(each) for each in value]
     if (fields := _fields(value)) is not None:
-        return {name: each if type(each) in _PLAIN else to_plain(each) for name, each in fields}
-    if cls.__name__ == "UnsetType":  # msgspec's absent field
-        return None
+        plain = {}
+        for name, each in fields:
+            if type(each) in _PLAIN:
+                plain[name] = each
+            elif type(each).__name__ != "UnsetType":  # msgspec's absent field
+                plain[name] = to_plain(each)
+        return plain
     if isinstance(value, Enum):
         return to_plain(value.value)
     if hasattr(value, "model_dump"):
         return to_plain(value.model_dump(by_alias=True, round_trip=True))
+    if hasattr(value, "get_secret_value"):  # its text is asterisks
+        return to_plain(value.get_secret_value())
     if isinstance(value, bytes | bytearray | memoryview):
         return bytes(value)
     if isinstance(value, Sequence | Set | deque) and not isinstance(value, str):
@@ -109,8 +123,12 @@ def to_plain(value: Any) -> Any:
 def _fields(value: Any) -> list[tuple[str, Any]] | None:
     """The named parts of a value, including the defaults that its serializer would omit."""
     cls: Any = type(value)
+    if cls is dict and _TEXT.issuperset(map(type, value)):
+        return list(value.items())
     if hasattr(cls, "__dataclass_fields__"):
-        return [(each.name, getattr(value, each.name)) for each in dataclasses.fields(cls)]
+        if serializer := getattr(cls, "__pydantic_serializer__", None):
+            return _fields(serializer.to_python(value, by_alias=True, round_trip=True))
+        return [(each.name, getattr(value, each.name)) for each in _dataclass_fields(cls)]
     if hasattr(cls, "__struct_fields__"):
         config = cls.__struct_config__
         names = zip(cls.__struct_encode_fields__, cls.__struct_fields__, strict=True)
@@ -125,13 +143,3 @@ def _fields(value: Any) -> list[tuple[str, Any]] | None:
     if isinstance(value, Mapping):
         return [(str(to_plain(name)), each) for name, each in value.items()]
     return None
-
-
-def builder_for(codec: Codec[Any]) -> Callable[[Any], Any]:
-    """Return the function that validates a plain value, and builds the type that a codec takes."""
-    inner, _ = unwrap(codec)
-    if isinstance(inner, Protobuf):
-        return lambda fields: inner._class(**fields)
-    if isinstance(inner, Json | Avro) and inner._model is not None:
-        return inner._model.from_builtins
-    return lambda value: value
