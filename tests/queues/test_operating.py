@@ -54,6 +54,13 @@ def broker(tmp_path):
         yield broker
 
 
+def test_purge_announces_and_counts_the_jobs_that_it_discards(broker):
+    done = run_line("streambus topic purge jobs --yes", broker.address)
+    assert b"discards 5 unfinished record(s) of queue mail" in done.stderr
+    with Admin(broker.address) as admin:
+        wait_until(lambda: admin.describe_queue("mail").expired == 5)
+
+
 def test_commands_show_and_change_a_queue(broker):
     def run(words):
         done = run_line(f"streambus group {words}", broker.address)

@@ -189,7 +189,8 @@ class PendingFetch:
 
     def _acquire(self, partition: SharePartition) -> None:
         is_wanted = self._budget.has_room and partition.is_ready
-        self._budget.takes_suspect = self._takes_suspect and not self._session.holds_suspect
+        if is_wanted:
+            self._budget.takes_suspect = self._takes_suspect and not self._session.holds_suspect
         if is_wanted and (acquired := partition.acquire(self._session, self._budget)):
             self.results.append(acquired)
             if partition.state.holds_suspect(self._session):
