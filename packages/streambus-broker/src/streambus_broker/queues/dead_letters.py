@@ -11,6 +11,7 @@ import asyncio
 from functools import partial
 from typing import TYPE_CHECKING
 
+from streambus_broker.controller.dead_letter_owners import check_owners
 from streambus_broker.coordinators.topic import check_not_internal
 from streambus_broker.errors import RefusedError, UncertainError
 from streambus_broker.network.calls import TimeSlice
@@ -32,6 +33,7 @@ from streambus_protocol import (
 from streambus_storage import StorageError
 
 if TYPE_CHECKING:
+    from streambus_broker.config.scoped import GroupSettings
     from streambus_broker.partitions.node import Node
     from streambus_broker.queues.batches import BatchReader
     from streambus_broker.queues.context import QueueContext
@@ -73,7 +75,7 @@ class DeadLetterWriter:
         """Write letters until cancelled."""
         while await self.wanted.wait():
             while failures := self._state.next_failures(_LETTERS_MAX):
-                topic = self._state.settings.dead_letter_topic
+                topic = self._current_settings().dead_letter_topic
                 try:
                     await self._write(topic, failures)
                     self.problem = None
@@ -87,6 +89,10 @@ class DeadLetterWriter:
                     await asyncio.sleep(_RETRY_S)
             self.problem = None
             self.wanted.clear()
+
+    def _current_settings(self) -> GroupSettings:
+        """The settings that the stored owners belong to; the queue's own copy may be older."""
+        return self._context.node.state.scoped_settings.of_group(self._owner.group)
 
     async def _write(self, topic: str, failures: list[Failure]) -> None:
         writer = self._writer
@@ -121,8 +127,10 @@ class DeadLetterWriter:
             raise RefusedError(ErrorCode.UNKNOWN_TOPIC, "the topic does not exist; create it")
         if name == owner.topic:
             raise RefusedError(ErrorCode.INVALID_CONFIG, "the queue reads it; choose another topic")
+        check_owners(node.state, owner.group, owner.topic, name)
         letters, size_bytes, time_slice = {}, 0, TimeSlice(node.server, node.steady_s)
-        copy = self._state.settings.dead_letter_copy == "true"
+        chosen = self._current_settings().dead_letter_copy
+        copy = (chosen or self._state.settings.dead_letter_copy) == "true"
         for failure in failures:
             offset = failure.offset
             batch = self._reader.batch_from(offset, offset + 1)

@@ -1,7 +1,8 @@
 """Authorizes a queue's dead letter settings.
 
 The broker copies failed records on behalf of the user who chose the dead letter topic. That user
-therefore needs ``write`` on it, and ``read`` on the queue's topics.
+therefore needs ``write`` on it, and ``read`` on the queue's topics. This module refuses a change
+early; `controller.dead_letter_owners` repeats the check for each letter.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from streambus_broker.controller.acl_checks import is_allowed
+from streambus_broker.controller.dead_letter_owners import target_of
 from streambus_broker.errors import RefusedError
 from streambus_broker.network.peers import PeerError
 from streambus_protocol import (
@@ -53,10 +55,8 @@ class DeadLetterAccess:
         Raises:
             RefusedError: A permission is missing, or the coordinator is unavailable.
         """
-        state, caller, target = self._node.state, call.connection.principal, ""
-        if changes.get("dead_letter_copy", "false") != "false":
-            target = state.scoped_settings.of_group(group).dead_letter_topic
-        target = str(changes.get("dead_letter_topic", target) or "")
+        state, caller = self._node.state, call.connection.principal
+        target = target_of(state, group, changes)
         if caller is None or not target:
             return
         if not is_allowed(state, caller, "write", "topic", target):

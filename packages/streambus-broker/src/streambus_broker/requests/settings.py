@@ -13,6 +13,7 @@ from streambus_broker.config.scoped import (
 from streambus_broker.config.table import format_setting, settings_of
 from streambus_broker.controller import state_machine
 from streambus_broker.controller.commands import AlterSettings
+from streambus_broker.controller.dead_letter_owners import OWNER_KEYS, owner_changes
 from streambus_broker.controller.setting_changes import check_level, check_name, stored_values
 from streambus_broker.errors import RefusedError, SettingError
 from streambus_protocol import AlterSettingsResponse, ClusterSetting, ErrorCode
@@ -53,6 +54,7 @@ async def alter_settings(
         key: ClusterSetting(key, format_setting(value), source)
         for source, values in layers.items()
         for key, value in values.items()
+        if key not in OWNER_KEYS
     }
     return AlterSettingsResponse(0, None, tuple(found.values()))
 
@@ -67,6 +69,8 @@ async def _change(
     state, scope, texts = node.state, request.scope, request.changes
     if len(texts) > _CHANGES_MAX or any(len(key) > _KEY_CHARACTERS_MAX for key in texts):
         raise RefusedError(ErrorCode.INVALID_CONFIG, "too many settings, or too long a name")
+    if not texts.keys().isdisjoint(OWNER_KEYS):
+        raise RefusedError(ErrorCode.INVALID_CONFIG, "set dead_letter_topic to change its owner")
     changes = {key: parse_scoped_setting(scope, key, text) for key, text in texts.items()}
     stored = stored_values(state, scope, request.name)
     changes = {  # resetting an unset value needs no cluster level
@@ -75,6 +79,7 @@ async def _change(
         if level_of_scoped_key(key) <= state.cluster.level or stored.get(key) != value
     }
     if changes:
+        changes.update(owner_changes(state, call.connection.principal, request.name, changes))
         command = AlterSettings(scope, request.name, changes, expected)
         check_level(state, command)
         await access.check(call, request.name, changes)
