@@ -83,7 +83,7 @@ def test_each_api_needs_all_its_acls(site):
         (FETCH, reading),
         (ACK, reading),
         (CREATE, managing),
-        (REDRIVE, managing),
+        (REDRIVE, [*reading, acl("q", acls.DELETE)]),
         (DescribeQueueRequest("q", JOBS), [acl("q", acls.DESCRIBE), acl("jobs", acls.DESCRIBE)]),
         (
             change(dead_letter_topic="dead"),

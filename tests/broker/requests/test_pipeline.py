@@ -58,7 +58,7 @@ class Stage:
     def authorise(self, connection: Connection, operation: Operation, resource: Resource) -> None:
         self._pass("authorise", (operation, resource))
 
-    def is_visible(self, connection: Connection, resource: Resource) -> bool:
+    def is_visible(self, connection: Connection, resource: Resource, *_: Operation) -> bool:
         return True
 
     def meter(self, connection: Connection, api: ApiKey) -> Meter | None:

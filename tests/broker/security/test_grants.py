@@ -31,6 +31,7 @@ from streambus_protocol import (
     ApiKey,
     BackupRequest,
     BrokerStatusRequest,
+    ClientQuota,
     CommitOffsetsRequest,
     CountMarkersRequest,
     CreateQueueRequest,
@@ -175,7 +176,10 @@ TABLE: dict[ApiKey, tuple[Any, tuple[str, ...]]] = {
     ApiKey.REPLICA_DIGEST: (ReplicaDigestRequest("t", 0, 0, 0, 1), ("monitor",)),
     ApiKey.ALTER_GRANTS: (AlterGrantsRequest("", (), ()), ("admin",)),
     ApiKey.ALTER_ACLS: (AlterAclsRequest((), ()), ("admin",)),
-    ApiKey.ALTER_CLIENT_QUOTAS: (AlterClientQuotasRequest(()), ("operate",)),
+    ApiKey.ALTER_CLIENT_QUOTAS: (
+        AlterClientQuotasRequest((ClientQuota({"user": "eve"}, {"producer_byte_rate": None}),)),
+        ("operate",),
+    ),
     ApiKey.ALTER_SETTINGS: (
         AlterSettingsRequest("broker", "", {"default_flush_ms": None}, True),
         ("operate",),

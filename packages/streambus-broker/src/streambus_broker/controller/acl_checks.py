@@ -10,6 +10,8 @@ Rules:
 - Otherwise a grant or an ACL must allow the operation.
 - An ACL that allows Read, Write, Delete or Alter also allows Describe, and AlterConfigs also allows
   DescribeConfigs. A DENY ACL does not extend to other operations in this way.
+- No ACL allows access to grants, link sources, the backup repository or the audit log, but a DENY
+  ACL on the cluster applies to them.
 
 Source: Kafka's StandardAuthorizer (KIP-801, ACLs in the metadata log).
 """
@@ -21,7 +23,9 @@ from typing import TYPE_CHECKING
 from streambus_broker.controller import acls as a
 from streambus_broker.controller import grants
 from streambus_broker.controller.grants import ADMIN, ANY_TOPIC, is_admin
+from streambus_broker.errors import RefusedError
 from streambus_broker.security.principal import BROKER
+from streambus_protocol import ErrorCode
 
 if TYPE_CHECKING:
     from streambus_broker.controller.state import ClusterState
@@ -47,6 +51,8 @@ _COMBINED = {
     ("manage", "user"): (a.ALTER,),
     ("manage", "acls"): (a.ALTER,),
     ("inspect", "topic"): (a.DESCRIBE,),
+    ("reset", "topic"): (a.READ,),
+    ("reset", "group"): (a.READ,),
     ("operate", "cluster"): (a.ALTER,),
 }
 """Maps (operation, resource kind) to the Kafka ACL operations that must all be allowed."""
@@ -59,6 +65,7 @@ _RESOURCE_TYPES = {
     "acls": a.CLUSTER,
 }
 """Kafka's ACL resource type for each kind of resource that ACLs can apply to."""
+_GRANT_ONLY_KINDS = ("grants", "link sources", "the backup's place", "audit")
 _IMPLIED_BY = {
     a.DESCRIBE: (a.READ, a.WRITE, a.DELETE, a.ALTER),
     a.DESCRIBE_CONFIGS: (a.ALTER_CONFIGS,),
@@ -69,6 +76,8 @@ def grant_operation_for(operation: str, kind: str) -> str:
     """Map an ACL operation to the grant operation that includes it; grants are coarser."""
     if operation in ("describe_configs", "inspect"):
         return "describe"
+    if operation == "reset":
+        return "manage" if kind == "group" else "describe"
     if kind == "cluster" and operation in ("alter", "alter_configs"):
         return "operate"
     if operation in OPERATIONS and operation not in ("read", "write", "describe"):
@@ -85,7 +94,8 @@ def is_allowed(
         state: The metadata, with grants and ACLs.
         caller: The authenticated caller. None if authentication is disabled, in which case
             everything is allowed.
-        operation: One of `OPERATIONS`, ``inspect``, ``manage``, ``operate`` or ``audit``.
+        operation: One of `OPERATIONS`, ``inspect``, ``reset``, ``manage``, ``operate`` or
+            ``audit``.
         kind: The kind of resource, as for `grants.grants_allow`, or ``acls``.
         name: The name of the resource.
     """
@@ -106,9 +116,13 @@ def is_allowed(
 
 
 def denying_acl(
-    state: ClusterState, caller: Principal, operation: str, kind: str, name: str
+    state: ClusterState, caller: Principal | None, operation: str, kind: str, name: str
 ) -> a.Acl | None:
-    """Find an ACL that denies a user the operation."""
+    """Find an ACL that denies a caller the operation."""
+    if caller is None or caller.kind == BROKER or caller.name == ADMIN:
+        return None
+    if kind in _GRANT_ONLY_KINDS:
+        operation, kind = "describe" if operation in ("describe", "audit") else "alter", "cluster"
     needed = _required_operations(operation, kind)
     if operation == "inspect":
         needed += (a.DESCRIBE_CONFIGS,)
@@ -116,6 +130,19 @@ def denying_acl(
         if acl.permission_type == a.DENY and acl.operation in (a.ALL, *needed):
             return acl
     return None
+
+
+def check_not_denied(
+    state: ClusterState, caller: Principal | None, operation: str, kind: str, name: str
+) -> None:
+    """Apply a resource's DENY ACLs, even if a permission on another resource allows the request.
+
+    Raises:
+        RefusedError: An ACL denies the operation.
+    """
+    if caller is not None and (acl := denying_acl(state, caller, operation, kind, name)):
+        detail = f"{caller.name} is denied by the ACL `{acl!s:.400}`"
+        raise RefusedError(ErrorCode.NOT_ALLOWED, detail)
 
 
 def _required_operations(operation: str, kind: str) -> tuple[int, ...]:

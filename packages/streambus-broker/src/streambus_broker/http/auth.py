@@ -103,9 +103,11 @@ class AuthMiddleware:
             )
             app = PlainTextResponse(detail, status_code=401, headers=_CHALLENGE)
             self._audit_refusal("http without a login", None)
-        elif scope["path"].lstrip("/").partition("/")[0] in SELF_AUTHORIZING:
+        elif scope["path"].lstrip("/").partition("/")[0] in SELF_AUTHORIZING or is_allowed(
+            self._state, caller, "describe", "cluster"
+        ):
             scope["state"] = {**scope.get("state", {}), "caller": caller}
-        elif not is_allowed(self._state, caller, "describe", "cluster"):
+        else:
             detail = f"{caller.name} may not see this: `streambus grant {caller.name} monitor`\n"
             app = PlainTextResponse(detail, status_code=403)
             self._audit_refusal("http describe cluster", caller)

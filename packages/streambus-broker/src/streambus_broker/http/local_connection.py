@@ -158,7 +158,7 @@ class LocalConnection(Connection):
     async def delegate(
         self, request: tuple[Any, ...], send: Callable[[], Awaitable[_ResponseT]]
     ) -> _ResponseT:
-        """Forward a request with ``send``, applying this broker's quotas and audit log.
+        """Forward a request with ``send``, applying this broker's access rules, quotas and audit.
 
         Raises:
             RefusedError: The caller is not authorized, or ``send`` raised this error.
@@ -166,6 +166,8 @@ class LocalConnection(Connection):
         call = self._new_call(request)
         self._pipeline.authorize_request(call, request)
         response: _ResponseT = await self._pipeline.execute_change(call, request, send)
+        # The other broker sees this broker as the caller, and so hides nothing.
+        response = self._pipeline.filter_response(call, request, response)
         if call.meter is not None:
             Call.finish(call, response)
             await call.throttle()

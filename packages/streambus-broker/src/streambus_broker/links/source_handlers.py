@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.config.table import MIB, format_setting, settings_of
 from streambus_broker.config.topics import TopicSettings, is_extended
-from streambus_broker.controller.acl_checks import is_allowed
+from streambus_broker.controller.acl_checks import check_not_denied, is_allowed
 from streambus_broker.controller.link_records import PROMOTED
 from streambus_broker.errors import RefusedError
 from streambus_broker.jobs import wait_and_clear
@@ -80,6 +80,11 @@ class SourceHandlers:
     def _is_authorized(self, call: Call, operation: str, kind: str, name: str) -> bool:
         return is_allowed(self._node.state, call.connection.principal, operation, kind, name)
 
+    def _check_settings_access(self, call: Call, kind: str, name: str) -> None:
+        """Refuse the whole request: a copy with default settings could delete records early."""
+        for operation in ("describe", "describe_configs"):
+            check_not_denied(self._node.state, call.connection.principal, operation, kind, name)
+
     def _is_linked(self, call: Call, topic: str, patterns: tuple[str, ...]) -> bool:
         is_readable = not topic.startswith("__") and self._is_authorized(
             call, "read", "topic", topic
@@ -109,13 +114,14 @@ class SourceHandlers:
             patterns,
             groups,
             tuple(
-                self._describe_topic(topic)
+                self._describe_topic(call, topic)
                 for name, topic in state.topics.items()
                 if self._is_linked(call, name, patterns)
             ),
         )
 
-    def _describe_topic(self, topic: TopicRecord) -> SourceTopic:
+    def _describe_topic(self, call: Call, topic: TopicRecord) -> SourceTopic:
+        self._check_settings_access(call, "topic", topic.name)
         settings = self._node.topic_settings(topic)
         chosen = {**self._node.scoped_defaults, **topic.overrides}
         texts = {key: format_setting(each) for key, each in chosen.items() if is_extended(key)}
@@ -152,6 +158,7 @@ class SourceHandlers:
                 ):
                     offsets += committed_offsets(group, readable)
                     if queue := source_queue(self._node.state, group, readable):
+                        self._check_settings_access(call, "group", name)
                         queues.append(queue)
             groups = coordinator.shard.groups.values()
             transactional |= {
@@ -191,6 +198,9 @@ class SourceHandlers:
         ):
             await self._wait(request)
             found = await self._read_all(call, request)
+        topics = {each.topic for each in request.partitions}
+        if not all(self._is_authorized(call, "read", "topic", each) for each in topics):
+            raise RefusedError(ErrorCode.NOT_ALLOWED, "`read` was revoked while the fetch waited")
         return LinkFetchResponse(tuple(found))
 
     async def _wait(self, request: LinkFetchRequest) -> None:

@@ -10,7 +10,7 @@ import shlex
 from enum import IntEnum, StrEnum
 from typing import TYPE_CHECKING, Protocol
 
-from streambus_broker.controller.acl_checks import denying_acl, grant_operation_for, is_allowed
+from streambus_broker.controller.acl_checks import check_not_denied, grant_operation_for, is_allowed
 from streambus_broker.controller.grants import ADMIN, ANY_TOPIC, Grant
 from streambus_broker.errors import RefusedError
 from streambus_broker.security.principal import BROKER
@@ -55,6 +55,12 @@ class Operation(StrEnum):
     ALTER_CONFIGS = "alter_configs"
     INSPECT = "inspect"
     """Describe a topic with its settings, as the native clients do before they read or write."""
+    RESET = "reset"
+    """Move a group's offsets in a topic.
+
+    With ACLs, this needs Read on both, as in Kafka. With grants, it needs ``manage`` on the group
+    and any grant on the topic.
+    """
 
 
 class Resource(NamedTuple):
@@ -96,8 +102,10 @@ class Authorizer(Protocol):
     def authorise(self, connection: Connection, operation: Operation, resource: Resource) -> None:
         """Refuse a connection that may not perform the operation on the resource."""
 
-    def is_visible(self, connection: Connection, resource: Resource) -> bool:
-        """Whether a listing for this connection may include the resource."""
+    def is_visible(
+        self, connection: Connection, resource: Resource, operation: Operation = Operation.DESCRIBE
+    ) -> bool:
+        """Whether a response may include the facts about a resource that ``operation`` reads."""
 
 
 class GrantAuthorizer:
@@ -174,9 +182,12 @@ class GrantAuthorizer:
             detail = f"{caller} may not act as broker {resource.name}"
             raise RefusedError(ErrorCode.NOT_ALLOWED, detail)
         if not is_allowed(self._state, caller, operation.value, *resource):
-            if acl := denying_acl(self._state, caller, operation.value, *resource):
-                detail = f"{caller.name} is denied by the ACL `{acl!s:.400}`"
-                raise RefusedError(ErrorCode.NOT_ALLOWED, detail)
+            is_topic_reset = operation is Operation.RESET and resource.kind == "topic"
+            if is_topic_reset and not self.is_visible(connection, resource):
+                raise hidden_topic_error(resource.name)
+            check_not_denied(self._state, caller, operation.value, *resource)
+            if is_topic_reset:
+                operation = Operation.READ
             operation = Operation(grant_operation_for(operation.value, resource.kind))
             # Kafka's responses repeat the refusal for each partition, so a long name is cut.
             resource = resource._replace(name=resource.name[:_NAME_CHARACTERS_MAX])
@@ -186,20 +197,26 @@ class GrantAuthorizer:
                 what = "read the audit log"
             command = f"streambus grant {shlex.quote(caller.name)} {wanted}"
             detail = f"{caller.name} may not {what}: `{command}`"
-            if operation is Operation.DESCRIBE and resource.kind not in ("cluster", "acls", "user"):
+            if operation is Operation.DESCRIBE and resource.kind in (
+                "topic",
+                "group",
+                "transaction",
+            ):
                 detail += ", or write, or manage"
             raise RefusedError(ErrorCode.NOT_ALLOWED, detail)
 
-    def is_visible(self, connection: Connection, resource: Resource) -> bool:
-        """Whether a listing for this connection may include the resource."""
+    def is_visible(
+        self, connection: Connection, resource: Resource, operation: Operation = Operation.DESCRIBE
+    ) -> bool:
+        """Whether a response may include the facts about a resource that ``operation`` reads."""
         if self._optional and connection.principal is None:
             return True
         caller = connection.principal
         if caller is None or caller.domain != self._domain:
             return False  # a health request needs no login
-        if _is_coordinator_lookup(connection, Operation.DESCRIBE, resource):
+        if _is_coordinator_lookup(connection, operation, resource):
             return True
-        return is_allowed(self._state, caller, Operation.DESCRIBE.value, *resource)
+        return is_allowed(self._state, caller, operation.value, *resource)
 
     def _caller(self, connection: Connection) -> Principal:
         caller = connection.principal
@@ -212,6 +229,12 @@ class GrantAuthorizer:
         return caller
 
 
+def hidden_topic_error(topic: str) -> RefusedError:
+    """The error for a topic that is missing or hidden; the caller cannot tell which."""
+    detail = f"there is no topic {topic!r:.300} that you may see"
+    return RefusedError(ErrorCode.UNKNOWN_TOPIC, detail)
+
+
 def _is_coordinator_lookup(
     connection: Connection, operation: Operation, resource: Resource
 ) -> bool:
@@ -219,7 +242,7 @@ def _is_coordinator_lookup(
     return (
         resource == _COORDINATION
         and connection.sees_coordination_topic
-        and grant_operation_for(operation.value, "topic") == "describe"
+        and operation in (Operation.DESCRIBE, Operation.DESCRIBE_CONFIGS, Operation.INSPECT)
     )
 
 

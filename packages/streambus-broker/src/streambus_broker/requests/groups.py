@@ -9,9 +9,11 @@ from functools import partial
 from operator import attrgetter
 from typing import TYPE_CHECKING
 
-from streambus_broker.controller.acl_checks import is_allowed
+from streambus_broker.controller.acl_checks import check_not_denied, is_allowed
+from streambus_broker.controller.acls import DENY
 from streambus_broker.coordinators.coordinator import unknown_group_error
 from streambus_broker.coordinators.group.classic import assigned_partitions, classic_members
+from streambus_broker.coordinators.group.membership import TOPICS_MAX
 from streambus_broker.coordinators.group.names import check_name
 from streambus_broker.coordinators.group.offsets import OffsetReset
 from streambus_broker.errors import RefusedError
@@ -22,6 +24,7 @@ from streambus_broker.network.steps import (
     run_optimistically,
     sort_in_steps,
 )
+from streambus_broker.requests.authorizer import hidden_topic_error
 from streambus_broker.requests.fast_path import heartbeat_fast_path
 from streambus_protocol import (
     NO_OFFSET,
@@ -48,7 +51,7 @@ if TYPE_CHECKING:
     from streambus_broker.network.calls import Call
     from streambus_broker.partitions.node import Node
     from streambus_broker.requests.pipeline import Serve
-    from streambus_protocol import GroupOffset
+    from streambus_protocol import EndTransactionRequest, GroupOffset
 
 _MANY_OFFSETS = 1_000
 _UNCLAIMED = -1
@@ -70,7 +73,20 @@ class GroupsApi:
     def heartbeat(self, call: Call, request: GroupHeartbeatRequest) -> None:
         """GROUP_HEARTBEAT: keep a member alive, and tell it its assignment."""
         check_name(request.group, self._node.state.cluster.level)
-        self._coordinators.for_group(request.group).heartbeat(call, request)
+        coordinator = self._coordinators.for_group(request.group)
+        if self._node.state.acls and not request.leaving:
+            self._check_patterns(call, request.topics[:TOPICS_MAX])  # more are refused anyway
+        coordinator.heartbeat(call, request)
+
+    def _check_patterns(self, call: Call, topics: tuple[str, ...]) -> None:
+        """Refuse a pattern that would assign a denied topic; the pipeline checks only its text."""
+        state, caller = self._node.state, call.connection.principal
+        if caller is None or not (patterns := {each for each in topics if "*" in each}):
+            return
+        if any(acl.permission_type == DENY for acl in state.acls.of_user(caller.name)):
+            matching = self._coordinators.catalogue().matching
+            for topic in set[str]().union(*map(matching, patterns)):
+                check_not_denied(state, caller, "read", "topic", topic)
 
     def fast_path(self, serve: Serve) -> Serve:
         """Wrap the pipeline's handler in the fast path."""
@@ -78,7 +94,9 @@ class GroupsApi:
 
     def commit(self, call: Call, request: CommitOffsetsRequest) -> None:
         """COMMIT_OFFSETS: store a member's offsets."""
-        self._coordinators.for_group(request.group).commit(call, request)
+        coordinator = self._coordinators.for_group(request.group)
+        authorize_commit(self._node.state, coordinator, call, request)
+        coordinator.commit(call, request)
 
     async def describe(self, call: Call, request: DescribeGroupsRequest) -> DescribeGroupsResponse:
         """DESCRIBE_GROUPS: list the members and the offsets of groups."""
@@ -105,7 +123,7 @@ class GroupsApi:
         free_gradually(found)
         return response
 
-    async def alter(self, call: Call, request: AlterGroupRequest) -> AlterGroupResponse:
+    async def alter(self, _call: Call, request: AlterGroupRequest) -> AlterGroupResponse:
         """Set a group's offsets, or delete it."""
         check_name(request.group, self._node.state.cluster.level)
         coordinator = self._coordinators.for_group(request.group)
@@ -115,10 +133,9 @@ class GroupsApi:
             time_slice = TimeSlice(self._node.server, self._node.steady_s)
             if len(request.offsets) > _MANY_OFFSETS:
                 await time_slice.wait()  # decoding has used up the first time slice
-            resolve = partial(self._resolve_offset, call)
             offsets = await time_slice.run(
                 run_optimistically(  # a topic may be recreated meanwhile
-                    lambda: collect_in_steps(map(resolve, request.offsets)),
+                    lambda: collect_in_steps(map(self._resolve_offset, request.offsets)),
                     lambda: self._node.state.index,
                 )
             )
@@ -131,19 +148,16 @@ class GroupsApi:
         await coordinator.committed()
         return AlterGroupResponse(0, None)
 
-    def _resolve_offset(self, call: Call, wanted: GroupOffset) -> OffsetReset:
+    def _resolve_offset(self, wanted: GroupOffset) -> OffsetReset:
         """Find the partition that an offset is for.
 
         Raises:
-            RefusedError: The partition is unknown or hidden from the caller, or the offset is too
-                low.
+            RefusedError: The partition is unknown, or the offset is too low.
         """
         topic, number, offset = wanted
         partitions = self._coordinators.catalogue().topics.get(topic)
-        state, caller = self._node.state, call.connection.principal
-        if partitions is None or not is_allowed(state, caller, "describe", "topic", topic):
-            detail = f"there is no topic {topic!r} that you may see"
-            raise RefusedError(ErrorCode.UNKNOWN_TOPIC, detail)
+        if partitions is None:
+            raise hidden_topic_error(topic)
         if not 0 <= number < len(partitions):
             raise RefusedError(
                 ErrorCode.UNKNOWN_PARTITION,
@@ -152,6 +166,28 @@ class GroupsApi:
         if offset < -1:
             raise RefusedError(ErrorCode.INVALID_REQUEST, f"offset {offset} is below -1")
         return OffsetReset(partitions[number].partition_id, topic, number, offset)
+
+
+def authorize_commit(
+    state: ClusterState,
+    coordinator: Coordinator,
+    call: Call,
+    request: CommitOffsetsRequest | EndTransactionRequest,
+) -> None:
+    """Require ``read`` on the topics of committed offsets; only the coordinator knows them.
+
+    Raises:
+        RefusedError: The caller may not read one of the topics.
+    """
+    caller = call.connection.principal
+    if caller is None or (group := coordinator.shard.groups.get(request.group)) is None:
+        return
+    owned = (group.claim_of(request.member_id, each.epoch) for each in request.claims)
+    for topic in {claim.topic for _, claim in filter(None, owned)}:
+        if not is_allowed(state, caller, "read", "topic", topic):
+            call.audit_denial(f"topic {topic}")
+            detail = f"{caller.name} may commit offsets only with `read` on their topics"
+            raise RefusedError(ErrorCode.NOT_ALLOWED, detail)
 
 
 def without_hidden_topics(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from streambus_broker.controller.acl_checks import check_not_denied
 from streambus_broker.controller.links import check_not_mirror
 from streambus_broker.coordinators.topic import check_not_internal
 from streambus_broker.errors import RefusedError
@@ -33,8 +34,9 @@ class ImportsApi:
 
     async def handle(self, call: Call, request: ImportRequest) -> ImportResponse:
         """Import a request's batches, and report the log's new start and end."""
-        del call
+        caller = call.connection.principal
         try:
+            check_not_denied(self._node.state, caller, "write", "topic", request.topic)
             replica = self._replica(request)
         except RefusedError as error:
             return ImportResponse(error.code, error.detail, *_UNKNOWN)

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.controller import broker_replacement, replication_growth, state_machine
 from streambus_broker.controller import commands as c
+from streambus_broker.controller.acl_checks import check_not_denied
 from streambus_broker.controller.balancer import rebalance
 from streambus_broker.controller.commands import level_of_field
 from streambus_broker.controller.settings import (
@@ -326,7 +327,8 @@ class OperationsApi:
 
     async def digest(self, call: Call, request: ReplicaDigestRequest) -> ReplicaDigestResponse:
         """Handle REPLICA_DIGEST: hash a range of a local log, to compare it between replicas."""
-        del call
+        caller = call.connection.principal
+        check_not_denied(self._node.state, caller, "describe", "topic", request.topic)
         try:
             is_urgent = request.bytes_max > DIGEST_RANGE_BYTES
             return await compute_digest(self._node, request, is_urgent=is_urgent)

@@ -53,6 +53,7 @@ if TYPE_CHECKING:
     from streambus_broker.network.server import DataServer
     from streambus_broker.requests.authorizer import Authorizer, Callers, Operation, Resource
     from streambus_broker.requests.meters import Meters
+    from streambus_broker.requests.visibility import IsVisible
     from streambus_broker.security.audit import AuditLog
 
     Serve = Callable[[Connection, int, int, bytes], bytes | None]
@@ -79,7 +80,7 @@ class ApiHandler(NamedTuple):
         operation: The operation that the caller must be granted.
         resources: Lists the resources that a request names.
         encode: Builds the response's frame.
-        shown: Filters a response down to the resources that the caller may see.
+        shown: Filters a response down to what the caller may see (`requests.visibility`).
         fast_path: Wraps the pipeline's handler in a fast path.
         changes: Describes a request's change for the audit log (`requests.audit_diff`).
         is_urgent: Whether a client's latency depends on this API. The broker busy-polls after an
@@ -87,6 +88,8 @@ class ApiHandler(NamedTuple):
             batches (`network.coalescing`).
         narrow: Returns the more specific operation to authorize for a request, where ACLs are
             finer-grained than ``operation``.
+        also_needs: Lists a native request's further permissions. A handler cannot check them for a
+            request that the console forwards, because its caller is then a broker.
     """
 
     api: ApiKey
@@ -96,10 +99,11 @@ class ApiHandler(NamedTuple):
     resources: Callable[[Any], Iterable[Resource]]
     encode: Callable[[Any, Call], bytes] = encode_generic
     fast_path: Callable[[Serve], Serve] | None = None
-    shown: Callable[[Any, Callable[[Resource], bool]], Any] | None = None
+    shown: Callable[[Any, Any, IsVisible], Any] | None = None
     changes: Callable[[Any], Mapping[str, Any] | None] | None = None
     is_urgent: bool = True
     narrow: Callable[[Any], Operation] | None = None
+    also_needs: Callable[[Any], Iterable[tuple[Operation, Resource]]] | None = None
 
 
 def _audit_outcome(response: Any) -> str:
@@ -226,8 +230,8 @@ class Pipeline:
             response = self._handle(row, call, message)
         if response is None:
             return None
-        if self._authorizer is not None and row.shown is not None:
-            response = self._filter_response(self._authorizer, row.shown, call, response)
+        if row.shown is not None:
+            response = self.filter_response(call, message, response)
         if type(response) is CoroutineType:
             self.respond_async(call, response)
             return None
@@ -291,17 +295,17 @@ class Pipeline:
             audit.end_change(number, result, describe() or {})
         return response
 
-    @staticmethod
-    def _filter_response(
-        rules: Authorizer, shown: Callable[..., Any], call: Call, response: Any
-    ) -> Any:
+    def filter_response(self, call: Call, message: Any, response: Any) -> Any:
         """Filter a ready or pending response down to the parts that the caller may see."""
+        rules, shown = self._authorizer, self._by_api[call.api].shown
+        if rules is None or shown is None:
+            return response
         is_visible = partial(rules.is_visible, call.connection)
         if type(response) is not CoroutineType:
-            return shown(response, is_visible)
+            return shown(message, response, is_visible)
 
         async def find() -> Any:
-            return shown(await response, is_visible)
+            return shown(message, await response, is_visible)
 
         return find()
 
@@ -371,6 +375,9 @@ class Pipeline:
         """Apply `_check_access` to every resource of a request."""
         operation = call.operation or (row.narrow(message) if row.narrow else row.operation)
         self._check_access(rules, row, call.connection, operation, row.resources(message))
+        if row.also_needs is not None and call.operation is None:
+            for further, resource in row.also_needs(message):
+                self._check_access(rules, row, call.connection, further, (resource,))
 
     def _check_access(
         self,

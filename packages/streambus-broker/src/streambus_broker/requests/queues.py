@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING, Any
 from streambus_broker.controller.acl_checks import is_allowed
 from streambus_broker.coordinators.group.names import check_name
 from streambus_broker.coordinators.topic import check_not_internal
-from streambus_broker.errors import RefusedError
+from streambus_broker.requests.authorizer import hidden_topic_error
 from streambus_broker.requests.dead_letter_access import check_sources
 from streambus_broker.requests.producer_ids import ProducersApi
-from streambus_protocol import COORDINATION_TOPIC, ErrorCode, QueueResult
+from streambus_protocol import COORDINATION_TOPIC, QueueResult
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Iterable
@@ -92,7 +92,7 @@ class QueuesApi:
             if topic not in state.topics or not is_allowed(
                 state, caller, "describe", "topic", topic
             ):
-                raise _unknown_topic_error(topic)
+                raise hidden_topic_error(topic)
         if state.scoped_settings.of_group(request.group).dead_letter_topic:
             check_sources(state, caller, topics)
         coordinator.create_queue(request.group, request.kind, topics)
@@ -111,13 +111,8 @@ class QueuesApi:
         """Handle DESCRIBE_QUEUE."""
         return self.service.describe(request)
 
-    def redrive(self, call: Call, request: RedriveQueueRequest) -> Awaitable[Any]:
+    def redrive(self, _call: Call, request: RedriveQueueRequest) -> Awaitable[Any]:
         """Handle REDRIVE_QUEUE."""
-        for topic in dict.fromkeys(each.topic for each in request.partitions):
-            if not is_allowed(
-                self._node.state, call.connection.principal, "describe", "topic", topic
-            ):
-                raise _unknown_topic_error(topic)
         return self.service.redrive(request)
 
     def read_state(self, _call: Call, request: ReadQueueStateRequest) -> Awaitable[Any]:
@@ -133,8 +128,3 @@ class QueuesApi:
         from streambus_broker.queues.dead_letters import append_letters
 
         return append_letters(self._node, request)
-
-
-def _unknown_topic_error(topic: str) -> RefusedError:
-    detail = f"there is no topic {topic!r:.300} that you may see"
-    return RefusedError(ErrorCode.UNKNOWN_TOPIC, detail)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from functools import cache, partial
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.controller.settings import LEVEL
@@ -28,7 +28,7 @@ from streambus_broker.requests.dead_letter_access import DeadLetterAccess
 from streambus_broker.requests.enrollment import EnrollmentApi
 from streambus_broker.requests.fetch import FetchApi, encode_fetched
 from streambus_broker.requests.grants import GrantsApi
-from streambus_broker.requests.groups import GroupsApi, without_hidden_topics
+from streambus_broker.requests.groups import GroupsApi
 from streambus_broker.requests.imports import ImportsApi
 from streambus_broker.requests.metadata import MetadataApi
 from streambus_broker.requests.offsets import OffsetsApi
@@ -42,8 +42,8 @@ from streambus_broker.requests.settings import alter_settings
 from streambus_broker.requests.topics import TopicsApi
 from streambus_broker.requests.transactions import TransactionsApi
 from streambus_broker.requests.users import UsersApi
-from streambus_broker.status.reporter import redact
-from streambus_protocol import AlterGrantsRequest, ApiKey, NamedTuple
+from streambus_broker.requests.visibility import FILTERS, settings_owner
+from streambus_protocol import NO_OFFSET, AlterAclsRequest, AlterGrantsRequest, ApiKey, NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
@@ -128,11 +128,9 @@ def build_api_table(
     grants, quotas = GrantsApi(node.state, quorum), QuotasApi(node.state, quorum)
     rows = (
         ApiHandler(key.HANDSHAKE, metadata.handshake, anybody, describe, _no_resources),
-        ApiHandler(key.HEALTH, health, anybody, describe, _no_resources, shown=_filter_health),
-        ApiHandler(key.BROKER_STATUS, report, client, describe, _cluster, shown=_filter_status),
-        ApiHandler(
-            key.METADATA, metadata.metadata, client, describe, _topic_names, shown=_filter_topics
-        ),
+        ApiHandler(key.HEALTH, health, anybody, describe, _no_resources),
+        ApiHandler(key.BROKER_STATUS, report, client, describe, _cluster),
+        ApiHandler(key.METADATA, metadata.metadata, client, describe, _topic_names),
         ApiHandler(
             key.PRODUCE,
             produce.handle,
@@ -168,9 +166,7 @@ def build_api_table(
             fast_path=groups.fast_path,
         ),
         ApiHandler(key.COMMIT_OFFSETS, groups.commit, client, read, _group),
-        ApiHandler(
-            key.DESCRIBE_GROUPS, groups.describe, client, describe, _groups, shown=_filter_groups
-        ),
+        ApiHandler(key.DESCRIBE_GROUPS, groups.describe, client, describe, _groups),
         ApiHandler(key.ALTER_GROUP, groups.alter, client, manage, _group),
         ApiHandler(key.END_TRANSACTION, transactions.end, client, read, _read_group),
         ApiHandler(key.DESCRIBE_TRANSACTIONS, transactions.describe, client, describe, _cluster),
@@ -199,7 +195,7 @@ def build_api_table(
         ApiHandler(key.AUTHENTICATE, users.authenticate, anybody, describe, _no_resources),
         ApiHandler(key.NEW_TOKEN, enrollment.new_token, client, manage, _grants),
         ApiHandler(key.ENROL, enrollment.enrol, anybody, describe, _no_resources),
-        ApiHandler(key.ALTER_USER, users.alter, client, manage, _user, shown=_filter_users),
+        ApiHandler(key.ALTER_USER, users.alter, client, manage, _user),
         ApiHandler(key.SCHEMAS, SchemasApi(schemas).handle, client, describe, _no_resources),
         ApiHandler(key.DESCRIBE_REPLICAS, operations.replicas, client, describe, _cluster),
         ApiHandler(key.REPLICA_DIGEST, operations.digest, client, describe, _cluster),
@@ -214,9 +210,17 @@ def build_api_table(
         ApiHandler(key.BACKUP_SAVE, _as_handler(uploader.save), broker, operate, _broker),
         ApiHandler(key.BACKUP_CHECK, _as_handler(uploader.check), broker, operate, _broker),
     )
+    return _complete(rows, node)
+
+
+def _complete(rows: Iterable[ApiHandler], node: Node) -> Iterable[ApiHandler]:
+    """Add each API's audit description, finer permissions and response filter."""
     return tuple(
         row._replace(
-            changes=change_describer(row.api, node.state), narrow=_ACL_OPERATIONS.get(row.api)
+            changes=change_describer(row.api, node.state),
+            narrow=_ACL_OPERATIONS.get(row.api),
+            also_needs=_FURTHER_PERMISSIONS.get(row.api),
+            shown=FILTERS.get(row.api),
         )
         for row in rows
     )
@@ -244,9 +248,8 @@ def link_rows(links: LinksApi, node: Node) -> Iterable[ApiHandler]:
     """
     client, broker, key = Callers.CLIENT, Callers.BROKER, ApiKey
     describe, read, operate = Operation.DESCRIBE, Operation.READ, Operation.OPERATE
-    changes = change_describer(key.ALTER_LINK, node.state)
-    return (
-        ApiHandler(key.ALTER_LINK, links.handle, client, operate, _link_action, changes=changes),
+    rows = (
+        ApiHandler(key.ALTER_LINK, links.handle, client, operate, _link_action),
         ApiHandler(key.DESCRIBE_LINKS, links.describe, client, describe, _cluster),
         ApiHandler(key.LINK_TOPICS, links.handle, client, describe, _no_resources),
         ApiHandler(key.LINK_GROUPS, links.handle, client, describe, _no_resources),
@@ -256,6 +259,7 @@ def link_rows(links: LinksApi, node: Node) -> Iterable[ApiHandler]:
         ApiHandler(key.LINK_PROGRESS, links.handle, broker, operate, _broker),
         ApiHandler(key.LINK_OFFSETS, links.handle, broker, operate, _broker),
     )
+    return _complete(rows, node)
 
 
 def queue_rows(queues: QueuesApi, node: Node) -> Iterable[ApiHandler]:
@@ -272,7 +276,7 @@ def queue_rows(queues: QueuesApi, node: Node) -> Iterable[ApiHandler]:
         ApiHandler(key.WRITE_QUEUE_STATE, queues.write_state, broker, operate, _broker),
         ApiHandler(key.WRITE_DEAD_LETTERS, queues.write_letters, broker, operate, _broker),
     )
-    return tuple(row._replace(changes=change_describer(row.api, node.state)) for row in rows)
+    return _complete(rows, node)
 
 
 def _as_handler(handle: Callable[[Any], Any]) -> Callable[[Any, Any], Any]:
@@ -284,7 +288,30 @@ def _alter_topics_operation(request: Any) -> Operation:
     """Return the operation to authorize; ACLs distinguish new partitions from new settings."""
     if all(each.partitions == -1 for each in request.topics):
         return Operation.ALTER_CONFIGS
-    return Operation.MANAGE if any(each.config for each in request.topics) else Operation.ALTER
+    return Operation.ALTER
+
+
+def _alter_group_operation(request: Any) -> Operation:
+    """Return the operation to authorize; ACLs distinguish setting offsets from deleting them."""
+    deletes = {each.offset == NO_OFFSET for each in request.offsets}
+    if request.delete or deletes == {True}:
+        return Operation.DELETE
+    return Operation.MANAGE if True in deletes else Operation.RESET
+
+
+def _access_operation(request: Any) -> Operation:
+    """Return the operation to authorize; a native request without changes is a listing."""
+    is_native = isinstance(request, AlterGrantsRequest | AlterAclsRequest)
+    is_listing = is_native and not (request.add or request.remove)
+    return Operation.DESCRIBE if is_listing else Operation.MANAGE
+
+
+def _configs_operation(changes: object) -> Operation:
+    return Operation.ALTER_CONFIGS if changes else Operation.DESCRIBE_CONFIGS
+
+
+def _on_topics(operation: Operation, names: Iterable[str]) -> list[tuple[Operation, Resource]]:
+    return [(operation, Resource("topic", name)) for name in dict.fromkeys(names)]
 
 
 _ACL_OPERATIONS: dict[ApiKey, Callable[[Any], Operation]] = {
@@ -292,17 +319,39 @@ _ACL_OPERATIONS: dict[ApiKey, Callable[[Any], Operation]] = {
     ApiKey.DELETE_TOPICS: lambda _: Operation.DELETE,
     ApiKey.ALTER_TOPICS: _alter_topics_operation,
     ApiKey.DESCRIBE_TOPICS: lambda _: Operation.INSPECT,
-    ApiKey.ALTER_GROUP: lambda request: Operation.DELETE if request.delete else Operation.MANAGE,
-    ApiKey.ALTER_CLIENT_QUOTAS: lambda _: Operation.ALTER_CONFIGS,
-    ApiKey.ALTER_QUOTA: lambda _: Operation.ALTER_CONFIGS,
-    ApiKey.ALTER_SETTINGS: lambda request: (
-        Operation.ALTER_CONFIGS if request.changes else Operation.DESCRIBE_CONFIGS
+    ApiKey.ALTER_GROUP: _alter_group_operation,
+    ApiKey.ALTER_GRANTS: _access_operation,
+    ApiKey.ALTER_USER: lambda request: (
+        Operation.DESCRIBE if request.action == "list" else Operation.MANAGE
     ),
+    ApiKey.ALTER_ACLS: _access_operation,
+    ApiKey.ALTER_CLIENT_QUOTAS: lambda request: _configs_operation(request.changes),
+    ApiKey.ALTER_QUOTA: lambda _: Operation.ALTER_CONFIGS,
+    ApiKey.ALTER_SETTINGS: lambda request: _configs_operation(request.changes),
     ApiKey.ALTER_CLUSTER: lambda request: (
         Operation.ALTER if LEVEL in request.settings else Operation.ALTER_CONFIGS
     ),
 }
 """For each API with finer-grained ACLs, the function that selects the operation to authorize."""
+
+_FURTHER_PERMISSIONS: dict[ApiKey, Callable[[Any], Iterable[tuple[Operation, Resource]]]] = {
+    ApiKey.ALTER_TOPICS: lambda request: _on_topics(
+        Operation.ALTER_CONFIGS, (each.name for each in request.topics if each.config)
+    ),
+    ApiKey.ALTER_GROUP: lambda request: _on_topics(
+        Operation.RESET, (each.topic for each in request.offsets)
+    ),
+    ApiKey.REDRIVE_QUEUE: lambda request: _on_topics(
+        Operation.RESET, (each.topic for each in request.partitions)
+    ),
+    ApiKey.ALTER_QUOTA: lambda request: [(_configs_operation(request.limits), CLUSTER)],
+    ApiKey.ALTER_CLUSTER: lambda request: (
+        []
+        if set(request.settings) == {LEVEL}
+        else [(_configs_operation(request.settings), CLUSTER)]
+    ),
+}
+"""The permissions that a native request needs besides its row's operation."""
 
 
 # --- what a request names ----------------------------------------------------------------------
@@ -353,13 +402,6 @@ def _user(request: Any) -> Iterable[Resource]:
     return (Resource("user", "*" if request.action == "list" else request.user),)
 
 
-def _filter_users(response: Any, is_visible: Callable[[Resource], bool]) -> Any:
-    """Filter a response to the users that the caller may manage."""
-    return response._replace(
-        users=tuple(e for e in response.users if is_visible(Resource("user", e.name)))
-    )
-
-
 def _subscription(request: Any) -> Iterator[Resource]:
     """A group, and the topics that its member wants to read."""
     yield Resource("group", request.group)
@@ -367,32 +409,12 @@ def _subscription(request: Any) -> Iterator[Resource]:
         yield Resource("topic", name)
 
 
-def _filter_topics(response: Any, is_visible: Callable[[Resource], bool]) -> Any:
-    """The metadata of those topics that the caller may see."""
-    visible = tuple(topic for topic in response.topics if is_visible(Resource("topic", topic.name)))
-    return response._replace(topics=visible)
-
-
-def _filter_health(response: Any, is_visible: Callable[[Resource], bool]) -> Any:
-    """A broker's health; only callers who may see the cluster get the reasons."""
-    if is_visible(CLUSTER):
-        return response
-    return response._replace(
-        components=tuple(one._replace(reason=None) for one in response.components)
-    )
-
-
-def _filter_status(response: Any, is_visible: Callable[[Resource], bool]) -> Any:
-    return redact(response, lambda kind, name: is_visible(Resource(kind, name)))
-
-
 def _cluster(_: Any) -> Iterable[Resource]:
     return (CLUSTER,)
 
 
 def _scope(request: Any) -> Iterable[Resource]:
-    """The group whose settings a request names; the cluster for the settings of brokers."""
-    return (Resource("group", request.name) if request.scope == "group" else CLUSTER,)
+    return (settings_owner(request),)
 
 
 def _broker(request: Any) -> Iterable[Resource]:
@@ -446,12 +468,3 @@ def _read_group(request: Any) -> Iterable[Resource]:
 def _groups(request: Any) -> Iterator[Resource]:
     """Return the named groups to authorize; empty if the request is for all groups."""
     return (Resource("group", name) for name in request.groups or ())
-
-
-def _filter_groups(response: Any, is_visible: Callable[[Resource], bool]) -> Any:
-    """Filter a response to the groups and topics that the caller may see."""
-    is_shown = cache(lambda topic: is_visible(Resource("topic", topic)))
-    visible = (each for each in response.groups if is_visible(Resource("group", each.group)))
-    return response._replace(
-        groups=tuple(without_hidden_topics(each, is_shown) for each in visible)
-    )

@@ -13,6 +13,7 @@ from streambus_broker.coordinators.txn.hanging import resolve_outcomes
 from streambus_broker.coordinators.txn.limits import owner_of
 from streambus_broker.errors import RefusedError
 from streambus_broker.partitions.markers import write_markers
+from streambus_broker.requests.groups import authorize_commit
 from streambus_broker.security.principal import user_of
 from streambus_protocol import (
     AbortTransactionRequest,
@@ -73,6 +74,8 @@ class TransactionsApi:
         except RefusedError:
             call.audit_denial(f"transaction {request.transaction_id}")
             raise
+        if request.commit:
+            authorize_commit(self._node.state, coordinator, call, request)
         coordinator.transactor.end(request, owner_of(user, call.connection.address))
         await coordinator.committed()
         return EndTransactionResponse(0, None)

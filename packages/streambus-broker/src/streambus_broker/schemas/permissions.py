@@ -2,17 +2,19 @@
 
 A permission on a topic also covers the subjects of its keys and values, ``TOPIC-key`` and
 ``TOPIC-value``. Producers may register the schemas, and consumers may read them. Subjects with
-other names need their own grant: ``read``, ``write`` or ``manage subject:NAME``.
+other names need their own grant: ``read``, ``write`` or ``manage subject:NAME``. An ACL that
+denies an operation on the topic overrides such a grant.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from streambus_broker.controller.acl_checks import is_allowed
+from streambus_broker.controller.acl_checks import denying_acl, is_allowed
 from streambus_broker.errors import SchemaError
 
 if TYPE_CHECKING:
+    from streambus_broker.controller.acls import Acl
     from streambus_broker.controller.schemas import Schemas
     from streambus_broker.controller.state import ClusterState
     from streambus_broker.security.principal import Principal
@@ -43,11 +45,15 @@ class Permissions:
 
     def allows(self, operation: str, subject: str) -> bool:
         """Whether the caller may ``describe``, ``write`` or ``manage`` a subject."""
-        caller = self._caller
-        if is_allowed(self._state, caller, operation, "subject", subject):
+        state, caller, topic = self._state, self._caller, topic_of(subject)
+        if topic is not None and is_allowed(state, caller, operation, "topic", topic):
             return True
+        is_granted = is_allowed(state, caller, operation, "subject", subject)
+        return is_granted and self._denying_acl(operation, subject) is None
+
+    def _denying_acl(self, operation: str, subject: str) -> Acl | None:
         topic = topic_of(subject)
-        return topic is not None and is_allowed(self._state, caller, operation, "topic", topic)
+        return denying_acl(self._state, self._caller, operation, "topic", topic) if topic else None
 
     def check(self, operation: str, subject: str) -> None:
         """Authorize an operation on a subject.
@@ -58,6 +64,8 @@ class Permissions:
         if not self.allows(operation, subject):
             assert self._caller is not None
             name, permission = self._caller.name, "read" if operation == "describe" else operation
+            if acl := self._denying_acl(operation, subject):
+                raise SchemaError(FORBIDDEN, f"{name} is denied by the ACL `{acl!s:.400}`")
             detail = (
                 f"{name} may not {operation} subject {subject}:"
                 f" `streambus grant {name} '{permission} subject:{subject}'`"

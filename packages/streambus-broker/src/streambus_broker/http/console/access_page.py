@@ -16,7 +16,7 @@ async def access_page(page: PageRequest) -> Context:
     node = page.broker.node
     state, caller = node.state, page.caller
     secured = node.server.credentials is not None
-    sees_all = page.is_authorized("manage", "grants")
+    sees_all = page.is_authorized("describe", "grants")
     grants: dict[str, tuple[str, ...]] = {}
     if secured and sees_all:
         response = await page.connection.request(

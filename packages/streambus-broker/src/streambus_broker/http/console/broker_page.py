@@ -41,11 +41,13 @@ async def broker_page(page: PageRequest) -> Context:
     replicas = [
         (topic.name, partition, each)
         for topic in state.topics.values()
+        if page.is_authorized("describe", "topic", topic.name)
         for partition, each in enumerate(topic.partitions)
         if record.broker_id in each.replicas
     ]
     internal = [each for each in replicas if each[0].startswith("__")]
     listed = [each for each in replicas if not each[0].startswith("__")]
+    sees_settings = page.is_authorized("describe_configs", "cluster")
     return {
         "title": f"Broker {record.broker_id}",
         "broker": record,
@@ -60,7 +62,7 @@ async def broker_page(page: PageRequest) -> Context:
         "internal_count": len(internal),
         "led_count": sum(each.leader == record.broker_id for _, _, each in listed),
         "held": (listed + internal)[: _PARTITIONS_MAX if page.param("all") else _PARTITIONS_SHOWN],
-        "settings": _settings(page.broker.node.config) if is_here else [],
+        "settings": _settings(page.broker.node.config) if is_here and sees_settings else [],
         "command": "streambus cluster members",
     }
 

@@ -8,11 +8,9 @@ from typing import TYPE_CHECKING, Any
 
 from streambus_broker.errors import RefusedError
 from streambus_broker.network.peers import PeerError
-from streambus_broker.requests.groups import without_hidden_topics
 from streambus_client import AsyncDelegatedAdmin
 from streambus_client.errors import ClientError, ConnectionLostError, error_for
 from streambus_protocol import (
-    DescribeGroupsResponse,
     DescribeTopicsRequest,
     ErrorCode,
     InitProducerIdRequest,
@@ -62,19 +60,10 @@ async def _send(page: PageRequest, broker_id: int | None, request: tuple[Any, ..
     if broker_id is None or isinstance(request, _SERVED_BY_ANY_BROKER):
         broker_id = page.broker.node.config.node_id
     try:
-        response = await page.send_to_broker(broker_id, request, api_of(type(request)).response)
+        return await page.send_to_broker(broker_id, request, api_of(type(request)).response)
     except RefusedError as error:
         raise error_for(error.code, detail=error.detail) from error
     except PeerError as error:
         if error.code == ErrorCode.INTERNAL:
             raise ConnectionLostError(f"broker {broker_id}", str(error)) from error
         raise error_for(error.code, detail=str(error)) from error
-    if not isinstance(response, DescribeGroupsResponse):
-        return response
-    # Another broker sees this broker as the caller, and so hides nothing.
-    visible = (
-        without_hidden_topics(each, partial(page.is_authorized, "describe", "topic"))
-        for each in response.groups
-        if page.is_authorized("describe", "group", each.group)
-    )
-    return response._replace(groups=tuple(visible))

@@ -12,6 +12,7 @@ import asyncio
 import io
 import platform
 import shutil
+from functools import cache, partial
 from itertools import chain
 from typing import TYPE_CHECKING
 
@@ -33,6 +34,7 @@ from starlette.routing import Route
 
 from streambus_broker._compat import renamed_metrics
 from streambus_broker._version import __version__
+from streambus_broker.controller.acl_checks import is_allowed
 from streambus_broker.http.cluster_health import cluster_health, health_metrics
 from streambus_broker.http.metrics.backup import backup_metrics
 from streambus_broker.http.metrics.cluster import cluster_metrics, partition_metrics
@@ -52,8 +54,11 @@ if TYPE_CHECKING:
     from streambus_broker.http.view import BrokerView
     from streambus_broker.network.connection import ApiStats
     from streambus_broker.network.steps import Steps
+    from streambus_broker.security.principal import Principal
 
 _STEP_SAMPLES = 200
+_RESOURCE_LABELS = {"topic": "topic", "group": "group", "consumergroup": "group"}
+"""The kind of resource that each of these labels names."""
 _FIRST_BUCKET_BIT, _LAST_BUCKET_BIT = 12, 34  # 4 microseconds to 17 seconds, powers of two
 
 
@@ -189,23 +194,39 @@ class Metrics:
             "kafka": _KafkaExporterCollector(broker).collect,
         }
 
-    async def render(self, name: str, more: Iterable[Metric] = ()) -> bytes:
+    async def render(
+        self, name: str, more: Iterable[Metric] = (), caller: Principal | None = None
+    ) -> bytes:
         """Render the ``small``, ``detail`` or ``kafka`` metrics, followed by those in ``more``.
 
-        Only one page is rendered at a time.
+        Only one page is rendered at a time. It omits the series of topics and groups that
+        ``caller`` may not describe.
         """
         async with self._writing:
-            return await TimeSlice(self, self._node.steady_s).run(self._write(name, more))
+            return await TimeSlice(self, self._node.steady_s).run(self._write(name, more, caller))
 
-    def _write(self, name: str, more: Iterable[Metric]) -> Steps[bytes]:
+    def _write(self, name: str, more: Iterable[Metric], caller: Principal | None) -> Steps[bytes]:
+        may_describe = cache(partial(is_allowed, self._node.state, caller, "describe"))
         text = io.BytesIO()
         for family in chain(self._pages[name](), more):
+            if family is not None and self._node.state.acls:  # `monitor` alone hides nothing
+                yield from _drop_hidden(family, may_describe)
             for each in () if family is None else (family, *renamed_metrics([family])):
                 for part in _serialize(each):
                     text.write(part)
                     yield
             yield
         return text.getvalue()
+
+
+def _drop_hidden(family: Metric, may_describe: Callable[[str, str], bool]) -> Steps[None]:
+    kept = []
+    for sample in family.samples:
+        yield
+        labels = sample.labels.keys() & _RESOURCE_LABELS
+        if all(may_describe(_RESOURCE_LABELS[each], sample.labels[each]) for each in labels):
+            kept.append(sample)
+    family.samples = kept
 
 
 def _serialize(family: Metric) -> Iterator[bytes]:
@@ -415,9 +436,12 @@ def metrics_routes(broker: BrokerView) -> Sequence[Route]:
     metrics = Metrics(broker)
 
     def page(name: str) -> Route:
-        async def serve(_: Request) -> Response:
+        async def serve(request: Request) -> Response:
+            caller = request.scope.get("state", {}).get("caller")
             more = health_metrics(await cluster_health(broker)) if name == "small" else ()
-            return Response(await metrics.render(name, more), media_type=CONTENT_TYPE_LATEST)
+            return Response(
+                await metrics.render(name, more, caller), media_type=CONTENT_TYPE_LATEST
+            )
 
         path = "/metrics" if name == "small" else f"/metrics/{name}"
         return Route(path, serve)

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from streambus_broker.config.scoped import ALL_BROKERS, BROKER, DEFAULT_PREFIX, GROUP
 from streambus_broker.config.topics import EXTENDED_LEVEL
-from streambus_broker.controller.acl_checks import is_allowed
+from streambus_broker.controller.acl_checks import denying_acl, is_allowed
 from streambus_broker.controller.setting_changes import check_name, stored_values
 from streambus_broker.controller.topics import check_topic_name
 from streambus_broker.errors import RefusedError, UncertainError
@@ -305,7 +305,8 @@ class ListConfigResources(Translation):
         """List the resources that the caller may see."""
         response = list_config_resources.ListConfigResourcesResponse
         may = partial(is_allowed, self.node.state, self.caller)
-        if found is ErrorCode.NOT_ALLOWED:
+        denial = denying_acl(self.node.state, self.caller, "describe_configs", "cluster", "")
+        if found is ErrorCode.NOT_ALLOWED or denial:
             return response(throttle_ms, KafkaErrorCode.CLUSTER_AUTHORIZATION_FAILED)
         if isinstance(found, ErrorCode):
             return response(throttle_ms, kafka_code(found))

@@ -91,6 +91,7 @@ class AlterScramUsers(DirectHandler):
     """Sets and deletes passwords."""
 
     api = ApiKey.ALTER_USER
+    operation = Operation.MANAGE
 
     def __init__(self, request: Any, version: int, node: Node) -> None:
         super().__init__(request, version, node)
