@@ -25,6 +25,7 @@ from bench.security.brokers import tls_broker
 from streambus_broker.controller.grants import parse_grant
 from streambus_broker.controller.state import ClusterState
 from streambus_broker.network.connection import Connection
+from streambus_broker.network.server import DataServer
 from streambus_broker.requests.authorizer import GrantAuthorizer, Operation, Resource
 from streambus_broker.security.principal import Principal
 from streambus_client import Admin, Consumer, Producer
@@ -137,7 +138,9 @@ def authorization_cost(repeats: int) -> list[Row]:
     state = ClusterState()
     state.grants = {"bob": tuple(parse_grant(f"write topic-{number}") for number in range(100))}
     rules = GrantAuthorizer("d", state)
-    connection = object.__new__(Connection)  # it needs no server for this
+    connection = object.__new__(Connection)
+    connection.server = object.__new__(DataServer)  # only its access version is read
+    connection.server.access_version = 0
     connection.principal, connection.permission_cache = Principal("d", "user", "bob"), frozenset()
     asked = connection, Operation.WRITE, Resource("topic", "topic-99")
     timer = timeit.Timer(

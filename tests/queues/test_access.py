@@ -1,7 +1,6 @@
 """Permissions, audit entries and quotas of queues. The table of grants is in test_grants.py."""
 
 import asyncio
-import copy
 
 import pytest
 
@@ -156,8 +155,8 @@ async def test_fetch_gets_nothing_if_grants_change_before_its_task_starts(world)
     await world.send(1)
     await world.create()
     broker, request = world.cluster.machines[1].broker, FETCH._replace(group=world.group)
-    connection, state = LocalConnection(broker, None, "10.0.1.1"), broker.node.state
-    asyncio.get_running_loop().call_soon(setattr, state, "grants", copy.copy(state.grants))
+    connection = LocalConnection(broker, None, "10.0.1.1")
+    asyncio.get_running_loop().call_soon(broker.node.grants_changed)
     assert not (await connection.request(request, QueueFetchResponse)).partitions
     assert (await connection.request(request, QueueFetchResponse)).partitions
 

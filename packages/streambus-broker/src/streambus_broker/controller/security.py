@@ -57,7 +57,7 @@ def alter_acls(state: ClusterState, command: AlterAcls) -> MetadataDelta:
     acls.update(added)
     if state.cluster.level >= TOPIC_WIDE_LEVEL:
         topic_wide.update(acl for acl in added if acl.resource_type == CLUSTER)
-    grants = dict(state.grants)
+    grants = state.grants
     for holder, *fields in command.remove_grants:
         if Grant(*fields) in grants.get(holder, ()):
             grants = apply_grant_changes(grants, holder, (), (tuple(fields),))

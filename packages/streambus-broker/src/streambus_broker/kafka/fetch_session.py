@@ -29,7 +29,7 @@ from streambus_broker.partitions.consumer_sessions import (
     CachedPartition,
     ConsumerSession,
 )
-from streambus_broker.requests.session_fetch import SessionFetch, access_of
+from streambus_broker.requests.session_fetch import SessionFetch
 from streambus_protocol import ApiKey, FetchPartition, ProtocolError, kafka
 from streambus_protocol.kafka.messages.fetch import FetchRequest
 
@@ -131,7 +131,7 @@ class KafkaSession(ConsumerSession):
     def __init__(
         self, node: Node, connection: Connection, wire: FetchWire, committed: bool
     ) -> None:
-        access = access_of(node, connection)
+        access = connection.access
         super().__init__(node.consumer_sessions, connection, access, None, committed)
         self._node = node
         self._wire = wire
@@ -152,7 +152,7 @@ class KafkaSession(ConsumerSession):
             and committed == self.committed
             and session_id == self._id
             and epoch == (self.epoch if self._id else NO_SESSION)
-            and self.access == access_of(node, self.connection)
+            and self.access == self.connection.access
         )
 
     def apply(

@@ -338,6 +338,11 @@ class Connection(asyncio.Protocol):
     # --- pauses --------------------------------------------------------------------------------
 
     @property
+    def access(self) -> tuple[int, Principal | None]:
+        """The access version and the principal; a change of either ends cached permissions."""
+        return self.server.access_version, self.principal
+
+    @property
     def has_backlog(self) -> bool:
         """Whether decoded requests wait to be served."""
         return bool(self._backlog)

@@ -50,7 +50,8 @@ class ServerContext(Protocol[ConnectionT, TargetT]):
     loop: asyncio.AbstractEventLoop
     tick: int
     routes: dict[int, TargetT]
-    fast_path_generation: int
+    access_version: int
+    uses_fast_paths: bool
     busy_poll: BusyPoll
     tracer: Tracer | None
     credentials: Credentials | None

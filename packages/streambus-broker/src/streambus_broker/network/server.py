@@ -65,8 +65,9 @@ class DataServer:
         after_read: Called when the requests of one read are served.
         may_import: Whether a caller is authorized to import batches.
         on_closed: The callbacks for each connection that has ended.
-        fast_path_generation: A fast path (`requests.fast_path`) is valid only while this equals the
-            generation in which it was made; -1 turns all fast paths off.
+        access_version: Raised whenever grants, ACLs or quotas may have changed. A cached result of
+            an access check is valid only for the version and the principal that it was made with.
+        uses_fast_paths: Whether repeated requests may skip the pipeline; false while tracing.
     """
 
     def __init__(self, config: BrokerConfig, logger: Logger) -> None:
@@ -80,7 +81,8 @@ class DataServer:
         self.handshakes = HandshakeLimiter()
         self.slice_queue = asyncio.Lock()
         self.audit: AuditLog | None = None
-        self.fast_path_generation = 0
+        self.access_version = 0
+        self.uses_fast_paths = True
         self.complete_fetches: Callable[[list[Any]], None] = list.clear
         self.after_read: Callable[[], None] = lambda: None
         self.on_closed: list[Callable[[Connection], None]] = []

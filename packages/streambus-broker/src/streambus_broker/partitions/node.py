@@ -141,7 +141,7 @@ class Node:
         restart: Shuts this process down cleanly and starts it again.
         release_offsets: Has a coordinator release the offsets that it holds for a transaction.
         replica_throttles: The throttles for the replicas that topics list.
-        grants_changed: Called when grants or quotas change.
+        grants_changed: Called when grants, ACLs or quotas change; raises the access version.
         users_changed: Called when a user is removed or gets a new password.
         changed_count: How many partition changes this process has applied from the metadata log.
         wake_jobs: Wakes all background jobs. Called when the metadata changes or storage fails.
@@ -371,7 +371,8 @@ class Node:
             self.users_changed()
         if changes.revoked is not None:
             self._apply_revocations()
-        if (changes.grants, changes.quotas, changes.client_quotas) != (None, None, None):
+        rules = changes.grants, changes.acls, changes.quotas, changes.client_quotas
+        if any(each is not None for each in rules):
             self._apply_grants()
         self.server.flush_soon()
 

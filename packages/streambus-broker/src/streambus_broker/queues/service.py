@@ -106,15 +106,15 @@ class QueueService:
     # --- members -------------------------------------------------------------------------------
 
     async def fetch(
-        self, call: Call, request: QueueFetchRequest, grants: object, session: Session | None = None
+        self, call: Call, request: QueueFetchRequest, access: object, session: Session | None = None
     ) -> QueueFetchResponse:
         """Handle QUEUE_FETCH. The Kafka listener passes a ``session``, which it also closes.
 
-        ``grants`` are those that authorized the request. After they change, it acquires nothing.
+        ``access`` is `Connection.access` at authorization. After a change, nothing is acquired.
         """
         self._check_request(request.group, request.partitions)
         session = session or self._session(call.connection, request.group, request.member_id)
-        pending, ready = PendingFetch(self._node, call, session, request, grants), []
+        pending, ready = PendingFetch(self._node, call, session, request, access), []
         found = await self._open(request.group, request.partitions, session.partitions, create=True)
         for where, partition in found.items():
             if isinstance(partition, SharePartition):

@@ -121,15 +121,15 @@ class PendingFetch:
     """
 
     def __init__(
-        self, node: Node, call: Call, session: Session, request: QueueFetchRequest, grants: object
+        self, node: Node, call: Call, session: Session, request: QueueFetchRequest, access: object
     ) -> None:
         self.results: list[AcquiredPartition] = []
         self.done: asyncio.Future[None] = node.loop.create_future()
         self._node = node
         self._call = call
         self._session = session
-        self._grants = grants
         self._takes_suspect = request.takes_suspect
+        self._access = access
         quota_bytes = _RESPONSE_BYTES_MAX if call.meter is None else call.meter.fetch_bytes_max
         limits = request.bytes_max, node.config.fetch_bytes_max, quota_bytes, _RESPONSE_BYTES_MAX
         self._budget = FetchBudget(request.records_max, int(min(limits)), session.extra_records)
@@ -174,7 +174,7 @@ class PendingFetch:
         return not (
             self.done.done()
             or self._call.connection.transport.is_closing()
-            or self._grants is not self._node.state.grants
+            or self._access != self._call.connection.access
             or self._call.withholds_records
         )
 

@@ -125,7 +125,7 @@ class GrantAuthorizer:
         self._domain = domain
         self._state = state
         self._cache: dict[Principal, set[tuple[Operation, Resource]]] = {}
-        self._cached_grants = state.grants  # replaced whenever a grant or an ACL changes
+        self._access_version = -1
         self._cache_size = 0
 
     def authenticate(self, connection: Connection, callers: Callers) -> None:
@@ -146,7 +146,10 @@ class GrantAuthorizer:
         Cost: one set lookup if the result is cached.
         """
         requested = (operation, resource)
-        if requested in connection.permission_cache and self._cached_grants is self._state.grants:
+        if (
+            requested in connection.permission_cache
+            and self._access_version == connection.server.access_version
+        ):
             return
         if _is_coordinator_lookup(connection, operation, resource):
             self.authenticate(connection, Callers.CLIENT)
@@ -159,16 +162,16 @@ class GrantAuthorizer:
     def _cache_permission(
         self, connection: Connection, caller: Principal, allowed: tuple[Operation, Resource]
     ) -> None:
-        """Cache a permission for all of the caller's connections, until any grant changes.
+        """Cache a permission for all of the caller's connections, until any access rule changes.
 
         Connections keep references to the cached permission sets, so a set is emptied before it is
         evicted.
         """
-        grants = self._state.grants
-        if self._cached_grants is not grants or self._cache_size >= _CACHE_ENTRIES_MAX:
+        version = connection.server.access_version
+        if self._access_version != version or self._cache_size >= _CACHE_ENTRIES_MAX:
             for each in self._cache.values():
                 each.clear()
-            self._cache, self._cached_grants, self._cache_size = {}, grants, 0
+            self._cache, self._access_version, self._cache_size = {}, version, 0
         connection.permission_cache = known = self._cache.setdefault(caller, set())
         known.add(allowed)
         self._cache_size += 1

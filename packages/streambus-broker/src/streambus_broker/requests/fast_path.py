@@ -2,7 +2,7 @@
 
 A client that produces or fetches one record at a time sends the same bytes again and again. Only
 the batch or the offset differs. Once such a request has passed the pipeline, the connection caches
-the result of the checks. A changed access rule changes `DataServer.fast_path_generation`, which
+the result of the checks. A changed access rule changes `DataServer.access_version`, which
 invalidates every cached result, so the new rule applies to the next request.
 
 Tests check that the fast paths and the pipeline produce the same responses.
@@ -46,16 +46,18 @@ class ProduceFastPath:
     Attributes:
         prefix: The request's bytes before the batch: topic, partition, acks, timeout.
         version: The version of the request.
-        generation: The server's fast path generation when this object was created.
+        access_version: The server's access version when the request was authorized.
+        principal: The caller that was authorized.
         replica: The partition.
         acks: The requested acknowledgement level.
         timeout_ms: How long the request may wait.
     """
 
     __slots__ = (
+        "access_version",
         "acks",
-        "generation",
         "prefix",
+        "principal",
         "replica",
         "size",
         "timeout_ms",
@@ -69,7 +71,8 @@ class ProduceFastPath:
         self.prefix = prefix
         self.size = len(prefix)
         self.version = call.version
-        self.generation = call.connection.server.fast_path_generation
+        self.access_version = call.connection.server.access_version
+        self.principal = call.connection.principal
         self.to_response = plain_produced(call.version).frame
         self.replica = replica
         self.acks = request.acks
@@ -78,7 +81,7 @@ class ProduceFastPath:
 
 def cache_produce(call: Call, request: ProduceRequest, replica: Replica) -> None:
     """Cache the prefix of a single-batch request, if the batch is its last field."""
-    if not call.body or call.connection.server.fast_path_generation < 0 or call.meter is not None:
+    if not call.body or not call.connection.server.uses_fast_paths or call.meter is not None:
         return
     batch = request.partitions[0].batch
     size = len(batch)
@@ -122,7 +125,8 @@ class FetchFastPath:
         tail: The request's bytes after the offset.
         size: Length of the whole request.
         version: The version of the request.
-        generation: The server's fast path generation when this object was created.
+        access_version: The server's access version when the request was authorized.
+        principal: The caller that was authorized.
         log: The partition.
         leader_epoch: The leader epoch that the consumer knows; -1 for any.
         bytes_min: The minimum response size; the fetch waits while fewer bytes are available.
@@ -131,13 +135,14 @@ class FetchFastPath:
     """
 
     __slots__ = (
+        "access_version",
         "at",
         "bytes_max",
         "bytes_min",
-        "generation",
         "head",
         "leader_epoch",
         "log",
+        "principal",
         "rack",
         "size",
         "tail",
@@ -154,7 +159,8 @@ class FetchFastPath:
         self.at = len(head)
         self.size = len(head) + 8 + len(tail)
         self.version = call.version
-        self.generation = call.connection.server.fast_path_generation
+        self.access_version = call.connection.server.access_version
+        self.principal = call.connection.principal
         self.to_response = plain_fetched(call.version)
         self.log = log
         self.leader_epoch = wanted.leader_epoch
@@ -165,7 +171,7 @@ class FetchFastPath:
 
 def cache_fetch(call: Call, request: FetchRequest, log: PartitionLog) -> None:
     """Cache a single-partition fetch, if its offset can be located unambiguously."""
-    if not call.body or call.connection.server.fast_path_generation < 0 or call.meter is not None:
+    if not call.body or not call.connection.server.uses_fast_paths or call.meter is not None:
         return
     [wanted] = request.partitions
     body = call.body

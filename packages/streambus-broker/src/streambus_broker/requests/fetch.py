@@ -125,7 +125,8 @@ class FetchApi:
                 and body.startswith(fast_path.head)
                 and body.endswith(fast_path.tail)
                 and version == fast_path.version
-                and fast_path.generation == server.fast_path_generation
+                and fast_path.access_version == server.access_version
+                and fast_path.principal is connection.principal
             ):
                 response = self._serve_fast_path(fast_path, correlation_id, body)
                 if response is not None:

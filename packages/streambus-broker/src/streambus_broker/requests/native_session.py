@@ -11,7 +11,7 @@ from streambus_broker.partitions.consumer_sessions import (
     CachedPartition,
     ConsumerSession,
 )
-from streambus_broker.requests.session_fetch import PendingFetch, access_of
+from streambus_broker.requests.session_fetch import PendingFetch
 from streambus_protocol import ErrorCode, FetchResponse
 
 if TYPE_CHECKING:
@@ -56,7 +56,7 @@ def fetch_in_session(node: Node, reader: Reader, call: Call, request: FetchReque
         session = NativeSession(node, connection, request)
     elif session is None:
         return _NO_SESSION
-    elif session.epoch != request.session_epoch or session.access != access_of(node, connection):
+    elif session.epoch != request.session_epoch or session.access != connection.access:
         session.close()
         return _NO_SESSION
     session.begin_request(node.loop.time())
@@ -71,7 +71,7 @@ class NativeSession(ConsumerSession):
     """
 
     def __init__(self, node: Node, connection: Connection, request: FetchRequest) -> None:
-        access = access_of(node, connection)
+        access = connection.access
         super().__init__(
             node.consumer_sessions, connection, access, request.rack, request.committed
         )

@@ -139,7 +139,6 @@ class Pipeline:
         self._server = server
         self._authorizer: Authorizer | None = None
         self._tasks: dict[asyncio.Task[None], Connection] = {}
-        self._generation = 0
         self._by_api = {row.api: row for row in self.rows}
         for row in self.rows:
             stats = self.stats[row.api.name.lower()] = ApiStats()
@@ -163,7 +162,7 @@ class Pipeline:
     def set_authorizer(self, rules: Authorizer | None) -> None:
         """Apply these rules from the next request on; None disables authorization."""
         self._authorizer = rules
-        self._invalidate_fast_paths()
+        self._server.access_version += 1
 
     def set_meters(self, meters: Meters | None) -> None:
         """Apply quotas, and check each connection's next request in full.
@@ -171,17 +170,12 @@ class Pipeline:
         Call this whenever quotas, grants or ACLs change.
         """
         self.meters = meters
-        self._invalidate_fast_paths()
-
-    def _invalidate_fast_paths(self) -> None:
-        """Invalidate all fast paths, so that each connection's next request is checked in full."""
-        self._generation += 1
-        traced = self._server.tracer is not None
-        self._server.fast_path_generation = -1 if traced else self._generation
+        self._server.access_version += 1
 
     def enable_tracing(self) -> None:
-        """Disable the fast paths if the server has a tracer, so that every request has a span."""
-        self._invalidate_fast_paths()
+        """Disable the fast paths, so that every request has a span."""
+        self._server.uses_fast_paths = False
+        self._server.access_version += 1  # ends the existing ones
 
     # --- the stages ----------------------------------------------------------------------------
 

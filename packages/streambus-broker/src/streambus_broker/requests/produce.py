@@ -223,7 +223,8 @@ class ProduceApi:
                 fast_path is None
                 or not body.startswith(fast_path.prefix)
                 or version != fast_path.version
-                or fast_path.generation != server.fast_path_generation
+                or fast_path.access_version != server.access_version
+                or fast_path.principal is not connection.principal
             ):
                 return serve(connection, version, correlation_id, body)
             batch = read_trailing_batch(body, fast_path.size)

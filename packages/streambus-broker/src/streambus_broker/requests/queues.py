@@ -101,7 +101,7 @@ class QueuesApi:
 
     def fetch(self, call: Call, request: QueueFetchRequest) -> Awaitable[Any]:
         """Handle QUEUE_FETCH."""
-        return self.service.fetch(call, request, self._node.state.grants)
+        return self.service.fetch(call, request, call.connection.access)
 
     def acknowledge(self, call: Call, request: QueueAcknowledgeRequest) -> Awaitable[Any]:
         """Handle QUEUE_ACKNOWLEDGE."""

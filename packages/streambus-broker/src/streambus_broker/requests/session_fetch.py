@@ -23,7 +23,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from streambus_broker.network.calls import Call
-    from streambus_broker.network.connection import Connection
     from streambus_broker.partitions.consumer_sessions import (
         CachedPartition,
         ConsumerSession,
@@ -69,15 +68,6 @@ class Reader(Protocol):
         self, wanted: FetchPosition, room_bytes: int, request: ConsumerSession, first: bool
     ) -> FetchResult:
         """Read one partition."""
-
-
-def access_of(node: Node, connection: Connection) -> object:
-    """Return a value that changes whenever the connection's permissions may have changed.
-
-    A change of this value ends the connection's fetch session.
-    """
-    state = node.state  # the generation alone is not enough: it is constant if tracing is on
-    return node.server.fast_path_generation, state.grants, state.acls, connection.principal
 
 
 class PendingFetch:
@@ -278,7 +268,7 @@ class PendingFetch:
         node, session = self._node, self._session
         if session.poll is not self:
             return
-        if node.closing or session.access != access_of(node, session.connection):
+        if node.closing or session.access != session.connection.access:
             self.interrupt()
         else:
             self._continue(self._run_slice)

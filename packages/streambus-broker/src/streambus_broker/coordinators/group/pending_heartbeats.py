@@ -53,16 +53,15 @@ class PendingHeartbeat:
         topics: Its subscription.
         validated_revision: The group's change counter (`Group.moves`) at the last heartbeat, if
             repeating that heartbeat would change nothing; otherwise -1.
-        generation: The server's counter for invalidating cached request checks, as of the last
-            validated heartbeat.
+        access_version: The server's access version at the last validated heartbeat.
         principal: The authenticated sender of the last validated heartbeat.
         version: The API version of the last validated heartbeat.
     """
 
     __slots__ = (
+        "access_version",
         "connection",
         "deadline_s",
-        "generation",
         "group",
         "held",
         "member_id",
@@ -84,16 +83,16 @@ class PendingHeartbeat:
         self.returning: tuple[int, ...] = ()
         self.topics: tuple[str, ...] = ()
         self.validated_revision = -1
-        self.generation = -1
+        self.access_version = -1
         self.principal: Principal | None = None
         self.version = 0
 
     def mark_validated(self, call: Call, moves: int) -> None:
         """Record that a heartbeat was authorized and changed nothing; enables the fast path."""
         connection = call.connection
-        if call.meter is None and connection.server.fast_path_generation >= 0:
+        if call.meter is None and connection.server.uses_fast_paths:
             self.validated_revision, self.principal = moves, connection.principal
-            self.generation, self.version = connection.server.fast_path_generation, call.version
+            self.access_version, self.version = connection.server.access_version, call.version
 
     def is_validated(self, connection: Connection, version: int, moves: int) -> bool:
         """Whether a repeated heartbeat may skip validation and use the fast path.
@@ -105,7 +104,7 @@ class PendingHeartbeat:
             and self.connection is connection
             and self.version == version
             and self.waiting is None
-            and self.generation == connection.server.fast_path_generation
+            and self.access_version == connection.server.access_version
             and self.principal is connection.principal
         )
 

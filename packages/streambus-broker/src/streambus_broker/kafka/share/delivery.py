@@ -64,7 +64,7 @@ class ShareAcknowledge(ShareHandler):
         super().__init__(request, version, node)
         self._key = request.group_id or "", request.member_id or ""
         self.native = QueueFetchRequest(*self._key, (), 0, 0, 0)  # topics are authorized singly
-        self._grants = node.state.grants
+        self._access_version = node.server.access_version
         self._hints = LeaderHints(node)
         self._denied: dict[str, bool] = {}
         self._batches: dict[PartitionKey, list[Any]] = {}
@@ -235,7 +235,7 @@ class ShareFetch(ShareAcknowledge):
             limits = request.max_records, max(0, request.max_bytes), max(0, request.max_wait_ms)
             native = QueueFetchRequest(*self._key, tuple(keys), *limits)
             response = await self.groups.queues.service.fetch(
-                call, native, self._grants, session.owner
+                call, native, (self._access_version, self.caller), session.owner
             )
             for each in response.partitions:
                 fetched[keys[QueuePartition(*each[:2])]] = self._convert(each)
