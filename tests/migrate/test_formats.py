@@ -161,3 +161,19 @@ def test_other_formats_are_refused_even_with_a_kind(run, text, problem):
 
 def test_connect_worker_is_not_taken_for_a_consumer(run):
     assert "Kafka Connect" in run("group.id=connect\nkey.converter=a.B").stderr
+
+
+@pytest.mark.parametrize(
+    ("text", "exit_code", "message"),
+    [
+        ("server_properties = <<END\nnum.partitions = 3\nEND", 1, "a script"),
+        ("docker run \\\n -e KAFKA_NODE_ID=1 image", 1, "a script"),
+        ('{"Revision": 1, "ServerProperties": "YT1i"}', 1, "--describe --all"),
+        ("apiVersion: v1\nkind: ConfigMap\ndata: {extra: num.partitions=3}", 0, "partitions = 3"),
+    ],
+)
+def test_wrapped_properties_are_unwrapped_or_refused(text, exit_code, message, tmp_path):
+    (tmp_path / "f").write_text(text)
+    result = CliRunner().invoke(app, ["config", str(tmp_path / "f")])
+    assert result.exit_code == exit_code
+    assert message in result.output

@@ -96,3 +96,50 @@ def test_batch_limit_is_reported(key):
     assert not found.complete
     assert "99 MiB" in found.findings[0].reason
     assert 209_715_200 in found.settings.values()
+
+
+@pytest.mark.parametrize(
+    ("heading", "row"),
+    [
+        ("All configs for broker 1 are:", "  {}={} sensitive=false synonyms={{}}"),
+        ("[2024-01-01 00:00:00,000] INFO KafkaConfig values: ", "\t{} = {}"),
+        ("kafka-1  | INFO KafkaConfig values: ", "kafka-1  | \t{} = {}"),
+    ],
+)
+def test_printed_null_means_not_set(heading, row):
+    unset = ["broker.rack", "log.dirs", "log.retention.ms", "process.roles", "advertised.listeners"]
+    values = dict.fromkeys(unset, "null") | {"log.dir": "/k", "log.retention.hours": 1}
+    found = converted("\n".join([heading, *itertools.starmap(row.format, values.items())]))
+    assert found.complete
+    assert found.settings == {
+        "data_dir": "/k-streambus",
+        "default_retention_ms": 3_600_000,
+        "auto_create_topics": True,
+    }
+
+
+def test_log_yields_each_configuration_once():
+    log = (
+        "INFO KafkaConfig values: \r\nother output\r\n\tlog.cleanup.policy = [compact, delete]\r\n"
+    )
+    log += "INFO RemoteLogManagerConfig values: \r\n\tother.key = 1\r\n"
+    [section] = read_sections("f", 2 * log.encode(), print)
+    assert [it.value for it in section.entries] == ["compact, delete"]
+
+
+@pytest.mark.parametrize(
+    ("text", "setting", "expected"),
+    [
+        ("log.retention.hours=1\nlog.retention.ms=${env:R}", "default_retention_ms", None),
+        ("log.dirs=/a,/b\nlog.dir=/tmp/kafka-logs", "data_dir", None),
+        ("node.id=-1\nbroker.id=3", "node_id", 3),
+        ("advertised.listeners=PLAINTEXT://advertised-address-placeholder:1", "advertise", None),
+    ],
+)
+def test_only_values_that_kafka_uses_are_written(text, setting, expected):
+    assert converted(text).settings.get(setting) == expected
+
+
+def test_tls_variables_of_images_are_known_and_stay_secret():
+    finding = converted("KAFKA_SSL_KEY_CREDENTIALS=x").findings[0]
+    assert (finding.fate, finding.given) == ("not supported", None)

@@ -4,7 +4,8 @@ Rules:
 
 - If two lines have the same key, the last wins, as in Java; the other is reported as overridden.
 - If two keys map to one setting, the key with the lower `Rule.rank` wins, as in Kafka
-  (``log.retention.ms`` before ``log.retention.minutes`` before ``log.retention.hours``).
+  (``log.retention.ms`` before ``log.retention.minutes`` before ``log.retention.hours``), even if
+  its value has no counterpart.
 - If Kafka's default behaves differently from StreamBus's, Kafka's default is converted as if the
   file contained it, and is reported with line number 0.
 - No setting is written that would expose a listener that Kafka protected.
@@ -23,7 +24,8 @@ from streambus_migrate.config.values import InvalidValueError, NoCounterpartErro
 
 DEFAULT_LINE = 0
 VALUE_CHARACTERS_MAX = 200
-_REFERENCE = re.compile(r"\$[{(]|\{\{|<%|^\$\w")  # to a variable, or of a template
+_REFERENCE = re.compile(r"\$[{(]|\{\{|<%|^\$\w|advertised-address-placeholder")
+"""A variable, a template expression, or the text that Bitnami's chart replaces in each pod."""
 _KEY_SHAPE = re.compile(
     r"[a-z_-]{1,24}|[a-z0-9_-]{1,40}(?:\.[a-zA-Z0-9_-]{1,40}){1,12}", re.ASCII
 )  # strict, because a line of a pasted private key or token also parses as a configuration key
@@ -78,18 +80,22 @@ class Conversion:
 
 def convert(section: Section, table: Table) -> Conversion:
     """Convert every entry, and collect the findings and settings."""
-    last = {entry.key: entry for entry in section.entries}
+    last = {entry.key: entry for entry in section.entries if not entry.unset}
     withheld = table.withheld({key: entry.value.strip() for key, entry in last.items()})
     findings: list[Finding] = []
-    ranks: dict[int, int] = {}
+    applied: dict[int, Rule] = {}
     for entry in section.entries:
+        if entry.unset:
+            key = _shown_key(entry.key)
+            findings.append(Finding(entry.line, key, Disposition.NOT_NEEDED, "not set", "null"))
+            continue
         winner = last[entry.key]
         if winner is not entry:
             findings.append(_overridden(entry, f"line {winner.line} sets it again"))
             continue
         rules = table.find(entry.key)
         for rule in rules:
-            ranks[len(findings)] = rule.rank
+            applied[len(findings)] = rule
             finding = _finding(entry, rule, table)
             if finding.setting in withheld:
                 reason = withheld[finding.setting]
@@ -123,7 +129,7 @@ def convert(section: Section, table: Table) -> Conversion:
         )
         for note in section.notes
     )
-    findings = _resolve_ranks(findings, ranks)
+    findings = _resolve_ranks(findings, applied)
     findings.sort(key=lambda finding: finding.line)
     findings.extend(_defaults(findings, last, table))
     settings = {
@@ -214,14 +220,15 @@ def _overridden(entry: Entry, reason: str) -> Finding:
     return Finding(entry.line, _shown_key(entry.key), Disposition.OVERRIDDEN, reason, None)
 
 
-def _resolve_ranks(findings: list[Finding], ranks: dict[int, int]) -> list[Finding]:
+def _resolve_ranks(findings: list[Finding], applied: dict[int, Rule]) -> list[Finding]:
     """If several Kafka keys map to one setting, keep the key that has precedence in Kafka."""
     winners: dict[str, int] = {}
-    for index, finding in enumerate(findings):
-        if finding.setting and (
-            finding.setting not in winners or ranks[index] < ranks[winners[finding.setting]]
-        ):
-            winners[finding.setting] = index
+    for index in sorted(applied, key=lambda it: (applied[it].rank, not findings[it].setting)):
+        finding = findings[index]
+        # Kafka uses a value that StreamBus cannot, except -1 for "not set", as in node.id.
+        is_lost = finding.fate is Disposition.NOT_SUPPORTED and finding.given != "-1"
+        if applied[index].target and (finding.setting or is_lost):
+            winners.setdefault(applied[index].target, index)
     resolved = []
     for index, finding in enumerate(findings):
         winner = winners.get(finding.setting, index)

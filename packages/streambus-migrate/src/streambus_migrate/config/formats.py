@@ -10,6 +10,8 @@ import enum
 import re
 from codecs import BOM_UTF8
 
+from streambus_migrate.config.properties import LOG_HEADING
+
 
 class Format(enum.StrEnum):
     """A file format; the value completes the sentence "the file is …"."""
@@ -17,6 +19,7 @@ class Format(enum.StrEnum):
     PROPERTIES = "a properties file"
     VARIABLES = "an env file"
     YAML = "YAML or JSON"
+    STARTUP_LOG = "a log without a list of settings"
     TOML = "TOML or INI"
     XML = "XML"
     LOGGING = "a logging configuration"
@@ -27,7 +30,7 @@ class Format(enum.StrEnum):
 _SUFFIXES = {
     Format.YAML: (".yaml", ".yml", ".json"),
     Format.TOML: (".toml",),
-    Format.OTHER: (".md", ".adoc", ".rst", ".java", ".py", ".tf"),
+    Format.OTHER: (".md", ".adoc", ".rst", ".java", ".py", ".tf", ".tfvars", ".hcl"),
 }
 _COMMENT_OR_LINE = re.compile(r"[ \t\f]*[#!].*|((?:\\[\s\S]|.)+)")
 _PROPERTY = re.compile(r"^[a-z]+(?:\.[a-z]+)+[ \t]*=", re.MULTILINE)
@@ -42,7 +45,9 @@ _MARKS = {
     Format.XML: re.compile(r"\A\s*<[?!\w]"),
     Format.TOML: re.compile(r"^[ \t]*\[\[?[A-Za-z_][^\]\n]*\]\]?[ \t]*(?:#.*)?$", re.MULTILINE),
     Format.YAML: re.compile(r"\A\s*[{\[]"),
-    Format.OTHER: re.compile(r"^(?:FROM \S|```|[^=\n]*\{[ \t]*$)", re.MULTILINE),
+    Format.OTHER: re.compile(
+        r"^(?:FROM \S|```|(?:\$ )?docker run |\w+ *= *<<-?\w+$|[^=\n]*\{[ \t]*$)", re.MULTILINE
+    ),
 }
 _LOGGING_KEY = re.compile(r"\s*(?:log4j2?\.|appenders?\b|loggers?\b|rootLogger)")
 
@@ -55,6 +60,8 @@ def detect_format(name: str, content: bytes) -> Format:
     text = b"\n".join(content.removeprefix(BOM_UTF8).splitlines()).decode("latin-1")
     lines = [each.replace("\\\n", "") for each in _COMMENT_OR_LINE.findall(text) if each.strip()]
     body = "\n".join(lines)
+    if LOG_HEADING.search(body):
+        return Format.STARTUP_LOG
     # YAML has properties only inside indented blocks.
     may_be_other = not _PROPERTY.search(body)
     if may_be_other and _YAML.search(body) and "synonyms={" not in body:

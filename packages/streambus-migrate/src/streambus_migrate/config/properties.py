@@ -1,4 +1,4 @@
-r"""Read Kafka configuration: Java ``.properties``, or what ``kafka-configs --describe`` prints.
+r"""Read Kafka configuration: Java ``.properties``, ``kafka-configs --describe``, or a startup log.
 
 Rules:
 
@@ -48,6 +48,9 @@ _DESCRIBE_ENTRY = re.compile(
     r"^\s+(?P<key>[\w.\-]+)=(?P<value>.*?) sensitive=(?P<sensitive>true|false) synonyms=\{.*\}\s*$"
 )
 _KIND_OF_ENTITY = {"topic": "topic", "broker": "server"}
+_KIND_OF_CLASS = {"Kafka": "server", "Producer": "producer", "Consumer": "consumer"}
+LOG_HEADING = re.compile(r"\b(Kafka|Producer|Consumer)Config values:[ \t]*$", re.MULTILINE)
+_LOG_ENTRY = re.compile(r"(?:\S+ +\|)?\s*([\w.-]+) =(.*)")  # Compose prefixes "service |"
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,12 +62,14 @@ class Entry:
         key: The unescaped key; Java allows it to be empty.
         value: The unescaped value; trailing white space is kept, as Java keeps it.
         hidden: True if the input marks the value as sensitive.
+        unset: True if Kafka printed ``null`` because the key has no value.
     """
 
     line: int
     key: str
     value: str
     hidden: bool = False
+    unset: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -149,6 +154,32 @@ def parse(path: str, content: bytes) -> list[Section]:
     return [Section("", None, tuple(_parse_properties(path, content)))]
 
 
+def parse_log(content: bytes) -> list[Section]:
+    """Return a section for each distinct list of settings that a Java broker or client logged.
+
+    Source: AbstractConfig.logAll, which prints lists in brackets and secrets as ``[hidden]``.
+    """
+    found: list[tuple[int, str, list[Entry]]] = []
+    in_list = False
+    for number, raw in enumerate(content.splitlines(), 1):
+        line = raw.decode(errors="replace")
+        if heading := LOG_HEADING.search(line):
+            found.append((number, _KIND_OF_CLASS[heading[1]], []))
+            in_list = True
+        elif in_list and (match := _LOG_ENTRY.match(line)):
+            text = match[2].strip()
+            value = text[1:-1] if text.startswith("[") and text.endswith("]") else text
+            found[-1][2].append(Entry(number, match[1], value, text == "[hidden]", text == "null"))
+        elif line.rstrip().endswith(("values:", "Config)")):  # other output may interrupt a list
+            in_list = False
+    distinct = {
+        tuple((it.key, it.value) for it in entries): Section(f"line {start}", kind, tuple(entries))
+        for start, kind, entries in found
+        if entries
+    }
+    return list(distinct.values())
+
+
 def _parse_properties(path: str, content: bytes) -> list[Entry]:
     entries: list[Entry] = []
     line = 1
@@ -195,7 +226,8 @@ def _parse_description(lines: list[str]) -> list[Section]:
             found.append((name, _KIND_OF_ENTITY.get(entity), [], []))
         elif entry := _DESCRIBE_ENTRY.match(line):
             hidden = entry["sensitive"] == "true"
-            found[-1][2].append(Entry(number, entry["key"], entry["value"], hidden))
+            unset = entry["value"] == "null" and not hidden
+            found[-1][2].append(Entry(number, entry["key"], entry["value"], hidden, unset))
         elif line.strip():
             found[-1][3].append((number, "is neither a heading nor 'key=value sensitive=…'"))
     return [

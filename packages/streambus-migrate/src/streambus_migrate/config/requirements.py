@@ -74,7 +74,7 @@ def _addresses(settings: Mapping[str, Value]) -> Iterator[Finding]:
 def _quorum(section: Section, converted: Mapping[str, Value]) -> Iterator[Finding]:
     """A broker without ``voters`` forms its own cluster, and only if its node id is 1."""
     settings = {**_DEFAULTS, **converted}
-    given = {entry.key: entry.value.strip() for entry in section.entries}
+    given = {entry.key: entry.value.strip() for entry in section.entries if not entry.unset}
     controllers = items(
         given.get("controller.quorum.voters")
         or given.get("controller.quorum.bootstrap.servers", "")

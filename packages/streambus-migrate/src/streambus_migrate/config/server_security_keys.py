@@ -37,6 +37,11 @@ def security_rows() -> Rows:
     yield from not_supported(
         OWN_TLS, "ssl.principal.mapping.rules ssl.allow.dn.changes ssl.allow.san.changes"
     )
+    yield from not_supported(  # read by the start scripts of the Apache and Confluent images
+        OWN_TLS,
+        """ssl.keystore.filename ssl.keystore.credentials ssl.key.credentials
+        ssl.truststore.filename ssl.truststore.credentials""",
+    )
     yield from not_supported(OWN_TLS, "ssl.client.auth", harmless=["none"])
     yield from not_supported(
         NO_SASL,

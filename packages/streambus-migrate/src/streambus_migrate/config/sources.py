@@ -25,6 +25,10 @@ YAML_BYTES_MAX = 8 * 1024 * 1024  # several thousand topics, as kubectl prints t
 _SUPPORTED = "pass Kafka properties, an env file, a Compose file or Kubernetes resources"
 _WORKLOADS = ("Pod", "Deployment", "StatefulSet", "DaemonSet", "ReplicationController")
 _NO_SETTINGS = "has no settings of a Kafka broker, topic, producer or consumer"
+_MSK = (
+    "is an Amazon MSK configuration, which omits MSK's own defaults; convert the output of"
+    " `kafka-configs.sh --describe --all --broker ID` instead"
+)
 _SKIPPED = {
     **dict.fromkeys(_WORKLOADS, "has no broker's KAFKA_* variables; arguments are not read"),
     "": "is neither a Compose file nor a Kubernetes resource; for Helm values, convert the output"
@@ -52,6 +56,8 @@ def read_sections(path: str, content: bytes, warn: Callable[[str], None]) -> lis
             return _Documents(YamlFile(path, _decode(path, content))).read(warn)
         except RecursionError:
             raise NotPropertiesError(path, "is nested too deeply") from None
+    if found is Format.STARTUP_LOG and (logged := properties.parse_log(content)):
+        return logged
     if len(content) > properties.FILE_BYTES_MAX:
         raise NotPropertiesError(path, f"is larger than {properties.FILE_BYTES_MAX // 1024} KiB")
     if found is Format.VARIABLES:
@@ -114,6 +120,8 @@ class _Documents:
                 return variables.read_containers(file, node, resource.title)
             case "", "" if _has_kafka_key(file.mapping(node)):
                 return [Section("", None, file.settings(node))]
+            case "", "" if "ServerProperties" in file.mapping(node):
+                raise NotPropertiesError(file.path, _MSK)
             case "", "":
                 return variables.read_compose_file(file, node)
         return []
@@ -124,6 +132,7 @@ class _Documents:
         for key, node in self._file.mapping(resource.node, "data").items():
             text = text_of(node)
             is_file = key.endswith((".properties", ".env")) or "\n" in text.strip()
+            is_file |= "=" in text and _has_kafka_key([text.partition("=")[0].strip()])
             if is_file and not key.startswith("KAFKA_") and not _has_kafka_key([key]):
                 yield from self._read_embedded(f"{resource.title}/{key}", node)
             else:
