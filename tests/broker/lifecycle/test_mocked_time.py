@@ -4,6 +4,7 @@ import asyncio
 import datetime as dt
 import subprocess
 import sys
+from dataclasses import make_dataclass
 
 import confluent_kafka
 import freezegun
@@ -11,7 +12,17 @@ import pytest
 import time_machine
 
 from streambus_broker import EmbeddedBroker
-from streambus_client import Admin, AsyncConsumer, AsyncProducer, Producer, QueueConsumer, Retry
+from streambus_client import (
+    Admin,
+    AsyncConsumer,
+    AsyncProducer,
+    Avro,
+    Json,
+    Producer,
+    QueueConsumer,
+    Retry,
+    Topic,
+)
 
 PAST, FUTURE = (dt.datetime(year, 1, 1, tzinfo=dt.UTC) for year in (2001, 2099))
 libraries = pytest.mark.parametrize("mock", [freezegun.freeze_time, time_machine.travel])
@@ -81,3 +92,19 @@ def test_the_packages_can_be_imported_in_frozen_time():
                 print(broker.records("orders")[0].timestamp_ms)
     """
     assert int(subprocess.check_output([sys.executable, "-c", program], timeout=90)) == 978307200000
+
+
+@pytest.mark.parametrize("codec", [Json, Avro])
+def test_dataclasses_take_frozen_dates(streambus_broker, streambus_kafka, codec):
+    def declare():
+        cls = make_dataclass("Order", [("at", dt.datetime), ("due", dt.date | None)])
+        return cls, Topic("orders", value=codec(cls))
+
+    before = declare()
+    with freezegun.freeze_time(PAST), Producer(streambus_broker.address) as producer:
+        for cls, topic in (before, declare()):
+            now = dt.datetime.now(dt.UTC)
+            producer.send(topic, cls(now, now.date()))
+            assert streambus_broker.records(topic)[-1].value == cls(PAST, PAST.date())
+        first, second = streambus_broker.records("orders")
+    assert first.value == second.value

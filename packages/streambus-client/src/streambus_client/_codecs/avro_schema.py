@@ -10,6 +10,7 @@ from types import NoneType, UnionType
 from typing import Annotated, Any, Literal, NewType, Union, get_args, get_origin
 from uuid import UUID
 
+from streambus_client._codecs.frozen_dates import unfrozen
 from streambus_client._codecs.models import Field, fields_of, is_model
 
 _SCALARS: dict[Any, Any] = {
@@ -20,8 +21,8 @@ _SCALARS: dict[Any, Any] = {
     str: "string",
     bytes: "bytes",
     UUID: {"type": "string", "logicalType": "uuid"},
-    dt.datetime: {"type": "long", "logicalType": "timestamp-micros"},
-    dt.date: {"type": "int", "logicalType": "date"},
+    unfrozen(dt.datetime): {"type": "long", "logicalType": "timestamp-micros"},
+    unfrozen(dt.date): {"type": "int", "logicalType": "date"},
     dt.time: {"type": "long", "logicalType": "time-micros"},
 }
 _SYMBOL = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
@@ -58,8 +59,8 @@ def derive_schema(annotation: Any, named: dict[str, type]) -> Any:
     if origin in (dict, Mapping) and arguments[0] is str:
         return {"type": "map", "values": derive_schema(arguments[1], named)}
     if isinstance(annotation, type):
-        if annotation in _SCALARS:
-            return _SCALARS[annotation]
+        if unfrozen(annotation) in _SCALARS:
+            return _SCALARS[unfrozen(annotation)]
         if issubclass(annotation, Enum) or is_model(annotation):
             return _named_schema(annotation, named)
     raise TypeError(f"no Avro type is derived for {annotation!r}; pass schema=")

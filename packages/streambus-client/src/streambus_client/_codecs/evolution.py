@@ -15,6 +15,7 @@ from enum import Enum
 from typing import TYPE_CHECKING, Any, Literal, get_args, get_origin
 
 from streambus_client._codecs.annotations import alternatives, attributes_of, has_attributes
+from streambus_client._codecs.frozen_dates import unfrozen
 
 if TYPE_CHECKING:
     from streambus_client._codecs.avro_types import AvroType
@@ -203,7 +204,10 @@ def _expand_annotation(annotation: Any) -> _Found:
             yield None, {"type": "set" if issubclass(cls, Set) else "list", **limits}
             yield from (("[]", each) for each in arguments if each is not ...)
         else:
-            yield None, {"type": cls.__name__, **_PYDANTIC_TYPES.get(cls.__name__, {}), **limits}
+            yield (
+                None,
+                {"type": unfrozen(cls).__name__, **_PYDANTIC_TYPES.get(cls.__name__, {}), **limits},
+            )
 
 
 def _limits(metadata: Iterable[Any]) -> Iterator[tuple[str, Any]]:

@@ -10,11 +10,12 @@ from typing import TYPE_CHECKING, Any, NamedTuple, get_args, get_origin, get_typ
 from uuid import UUID
 
 from streambus_client._codecs.base import check_instance, import_extra
+from streambus_client._codecs.frozen_dates import decode_hook, encode_hook, schema_hook, unfrozen
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-_AVRO_NATIVE = (bytes, dt.datetime, dt.date, dt.time, UUID, Decimal)
+_AVRO_NATIVE = (bytes, unfrozen(dt.datetime), unfrozen(dt.date), dt.time, UUID, Decimal)
 _EMPTY_FACTORIES = (list, dict, set, frozenset, tuple)
 
 
@@ -70,14 +71,23 @@ def model_of(annotation: Any) -> Model:
             _try_pydantic_part,
         )
     msgspec = import_extra("msgspec", "msgspec", repr(annotation))
+    encode = msgspec.json.Encoder(enc_hook=encode_hook).encode
+    schema = partial(msgspec.json.schema, annotation, schema_hook=schema_hook)
+    to_builtins = partial(msgspec.to_builtins, builtin_types=_AVRO_NATIVE, enc_hook=encode_hook)
+
+    def from_builtins(datum: Any) -> Any:
+        if dt.date not in _AVRO_NATIVE:  # in frozen time, fastavro creates freezegun's dates
+            datum = to_builtins(datum)
+        return msgspec.convert(datum, annotation, dec_hook=decode_hook)
+
     return Model(
-        msgspec.json.encode,
-        msgspec.json.Decoder(annotation).decode,
-        partial(msgspec.to_builtins, builtin_types=_AVRO_NATIVE),
-        partial(msgspec.convert, type=annotation),
-        partial(msgspec.json.schema, annotation),
-        partial(msgspec.json.schema, annotation),
-        lambda _mode, _value, _step, part: msgspec.json.encode(part),
+        encode,
+        msgspec.json.Decoder(annotation, dec_hook=decode_hook).decode,
+        to_builtins,
+        from_builtins,
+        schema,
+        schema,
+        lambda _mode, _value, _step, part: encode(part),
     )
 
 
