@@ -17,6 +17,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 _UNITS_NS = {"s": 10**9, "ms": 10**6, "us": 1000, "ns": 1}
+_VIEWS = (pa.string_view(), pa.binary_view())
+"""pyarrow 21 crashes when it exports short values that were cast to these types; 27 does not."""
 
 
 def cast_parsed(array: Any, target: Any) -> Any:
@@ -36,6 +38,7 @@ def _needs_parser(target: Any) -> bool:
     else:
         inner = [target.field(at).type for at in range(target.num_fields)]
     is_view = isinstance(target, pa.ListViewType | pa.LargeListViewType)  # Arrow's cast is unsafe
+    is_view |= target in _VIEWS and pa.cpp_version_info.major < 27
     return is_view or _parser(target, is_json=True) is not None or any(map(_needs_parser, inner))
 
 
@@ -61,6 +64,8 @@ def cast_values(values: list[Any], target: Any, path: str = "", *, is_json: bool
         array = to_array(values, shape_for(target))[0]
         if pa.types.is_timestamp(target) and target.unit != "ns" and array.type == pa.string():
             array = array.cast(pa.timestamp("us", target.tz))  # Arrow refuses trailing zeros
+        if target in _VIEWS:
+            return pa.array(array.to_pylist(), target)
         return array.cast(target)
 
 
