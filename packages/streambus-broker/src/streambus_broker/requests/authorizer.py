@@ -108,6 +108,13 @@ class Authorizer(Protocol):
         """Whether a response may include the facts about a resource that ``operation`` reads."""
 
 
+class IsVisible(Protocol):
+    """`Authorizer.is_visible` for one connection."""
+
+    def __call__(self, resource: Resource, operation: Operation = ..., /) -> bool:
+        """Whether the caller may perform the operation, by default Describe."""
+
+
 class GrantAuthorizer:
     """The rules for authenticated clients: each user is limited by its grants and ACLs.
 

@@ -51,9 +51,14 @@ if TYPE_CHECKING:
     from streambus_broker.network.calls import Meter
     from streambus_broker.network.connection import Connection
     from streambus_broker.network.server import DataServer
-    from streambus_broker.requests.authorizer import Authorizer, Callers, Operation, Resource
+    from streambus_broker.requests.authorizer import (
+        Authorizer,
+        Callers,
+        IsVisible,
+        Operation,
+        Resource,
+    )
     from streambus_broker.requests.meters import Meters
-    from streambus_broker.requests.visibility import IsVisible
     from streambus_broker.security.audit import AuditLog
 
     Serve = Callable[[Connection, int, int, bytes], bytes | None]

@@ -6,14 +6,14 @@ Rules:
 
 - A listing omits the topics, groups and users that the caller may not describe.
 - A report on the cluster keeps its entries, so that counts and safety checks stay right. The names
-  of hidden topics are empty.
+  of hidden topics are empty, except in reports on replicas, which Kafka does not filter either.
 - The response to a change lists the resulting state only if the caller may read that state.
 """
 
 from __future__ import annotations
 
 from functools import cache
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any
 
 from streambus_broker.requests.authorizer import ACLS, CLUSTER, GRANTS, Operation, Resource
 from streambus_broker.requests.groups import without_hidden_topics
@@ -23,14 +23,9 @@ from streambus_protocol import ApiKey
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    Filter = Callable[[Any, Any, "IsVisible"], Any]
+    from streambus_broker.requests.authorizer import IsVisible
 
-
-class IsVisible(Protocol):
-    """`Authorizer.is_visible` for one connection."""
-
-    def __call__(self, resource: Resource, operation: Operation = ..., /) -> bool:
-        """Whether the caller may perform the operation, by default Describe."""
+    Filter = Callable[[Any, Any, IsVisible], Any]
 
 
 def settings_owner(request: Any) -> Resource:
