@@ -261,10 +261,10 @@ class SnapshotMismatchError(StorageError):
 
 
 class StateMachineError(RaftError):
-    """The state machine raised, or gave the wrong number of results. This node has stopped.
+    """The state machine raised, or gave the wrong number of results.
 
-    Its state is unknown now. Fix the state machine and restart the node, which begins with its
-    last snapshot.
+    After a failed ``snapshot`` the node continues. Otherwise its state is unknown, and it has
+    stopped: fix the state machine and restart the node, which begins with its last snapshot.
     """
 
     def __init__(self, index: int, doing: str, problem: str) -> None:

@@ -18,6 +18,7 @@ from streambus_raft.errors import (
     RestoringError,
     SnapshotGoneError,
     StateMachineError,
+    StoppedError,
     StorageError,
 )
 
@@ -56,22 +57,24 @@ class Snapshotter:
         return anyio.Lock()  # created lazily: it loads the rest of anyio
 
     def can_start(self) -> bool:
-        """Whether no snapshot is being written, restored, or sent to a member."""
+        """Whether the node works, and no snapshot is being written, restored, or sent."""
         driver = self._driver
+        if driver.failure is not None:
+            return False
         return not (self.is_busy or driver.is_restoring or driver.core.is_snapshot_in_use())
 
     async def save(self) -> SnapshotMeta:
         """Write a snapshot of the current state, and drop the log that it replaces.
 
         Raises:
-            StorageError, MembershipError: no snapshot was written. The node continues.
-            StateMachineError: the state machine raised. The node is quarantined.
+            StorageError, MembershipError, StateMachineError: no snapshot was written. The node
+                continues, because taking a snapshot does not change the state.
         """
         async with self._lock:
             self.is_busy = True
             try:
                 return await self._save()
-            except (StorageError, MembershipError):
+            except (StorageError, MembershipError, StateMachineError):
                 self.failed_count += 1
                 raise
             finally:
@@ -81,19 +84,17 @@ class Snapshotter:
         driver, storage = self._driver, self._storage
         if driver.is_restoring:
             raise RestoringError
+        if driver.failure is not None:  # the state may contain part of a failed command
+            raise StoppedError(str(driver.failure)) from driver.failure
         index = driver.applied_index
         if storage.snapshot().index >= index:
             driver.applied_bytes = 0
             return storage.snapshot()
         membership = driver.core.membership_at(index)
         self._warn_of_restarts()
-        try:
-            chunks = self._replica.take_snapshot()
-            driver.applied_bytes = 0
-            meta = await run_blocking(storage.save_snapshot, index, membership, chunks)
-        except StateMachineError as exc:
-            driver.fail(exc)
-            raise
+        driver.applied_bytes = 0
+        chunks = self._replica.take_snapshot()
+        meta = await run_blocking(storage.save_snapshot, index, membership, chunks)
         self.saved_count += 1
         keep_from = driver.core.compactable(index - self._keep_entries)
         if keep_from >= storage.first_index() and driver.failure is None:
@@ -116,10 +117,10 @@ class Snapshotter:
         """Write a snapshot; a failure is logged, and retried after another snapshot interval."""
         try:
             await self.save()
-        except (StorageError, MembershipError, BusyError) as exc:
+        except (StorageError, MembershipError, BusyError, StoppedError) as exc:
             logger.warning("a snapshot could not be written: %s", exc)
         except StateMachineError:
-            pass  # already reported to the driver
+            logger.exception("a snapshot could not be taken; the log grows until one succeeds")
         except Exception as exc:
             logger.exception("a snapshot could not be written")
             self._driver.fail(StorageError(f"writing a snapshot failed: {exc!r}"))

@@ -44,7 +44,7 @@ class StateMachine(Protocol):
 
         Another thread reads the iterable later, while commands are applied. The iterable must
         therefore use a copy, or immutable values. Chunks of up to about a megabyte are
-        best.
+        best. An exception fails only this snapshot, and the node keeps its log.
         """
 
     def restore(self, chunks: Iterable[bytes]) -> None:

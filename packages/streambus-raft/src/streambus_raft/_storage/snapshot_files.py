@@ -13,6 +13,7 @@ The caller must hold a lock while writing. Reading needs no lock.
 from __future__ import annotations
 
 import re
+from contextlib import closing, suppress
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgpack
@@ -246,24 +247,27 @@ class SnapshotFiles:
     ) -> SnapshotMeta:
         """Durably write a snapshot of the local state machine.
 
-        After failure: a partial file may remain until the next start; nothing else has changed.
+        After failure: nothing has changed. A partial file that cannot be removed remains until the
+        next start.
         """
         draft = SnapshotMeta(index, term, membership, 0, 0)
         path = self._path(_data_name(draft))
         if (stored := self._stored.get((index, term))) is not None:
             return stored.meta
         self._files.unlink(path)
-        file = self._files.open_append(path)
         total, blocks, size = xxh3_64(), [], 0
         try:
-            for block in _split_into_blocks(chunks):
-                file.write(block)
-                total.update(block)
-                blocks.append(xxh3_64_intdigest(block))
-                size += len(block)
-            file.sync()
-        finally:
-            file.close()
+            with closing(self._files.open_append(path)) as file:
+                for block in _split_into_blocks(chunks):
+                    file.write(block)
+                    total.update(block)
+                    blocks.append(xxh3_64_intdigest(block))
+                    size += len(block)
+                file.sync()
+        except Exception:
+            with suppress(OSError):  # repeated attempts must not fill the disk
+                self._files.unlink(path)
+            raise
         self._files.sync_directory(self._directory)
         meta = draft._replace(size_bytes=size, checksum=total.intdigest() & CHECKSUM_MASK)
         self._commit(_StoredSnapshot(meta, tuple(blocks)))
