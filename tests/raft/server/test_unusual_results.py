@@ -6,9 +6,11 @@ from contextlib import nullcontext
 from typing import TYPE_CHECKING, Any
 
 import anyio
+import msgpack
 import pytest
 
 from streambus_raft import SessionRequest
+from streambus_raft._server.sessions import Sessions
 from streambus_raft.errors import BusyError, ResultEncodingError
 from tests.raft.servers import BACKENDS, Cluster, Register, run, running
 
@@ -94,3 +96,15 @@ def test_unencodable_result_is_applied_once_and_fails_only_its_proposer(result, 
                 await server.take_snapshot()
 
     run(test)
+
+
+def test_session_table_has_a_new_version_only_with_an_unencodable_result():
+    sessions = Sessions()
+    number = sessions.open(5, 100)
+    sessions.cache_result(SessionRequest(number, 1, 1), 7)
+    assert msgpack.unpackb(sessions.dump()) == [5, [[5, 5, 100, 1, [1], [b"\x07"]]]]
+    sessions.cache_result(SessionRequest(number, 2, 1), {7})
+    row = [5, 5, 100, 1, [1, 2], [b"\x07", b"\xc1set"]]
+    assert msgpack.unpackb(sessions.dump()) == [2, 5, [row]]
+    with pytest.raises(ValueError, match="version 3"):
+        sessions.load(msgpack.packb([3, 5, [row]]))

@@ -35,6 +35,8 @@ SESSIONS_MAX: Final = 65_536
 EXPIRE_AFTER_ENTRIES_DEFAULT: Final = 1_000_000
 _UNENCODABLE: Final = b"\xc1"
 """Precedes the description of a result that cannot be encoded; msgpack never uses this byte."""
+_TABLE_VERSION: Final = 2
+"""The version of a table with such a description. Other tables keep version 1, which is implied."""
 
 
 class _Session:
@@ -133,12 +135,16 @@ class Sessions:
             )
             for n, s in self._sessions.items()
         ]
-        packed: bytes = msgpack.packb((self._last_number, rows))
+        has_description = any(each.startswith(_UNENCODABLE) for row in rows for each in row[-1])
+        version = [_TABLE_VERSION] if has_description else []
+        packed: bytes = msgpack.packb((*version, self._last_number, rows))
         return packed
 
     def load(self, packed: bytes) -> None:
         """Replace the whole table with an encoded table from a snapshot."""
-        last_number, rows = msgpack.unpackb(packed)
+        *version, last_number, rows = msgpack.unpackb(packed)
+        if version not in ([], [_TABLE_VERSION]):
+            raise ValueError(f"the session table has version {version[0]}; upgrade this node")
         sessions: dict[int, _Session] = {}
         for number, used_at, expire_after_entries, floor, sequences, results in rows:
             session = sessions[number] = _Session(used_at, expire_after_entries, floor)
