@@ -7,7 +7,14 @@ import anyio
 import pytest
 
 from streambus_raft import Change, ChangeKind, MemoryLogStorage, TcpOptions, TcpTransport
-from streambus_raft.errors import MemberNotReadyError, ProposalTooLargeError, RaftError
+from streambus_raft.errors import (
+    MemberNotReadyError,
+    MembershipError,
+    ProposalTooLargeError,
+    ProposalUnknownError,
+    RaftError,
+    TransferError,
+)
 from tests.raft.servers import put, run, run_simulated, running, until
 
 LIMITS = {
@@ -174,3 +181,96 @@ def test_wrong_addresses_and_a_small_message_limit_over_tcp(snapshot_log_bytes, 
             assert await new.read(None) == 101
 
     run(test)
+
+
+def test_leader_stays_until_its_followers_have_each_others_addresses():
+    links = {n: TcpTransport(n, listen=("127.0.0.1", 0)) for n in (1, 2, 3)}
+
+    def connect(sender, receiver):
+        links[sender].set_peer(receiver, ("127.0.0.1", links[receiver].port))
+
+    async def test():
+        limits = {"tick_seconds": 0.05, "election_ticks": 100}
+        async with running(0, limits=limits, patience_ticks=60) as cluster:
+            cluster.make_transport = links.get
+            leader = await cluster.start(1, [1])
+            await leader.wait_for_leader()
+            for node in (2, 3):
+                await cluster.start(node, (), join=True)
+                connect(1, node)
+                connect(node, 1)
+                await leader.add_learner(node)
+                await leader.promote(node)
+            connect(3, 2)
+            with pytest.raises(MemberNotReadyError, match="no connection with node 3"):
+                await leader.remove(1)
+            await leader.propose(put("a", 1))
+            connect(2, 3)
+            await leader.remove(1)
+            await cluster.stop(1)
+            assert await cluster.run_on_leader(lambda at: at.read("a")) == 1
+
+    run(test)
+
+
+def test_leader_hands_over_only_to_a_voter_that_reaches_a_majority():
+    async def test():
+        async with running(5) as cluster:
+            leader = await cluster.leader()
+            before = leader.leadership
+            target, *others = set(cluster.servers) - {leader.node_id}
+            for other in others:
+                cluster.network.cut(other, target)
+            with pytest.raises(TransferError, match="cannot be elected"):
+                await leader.transfer_leadership(target)
+            leaving = [Change(ChangeKind.LEARNER, n) for n in (leader.node_id, *others[1:])]
+            with pytest.raises(MemberNotReadyError, match="cannot be elected"):
+                await leader.change_membership(leaving)
+            assert leader.leadership == before
+            await leader.remove(leader.node_id)
+            await cluster.run_on_leader(lambda at: at.propose(put("a", 1)))
+
+    run_simulated(test)
+
+
+async def expect(error, call, *arguments):
+    with pytest.raises(error):
+        await call(*arguments)
+
+
+def test_waiting_promotion_does_not_add_a_removed_learner_again():
+    async def test():
+        async with running() as cluster:
+            leader = await cluster.leader()
+            await leader.add_learner(4)
+            async with anyio.create_task_group() as group:
+                group.start_soon(expect, MembershipError, leader.promote, 4)
+                await anyio.sleep(0.1)
+                await leader.remove(4)
+            assert 4 not in leader.membership.members()
+
+    run_simulated(test)
+
+
+def test_calls_end_at_a_deposed_leader_that_is_removed():
+    async def test():
+        async with running() as cluster, anyio.create_task_group() as group:
+            old = await cluster.leader()
+            await anyio.sleep(0.5)
+            cluster.network.isolate(old.node_id)
+            group.start_soon(expect, ProposalUnknownError, old.propose, put("a", 1))
+            group.start_soon(expect, ProposalUnknownError, old.add_learner, 4)
+            await until(lambda: not old.leadership.is_leader)
+            await cluster.run_on_leader(lambda at: at.remove(old.node_id))
+            cluster.network.heal()
+
+    run_simulated(test, seconds=10)
+
+
+def test_voters_that_never_campaign_report_it_once(caplog):
+    async def test():
+        async with running(limits={"priority": 0}):
+            await anyio.sleep(10)
+
+    run_simulated(test)
+    assert caplog.text.count("voters have priority 0") == 3

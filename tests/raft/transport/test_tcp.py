@@ -197,6 +197,7 @@ GARBAGE = {
     ),
     "a message in another's name": encode_frame(FrameKind.MESSAGE, CODEC.encode(heartbeat(3, 1))),
     "a message to another": encode_frame(FrameKind.MESSAGE, CODEC.encode(heartbeat(2, 3))),
+    "no peers": encode_frame(FrameKind.PEERS, msgpack.packb([1, {}])),
     "no forward": encode_frame(FrameKind.FORWARD, b"\x93\x01\x02\x03"),
     "a forward in another's name": encode_frame(
         FrameKind.FORWARD,

@@ -31,7 +31,8 @@ class Config:
     priority: int = PRIORITY_MAX
     """0 to 100. A node with a lower priority waits longer before its first campaign: up to twice
     ``election_ticks`` more. This is a preference, not a veto: such a node can still win, and its
-    later campaigns wait no longer than others'. 0 never campaigns, except as the only voter."""
+    later campaigns wait no longer than others'. 0 campaigns only as the only voter, or when a
+    leader hands over to it. Failover needs an up-to-date voter with a priority above 0."""
     pre_vote: bool = True
     """Whether a node checks that it could win an election before it increments its term.
 

@@ -5,7 +5,8 @@ neither commit nor undo it. So the leader first checks its members: a member is 
 acknowledged a heartbeat sent after the check began, and has all entries committed before then.
 
 A change of voters needs a ready quorum of the new configuration. Each promoted learner must be
-ready, too.
+ready, too. A leader that gives up its vote needs a successor: a ready voter that is connected to a
+ready quorum.
 """
 
 from __future__ import annotations
@@ -17,11 +18,29 @@ from streambus_raft._core.quorum import has_quorum
 from streambus_raft._model.membership import change_membership
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Callable, Iterable
 
     from streambus_raft._core.state import Node
-    from streambus_raft._model.membership import Change
+    from streambus_raft._model.membership import Change, Membership
     from streambus_raft._types import NodeId
+
+
+def election_problem(
+    membership: Membership,
+    candidate: NodeId,
+    voters: Iterable[NodeId],
+    is_link_down: Callable[[int, int], bool],
+) -> str | None:
+    """Return the missing connections, if they leave a candidate no quorum among ``voters``."""
+    reachable = {
+        each: each == candidate
+        or not (is_link_down(candidate, each) or is_link_down(each, candidate))
+        for each in voters
+    }
+    if has_quorum(membership, reachable):
+        return None
+    missing = ", ".join(f"node {each}" for each, is_up in reachable.items() if not is_up)
+    return f"cannot be elected: it has no connection with {missing} (check their peer addresses)"
 
 
 class ReadinessCheck:
@@ -34,8 +53,14 @@ class ReadinessCheck:
         self._round = node.reads.round + 1
         self._began_ticks = node.ticks
 
-    def blockers(self, changes: Iterable[Change]) -> dict[NodeId, str]:
+    def blockers(
+        self, changes: Iterable[Change], is_link_down: Callable[[int, int], bool] | None = None
+    ) -> dict[NodeId, str]:
         """Return the nodes for which ``changes`` must wait, each with the reason.
+
+        Args:
+            changes: The intended changes.
+            is_link_down: Whether the first node is known not to reach the second.
 
         Raises:
             MembershipError: the changes are invalid, or the configuration is joint.
@@ -46,11 +71,21 @@ class ReadinessCheck:
             return {}
         problems = {each: self._problem(each) for each in (*after.voters, *after.outgoing)}
         is_available = has_quorum(after, {each: not text for each, text in problems.items()})
-        return {
+        blockers = {
             each: text
             for each, text in problems.items()
             if text and (each in before.learners or not is_available)
         }
+        if blockers or is_link_down is None or self._node.id in after.voters:
+            return blockers
+        final = after._replace(outgoing=())
+        ready = [each for each in final.voters if not problems[each]]
+        for each in ready:
+            problem = election_problem(final, each, ready, is_link_down)
+            if problem is None:
+                return {}
+            blockers[each] = problem
+        return blockers
 
     def is_catching_up(self, member: NodeId) -> bool:
         """Whether a member is behind, but has made progress during this check."""

@@ -74,6 +74,7 @@ class Driver:
         signal: Set when :meth:`run_once` has something to do.
         forward: Whether proposals are forwarded to the leader.
         patience_ticks: The timeout for forwarded proposals, and for reads without a leader.
+        leaderless_ticks_max: How long callers wait for log entries while there is no leader.
         sent_on_bytes_max: How many bytes of proposals may wait for a leader.
         on_standing: Called when role, term or leader changed.
         on_restore: Called when a snapshot must be restored. It must call :meth:`on_restored` when
@@ -91,6 +92,7 @@ class Driver:
         *,
         forward: bool,
         patience_ticks: int,
+        leaderless_ticks_max: int,
         sent_on_bytes_max: int,
         on_standing: Callable[[Standing], None],
         on_restore: Callable[[SnapshotMeta], None],
@@ -131,6 +133,9 @@ class Driver:
         self._inbox: list[PeerMessage] = []
         self._now_seconds = 0.0
         self._ticks_due = 0
+        self._leaderless_ticks_max = leaderless_ticks_max
+        self._leader_deadline_tick: int | None = leaderless_ticks_max
+        """When to stop waiting for a leader; None while there is one, or after the deadline."""
         self._persisted = 0
         """The sequence number of the latest durable write not yet reported to the core, or 0."""
         self._durable = 0
@@ -375,10 +380,27 @@ class Driver:
             self.ticks += 1
             self.core.tick(self._now_seconds)
         self._relay.on_tick(self.ticks)
+        if self._leader_deadline_tick is not None and self.ticks >= self._leader_deadline_tick:
+            self._on_leaderless()
         for read in self.reading.tick(self.ticks):
             fail_waiters(
                 (read.waiter,), lambda: NotLeaderError(None, "no leader confirmed the read")
             )
+
+    def _on_leaderless(self) -> None:
+        """Fail the calls that wait for log entries: a removed node would never receive them."""
+        self._leader_deadline_tick = None
+        if self.failure is None and self.core.membership().is_voter(self._node_id):
+            logger.warning(
+                "node %d finds no leader: it was removed, a majority is unreachable, or all"
+                " up-to-date voters have priority 0",
+                self._node_id,
+            )
+        waiters = [each for group in self.proposals.take_appended() for each in group.waiters]
+        waiters += [waiter for _, waiter in self._membership_waiters]
+        self._membership_waiters = []
+        fail_waiters(waiters, lambda: ProposalUnknownError("no leader reported its outcome"))
+        self.reading.retry_confirmed()
 
     # --- reads ---
 
@@ -465,6 +487,10 @@ class Driver:
             self._transport.send(to, group)
 
     def _update_soft_state(self, soft_state: Standing) -> None:
+        if soft_state.leader != NO_NODE:
+            self._leader_deadline_tick = None
+        elif self.soft_state is not None and self.soft_state.leader != NO_NODE:
+            self._leader_deadline_tick = self.ticks + self._leaderless_ticks_max
         self.soft_state = soft_state
         if self._relay.on_leader_change(soft_state):
             self._signal.set()

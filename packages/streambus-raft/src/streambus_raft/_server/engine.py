@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 import anyio
 
 from streambus_raft._core.core import RaftCore
+from streambus_raft._core.readiness import election_problem
 from streambus_raft._event_loop import Signal, run_blocking, running_event_loop
 from streambus_raft._server.driver import Driver
 from streambus_raft._server.persister import Persister
@@ -37,6 +38,9 @@ if TYPE_CHECKING:
     from streambus_raft._server.watch import LeadershipWatch
     from streambus_raft._transport.interface import Transport
     from streambus_raft.errors import RaftError
+
+_LEADERLESS_TIMEOUTS = 30
+"""Election timeouts after which a node stops expecting a leader; above the longest backoff."""
 
 
 class Engine:
@@ -100,6 +104,7 @@ class Engine:
             self.signal,
             forward=forward,
             patience_ticks=patience_ticks,
+            leaderless_ticks_max=max(patience_ticks, _LEADERLESS_TIMEOUTS * config.election_ticks),
             sent_on_bytes_max=config.uncommitted_bytes_max,
             on_standing=watch.update,
             on_restore=self._begin_restore,
@@ -107,6 +112,7 @@ class Engine:
         self._ticker = Ticker(self.driver, self.loop, self.clock, config.tick_seconds)
         self.driver.catch_up_ticks = self._ticker.catch_up
         self.snapshotter = Snapshotter(self.driver, self.replica, storage, keep_entries)
+        self._node_id = config.node_id
         self._storage = storage
         self._transport = transport
         self._watch = watch
@@ -142,6 +148,11 @@ class Engine:
         """See ``RaftServer.transfer_leadership``."""
         driver, core = self.driver, self.driver.core
         driver.catch_up_ticks()
+        membership = core.membership()
+        if core.leads and target in membership.voters:
+            voters = (*membership.voters, *membership.outgoing)
+            if problem := election_problem(membership, target, voters, self.is_link_down):
+                raise TransferError(f"node {target} {problem}")
         core.transfer_leadership(target)
         self.signal.set()
         deadline = self.loop.time() + 2 * self._election_ticks * self._tick_seconds
@@ -160,6 +171,11 @@ class Engine:
                     raise TransferError(f"node {target} did not take over in time")
                 with anyio.move_on_after(self._tick_seconds):
                     await watcher.wait()
+
+    def is_link_down(self, sender: int, receiver: int) -> bool:
+        """Whether the transport knows of a missing connection between two other nodes."""
+        report = getattr(self._transport, "is_link_down", None)
+        return bool(report and self._node_id not in (sender, receiver) and report(sender, receiver))
 
     def connection_problem(self, member: NodeId) -> str | None:
         """Return why the transport cannot reach a member, if the transport reports that."""

@@ -64,6 +64,11 @@ class PendingReads:
         """Queue the read batch with id ``ticket`` for a retry: the core could not confirm it."""
         self._retry += self._requested.pop(ticket, ())
 
+    def retry_confirmed(self) -> None:
+        """Queue the confirmed reads for a retry: no leader sends the entries that they await."""
+        while self._confirmed:
+            self._retry += self._confirmed.popleft()[1]
+
     def retry_requests(self) -> bool:
         """Retry failed reads now that a leader is known; return whether there are any."""
         self._queued, self._retry = [*self._retry, *self._queued], []

@@ -195,6 +195,11 @@ class Proposals:
         self._appended = deque(group for group in self._appended if group not in skipped)
         return skipped
 
+    def take_appended(self) -> list[ProposalGroup]:
+        """Remove and return the groups that this node appended as leader, and has not applied."""
+        appended, self._appended = self._appended, deque()
+        return list(appended)
+
     def take_expired(self, tick: int) -> list[ProposalGroup]:
         """Remove and return the forwarded proposal batches that have timed out."""
         expired = [group for group in self.forwarded.values() if group.deadline_tick <= tick]

@@ -9,11 +9,17 @@ from typing import TYPE_CHECKING, Final
 import anyio
 
 from streambus_raft._model.membership import Change, ChangeKind
-from streambus_raft.errors import MemberNotReadyError, MembershipPendingError, RaftError
+from streambus_raft.errors import (
+    MemberNotReadyError,
+    MembershipError,
+    MembershipPendingError,
+    RaftError,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from streambus_raft._core.readiness import ReadinessCheck
     from streambus_raft._event_loop import Waiter
     from streambus_raft._model.membership import Membership
     from streambus_raft._server.engine import Engine
@@ -49,6 +55,8 @@ class Reconfiguration:
         self._check_ticks = max(patience_ticks, ceil(_CHECK_SECONDS_MIN / tick_seconds))
         self._staged: list[NodeId] = []
         """New voters that this call has added as learners first."""
+        self._members = set(self._core.membership().members())
+        """Each node that has been a member during this call."""
 
     async def run(self, changes: list[Change]) -> Membership:
         """Make the changes; if a member is not ready, remove the learners added for them."""
@@ -85,7 +93,7 @@ class Reconfiguration:
         """Run one readiness check; return False if it timed out while a member was catching up."""
         check, began = self._core.check_readiness(), self._driver.ticks
         self._engine.signal.set()
-        while blockers := check.blockers(changes):
+        while blockers := self._blockers(check, changes):
             is_late = self._driver.ticks - began >= self._check_ticks
             new = sorted(set(blockers).difference(self._core.membership().members()))
             if new and not self._staged and (is_late or len(new) == len(blockers)):
@@ -102,6 +110,16 @@ class Reconfiguration:
             await anyio.sleep(self._tick_seconds)
             await self._wait_for_turn()
         return True
+
+    def _blockers(self, check: ReadinessCheck, changes: list[Change]) -> dict[NodeId, str]:
+        """Return the nodes to wait for; refuse to promote a node that another call has removed."""
+        members = self._core.membership().members()
+        self._members.update(members)
+        removed = self._members.difference(members)
+        for change in changes:
+            if change.kind == ChangeKind.VOTER and change.node in removed:
+                raise MembershipError(f"node {change.node} was removed before its promotion")
+        return check.blockers(changes, self._engine.is_link_down)
 
     def _explain(self, member: NodeId, problem: str) -> str:
         cause = self._engine.connection_problem(member)

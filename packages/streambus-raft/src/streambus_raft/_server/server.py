@@ -394,7 +394,8 @@ class RaftServer:
 
         A change of voters also waits until a majority of the new voters, and each promoted learner,
         respond and have caught up. If that majority needs nodes that are not members, they become
-        learners first. They stay learners if the call is cancelled or the leader changes.
+        learners first. They stay learners if the call is cancelled or the leader changes. A leader
+        gives up its own vote only if the remaining voters are connected to each other.
 
         Raises:
             MemberNotReadyError: a needed node made no progress for ``patience_ticks``, and at least
@@ -403,7 +404,7 @@ class RaftServer:
             MembershipPendingError: the change could not start within ``patience_ticks``.
             MembershipError, InvalidTypeError: the changes are invalid.
             ProposalDroppedError: the leader changed. The change was certainly not made.
-            ProposalUnknownError: the server stopped. The change may or may not have been made.
+            ProposalUnknownError: the server stopped, or found no leader. The outcome is unknown.
             StoppedError: the server is not running, or has failed.
         """
         changes = validate_changes(changes)
@@ -442,7 +443,8 @@ class RaftServer:
 
         Raises:
             NotLeaderError: this node is not the leader.
-            TransferError: the target is not a voter, is quarantined, or did not take over.
+            TransferError: the target is not a voter, is quarantined, is not connected to a
+                majority, or did not take over.
             InvalidTypeError, InvalidArgumentError: the target is not a node id.
             StoppedError: the server is not running, or has failed.
         """
@@ -513,7 +515,7 @@ class RaftServer:
         Raises:
             StorageError: the disk failed. The node continues without the snapshot.
             RestoringError: the state machine is restoring a leader's snapshot.
-            StateMachineError: the state machine raised. The node is quarantined.
+            StateMachineError: the state machine raised. The node continues without the snapshot.
             StoppedError: the server is not running, or has failed.
         """
         self._check_running()

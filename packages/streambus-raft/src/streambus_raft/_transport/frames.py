@@ -33,6 +33,7 @@ class FrameKind(IntEnum):
     REFUSED = 3
     MESSAGE = 4
     FORWARD = 5
+    PEERS = 6
 
 
 class RefusalCode(IntEnum):
@@ -84,6 +85,34 @@ def decode_hello(payload: bytes | memoryview) -> Hello:
     if not 0 < hello.sender <= NUMBER_MAX or not 0 < hello.to <= NUMBER_MAX:
         raise MessageMalformedError("a node id in the handshake is out of range")
     return hello
+
+
+def encode_welcome() -> bytes:
+    """Encode the frame that accepts a handshake; it lists the optional frame kinds accepted."""
+    return encode_frame(FrameKind.WELCOME, msgpack.packb((VERSION, int(FrameKind.PEERS))))
+
+
+def accepts_peers(welcome: bytes) -> bool:
+    """Whether the sender of a welcome payload accepts ``PEERS`` frames."""
+    return FrameKind.PEERS in _unpack(welcome)[1:]
+
+
+def encode_peers(peers: frozenset[int]) -> bytes:
+    """Encode the frame that lists the nodes to which the sender is connected."""
+    return encode_frame(FrameKind.PEERS, msgpack.packb(sorted(peers)))
+
+
+def decode_peers(payload: bytes) -> frozenset[int]:
+    """Decode the nodes to which the sender is connected.
+
+    Raises:
+        MessageMalformedError: the payload is not a list of node ids.
+    """
+    fields = _unpack(payload)
+    peers = frozenset(each for each in fields if type(each) is int)
+    if not peers or len(peers) != len(fields):
+        raise MessageMalformedError("malformed list of peers")
+    return peers
 
 
 def encode_refused(code: RefusalCode, text: str) -> bytes:

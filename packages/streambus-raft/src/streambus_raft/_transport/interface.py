@@ -7,9 +7,12 @@ messages, deliver them to the wrong node, or block the event loop.
 A ``Forward`` must not be duplicated: it carries proposals, and a leader recognises only recent
 duplicates.
 
-Two members are optional. A transport that limits its messages must state ``payload_bytes_max``, the
-largest entry that fits into one. ``connection_problem(node_id)`` returns why a node is unreachable,
-or None; the server quotes it in errors.
+Three members are optional:
+
+- ``payload_bytes_max`` is the largest entry that fits into a message; required if there is a limit.
+- ``connection_problem(node_id)`` returns why a node is unreachable, or None. Errors quote it.
+- ``is_link_down(sender, receiver)`` returns True if one node is known not to reach another. A
+  leader then does not hand over to voters that could not elect a successor.
 """
 
 from __future__ import annotations

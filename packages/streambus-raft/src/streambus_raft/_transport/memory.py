@@ -75,6 +75,10 @@ class MemoryTransport:
         finally:
             del receivers[self._node_id]
 
+    def is_link_down(self, sender: int, receiver: int) -> bool:
+        """Whether the network drops the messages from ``sender`` to ``receiver``."""
+        return (sender, receiver) in self._network._blocked_links
+
     def send(self, to: NodeId, messages: Sequence[PeerMessage]) -> None:
         """See ``Transport``."""
         receiver = self._network._receivers.get(to)

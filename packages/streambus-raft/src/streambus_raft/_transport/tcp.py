@@ -35,11 +35,15 @@ from streambus_raft._transport.frames import (
     FrameReader,
     Hello,
     RefusalCode,
+    accepts_peers,
     decode_hello,
+    decode_peers,
     decode_refused,
     encode_frame,
     encode_hello,
+    encode_peers,
     encode_refused,
+    encode_welcome,
 )
 from streambus_raft._transport.interface import TransportMetrics
 from streambus_raft.errors import (
@@ -116,6 +120,9 @@ class _Peer:
     queue: deque[PeerMessage] = field(default_factory=deque)
     queued_bytes: int = 0
     connected: bool = False
+    accepts_peers: bool = False
+    is_report_due: bool = False
+    """Whether this node's connections have changed since the last ``PEERS`` frame to this peer."""
     scope: anyio.CancelScope = field(default_factory=anyio.CancelScope)
 
 
@@ -175,6 +182,8 @@ class TcpTransport:
         self._reported_unknown: set[int] = set()
         self._peers: dict[int, _Peer] = {}
         self._accepted: dict[int, anyio.CancelScope] = {}
+        self._peers_of: dict[int, frozenset[int]] = {}
+        """The outgoing connections that each connected node has last reported."""
         self._handshaking = 0
         self._receiver: Receiver | None = None
         self._group: TaskGroup | None = None
@@ -212,6 +221,17 @@ class TcpTransport:
         if node_id not in self._accepted:
             return f"it has not connected back, and may lack the address of node {self._node_id}"
         return None
+
+    def is_link_down(self, sender: int, receiver: int) -> bool:
+        """Whether ``sender`` has reported that it has no connection to ``receiver``."""
+        return sender in self._peers_of and receiver not in self._peers_of[sender]
+
+    def _set_connected(self, peer: _Peer, *, connected: bool) -> None:
+        if peer.connected != connected:
+            peer.connected = connected
+            for each in self._peers.values():
+                each.is_report_due = each.accepts_peers
+                each.signal.set()
 
     def _report_if_unknown(self, node_id: int) -> None:
         """Warn once of a node without an address."""
@@ -287,7 +307,7 @@ class TcpTransport:
                 except Exception as exc:  # noqa: BLE001 - a malformed host name must not stop the node
                     logger.warning("node %d at %s: %r", peer.node_id, peer.address, exc)
                 finally:
-                    peer.connected = False
+                    self._set_connected(peer, connected=False)
                     peer.queue.clear()
                     peer.queued_bytes = 0
                 await anyio.sleep(backoff * self._random.uniform(0.5, 1.0))
@@ -308,7 +328,7 @@ class TcpTransport:
             if not await self._do_handshake(peer, stream):
                 return False
             self.metrics.connects += 1
-            peer.connected = True
+            self._set_connected(peer, connected=True)
             async with anyio.create_task_group() as group:
                 group.start_soon(self._watch_for_close, stream, group.cancel_scope)
                 try:
@@ -328,6 +348,7 @@ class TcpTransport:
                 frames = reader.feed(await stream.receive(HANDSHAKE_BYTES_MAX))
         kind, payload = frames[0]
         if kind == FrameKind.WELCOME:
+            peer.accepts_peers = accepts_peers(payload)
             return True
         if kind != FrameKind.REFUSED:
             raise MessageMalformedError(
@@ -353,7 +374,10 @@ class TcpTransport:
         metrics, limit = self.metrics, self.options.message_bytes_max
         while True:
             await peer.signal.wait()
-            while peer.queue:
+            while peer.queue or peer.is_report_due:
+                if peer.is_report_due:
+                    await self._send_peers(peer, stream)
+                    continue
                 frames: list[bytes] = []
                 size = 0
                 while peer.queue and size < _RECEIVE_BYTES:
@@ -370,6 +394,12 @@ class TcpTransport:
                     await stream.send(frames[0] if len(frames) == 1 else b"".join(frames))
                 metrics.messages_sent += len(frames)
                 metrics.bytes_sent += size
+
+    async def _send_peers(self, peer: _Peer, stream: ByteStream) -> None:
+        peer.is_report_due = False
+        connected = frozenset(node for node, each in self._peers.items() if each.connected)
+        with anyio.fail_after(self.options.send_seconds_max):
+            await stream.send(encode_peers(connected))
 
     def _encode(self, message: PeerMessage) -> bytes:
         if isinstance(message, Forward | ForwardRefused):
@@ -431,13 +461,14 @@ class TcpTransport:
                     self.metrics.refusals += 1
                     await stream.send(encode_refused(*refusal))
                     return
-                await stream.send(encode_frame(FrameKind.WELCOME, b"\x91\x01"))
+                await stream.send(encode_welcome())
         finally:
             self._handshaking -= 1
         self._report_if_unknown(hello.sender)
         reader.bytes_max = self.options.message_bytes_max
         if (previous := self._accepted.pop(hello.sender, None)) is not None:
             previous.cancel()  # the node has connected again: the older connection is dead
+            self._peers_of.pop(hello.sender, None)
         with anyio.CancelScope() as scope:
             self._accepted[hello.sender] = scope
             try:
@@ -448,6 +479,7 @@ class TcpTransport:
             finally:
                 if self._accepted.get(hello.sender) is scope:
                     del self._accepted[hello.sender]
+                    self._peers_of.pop(hello.sender, None)
 
     def _validate(self, hello: Hello) -> tuple[RefusalCode, str] | None:
         if hello.version != VERSION:
@@ -467,6 +499,9 @@ class TcpTransport:
                     message = self._codec.decode(payload)
                 elif kind == FrameKind.FORWARD:
                     message = decode_forward(payload)
+                elif kind == FrameKind.PEERS:
+                    self._peers_of[sender] = decode_peers(payload)
+                    continue
                 else:
                     raise MessageMalformedError(
                         f"unexpected frame of kind {kind} after the handshake"
