@@ -104,7 +104,7 @@ def test_short_reads_merge_few_keys(make: Callable[[random.Random, int], list[by
         if added % 10_000 == 0:
             assert order.keys_in_range(order.snapshot(), key, END, 9)[0] == key
     order.keys_in_range(order.snapshot(), key, END, 9)
-    merged = [len(keys) for keys, _ in order._spans.merged]
+    merged = [len(keys) for keys, _ in order._generation.spans.merged]
     assert max(merged) < 8 * SPAN_KEYS
 
 

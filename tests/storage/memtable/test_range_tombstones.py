@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import random
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -88,3 +89,21 @@ def test_union_and_visible_agree_with_sets(
     }
     if whole[0] < whole[1]:
         assert covers(joined, *whole) == (not shown)
+
+
+def test_many_tombstones_match_a_list() -> None:
+    source, tombstones, newest = random.Random(1), RangeTombstones(), [-1] * 5000
+    keys = [b"%04d" % number for number in range(5001)]
+    for sequence in range(3000):
+        low = source.randrange(5000)
+        high = min(5000, low + (1500 if sequence % 700 == 0 else source.randint(1, 5)))
+        before, rows = tombstones, list(tombstones)
+        tombstones = tombstones.add(keys[low], keys[high], sequence)
+        newest[low:high] = [sequence] * (high - low)
+        if sequence % 50 == 0:
+            assert list(before) == rows
+            assert list(map(tombstones.covering_sequence, keys[:-1])) == newest
+            start, stop = sorted(source.sample(keys, 2))
+            inside = [row for row in tombstones if row[0] < stop and start < row[1]]
+            assert tombstones.overlapping(start, stop) == inside
+            assert tombstones.overlapping(start, stop, 200, reverse=True) == inside[::-1][:200]

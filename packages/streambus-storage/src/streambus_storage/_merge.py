@@ -43,7 +43,7 @@ class Source(NamedTuple):
 class _SourceCursor:
     """An open source and its current slice, of which [low, high) is unconsumed."""
 
-    __slots__ = ("high", "keys", "low", "rank", "slices", "values")
+    __slots__ = ("high", "keys", "low", "part", "rank", "slices", "values")
 
     def __init__(self, rank: int, slices: Iterator[Slice]) -> None:
         self.rank = rank
@@ -56,14 +56,14 @@ class _SourceCursor:
             next_slice = next(self.slices, None)
             if next_slice is None:
                 return False
-            self.keys, self.values = next_slice
+            self.keys, self.values = self.part = next_slice
             self.low, self.high = 0, len(self.keys)
         return True
 
     def take(self, low: int, high: int) -> Slice:
         """Return part of the slice, avoiding a copy if the whole slice is requested."""
         if low == 0 and high == len(self.keys):
-            return self.keys, self.values
+            return self.part  # a `PlainSlice` stays one
         return self.keys[low:high], self.values[low:high]
 
 

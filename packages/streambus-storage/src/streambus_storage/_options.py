@@ -103,6 +103,7 @@ class Options:
         cache_bytes: Limit of the block cache, ≥ 0. A block is charged at its stored size, plus
             Python's per-entry overhead if it is decoded.
         open_files_max: Table files open at once, ≥ 1; a closed file is reopened when it is read.
+            A tree uses at most half of the process's descriptor limit, or a quarter if read-only.
         compression: None, ``"lz4"`` or ``"zstd"`` for blocks (never for raw values); needs the
             extra ``streambus-storage[compression]``. Tables written with other settings stay
             readable.

@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from collections import deque
 
     from streambus_storage._env.filesystem import FileSystem, ReadFile
+    from streambus_storage._env.mapped_file import MappedFile
     from streambus_storage._env.open_files import OpenFiles
 
 MISSING_SEGMENT = "a value log segment is missing"
@@ -82,7 +83,8 @@ class ValueLogSegment:
         self._open_files = open_files
         self._lock = threading.Lock()
         self._file: ReadFile | None = None
-        self._pinned = False  # True: keep the handle, because the file may be unlinked
+        self._pinned = False  # True: another process may unlink the file
+        self._mapped: MappedFile | None = None
         self._is_obsolete = False
 
     def reset_after_fork(self, open_files: OpenFiles) -> None:
@@ -112,8 +114,12 @@ class ValueLogSegment:
             raise CorruptionError(self.path, 0, MISSING_SEGMENT)
 
     def evict_handle(self) -> None:
-        """Release the file handle, unless `pin` pinned it. Reads in progress still finish."""
-        if not self._pinned:
+        """Release the file handle, unless the file is pinned and cannot be mapped instead."""
+        if self._pinned and self._mapped is None:
+            from streambus_storage._env.mapped_file import map_file
+
+            self._mapped = map_file(self._file)
+        if self._mapped or not self._pinned:
             self._file = None
 
     def file(self) -> ReadFile:
@@ -136,7 +142,11 @@ class ValueLogSegment:
     def _open(self) -> ReadFile:
         try:
             with translate(self.path, "open"):
-                return self._file_system.open_read(self.path)
+                return (
+                    self._mapped.reopen()
+                    if self._mapped
+                    else self._file_system.open_read(self.path)
+                )
         except StorageIOError as exc:
             if isinstance(exc.__cause__, FileNotFoundError):
                 raise CorruptionError(self.path, 0, MISSING_SEGMENT) from exc

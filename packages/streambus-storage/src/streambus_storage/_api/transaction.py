@@ -7,14 +7,12 @@ read set has been modified since the snapshot.
 
 from __future__ import annotations
 
-from bisect import bisect_left
 from typing import TYPE_CHECKING, Any
 
 from streambus_storage._api.mapping import Mapping
+from streambus_storage._api.write_set import WriteSet
 from streambus_storage._batch import WriteBatch
 from streambus_storage._keys import as_value
-from streambus_storage._memtable.range_tombstones import Range, contains_key, subtract_ranges, union
-from streambus_storage._merge import Source
 from streambus_storage._read.prefixes import Prefixable, prefixed_bounds, prefixed_key
 from streambus_storage._read.scan import PinnedView
 from streambus_storage.errors import ClosedError
@@ -25,83 +23,10 @@ if TYPE_CHECKING:
     from streambus_storage._engine.store import Store
     from streambus_storage._engine.write_path import Writer
     from streambus_storage._env.filesystem import Buffer
-    from streambus_storage._read.scan import Scannable
-    from streambus_storage._read.view import Estimate
+    from streambus_storage._memtable.range_tombstones import Range
 
-
-class WriteSet:
-    """A transaction's uncommitted puts, deletes and range deletes.
-
-    Attributes:
-        values: The newest value of each changed key, or None if the key was deleted.
-        deleted: The deleted key ranges, sorted and disjoint. A key of `values` inside such a range
-            was written after the range was deleted.
-    """
-
-    def __init__(self) -> None:
-        self.values: dict[bytes, bytes | None] = {}
-        self.deleted: list[Range] = []
-        self._order: list[bytes] | None = []  # the keys in order; None: to be sorted again
-
-    def put(self, key: bytes, value: bytes | None) -> None:
-        """Record an uncommitted put, or a delete if ``value`` is None."""
-        if key not in self.values:
-            self._order = None
-        self.values[key] = value
-
-    def delete_range(self, start: bytes, stop: bytes) -> None:
-        """Delete everything in [start, stop)."""
-        if start < stop:
-            self.values = {k: v for k, v in self.values.items() if not start <= k < stop}
-            self.deleted = union(self.deleted, [(start, stop)])
-            self._order = None
-
-    def find(self, key: bytes) -> tuple[bool, bytes | None]:
-        """Return whether this transaction changed ``key``, and the new value (None if deleted)."""
-        if key in self.values:
-            return True, self.values[key]
-        return contains_key(self.deleted, key), None
-
-    def write_to(self, batch: WriteBatch) -> None:
-        """Add all changes to a batch."""
-        for start, stop in self.deleted:
-            batch.delete_range(start, stop)
-        batch.keys += self.values.keys()
-        batch.values += self.values.values()
-
-    def entries_in_range(self, start: bytes, stop: bytes) -> tuple[list[bytes], list[bytes | None]]:
-        """Return keys and values in [start, stop), in order."""
-        if self._order is None:
-            self._order = sorted(self.values)
-        keys = self._order[bisect_left(self._order, start) : bisect_left(self._order, stop)]
-        return keys, [self.values[key] for key in keys]
-
-
-class Overlay:
-    """A view overlaid with a transaction's changes so far."""
-
-    __slots__ = ("_base", "_deleted", "_keys", "_values")
-
-    def __init__(self, base: Scannable, changes: WriteSet, low: bytes, high: bytes) -> None:
-        """Capture the changes in [low, high)."""
-        self._base = base
-        self._deleted = changes.deleted
-        self._keys, self._values = changes.entries_in_range(low, high)
-
-    def sources(self, start: bytes, stop: bytes, few: int, *, reverse: bool) -> list[Source]:
-        """See `Scannable`."""
-        found: list[Source] = []
-        low, high = bisect_left(self._keys, start), bisect_left(self._keys, stop)
-        if low < high:
-            part = self._keys[low:high], self._values[low:high]
-            found.append(Source(start, stop, lambda: iter([part])))
-        for begin, end in subtract_ranges(start, stop, self._deleted):
-            found += self._base.sources(begin, end, few, reverse=reverse)
-        return found
-
-    def estimate(self, low: bytes, high: bytes) -> Estimate:
-        """Estimate the size of [low, high), ignoring uncommitted changes."""
-        return self._base.estimate(low, high)
+WRITTEN_MAX = 1024
+"""A commit checks up to this many concurrent writes one by one, and else searches its ranges."""
 
 
 class TransactionState:
@@ -237,7 +162,9 @@ class Transaction(Mapping, Prefixable["Transaction"]):
         """Raise `ConflictError` if the read set was modified. Requires the write lock."""
         state, store = self._state, self._state.store
         memtables, start_sequence = store.current_state().memtables, state.view.sequence
-        store.conflicts.check(memtables, start_sequence, state.keys, state.read_ranges)
+        ranges = state.read_ranges
+        written = state.view.skips.written_since(store.journal, WRITTEN_MAX) if ranges else None
+        store.conflicts.check(memtables, start_sequence, state.keys, ranges, written)
 
     def _find(self, key: bytes) -> Any:
         state = self._active_state()
@@ -248,11 +175,8 @@ class Transaction(Mapping, Prefixable["Transaction"]):
         return state.view.find(key)
 
     def _capture(self, low: bytes, high: bytes) -> PinnedView:
+        del low, high
         state = self._active_state()
-        view = Overlay(state.view, state.changes, low, high)
-        return PinnedView(
-            view,
-            state.store.pin_snapshot(state.view.sequence),
-            state.check_open,
-            state.record_range_read,
-        )
+        pin = state.store.pin_snapshot(state.view.sequence)
+        view = state.changes.over(state.view, pin)
+        return PinnedView(view, pin, state.check_open, state.record_range_read)

@@ -442,6 +442,9 @@ class LSMTree(Mapping, Prefixable["TreeView"], DurabilityMixin, TreeAliases):
         self._store.check_open()
 
     def _first_or_last(self, low: bytes, high: bytes, *, last: bool) -> Pair | None:
+        index = self._store.journal.index
+        if index.bounds and index.covers(low, high, last):  # the nearest key is probably deleted
+            return super()._first_or_last(low, high, last=last)
         try:
             with self._store.write_lock:
                 state = self._store.current_state()

@@ -1,7 +1,7 @@
 """`Expiring`: entries with a time to live (TTL).
 
 Each value is prefixed with its deadline, so reads can hide expired entries. A separate index orders
-the keys by deadline. Each write removes some expired entries, and `Expiring.sweep` removes all.
+the keys by deadline. Writes remove expired entries in batches, and `Expiring.sweep` removes all.
 """
 
 from __future__ import annotations
@@ -17,10 +17,12 @@ from typing import TYPE_CHECKING
 from streambus_storage._keys import as_key, as_value
 from streambus_storage.errors import (
     ConflictError,
+    CorruptionError,
     DiskFullError,
     InvalidArgumentError,
     InvalidTypeError,
     NotFoundError,
+    StorageIOError,
     WriteStallError,
 )
 
@@ -29,6 +31,7 @@ if TYPE_CHECKING:
     from typing import TypeGuard
 
     from streambus_storage._api.tree import LSMTree, TreeView
+    from streambus_storage._batch import WriteBatch
     from streambus_storage._env.filesystem import Buffer
     from streambus_storage._read.scan import Pair
 
@@ -37,8 +40,11 @@ ENTRIES, DEADLINES = b"e", b"t"
 _DEADLINE = struct.Struct(">Q")
 """Milliseconds since the epoch, big-endian so that deadlines sort as bytes; 0 means no expiry."""
 
-SWEEP_ENTRIES_PER_WRITE = 10
+SWEEP_ENTRIES_PER_WRITE = 32
 """Maximum number of expired entries that one write removes, so removal outpaces insertion."""
+
+SWEEP_PAUSE_WRITES = 15
+"""Writes that do not sweep after a complete sweep, so that many entries share a transaction."""
 
 SWEEP_BATCH_ENTRIES = 1_000
 
@@ -63,6 +69,7 @@ class Expiring:
             0.0  # nothing expires before this, in milliseconds; guarded by `_lock`
         )
         self._lock = threading.Lock()
+        self._pause_writes = 0  # unguarded: a race only moves a sweep
 
     def put(
         self,
@@ -84,17 +91,32 @@ class Expiring:
         now = self._now()
         deadline = 0 if ttl_seconds is None else now + _as_milliseconds(ttl_seconds)
         with self._view.batch(sync=sync) as batch:
+            self._drop_deadline(batch, name)
             batch.put(ENTRIES + name, _DEADLINE.pack(deadline) + content)
             if deadline:
                 batch.put(DEADLINES + _DEADLINE.pack(deadline) + name, b"")
         if deadline:
             with self._lock:
                 self._next_expiry_ms = min(self._next_expiry_ms, deadline)
-        if now >= self._next_expiry_ms:
+        self._pause_writes -= 1
+        if now >= self._next_expiry_ms and self._pause_writes < 0:
             # Raising these errors would wrongly imply that nothing was written. A later write
             # repeats the sweep.
             with contextlib.suppress(DiskFullError, WriteStallError):
-                self._sweep_batch(now, SWEEP_ENTRIES_PER_WRITE)
+                removed, more = self._sweep_batch(now, SWEEP_ENTRIES_PER_WRITE, by_range=False)
+                self._pause_writes = SWEEP_PAUSE_WRITES if removed and not more else 0
+
+    def _drop_deadline(self, batch: WriteBatch, name: bytes) -> None:
+        """Delete the index key of the entry that ``batch`` replaces.
+
+        If a concurrent write or a failed read leaves an index key behind, a sweep removes it.
+        """
+        try:
+            stored = self._entries.get(name)
+        except (CorruptionError, StorageIOError):
+            return
+        if stored is not None and any(deadline := stored[: _DEADLINE.size]):
+            batch.delete(DEADLINES + deadline + name)
 
     def get(self, key: Buffer, default: bytes | None = None) -> bytes | None:
         """Return the value of ``key``, or ``default``; raises as `LSMTree.get`."""
@@ -117,7 +139,10 @@ class Expiring:
 
     def delete(self, key: Buffer, *, sync: bool = False) -> None:
         """Remove ``key`` if it exists; raises as `LSMTree.delete`."""
-        self._entries.delete(key, sync=sync)
+        name = as_key(key)
+        with self._view.batch(sync=sync) as batch:
+            self._drop_deadline(batch, name)
+            batch.delete(ENTRIES + name)
 
     def scan(
         self,
@@ -136,10 +161,10 @@ class Expiring:
         )
 
     def sweep(self) -> int:
-        """Remove all expired entries and return their count. Each write also removes a few."""
+        """Remove all expired entries and return their count. Writes also remove some."""
         removed = 0
         while True:
-            count, more = self._sweep_batch(self._now(), SWEEP_BATCH_ENTRIES)
+            count, more = self._sweep_batch(self._now(), SWEEP_BATCH_ENTRIES, by_range=True)
             removed += count
             if not more:
                 return removed
@@ -153,7 +178,7 @@ class Expiring:
         deadline = _DEADLINE.unpack_from(stored)[0]
         return not deadline or deadline > now
 
-    def _sweep_batch(self, now: int, count_max: int) -> tuple[int, bool]:
+    def _sweep_batch(self, now: int, count_max: int, *, by_range: bool) -> tuple[int, bool]:
         """Remove the oldest expired entries; return their count and whether more may remain."""
         with self._lock:
             self._next_expiry_ms = math.inf  # concurrent writes may lower it again
@@ -164,7 +189,7 @@ class Expiring:
             deadlines = [_DEADLINE.unpack_from(key, len(DEADLINES))[0] for key in due]
             expired = due[: min(count_max, bisect_right(deadlines, now))]
             if expired:
-                removed = self._remove(expired[-1] + b"\0")
+                removed = self._remove(expired[-1] + b"\0", by_range=by_range)
             next_expiry_ms = deadlines[len(expired)] if len(expired) < len(due) else math.inf
         except ConflictError:  # an entry was overwritten; a later write retries the sweep
             removed = 0
@@ -173,8 +198,11 @@ class Expiring:
                 self._next_expiry_ms = min(self._next_expiry_ms, next_expiry_ms)
         return removed, next_expiry_ms <= now
 
-    def _remove(self, stop: bytes) -> int:
+    def _remove(self, stop: bytes, *, by_range: bool) -> int:
         """Remove entries whose expiry index key is below ``stop``; return how many existed.
+
+        ``by_range`` clears the index with a range delete. A full disk accepts that, but it fills
+        the memtable faster than a few point deletes.
 
         Raises:
             ConflictError: An entry was overwritten concurrently, or a deadline was added in that
@@ -188,7 +216,10 @@ class Expiring:
                 if stored is not None and stored.startswith(key[offset : offset + _DEADLINE.size]):
                     transaction.delete(name)
                     removed += 1
-            transaction.delete_range(DEADLINES, stop)
+                if not by_range:
+                    transaction.delete(key)
+            if by_range:
+                transaction.delete_range(DEADLINES, stop)
         return removed
 
 

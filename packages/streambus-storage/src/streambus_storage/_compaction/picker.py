@@ -13,6 +13,8 @@ In order of preference:
 5. A table with more than `holes_max` deleted ranges is rewritten within its level.
 6. If less than half of a value log segment is live, its tables are merged one at a time. A merge
    copies values into the new tables, so the segment can then be deleted.
+7. A table with many tombstones goes down one level, if they are a good part of that merge. In the
+   deepest level it is rewritten without them. No other rule would merge the tables of a queue.
 
 The base level and target sizes adapt to the data, like RocksDB's dynamic levels. The deepest level
 has no target. Each level above is `level_multiplier` times smaller, up to the first that fits in
@@ -41,6 +43,12 @@ VALUE_LOG_GC_RATIO = 0.45
 
 The value is below `KEPT_SHARE`, so that a newly flushed segment never qualifies.
 """
+
+TOMBSTONES_MIN = 64
+"""Fewer tombstones in a table do not justify a merge."""
+
+ENTRIES_PER_TOMBSTONE_MAX = 4
+"""The entries that a merge may read for each tombstone, if tombstones are its only reason."""
 
 
 class Drop(NamedTuple):
@@ -171,7 +179,29 @@ def pick_compaction(version: Version, options: Options) -> Plan | None:
         for at, table in version.tables():
             if len(version.deleted_ranges(table)) > options.holes_max and at:
                 return _make_merge([(at, table)], at, "too many holes")
-    return _pick_value_log_gc(version, target_sizes.base)
+    base = target_sizes.base
+    return _pick_value_log_gc(version, base) or _pick_tombstones(version, base)
+
+
+def is_mostly_deleted(tables: Collection[TableMeta]) -> bool:
+    """Report whether the tombstones of ``tables`` alone justify merging them."""
+    entries = sum(table.entries for table in tables)
+    tombstones = sum(table.tombstones for table in tables)
+    return tombstones >= TOMBSTONES_MIN and entries <= ENTRIES_PER_TOMBSTONE_MAX * tombstones
+
+
+def _pick_tombstones(version: Version, base: int) -> Plan | None:
+    """Pick a merge that drops many tombstones, or brings them closer to the deepest level."""
+    for level, table in version.tables():
+        if not (table.tombstones and is_mostly_deleted([table])):
+            continue
+        inputs = expand_inputs(version, table.lower, table.upper, [level])
+        target = min(level + 1, BOTTOM_LEVEL) if level else base
+        if target != level:
+            inputs += [(target, t) for t in version.overlapping(target, *_key_range(inputs))]
+        if is_mostly_deleted([each for _, each in inputs]):
+            return _make_merge(inputs, target, "many tombstones")
+    return None
 
 
 def _pick_value_log_gc(version: Version, base: int) -> Plan | None:

@@ -6,9 +6,12 @@ therefore retained while transactions are open.
 
 from __future__ import annotations
 
+from bisect import bisect_left, bisect_right
 from collections import deque
+from operator import itemgetter
 from typing import TYPE_CHECKING
 
+from streambus_storage._memtable.range_tombstones import contains_key, union
 from streambus_storage._read.scan import ReleaseHandle
 from streambus_storage.errors import ConflictError
 
@@ -74,7 +77,12 @@ class ConflictTracker:
         self._untracked_through = sequence
 
     def check(
-        self, memtables: Iterable[MemTable], begun: int, keys: set[bytes], ranges: list[Range]
+        self,
+        memtables: Iterable[MemTable],
+        begun: int,
+        keys: set[bytes],
+        ranges: list[Range],
+        written: list[bytes] | None,
     ) -> None:
         """Raise `ConflictError` if the read set was modified after sequence number ``begun``.
 
@@ -83,15 +91,25 @@ class ConflictTracker:
             begun: The sequence number of the transaction's snapshot.
             keys: The keys that the transaction has read, found or not.
             ranges: The ranges that it has scanned.
+            written: The keys written after ``begun``, if known. The ranges, which may be full of
+                deleted keys, are then not searched.
         """
         if not (keys or ranges):  # a write-only transaction cannot conflict
             return
         if begun < self._untracked_through:
             raise ConflictError(None)
+        if ranges:
+            ranges = [(low, high) for low, high in ranges if low < high]
+            ranges = union(ranges[:1], ranges[1:])  # sorts them, and joins repeated scans
+        for key in written or ():
+            if contains_key(ranges, key):
+                raise ConflictError(key)
         for memtable in (*memtables, *self._flushed):
             if memtable.last_sequence > begun:
                 found = _find_key_conflict(memtable, begun, keys)
                 if found is None:
+                    found = _find_range_delete(memtable, begun, ranges)
+                if found is None and written is None:
                     found = _find_range_conflict(memtable, begun, ranges)
                 if found is not None:
                     raise ConflictError(found)
@@ -108,12 +126,18 @@ def _find_key_conflict(memtable: MemTable, begun: int, keys: set[bytes]) -> byte
     return None
 
 
+def _find_range_delete(memtable: MemTable, begun: int, ranges: list[Range]) -> bytes | None:
+    newer = memtable.range_deletes[bisect_left(memtable.range_deletes, (begun + 1,)) :]
+    for _, start, stop in newer:
+        at = bisect_right(ranges, start, key=itemgetter(1))
+        if at < len(ranges) and (first := max(start, ranges[at][0])) < stop:
+            return first
+    return None
+
+
 def _find_range_conflict(memtable: MemTable, begun: int, ranges: list[Range]) -> bytes | None:
     entries = memtable.entries
     for low, high in ranges:
-        deleted = memtable.range_tombstones.deleted_after(begun, low, high)
-        if deleted:
-            return deleted[0][0]
         order = memtable.order
         for keys in order.slices(order.snapshot(), low, high, FIRST_KEYS):
             for key in keys:

@@ -11,12 +11,12 @@
 from __future__ import annotations
 
 import contextlib
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from streambus_storage._env.os_errors import clear_tracebacks
-from streambus_storage._manifest.version import VersionEdit, is_covered
-from streambus_storage._memtable.range_tombstones import RangeTombstones, covers, flatten, union
-from streambus_storage._options import LEVELS
+from streambus_storage._manifest.version import VersionEdit
+from streambus_storage._memtable.range_tombstones import RangeTombstones, flatten, union
 from streambus_storage._tiered.garbage import frees_space
 from streambus_storage.errors import DiskFullError, StorageError
 
@@ -183,17 +183,8 @@ class Housekeeper:
         for memtable in self._store.current_state().memtables:
             rows = [row for row in memtable.range_tombstones if row[2] <= newest]
             deleted = union(deleted, flatten(RangeTombstones(rows)))
-        if version.sublevels is not None:
-            holes = version.holes.add_ranges(deleted, version.sequence + 1)
-            return [table for _, table in version.tables() if is_covered(table, holes)]
-        found = [
-            table
-            for start, stop in deleted
-            for level in range(LEVELS)
-            for table in version.overlapping(level, start, stop)
-            if covers(union(version.deleted_ranges(table), deleted), table.lower, table.upper)
-        ]
-        return list(dict.fromkeys(found))
+        holes = version.holes.add_ranges(deleted, version.sequence + 1)
+        return replace(version, holes=holes).covered_tables()
 
     def _make_edit(self, version: Version, newest: int) -> VersionEdit:
         """Return the manifest edit that drops fully deleted tables. Requires the manifest lock."""

@@ -4,7 +4,7 @@ Rules:
 
 - All files of a version are opened before any of them is read: a file that the writer removes
   meanwhile can still be read. If a file is gone already, the manifest has changed, and is read
-  again.
+  again. Beyond the limit of open files, a mapping replaces the descriptor (`_env.mapped_file`).
 - A failure counts as corruption only if the writer has changed nothing since the last attempt.
 - `Secondary.catch_up` reads the WAL records appended since its last call into its own memtables,
   and opens the new tables. Each record becomes visible atomically, in the log's order.
@@ -21,6 +21,7 @@ from streambus_storage._env.filenames import classify_files
 from streambus_storage._env.os_errors import translate
 from streambus_storage._env.scheduler import ThreadScheduler
 from streambus_storage._manifest.manifest import ManifestReader
+from streambus_storage._read.skip_index import WriteJournal
 from streambus_storage._read.view import Tables, TreeState
 from streambus_storage._wal.format import WAL_HEADER_BYTES, WalRecord, check_wal_header
 from streambus_storage._wal.log_files import LogFiles
@@ -182,6 +183,7 @@ class Secondary:
                 if segment.number in read:
                     tail.memtable = read[segment.number]
                     tail.memtable.deferred_free = store.deferred_free
+                    tail.memtable.snapshots = store.snapshots
                     next_sequence = tail.memtable.last_sequence + 1
                     tail.place = replayed.ends[segment.number], next_sequence
         self._publish(store, tables, replayed.last_sequence)
@@ -226,6 +228,10 @@ class Secondary:
         memtables = [tail.memtable for _, tail in sorted(self._tails.items(), reverse=True)]
         with store.write_lock:
             active = memtables[0] if memtables else store.current_state().active
+            if sequence > store.last_sequence:  # the tables hold writes that were never replayed
+                store.journal = WriteJournal()
+            elif active is not store.current_state().active:
+                store.journal = store.journal.trimmed()
             store.state = TreeState(active, tuple(memtables[1:]), tables)
             store.last_sequence = max(store.last_sequence, sequence)
 
@@ -242,6 +248,7 @@ class Secondary:
             if not isinstance(item, WalRecord) or item.is_sync_marker:
                 continue
             with store.write_lock:
+                store.journal.record(item.keys)
                 apply_record(tail.memtable, item, store.newest_snapshot)
                 last, position = item.last_sequence, (item.end + shift, item.last_sequence + 1)
                 store.last_sequence = last

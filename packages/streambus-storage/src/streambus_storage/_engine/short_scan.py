@@ -15,6 +15,7 @@ from bisect import bisect_left, bisect_right
 from typing import TYPE_CHECKING, Any
 
 from streambus_storage._merge import PlainSlice
+from streambus_storage._read.live_entries import WINDOW_TOMBSTONES
 from streambus_storage._read.view import load_value
 from streambus_storage._sstable.data_block import RawValue
 from streambus_storage._sstable.reader import LazyValue
@@ -203,7 +204,10 @@ def seek_tables(tables: Tables, low: bytes, high: bytes, *, last: bool) -> Itera
     if tables.sublevels is not None:
         for walk in tables.sublevels.iter_sublevels(low, high, reverse=last):
             for meta, start, stop in walk:
-                if tables.version.holes.deleted_after(meta.clean, start, stop):
+                holes = tables.version.holes.overlapping(start, stop, WINDOW_TOMBSTONES)
+                if holes and (
+                    len(holes) == WINDOW_TOMBSTONES or any(row[2] > meta.clean for row in holes)
+                ):
                     raise NeedsFullScan
                 table = tables.by_number[meta.number]
                 if found := next(_seek_table(tables, table, start, stop, last=last), None):

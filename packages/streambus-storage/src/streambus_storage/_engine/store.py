@@ -43,6 +43,7 @@ from streambus_storage._manifest.format import ManifestEdit, Segment
 from streambus_storage._memtable.memtable import MemTable
 from streambus_storage._options import TIERED
 from streambus_storage._read.scan import ReleaseHandle
+from streambus_storage._read.skip_index import SkipState, WriteJournal
 from streambus_storage._read.view import Tables, TreeState, View
 from streambus_storage._sstable.cache import BlockCache
 from streambus_storage._sstable.log_table import LogTable
@@ -146,7 +147,7 @@ class Store:
         self.scheduler = options.scheduler or ThreadScheduler()
         self.deferred_free = DeferredFree()
         self.cache = BlockCache(options.cache_bytes, self.deferred_free)
-        self.open_files = OpenFiles(options.open_files_max)
+        self.open_files = OpenFiles(options.open_files_max, read_only=manifest is None)
         self.counters = Counters()
         self.rotate_lock = threading.Lock()
         self.manifest_lock = threading.Lock()
@@ -174,6 +175,7 @@ class Store:
             deque()
         )  # released snapshots; drained under the write lock
         self.newest_snapshot = -1
+        self.journal = WriteJournal()  # guarded by the write lock
         self.conflicts = ConflictTracker()  # guarded by the write lock
         self._obsolete_files: deque[str] = deque()  # obsolete table and value log files
         self._value_logs: WeakValueDictionary[int, ValueLogSegment] = WeakValueDictionary()
@@ -223,6 +225,7 @@ class Store:
         """Return an empty memtable whose memory will be freed incrementally in the background."""
         memtable = MemTable(segment, first_sequence)
         memtable.deferred_free = self.deferred_free
+        memtable.snapshots = self.snapshots
         return memtable
 
     def abandon_in_child(self) -> None:  # pragma: no cover - in a forked child: not measured
@@ -238,7 +241,7 @@ class Store:
         self._reset_locks()
         self.commit.reset_after_fork()
         self.cache = BlockCache(self.options.cache_bytes, self.deferred_free)
-        self.open_files = OpenFiles(self.options.open_files_max)
+        self.open_files = OpenFiles(self.options.open_files_max, read_only=True)
         if self.state is not None:
             for table in self.state.tables.by_number.values():
                 table.reset_after_fork(self.cache, self.open_files)
@@ -287,10 +290,15 @@ class Store:
         with self.write_lock:
             self.prune_snapshots()
             sequence = self.last_sequence
-            view = View(self.current_state(), sequence)
+            skips = SkipState(self.journal, sequence, self._start_journal)
+            view = View(self.current_state(), sequence, skips)
             self.snapshots.append(sequence)
             self.newest_snapshot = sequence
         return view, self._release(sequence)
+
+    def _start_journal(self, journal: WriteJournal) -> None:
+        with self.write_lock:
+            journal.start(self.last_sequence)
 
     def pin_snapshot(self, sequence: int) -> ReleaseHandle:
         """Keep the data visible at ``sequence`` readable even after its open snapshot is closed."""
@@ -571,6 +579,8 @@ class Store:
                 frozen = tuple(table for table in state.frozen if table is not flushed)
                 if flushed is not None:
                     self.conflicts.retain_flushed(flushed)
+                if version.sequence > self.last_sequence:  # a bulk load
+                    self.journal = WriteJournal()
                 self.state = TreeState(state.active, frozen, tables)
                 retired = [
                     writer

@@ -126,6 +126,8 @@ class Writer:
                     if len(value) >= self._value_log_bytes_min:
                         active.tracks_sequences = True
                         active.value_offsets[key] = sequence, file.size - len(value)
+                if store.journal.keys is not None:  # `record`, inlined
+                    store.journal.keys.append(key)
                 active.put(sequence, key, value, store.newest_snapshot)
             except OSError as exc:
                 raise self._handle_append_error(exc) from exc
@@ -176,6 +178,7 @@ class Writer:
             begin = segment.file.size
             try:
                 self._append(segment, record, frees=frees_space)
+                store.journal.record(keys)
                 snapshot = store.newest_snapshot
                 if ranges:
                     apply_batch(active, sequence, keys, values, ranges, snapshot)
@@ -218,6 +221,7 @@ class Writer:
         store = self._store
         for _ in range(FINISH_ATTEMPTS):
             try:
+                store.journal.record(keys)
                 apply_batch(
                     store.write_target[1], sequence, keys, values, ranges, store.newest_snapshot
                 )
@@ -323,6 +327,7 @@ class Writer:
                 user_bytes = active.user_bytes
                 fresh = store.new_memtable(next_segment.number, store.last_sequence + 1)
                 rotated = TreeState(fresh, (active, *state.frozen), state.tables)
+                store.journal = store.journal.trimmed()
                 # No calls from here on: a signal handler could raise in the middle of the update.
                 store.counters.log_bytes += old.file.size
                 store.counters.user_bytes += user_bytes

@@ -236,6 +236,10 @@ class RealReadFile:
         self.path = path
         self._fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
 
+    def fileno(self) -> int:
+        """Return the descriptor."""
+        return self._fd
+
     def read(self, offset: int, length: int) -> bytes:
         """See `ReadFile.read`."""
         data = os.pread(self._fd, length, offset)

@@ -6,6 +6,7 @@ and the next read reopens the file.
 
 from __future__ import annotations
 
+import os
 import threading
 import weakref
 from collections import deque
@@ -25,8 +26,11 @@ class OpenFiles:
     ``_lock`` guards the queue.
     """
 
-    def __init__(self, files_max: int) -> None:
-        self._files_max = files_max
+    def __init__(self, files_max: int, *, read_only: bool = False) -> None:
+        """Use at most half of the process's descriptors; a quarter for a read-only tree."""
+        limit = os.sysconf("SC_OPEN_MAX") if hasattr(os, "sysconf") else -1
+        share = limit // (4 if read_only else 2)
+        self._files_max = min(files_max, share) if share > 0 else files_max
         self._lock = threading.Lock()
         self._queue: deque[weakref.ref[Any]] = deque()
 

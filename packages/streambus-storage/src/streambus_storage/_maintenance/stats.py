@@ -167,7 +167,7 @@ def collect_stats(store: Store) -> TreeStats:
         slowdowns=counters.slowdowns,
         slowdown_seconds=counters.slowdown_seconds,
         cache_bytes=store.cache.bytes,
-        cache_hits=store.cache.hits(),
+        cache_hits=store.cache.hits,
         cache_misses=store.cache.misses,
         background_error=str(store.background_error) if store.background_error else None,
         failure=str(store.failure) if store.failure else None,

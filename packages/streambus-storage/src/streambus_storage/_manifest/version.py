@@ -117,15 +117,12 @@ class Version:
             return []
         if self.sublevels is not None:
             return [table for _, table in self.tables() if is_covered(table, self.holes)]
-        found: list[TableMeta] = []
-        for start, stop, _ in self.holes:
-            for level in range(LEVELS):
-                found.extend(
-                    table
-                    for table in self.overlapping(level, start, stop)
-                    if covers(self.deleted_ranges(table), table.lower, table.upper)
-                )
-        return list(dict.fromkeys(found))
+        return [
+            table
+            for _, table in self.tables()
+            if self.holes.covering_sequence(table.lower) > table.clean
+            and covers(self.deleted_ranges(table), table.lower, table.upper)
+        ]
 
     def apply(self, edit: VersionEdit) -> Version:
         """Return the next version.

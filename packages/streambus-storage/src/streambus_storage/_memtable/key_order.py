@@ -13,8 +13,7 @@ Rules:
   and `slices` are not.
 - Runs are immutable, and only ever appended. A span is a tuple that is replaced atomically: readers
   that merge the same span concurrently get equal results, so either may be kept.
-- A reader may find keys that were added after its snapshot, and must filter them by sequence
-  number.
+- Each number of runs has its own spans, so a reader never passes keys added after its snapshot.
 - A signal handler may raise at any function call; see `_memtable.memtable`.
 """
 
@@ -53,8 +52,8 @@ SLICE_KEYS_MAX = 1024
 """Maximum keys per slice. Each slice is four times as large as the previous one."""
 
 
-OrderSnapshot = tuple[int, list[bytes]]
-"""A snapshot of the key order: the number of runs, and the sorted keys outside runs."""
+OrderSnapshot = tuple["_Generation", list[bytes]]
+"""A snapshot of the key order: the runs, and the sorted keys outside runs."""
 
 
 class _Spans(NamedTuple):
@@ -71,6 +70,17 @@ class _Spans(NamedTuple):
     runs: int
 
 
+class _Generation:
+    """The spans of the first ``runs`` runs, which start from those of an earlier generation."""
+
+    __slots__ = ("offsets", "runs", "spans")
+
+    def __init__(self, runs: int, earlier: _Spans) -> None:
+        self.runs = runs
+        self.offsets = {b"": 0}  # caches the number of keys below a span's bound
+        self.spans = _Spans(earlier.bounds, earlier.merged.copy(), earlier.runs)
+
+
 class KeyOrder:
     """Keeps a memtable's keys in order, merging them lazily.
 
@@ -79,21 +89,22 @@ class KeyOrder:
             pending.
     """
 
-    __slots__ = ("_entries", "_runs", "_spans", "_tail", "sorted_count")
+    __slots__ = ("_entries", "_generation", "_runs", "_tail", "sorted_count")
 
     def __init__(self, entries: dict[bytes, Any]) -> None:
         self._entries = entries
         self.sorted_count = 0
         self._tail: list[bytes] = []
         self._runs: list[list[bytes]] = []
-        self._spans = _Spans([b""], [([], 0)], 0)
+        self._generation = _Generation(0, _Spans([b""], [([], 0)], 0))
 
     def seal(self) -> None:
         """Sort the pending keys into a run. Call when there are `RUN_KEYS` of them."""
         sorted_count = len(self._entries)
         run = sorted(self._pending())  # O(n) if the keys arrived in ascending order
+        generation = _Generation(len(self._runs) + 1, self._generation.spans)
         self._runs += [run]
-        self.sorted_count = sorted_count
+        self._generation, self.sorted_count = generation, sorted_count
 
     def _pending(self) -> Iterator[bytes]:
         """Iterate over the pending keys, newest first."""
@@ -107,7 +118,7 @@ class KeyOrder:
         sorted_count, tail = len(self._entries), self._tail
         pending = sorted_count - self.sorted_count
         if not pending and not (tail and is_last):
-            return len(self._runs), tail
+            return self._generation, tail
         if pending:
             if pending > INSERTED_MAX:
                 tail = sorted([*tail, *self._pending()])
@@ -116,11 +127,25 @@ class KeyOrder:
                 for key in self._pending():
                     insort(tail, key)
         runs = [tail] if tail and (is_last or len(tail) >= TAIL_KEYS_MAX) else []
-        tail = [] if runs else tail
-        snapshot = len(self._runs) + len(runs), tail
+        generation = self._generation
+        if runs:
+            generation, tail = _Generation(generation.runs + 1, generation.spans), []
         self._runs += runs  # no calls below: a signal handler could interrupt the update
-        self._tail, self.sorted_count = tail, sorted_count
-        return snapshot
+        self._generation, self._tail, self.sorted_count = generation, tail, sorted_count
+        return generation, tail
+
+    def count(self, snapshot: OrderSnapshot, low: bytes, high: bytes) -> int:
+        """Return the number of keys in [low, high)."""
+        return self._rank(snapshot, high) - self._rank(snapshot, low)
+
+    def _rank(self, snapshot: OrderSnapshot, key: bytes) -> int:
+        """Return the number of keys below ``key``."""
+        generation, tail = snapshot
+        begin, _, span = self._span(generation, key, key, False)
+        if begin not in generation.offsets:
+            runs = self._runs[: generation.runs]
+            generation.offsets[begin] = sum(bisect_left(run, begin) for run in runs)
+        return generation.offsets[begin] + bisect_left(span, key) + bisect_left(tail, key)
 
     def keys_in_range(
         self, snapshot: OrderSnapshot, low: bytes, high: bytes, count: int, *, reverse: bool = False
@@ -129,11 +154,11 @@ class KeyOrder:
 
         A shorter result means that the range is exhausted.
         """
-        runs, tail = snapshot
+        generation, tail = snapshot
         keys: list[bytes] = []
         begin, end, left = low, high, count
         while left and begin < end:
-            first, stop, span = self._span(runs, begin, end, reverse)
+            first, stop, span = self._span(generation, begin, end, reverse)
             more = _slice_range(span, begin, end, left, reverse)
             if reverse:
                 keys, end = more + keys, first
@@ -143,7 +168,7 @@ class KeyOrder:
         if tail and not left:  # narrow the range to keys that could displace a result
             low, high = (keys[0], high) if reverse else (low, keys[-1])
         if tail and (more := _slice_range(tail, low, high, count, reverse)):
-            keys = [*dict.fromkeys(sorted(keys + more))]  # a key may be in both lists by now
+            keys = sorted(keys + more)
             return keys[-count:] if reverse else keys[:count]
         return keys
 
@@ -155,7 +180,7 @@ class KeyOrder:
         """
         if self._tail or self.sorted_count < len(self._entries):
             return None
-        bounds, merged, _ = self._spans
+        bounds, merged, _ = self._generation.spans
         span, runs = merged[bisect_right(bounds, low) - 1]
         if runs < len(self._runs):
             return None
@@ -171,15 +196,18 @@ class KeyOrder:
         """
         while keys := self.keys_in_range(snapshot, low, high, count, reverse=reverse):
             yield keys
+            if len(keys) < count:
+                return
             low, high = (low, keys[0]) if reverse else (keys[-1] + b"\0", high)
             count = min(SLICE_KEYS_MAX, count * 4)
 
     def _span(
-        self, runs: int, low: bytes, high: bytes, reverse: bool
+        self, generation: _Generation, low: bytes, high: bytes, reverse: bool
     ) -> tuple[bytes, bytes, list[bytes]]:
         """Return bounds and keys of the first (or last) span that overlaps [low, high)."""
+        runs = generation.runs
         while True:
-            spans = self._spans
+            spans = generation.spans
             bounds = spans.bounds
             at = (bisect_left(bounds, high) if reverse else bisect_right(bounds, low)) - 1
             begin, end = bounds[at], bounds[at + 1] if at + 1 < len(bounds) else None
@@ -188,7 +216,7 @@ class KeyOrder:
                 merging = self._run_ranges(merged, runs, begin, end)
                 size = len(keys) + sum(stop - start for _, start, stop in merging)
                 if size > SPAN_GROWTH * SPAN_KEYS and spans.runs < runs:
-                    self._spans = _split_into_spans(self._runs[:runs])
+                    generation.spans = _split_into_spans(self._runs[:runs])
                     continue
                 if merging:
                     keys = keys.copy()

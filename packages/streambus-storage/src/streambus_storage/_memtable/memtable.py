@@ -64,17 +64,19 @@ class MemTable:
         first_sequence: Sequence number of the memtable's first write.
         last_sequence: Sequence number of the last write, or ``first_sequence - 1`` if empty.
         bytes: Approximate memory held.
-        range_tombstones: Range deletes.
+        range_tombstones: The deleted ranges, by key.
+        range_deletes: (sequence, start, stop) of each range delete, oldest first.
         entries: Newest version of each key.
         tracks_sequences: All further writes keep their sequence numbers; see the module's rules.
         order: The order of the keys.
         value_offsets: By key, the sequence number and WAL offset of each candidate for the value
             log.
         deferred_free: The queue that frees the entries later, or None to free them immediately.
+        snapshots: The ascending sequence numbers of the open snapshots, or None if unknown.
     """
 
     __slots__ = (
-        "_range_deletes",
+        "_prune_delay",
         "_sequenced_count",
         "bytes",
         "deferred_free",
@@ -82,8 +84,10 @@ class MemTable:
         "first_sequence",
         "last_sequence",
         "order",
+        "range_deletes",
         "range_tombstones",
         "segment",
+        "snapshots",
         "tracks_sequences",
         "value_offsets",
     )
@@ -98,7 +102,9 @@ class MemTable:
         self.entries: dict[bytes, Stored] = {}
         self.tracks_sequences = False
         self._sequenced_count = 0
-        self._range_deletes = 0
+        self.range_deletes: list[tuple[int, bytes, bytes]] = []
+        self._prune_delay = 0
+        self.snapshots: list[int] | None = None
         self.value_offsets: dict[bytes, tuple[int, int]] = {}
         self.order = KeyOrder(self.entries)
 
@@ -117,7 +123,7 @@ class MemTable:
         A batch is counted at its encoded size.
         """
         operations = self.last_sequence - self.first_sequence + 1
-        ranges = self._range_deletes
+        ranges = len(self.range_deletes)
         return (
             self.bytes
             - BARE_OVERHEAD_BYTES * (operations - ranges)
@@ -135,13 +141,33 @@ class MemTable:
         else:
             size = len(key) + len(value or b"") + ENTRY_OVERHEAD_BYTES
             if key in entries:
-                entries[key] = _overwrite(self.to_entry(entries[key]), sequence, value, snapshot)
+                old = self.to_entry(entries[key])
+                if old[0] <= snapshot and len(old) == 3:
+                    old = self._prune(old)
+                entries[key] = _overwrite(old, sequence, value, snapshot)
             else:
                 entries[key] = (sequence, value)
             self._sequenced_count += 1
         self.bytes += size
         if len(entries) - self.order.sorted_count >= RUN_KEYS:
             self.order.seal()
+
+    def _prune(self, entry: Entry) -> Entry:
+        """Return ``entry`` without the older versions whose snapshots have been closed."""
+        snapshots = self.snapshots
+        self._prune_delay -= 1
+        if snapshots is None or self._prune_delay > 0:
+            return entry
+        kept = [entry]
+        while len(entry) == 3:
+            newer, entry = entry, entry[2]
+            if bisect_left(snapshots, entry[0]) < bisect_left(snapshots, newer[0]):
+                kept.append(entry)
+        self._prune_delay = len(kept) // 4  # spreads the cost of long chains over several writes
+        entry = kept.pop()[:2]
+        for newer in reversed(kept):
+            entry = (newer[0], newer[1], entry)
+        return entry
 
     def put_batch(
         self, sequence: int, keys: list[bytes], values: list[bytes | None], size: int, snapshot: int
@@ -176,7 +202,7 @@ class MemTable:
         self.tracks_sequences = True
         self.range_tombstones = self.range_tombstones.add(start, stop, sequence)
         self.bytes += len(start) + len(stop) + RANGE_OVERHEAD_BYTES
-        self._range_deletes += 1
+        self.range_deletes += [(sequence, start, stop)]
         self.last_sequence = max(self.last_sequence, sequence)
 
     def to_entry(self, stored: Stored) -> Entry:
@@ -242,7 +268,8 @@ class MemTable:
             found = list(map(self.entries.__getitem__, keys))
             # Writers raise last_sequence before they store: if it is still low, nothing in
             # ``found`` is too new.
-            if self.last_sequence <= sequence and not tombstones.starts:
+            is_covered = bool(tombstones.overlapping(keys[0], keys[-1] + b"\0", 1))
+            if self.last_sequence <= sequence and not is_covered:
                 yield keys, values_of(found)
                 continue
             values: list[bytes | None] = []
@@ -256,7 +283,7 @@ class MemTable:
                 known.append(key)
                 values.append(
                     None
-                    if tombstones and tombstones.covering_sequence(key) > entry[0]
+                    if is_covered and tombstones.covering_sequence(key) > entry[0]
                     else entry[1]
                 )
             if known:

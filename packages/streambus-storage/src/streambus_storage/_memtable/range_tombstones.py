@@ -7,12 +7,15 @@ Rules:
 - Immutable: `add` returns a new map, so a reader that holds one sees the deletes of its time
   and no later ones.
 
-Cost: `covering_sequence` is O(log n), `add` O(n) (a few list copies).
+Cost: `covering_sequence` is O(log n). The tombstones are stored in chunks, which the maps share, so
+`add` copies one chunk and the list of chunks.
 """
 
 from __future__ import annotations
 
+import math
 from bisect import bisect_left, bisect_right
+from itertools import chain
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
@@ -20,57 +23,116 @@ if TYPE_CHECKING:
 
 Range = tuple[bytes, bytes]
 
+Tombstone = tuple[bytes, bytes, int]
+"""(start, stop, sequence)."""
+
+CHUNK_TOMBSTONES = 128
+"""A chunk is split when it has twice this many tombstones."""
+
 
 class RangeTombstones:
-    """An immutable map from deleted ranges to sequence numbers. Falsy when empty."""
+    """An immutable map from deleted ranges to sequence numbers. Falsy when empty.
 
-    __slots__ = ("sequences", "starts", "stops")
+    Attributes:
+        starts: The first key of each chunk. Testing this list is faster than testing the map.
+    """
 
-    def __init__(self, items: Iterable[tuple[bytes, bytes, int]] = ()) -> None:
-        """Build the map from sorted, disjoint ``(start, stop, sequence)`` tuples."""
-        rows = list(items)
-        self.starts = [row[0] for row in rows]
-        self.stops = [row[1] for row in rows]
-        self.sequences = [row[2] for row in rows]
+    __slots__ = ("_chunks", "_keys", "starts")
+
+    def __init__(self, items: Iterable[Tombstone] = ()) -> None:
+        """Build the map from sorted, disjoint tombstones."""
+        self.starts: list[bytes] = []
+        self._chunks: list[list[Tombstone]] = []
+        self._keys: list[list[bytes]] = []  # the start of each tombstone, by chunk
+        if rows := list(items):
+            self._replace_chunks(slice(0), rows, [row[0] for row in rows])
+
+    def __bool__(self) -> bool:
+        return bool(self.starts)
 
     def __len__(self) -> int:
-        return len(self.starts)
+        return sum(map(len, self._chunks))
 
-    def __iter__(self) -> Iterator[tuple[bytes, bytes, int]]:
-        return zip(self.starts, self.stops, self.sequences, strict=True)
+    def __iter__(self) -> Iterator[Tombstone]:
+        return chain.from_iterable(self._chunks)
+
+    @property
+    def sequences(self) -> list[int]:
+        """The sequence number of each tombstone."""
+        return [row[2] for row in self]
 
     def covering_sequence(self, key: bytes) -> int:
         """Return the sequence of the newest delete over ``key``, or -1."""
-        index = bisect_right(self.starts, key) - 1
-        if index >= 0 and key < self.stops[index]:
-            return self.sequences[index]
-        return -1
+        chunk = bisect_right(self.starts, key) - 1
+        if chunk < 0:
+            return -1
+        row = self._chunks[chunk][bisect_right(self._keys[chunk], key) - 1]
+        return row[2] if key < row[1] else -1
 
-    def _overlapping(self, start: bytes, stop: bytes) -> tuple[int, int]:
-        """Return the index range of the intervals that share a key with [start, stop)."""
-        return bisect_right(self.stops, start), bisect_left(self.starts, stop)
+    def _locate(self, start: bytes, stop: bytes) -> tuple[int, int, int, int]:
+        """Return (chunk, row) of the first tombstone that overlaps a range, and after the last.
+
+        Neither the map nor the range may be empty.
+        """
+        head = bisect_right(self.starts, start, 1) - 1
+        tail = bisect_left(self.starts, stop, head + 1) - 1
+        first = bisect_right(self._keys[head], start)
+        if first and start < self._chunks[head][first - 1][1]:
+            first -= 1
+        return head, first, tail, bisect_left(self._keys[tail], stop)
+
+    def overlapping(
+        self, start: bytes, stop: bytes, limit: float = math.inf, *, reverse: bool = False
+    ) -> list[Tombstone]:
+        """Return the first (or last) ``limit`` tombstones in [start, stop), in scan order."""
+        if not self.starts or start >= stop:
+            return []
+        head, first, tail, last = self._locate(start, stop)
+        if head == tail and last - first <= 1:
+            return self._chunks[head][first:last]
+        found: list[Tombstone] = []
+        for at in range(tail, head - 1, -1) if reverse else range(head, tail + 1):
+            rows = self._chunks[at][first if at == head else 0 : last if at == tail else None]
+            found += reversed(rows) if reverse else rows
+            if len(found) >= limit:
+                return found[: int(limit)]
+        return found
 
     def add(self, start: bytes, stop: bytes, sequence: int) -> RangeTombstones:
         """Return a copy with [start, stop) deleted at ``sequence``, which must be the newest."""
         if start >= stop:
             return self
         changed = RangeTombstones()
-        changed.starts, changed.stops = self.starts[:], self.stops[:]
-        changed.sequences = self.sequences[:]
+        changed.starts, changed._chunks = self.starts[:], self._chunks[:]
+        changed._keys = self._keys[:]
         changed.insert(start, stop, sequence)
         return changed
 
     def insert(self, start: bytes, stop: bytes, sequence: int) -> None:
         """Like `add` for a non-empty range, but in place: only for a map that no reader has yet."""
-        first, last = self._overlapping(start, stop)
-        middle: list[tuple[bytes, bytes, int]] = [(start, stop, sequence)]
-        if first < last:
-            if self.starts[first] < start:
-                middle.insert(0, (self.starts[first], start, self.sequences[first]))
-            if stop < self.stops[last - 1]:
-                middle.append((stop, self.stops[last - 1], self.sequences[last - 1]))
-        where = slice(first, last)
-        self.starts[where], self.stops[where], self.sequences[where] = zip(*middle, strict=True)
+        middle = [(start, stop, sequence)]
+        if not self.starts:
+            self._replace_chunks(slice(0), middle, [start])
+            return
+        head, first, tail, last = self._locate(start, stop)
+        left, right = self._chunks[head], self._chunks[tail]
+        if first < len(left) and left[first][0] < start:
+            middle.insert(0, (left[first][0], start, left[first][2]))
+        if last and stop < right[last - 1][1]:
+            middle.append((stop, right[last - 1][1], right[last - 1][2]))
+        rows, keys = left[:first], self._keys[head][:first]
+        rows += middle + right[last:]
+        keys += [row[0] for row in middle] + self._keys[tail][last:]
+        self._replace_chunks(slice(head, tail + 1), rows, keys)
+
+    def _replace_chunks(self, where: slice, rows: list[Tombstone], keys: list[bytes]) -> None:
+        if len(rows) < 2 * CHUNK_TOMBSTONES:
+            self.starts[where], self._chunks[where], self._keys[where] = keys[:1], [rows], [keys]
+            return
+        cuts = range(0, len(rows), CHUNK_TOMBSTONES)
+        self.starts[where] = keys[::CHUNK_TOMBSTONES]
+        self._chunks[where] = [rows[at : at + CHUNK_TOMBSTONES] for at in cuts]
+        self._keys[where] = [keys[at : at + CHUNK_TOMBSTONES] for at in cuts]
 
     def add_ranges(self, ranges: list[Range], sequence: int) -> RangeTombstones:
         """Return the map with all ``ranges`` (sorted, disjoint) deleted at ``sequence``."""
@@ -87,12 +149,11 @@ class RangeTombstones:
 
     def deleted_after(self, sequence: int, start: bytes, stop: bytes) -> list[Range]:
         """Return the parts of [start, stop) deleted after ``sequence``, merging adjacent ranges."""
-        first, last = self._overlapping(start, stop)
         found: list[Range] = []
-        for index in range(first, last):
-            if self.sequences[index] <= sequence:
+        for begin, end, deleted in self.overlapping(start, stop):
+            if deleted <= sequence:
                 continue
-            low, high = max(self.starts[index], start), min(self.stops[index], stop)
+            low, high = max(begin, start), min(end, stop)
             if found and found[-1][1] == low:
                 found[-1] = (found[-1][0], high)
             else:

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, overload
 
 from streambus_storage._keys import prefix_stop, successor
 from streambus_storage._read.cursor import Cursor
+from streambus_storage._read.live_entries import live_entries
 from streambus_storage._read.prefixes import (
     NAME_DELIMITER,
     name_of,
@@ -17,6 +18,7 @@ from streambus_storage._read.prefixes import (
     prefixed_key,
 )
 from streambus_storage._read.scan import Scan, ScanOptions, live_slices
+from streambus_storage._read.view import load_value
 from streambus_storage._sstable.reader import LazyValue
 from streambus_storage.errors import InvalidArgumentError, InvalidTypeError, NotFoundError
 
@@ -219,7 +221,7 @@ class Readable:
     def first(self, prefix: Buffer | None = None) -> Pair | None:
         """Return the entry with the smallest key (that begins with ``prefix``), or None.
 
-        Cost: O(1) blocks, regardless of how many smaller keys range deletes have removed.
+        Cost: O(1) blocks. Deleted keys before the entry are read once, and skipped afterwards.
         """
         return self._first_or_last(*prefixed_bounds(self._prefix, None, None, prefix), last=False)
 
@@ -230,9 +232,18 @@ class Readable:
     def _first_or_last(self, low: bytes, high: bytes, *, last: bool) -> Pair | None:
         """Return the first or the last entry in [low, high)."""
         capture = self._capture(low, high)
-        scan: Scan[Pair] = Scan(capture, low, high, (last, 1, True, len(self._prefix)))
-        with scan:
-            return next(scan, None)
+        try:
+            part = next(live_entries(capture.view, capture.release, low, high, 1, last), None)
+            found, at = None, -1 if last else 0
+            if part is not None:
+                key = part[0][at]
+                found = key[len(self._prefix) :], load_value(part[1][at])
+                low, high = (key, high) if last else (low, successor(key))
+            if capture.note is not None:
+                capture.note(low, high)
+            return found
+        finally:
+            capture.release.now()
 
 
 def as_limit(limit: object) -> int | None:

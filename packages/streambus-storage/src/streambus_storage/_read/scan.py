@@ -8,18 +8,17 @@ from __future__ import annotations
 
 from copy import copy
 from itertools import chain
-from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
 
 from streambus_storage._keys import successor
-from streambus_storage._merge import PlainSlice, Slice, merge
+from streambus_storage._merge import PlainSlice, Slice
+from streambus_storage._read.live_entries import Scannable, live_entries
 from streambus_storage._sstable.reader import LazyValue
 from streambus_storage.errors import ClosedError, StorageError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-    from streambus_storage._merge import Source
-    from streambus_storage._read.view import Estimate
 
 Pair = tuple[bytes, bytes]
 
@@ -55,19 +54,6 @@ class ReleaseHandle:
         callback()
 
     __del__ = now
-
-
-class Scannable(Protocol):
-    """The input of a scan: a `View`, optionally overlaid with a transaction's changes."""
-
-    def sources(self, start: bytes, stop: bytes, few: int, *, reverse: bool) -> list[Source]:
-        """Return the sources that may hold keys of [start, stop), newest first.
-
-        ``few`` is the number of entries that the reader needs initially.
-        """
-
-    def estimate(self, low: bytes, high: bytes) -> Estimate:
-        """Estimate the size of [low, high)."""
 
 
 class PinnedView(NamedTuple):
@@ -268,30 +254,15 @@ def live_slices(
     if start >= stop:
         return
     check()
-    sources = capture.view.sources(start, stop, first_count, reverse=reverse)
-    if not sources:
-        return
-    for part in merge(sources, reverse=reverse):
+    for part in live_entries(capture.view, capture.release, start, stop, first_count, reverse):
         check()
-        if type(part) is PlainSlice:
+        if type(part) is PlainSlice or not values:
             yield part
             continue
-        keys, found = part
-        kinds = set(map(type, found))
-        if kinds == _PLAIN:
-            yield keys, found
-            continue
-        pairs = [pair for pair in zip(keys, found, strict=True) if pair[1] is not None]
-        if not values or LazyValue not in kinds:
-            if pairs:
-                yield [pair[0] for pair in pairs], [pair[1] for pair in pairs]
-            continue
+        pairs = list(zip(*part, strict=True))
         for key, value in reversed(pairs) if reverse else pairs:
             yield [key], [_read(value)]  # load large values lazily, one at a time
             check()
-
-
-_PLAIN = {bytes}
 
 
 def _read(value: Any) -> bytes:

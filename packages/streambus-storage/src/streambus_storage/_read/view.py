@@ -25,12 +25,11 @@ if TYPE_CHECKING:
     from streambus_storage._manifest.version import TableMeta, Version
     from streambus_storage._memtable.key_order import OrderSnapshot
     from streambus_storage._memtable.memtable import MemTable
+    from streambus_storage._read.skip_index import SkipState
     from streambus_storage._sstable.data_block import StoredValue
 
 EXTRA_ENTRIES = 2
 """Extra entries that a scan fetches from each source, beyond an even share of the request."""
-
-ESTIMATE_SLICE_KEYS = 1024
 
 
 class ReadOptions(NamedTuple):
@@ -95,13 +94,10 @@ class Tables:
             for level in range(1, LEVELS)
             if rows[level]
         ]
-        for start, stop, _ in version.holes:
-            for level in range(LEVELS):
-                for meta in version.overlapping(level, start, stop):
-                    if meta.number not in self.deleted_by_table:
-                        holes = version.deleted_ranges(meta)
-                        if holes:
-                            self.deleted_by_table[meta.number] = holes
+        if version.holes:
+            for _, meta in version.tables():
+                if holes := version.deleted_ranges(meta):
+                    self.deleted_by_table[meta.number] = holes
 
     def find(self, key: bytes) -> tuple[Table | None, StoredValue]:
         """Return the newest table that contains ``key`` and its stored value, or (None, None)."""
@@ -204,8 +200,12 @@ class Tables:
         """Yield the slices of disjoint tables in order, skipping deleted ranges."""
         first_count, reverse, fill_cache = options
         for table in reversed(chain) if reverse else chain:
-            holes = union(self.deleted_ranges(table), deleted)
-            ranges = subtract_ranges(max(start, table.lower), min(stop, table.upper), holes)
+            begin, end = max(start, table.lower), min(stop, table.upper)
+            tombstones = self.version.holes
+            holes = (
+                tombstones.deleted_after(table.meta.clean, begin, end) if tombstones.starts else []
+            )
+            ranges = subtract_ranges(begin, end, union(holes, deleted))
             for low, high in reversed(ranges) if reverse else ranges:
                 yield from table.slices(low, high, first_count, reverse=reverse, keep=fill_cache)
                 first_count = 0
@@ -235,26 +235,28 @@ class View:
 
     Attributes:
         sequence: The last visible sequence number; later writes are not seen.
+        skips: The skip index.
+        range_tombstones: The non-empty sets of range tombstones of the memtables and tables.
     """
 
-    __slots__ = ("memtables", "sequence", "tables")
+    __slots__ = ("memtables", "range_tombstones", "sequence", "skips", "tables")
 
-    def __init__(self, state: TreeState, sequence: int) -> None:
+    def __init__(self, state: TreeState, sequence: int, skips: SkipState) -> None:
         """Capture ``state``. Call under the tree's write lock."""
         self.sequence = sequence
         self.tables = state.tables
-        active = state.active
-        for memtable in state.memtables:  # a secondary instance may still fill a frozen memtable
-            memtable.tracks_sequences = True
-        self.memtables = [
-            MemView(
-                memtable,
-                memtable.range_tombstones,
-                memtable.order.snapshot(is_last=memtable is not active),
-            )
-            for memtable in state.memtables
-            if memtable.entries or memtable.range_tombstones
-        ]
+        self.skips = skips
+        holes = state.tables.version.holes
+        self.range_tombstones = [holes] if holes.starts else []
+        self.memtables: list[MemView] = []
+        for memtable in state.memtables:
+            memtable.tracks_sequences = True  # a secondary instance may still fill a frozen one
+            tombstones = memtable.range_tombstones
+            if tombstones.starts:
+                self.range_tombstones.append(tombstones)
+            if memtable.entries or tombstones.starts:
+                order = memtable.order.snapshot(is_last=memtable is not state.active)
+                self.memtables.append(MemView(memtable, tombstones, order))
 
     def find(self, key: bytes) -> bytes | LazyValue | None:
         """Return a key's value: bytes, `LazyValue` for an unread large value, None if missing."""
@@ -268,7 +270,7 @@ class View:
         return LazyValue(table, found)  # type: ignore[arg-type]  # a table's raw value
 
     def sources(self, start: bytes, stop: bytes, few: int, *, reverse: bool) -> list[Source]:
-        """See `scan.Scannable`."""
+        """See `Scannable`."""
         tables = self.tables
         count = bool(self.memtables) + len(tables.level0) + len(tables.levels)
         count += tables.sublevels is not None
@@ -277,7 +279,7 @@ class View:
         )
         found: list[Source] = []
         deleted: list[Range] = []
-        if any(view.intervals.starts for view in self.memtables):
+        if self.range_tombstones and any(view.intervals.starts for view in self.memtables):
             for view in self.memtables:
                 for low, high in subtract_ranges(start, stop, deleted):
                     found.append(self._memtable_source(view, low, high, options))
@@ -356,7 +358,7 @@ def estimate(view: View, low: bytes, high: bytes) -> Estimate:
 def _estimate_memtable(
     memtable: MemTable, order_snapshot: OrderSnapshot, low: bytes, high: bytes
 ) -> Estimate:
-    keys = sum(map(len, memtable.order.slices(order_snapshot, low, high, ESTIMATE_SLICE_KEYS)))
+    keys = memtable.order.count(order_snapshot, low, high)
     share = keys / max(1, len(memtable.entries))
     return Estimate(keys, int(memtable.user_bytes * share))
 

@@ -46,7 +46,7 @@ class CacheEntry(Protocol):
 
     Attributes:
         cost: Size in bytes.
-        used: Cache hits since the clock hand last passed.
+        used: Non-zero if the entry was read since the clock hand last passed.
         place: The entry's slot in the clock.
     """
 
@@ -78,6 +78,7 @@ class BlockCache:
     Attributes:
         bytes: The current size.
         bytes_max: The limit.
+        hits: Blocks that were found; approximate under threads.
         misses: Blocks that had to be read; approximate under threads.
     """
 
@@ -86,7 +87,7 @@ class BlockCache:
         self._deferred_free = deferred_free
         self.bytes = 0
         self.bytes_max = bytes_max
-        self._hits = 0  # hits of blocks whose own count was cleared
+        self.hits = 0
         self.misses = 0
         self._lock = threading.Lock()
         self._clock: deque[ClockSlot] = deque()
@@ -120,7 +121,6 @@ class BlockCache:
                 self._clock.append(slot)
             else:
                 slot = before.place
-                self._hits += before.used
             self.bytes += block.cost - slot.cost
             slot.cost = block.cost
             block.place = slot
@@ -133,24 +133,12 @@ class BlockCache:
         if self._deferred_free is not None:
             self._deferred_free.leave(blocks)
 
-    def hits(self) -> int:
-        """Return how often a block was found (approximate under threads). Cost: O(blocks)."""
-        with self._lock:
-            live = 0
-            for slot in self._clock:
-                owner = slot.owner()
-                block = owner.blocks[slot.index] if owner is not None else None
-                if block is not None:
-                    live += block.used
-            return self._hits + live
-
     def _evict_one(self) -> None:
         slot = self._clock.popleft()
         owner = slot.owner()
         if owner is not None:
             block = owner.blocks[slot.index]
             if block is not None and block.used:
-                self._hits += block.used
                 block.used = 0
                 self._clock.append(slot)
                 return

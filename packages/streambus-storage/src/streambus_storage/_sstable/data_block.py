@@ -133,7 +133,7 @@ class DecodedBlock:
         is_plain: Whether all values are bytes, which readers can return without conversion.
         count: The number of entries.
         cost: Size charged to the cache, in bytes.
-        used: Hit count, cleared by the cache's clock hand.
+        used: Set by a hit, cleared by the cache's clock hand.
         place: The block's slot in the cache's clock.
     """
 
@@ -186,7 +186,7 @@ class PackedBlock:
     Attributes:
         count: The number of entries.
         cost: Size charged to the cache, in bytes.
-        used: Hit count, cleared by the cache's clock hand.
+        used: Set by a hit, cleared by the cache's clock hand.
         place: The block's slot in the cache's clock.
     """
 

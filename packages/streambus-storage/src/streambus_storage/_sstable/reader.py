@@ -41,6 +41,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
     from streambus_storage._env.filesystem import FileSystem, ReadFile
+    from streambus_storage._env.mapped_file import MappedFile
     from streambus_storage._env.open_files import OpenFiles
     from streambus_storage._manifest.version import TableMeta
     from streambus_storage._sstable.cache import BlockCache
@@ -111,7 +112,8 @@ class Table:
         self.kept = kept
         self._obsolete_files = obsolete_files
         self._is_obsolete = False
-        self._pinned = False  # True: keep the handle, because the file may be unlinked
+        self._pinned = False  # True: another process may unlink the file
+        self._mapped: MappedFile | None = None
         self._open_files = open_files
         self._lock = threading.Lock()
         self._file: ReadFile | None = None
@@ -157,8 +159,12 @@ class Table:
             self.kept.pin()
 
     def evict_handle(self) -> None:
-        """Release the file handle, unless `pin` pinned it. Reads in progress still finish."""
-        if not self._pinned:
+        """Release the file handle, unless the file is pinned and cannot be mapped instead."""
+        if self._pinned and self._mapped is None:
+            from streambus_storage._env.mapped_file import map_file
+
+            self._mapped = map_file(self._file)
+        if self._mapped or not self._pinned:
             self._file = None
 
     def _open(self) -> ReadFile:
@@ -167,7 +173,11 @@ class Table:
         if file is None:
             try:
                 with translate(self.path, "open"):
-                    file = self._file_system.open_read(self.path)
+                    file = (
+                        self._mapped.reopen()
+                        if self._mapped
+                        else self._file_system.open_read(self.path)
+                    )
             except StorageIOError as exc:
                 if isinstance(exc.__cause__, FileNotFoundError):
                     raise CorruptionError(self.path, 0, "the table is missing") from exc
@@ -280,7 +290,8 @@ class Table:
             self.index()
         block = self.blocks[number]
         if block is not None:
-            block.used += 1
+            block.used = 1
+            self._cache.hits += 1
             return block
         self._cache.misses += 1
         block = self._read_packed(number)
@@ -373,7 +384,8 @@ class Table:
                 return MISSING
             block = self._load_on_miss(number)
         else:
-            block.used += 1
+            block.used = 1
+            self._cache.hits += 1
         return block.get(key)
 
     def first_or_last(
@@ -423,7 +435,8 @@ class Table:
             if block is None:
                 block = self._load_on_miss(number)
             else:
-                block.used += 1
+                block.used = 1
+                self._cache.hits += 1
             if reverse:
                 end = block.count if keys else block.row(high)
                 if not end:
