@@ -117,6 +117,14 @@ def misread_fields(
                 break
 
 
+def unknown_members(written: Outline, declared: Outline) -> Iterator[tuple[str, Any]]:
+    """Yield the path and value of each enum or ``Literal`` member that only the writer has."""
+    for path in written.keys() & declared.keys():
+        for each in _single_values(written[path]):
+            if "values" in each and not any(_reads(other, each) for other in declared[path]):
+                yield path, each["values"][0]
+
+
 def _single_values(found: list[dict[str, Any]]) -> Iterator[dict[str, Any]]:
     for each in found:
         yield from [each | {"values": [one]} for one in each.get("values", ())] or [each]

@@ -8,8 +8,11 @@ validator of the type is an invalid record.
 from __future__ import annotations
 
 import json
+import re
 from typing import TYPE_CHECKING, Any
 
+from streambus_client._codecs.avro import Avro
+from streambus_client._codecs.evolution import stored_outline, unknown_members
 from streambus_client._codecs.protobuf import Protobuf
 from streambus_client._codecs.round_trip import FieldError
 from streambus_client._typed.registry import FRAME_BYTES, MAGIC, fetch, subjects_of
@@ -76,12 +79,37 @@ def _is_incompatible(
     if isinstance(codec, Protobuf):
         return not codec._indexes_in(writer)
     if reader.kind == "AVRO":
-        return isinstance(error.__cause__, FieldError)  # raised only by schema resolution
+        is_unresolved = isinstance(error.__cause__, FieldError)  # raised only by schema resolution
+        return is_unresolved or _has_unknown_member(codec, writer, payload)
     try:
         value, written, wanted = map(json.loads, (payload.decode(), writer.text, reader.text))
         return _fits(value, written, written) and not _fits(value, wanted, wanted)
     except (ValueError, RecursionError):
         return False
+
+
+def _has_unknown_member(codec: SchemaCodec[Any], writer: Schema, payload: bytes) -> bool:
+    """Whether the type lacks a member that Avro stores as a plain string or number."""
+    unknown = list(unknown_members(stored_outline(writer) or {}, codec._class_outline() or {}))
+    if not unknown:
+        return False
+    try:
+        datum = Avro(schema=writer.text).decode(payload)
+    except Exception:  # noqa: BLE001 - fastavro's errors have no common base class
+        return False
+    return any(member in _values_at(datum, path) for path, member in unknown)
+
+
+def _values_at(datum: Any, path: str) -> list[Any]:
+    """The parts of a datum at an outline's path."""
+    found = [datum]
+    for step in re.findall(r"\[]|{}|[^.[{]+", path):
+        if step == "[]":
+            found = [item for each in found if isinstance(each, list) for item in each]
+        else:
+            items = (item for each in found if isinstance(each, dict) for item in each.items())
+            found = [value for name, value in items if step in ("{}", name)]
+    return found
 
 
 def _fits(value: Any, schema: Any, root: Any) -> bool:
