@@ -20,8 +20,8 @@ from confluent_kafka.serialization import SerializationContext
 from google.protobuf import descriptor_pb2, message_factory
 
 from streambus_broker import EmbeddedBroker
-from streambus_client import Admin, Avro, Json, Producer, Topic
-from streambus_client.errors import IncompatibleSchemaError
+from streambus_client import Admin, Avro, Consumer, Json, Producer, Topic
+from streambus_client.errors import DecodeError, IncompatibleSchemaError
 from tests.client.typed.generated import MOMENT, SCALARS, Colour, Generator
 from tests.client.typed.models import LIBRARIES, make_model
 
@@ -228,3 +228,35 @@ def test_a_model_moves_over_from_confluents_avro_serializer(bus):
     for codec in (Avro(model, schema=schema), Avro(model)):
         bus.send(codec, model(**fields))
     assert bus.values(Avro(model)) == [model(**fields)] * 3
+
+
+def test_an_avro_key_has_confluents_bytes_unless_they_mean_another_key(bus):
+    model = make_model("dataclasses", "Key", id=float | int)
+    topic, keys = Topic(bus.name, key=Avro(model)), [model(id=1), model(id=2**53 + 1)]
+    for key in keys:
+        bus.producer.send(topic, b"", key=key)
+    schema = bus.registry.get_latest_version(f"{bus.name}-key").schema
+    theirs = AvroSerializer(bus.registry, schema)({"id": 1}, SerializationContext(bus.name, "key"))
+    assert bus.broker.records(bus.name)[0].key == theirs
+    assert [each.key for each in bus.broker.records(topic)] == keys
+
+
+@each_codec
+@pytest.mark.parametrize(("known", "added"), [("open", "on-hold"), (1, 2)])
+def test_a_worker_stops_at_a_member_that_its_type_lacks(bus, kind, known, added):
+    dead = bus.name
+    bus.new_topic()
+    old = make_model(
+        "pydantic", "Order", n=pydantic.PositiveInt, due=list[dict[str, Literal[known]]]
+    )
+    new = make_model("pydantic", "Order", n=int, due=list[dict[str, Literal[known, added]]])
+    for n, state in ((-1, known), (1, added), (1, known)):
+        bus.send(kind(new), new(n=n, due=[{"a": state}]))
+    topic = Topic(bus.name, value=kind(old))
+    with (
+        Consumer(bus.broker.address, topic, group=bus.name, start="earliest") as consumer,
+        pytest.raises(DecodeError) as raised,
+    ):
+        consumer.run(lambda _: consumer.stop(), order="partition", dead_letters=dead)
+    assert raised.value.offset == 1
+    assert len(bus.broker.records(dead)) == 1

@@ -175,6 +175,7 @@ def test_a_validator_that_expects_dicts_still_gets_them():
         ([logical("int", "date"), logical("long", "timestamp-micros")], MOMENT, MOMENT),
         ([logical("int", "date"), "string"], "2020-01-02", "2020-01-02"),
         (["float", "double", "long"], 0.1, 0.1),
+        (logical("fixed", "decimal", size=3, precision=5) | {"name": "F"}, Decimal(-7), -7),
         (["double", "long"], 2**53 + 1, 2**53 + 1),
         (logical("long", "timestamp-millis"), MOMENT, MOMENT.replace(microsecond=123000)),
         ("float", 0.1, 0.10000000149011612),
@@ -203,6 +204,36 @@ def test_avro_with_a_schema_keeps_what_its_types_can_hold(kind, sent, read):
 def test_an_avro_dict_that_would_change_is_refused(kind, sent):
     with pytest.raises(ValueError, match="field held"):
         Avro(schema=record(kind)).encode({"held": sent})
+
+
+DEFAULTED = record("int", "Defaulted") | {"fields": [{"name": "n", "type": "int", "default": 0}]}
+
+
+@pytest.mark.parametrize(
+    ("kind", "sent"),
+    [
+        (["float", "double"], 2**24 + 1),
+        ([DEFAULTED, {"type": "map", "values": "int"}], {}),
+        ([DEFAULTED, {"type": "record", "name": "Empty", "fields": []}], {}),
+    ],
+)
+def test_an_avro_dict_takes_the_branch_that_keeps_it(kind, sent):
+    codec = Avro(schema=record(kind))
+    assert codec.decode(codec.encode({"held": sent})) == {"held": sent}
+
+
+def test_avro_takes_a_numpy_float_without_a_warning():
+    codec, sent = Avro(schema=record("double")), pytest.importorskip("numpy").float32(1.5)
+    assert codec.decode(codec.encode({"held": sent})) == {"held": 1.5}
+
+
+def test_an_avro_union_keeps_its_branch_within_other_unions():
+    class Step(BaseModel):
+        note: int | str
+        parts: "int | list[Payment | Refund | Step]"
+
+    step = Step(note="a", parts=[Step(note=1, parts=[Refund(cents=1)]), Step(note=2, parts=3)])
+    assert round_trip(Avro, step) == step
 
 
 def test_an_avro_dict_can_name_its_branch():

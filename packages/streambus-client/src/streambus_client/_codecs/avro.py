@@ -5,6 +5,8 @@ from __future__ import annotations
 import datetime as dt
 import json
 from array import array
+from contextlib import suppress
+from enum import Enum
 from functools import cache, partial
 from io import BytesIO
 from math import isnan
@@ -59,7 +61,8 @@ class Avro(SchemaCodec[T]):
             self._text = schema if isinstance(schema, str) else json.dumps(schema)
             self._schema = Schema("AVRO", self._text)
             self._parsed, self._root = avro_types.parse(self._schema)
-            self._wire = avro_types.wire_schema(self._root, logical_types=False)
+            self._choices = self._root.choices()
+            self._wire = avro_types.wire_schema(self._root, self._choices, logical_types=False)
             self._prepare = avro_writing.Writing(from_model=of is not None).compile(self._root)
             self._read = self._reader_of(self._root)
             self._round_trip = RoundTrip(of, _is_stored_form)
@@ -92,6 +95,18 @@ class Avro(SchemaCodec[T]):
         """Deserialize unframed data that was written with this codec's schema."""
         return self._read(data)
 
+    def _encode_key(self, key: T, /) -> bytes:
+        """Prefer the branches that fastavro guesses, as older clients and Confluent's do."""
+        data = self.encode(key)
+        if self._choices:
+            with suppress(Exception):  # the guess fails, or changes the key
+                datum = key if self._model is None else _bare(self._model.to_builtins(key))
+                self._fastavro.schemaless_writer(output := BytesIO(), self._parsed, datum)
+                if (guessed := output.getvalue()) != data:
+                    self._round_trip.check(self._read(data), self._read(guessed))
+                return guessed
+        return data
+
     def _write(self, datum: Any, source: Any) -> bytes:
         output = BytesIO()
         self._fastavro.schemaless_writer(output, self._wire, self._prepare(datum, source))
@@ -108,14 +123,16 @@ class Avro(SchemaCodec[T]):
         )
 
     def _reader_of(self, writer: AvroType) -> Callable[[bytes], T]:
-        from streambus_client._codecs.avro_reading import Reading, unchanged
+        from streambus_client._codecs.avro_reading import Reading, choices_to_label, unchanged
         from streambus_client._codecs.avro_types import wire_schema
 
-        wire, load = wire_schema(writer, logical_types=True), self._fastavro.schemaless_reader
         build = unchanged if self._model is None else self._model.from_builtins
-        builders = _builders(self._type) if self._root.contains_choice() else {}
-        by_name = Reading(builders).compile(writer, self._root)
-        by_fields = Reading({}).compile(writer, self._root)
+        builders = _builders(self._type) if self._choices else {}
+        labelled = choices_to_label(writer, self._root, builders)
+        wire = wire_schema(writer, labelled, logical_types=True)
+        load = self._fastavro.schemaless_reader
+        by_name = Reading(builders, labelled).compile(writer, self._root)
+        by_fields = Reading({}, labelled).compile(writer, self._root)
 
         def read(data: bytes) -> Any:
             stream = BytesIO(data)
@@ -141,6 +158,15 @@ class Avro(SchemaCodec[T]):
 
     def __reduce__(self) -> tuple[Any, ...]:
         return partial(Avro, schema=None if self._is_derived else self._text), (self._type,)
+
+
+def _bare(datum: Any) -> Any:
+    """Convert a dumped model to the types that fastavro expects."""
+    if isinstance(datum, dict):
+        return {name: _bare(each) for name, each in datum.items()}
+    if isinstance(datum, list | tuple | set | frozenset):  # to fastavro, a tuple names a branch
+        return [_bare(each) for each in datum]
+    return datum.value if isinstance(datum, Enum) else datum
 
 
 def _builders(annotation: Any) -> dict[str, Callable[[Any], Any]]:

@@ -57,20 +57,39 @@ def _refuse(problem: str, _: Any) -> Any:
     raise FieldError(problem)
 
 
+def _has_rival(branch: AvroType, union: AvroType) -> bool:
+    """Whether a model could take a record's or an enum's datum for another branch."""
+    rivals = ("enum", "string", "bytes") if branch.kind == "enum" else ("record", "map")
+    return sum(each.kind in rivals for each in union.branches) > 1
+
+
+def choices_to_label(
+    writer: AvroType, reader: AvroType, builders: Mapping[str, Convert]
+) -> set[AvroType]:
+    """The writer's choices whose conversion depends on the branch. Labels slow down reading."""
+    choices = writer.choices()
+    if writer is not reader:
+        return choices
+    built = {c for c in choices for e in c.members if e.name in builders and _has_rival(e, c)}
+    return {each for each in choices if each.choices() & built}
+
+
 class Reading:
     """Compiles conversions. A mismatch raises FieldError only for the data that it concerns.
 
     Args:
         builders: by name, the constructors of records and enums that are branches of a choice.
+        labelled: the result of `choices_to_label`, with which the wire schema was made.
     """
 
-    def __init__(self, builders: Mapping[str, Convert]) -> None:
+    def __init__(self, builders: Mapping[str, Convert], labelled: set[AvroType]) -> None:
+        self._labelled = labelled
         self._builders = builders
         self._records: dict[tuple[AvroType, AvroType], Convert] = {}
 
     def compile(self, writer: AvroType, reader: AvroType) -> Convert:
         """Return the function that converts the writer's data."""
-        if writer is reader and not writer.contains_choice():
+        if writer is reader and not writer.choices() & self._labelled:
             return unchanged
         if writer.kind == "union":
             return self._union(writer, reader)
@@ -78,10 +97,9 @@ class Reading:
         if not matching:
             return partial(_refuse, f"was written as {writer}, and cannot be read as {reader}")
         branch = min(matching, key=partial(_distance, writer))
-        convert = self._matched(writer, branch)
-        rivals = ("enum", "string", "bytes") if branch.kind == "enum" else ("record", "map")
-        if branch.name in self._builders and sum(e.kind in rivals for e in reader.branches) > 1:
-            return partial(_build, self._builders[branch.name], convert)
+        convert = (self._matched if branch is reader else self.compile)(writer, branch)
+        if branch.name in self._builders and _has_rival(branch, reader):
+            return _building(self._builders[branch.name], convert)
         return convert
 
     def _matched(self, writer: AvroType, reader: AvroType) -> Convert:
@@ -116,7 +134,7 @@ class Reading:
         steps: list[tuple[str, str | None, Convert, Any]] = []
 
         def convert(datum: Any) -> Any:
-            result = {}
+            result = datum.copy() if writer is reader else {}
             try:
                 for name, written, field, default in steps:
                     value = datum.get(written, default)
@@ -131,7 +149,9 @@ class Reading:
             aliases = (each for each in spec.get("aliases", ()) if each not in reader.fields)
             written = next((each for each in (name, *aliases) if each in writer.fields), None)
             if written is not None:
-                steps.append((name, written, self.compile(writer.fields[written], node), None))
+                field = self.compile(writer.fields[written], node)
+                if writer is not reader or field is not unchanged:
+                    steps.append((name, written, field, None))
             elif "default" not in spec:
                 steps.append((name, None, partial(_refuse, "is missing, and has no default"), None))
             elif isinstance(spec["default"], list | dict):  # records must not share it
@@ -149,10 +169,14 @@ def _symbol(reader: AvroType, symbol: str) -> Any:
     return reader.spec["default"]
 
 
-def _build(builder: Convert, convert: Convert, datum: Any) -> Any:
-    datum = convert(datum)
-    try:
-        return builder(datum)
-    except ValueError:
-        # Writers of bare dicts take the first branch with fitting fields, whatever its tag says.
-        return datum
+def _building(builder: Convert, convert: Convert) -> Convert:
+    def build(datum: Any) -> Any:
+        if convert is not unchanged:
+            datum = convert(datum)
+        try:
+            return builder(datum)
+        except ValueError:
+            # Writers of dicts take the first branch with fitting fields, whatever its tag says.
+            return datum
+
+    return build

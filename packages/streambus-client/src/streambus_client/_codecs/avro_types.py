@@ -55,13 +55,13 @@ class AvroType:
         """Whether it is a union with several branches besides null."""
         return sum(each.kind != "null" for each in self.branches) > 1
 
-    def contains_choice(self) -> bool:
-        """Whether it has such a union at any depth."""
+    def choices(self) -> set[AvroType]:
+        """Find such unions at any depth."""
         seen, pending = {self}, [self]
         for each in pending:
             pending += (new := {*each.members, *each.fields.values()} - seen)
             seen |= new
-        return any(each.is_choice for each in seen)
+        return {each for each in seen if each.is_choice}
 
     def branch_label(self, index: int) -> str:
         """The name of the record that stands for a branch in the `wire_schema`."""
@@ -133,8 +133,8 @@ def parse(schema: Schema) -> tuple[Any, AvroType]:
     return parsed, build(parsed)
 
 
-def wire_schema(root: AvroType, *, logical_types: bool) -> Any:
-    """The parsed schema in which the branches of each choice are records."""
+def wire_schema(root: AvroType, choices: set[AvroType], *, logical_types: bool) -> Any:
+    """The parsed schema in which the branches of these choices are records."""
     defined: set[AvroType] = set()
 
     def record(name: str, fields: dict[str, AvroType]) -> dict[str, Any]:
@@ -142,7 +142,7 @@ def wire_schema(root: AvroType, *, logical_types: bool) -> Any:
         return {"type": "record", "name": name, "fields": listed}
 
     def emit(node: AvroType) -> Any:
-        if node.is_choice:
+        if node in choices:
             return [record(node.branch_label(n), {str(n): e}) for n, e in enumerate(node.members)]
         if node.kind == "union":
             return list(map(emit, node.members))

@@ -13,7 +13,7 @@ from decimal import Decimal
 from enum import Enum
 from functools import lru_cache
 from itertools import chain, repeat
-from math import inf
+from math import inf, isnan
 from numbers import Integral, Real
 from typing import TYPE_CHECKING, Any
 from uuid import UUID
@@ -46,7 +46,10 @@ def _is_integer(datum: Any) -> bool:
 def _is_real(datum: Any) -> bool:
     if isinstance(datum, bool) or not issubclass(type(datum), Real):
         return False
-    return (abs(datum) < 2**1023 and float(datum) == datum) or str(datum) in ("nan", "inf", "-inf")
+    try:
+        return float(datum) == datum or isnan(datum)
+    except OverflowError:
+        return False
 
 
 def _is_unicode(text: str) -> bool:
@@ -67,7 +70,7 @@ def _scalar_test(node: AvroType) -> Callable[[Any], bool]:
         "double": lambda d: isinstance(d, float) or _is_real(d),
         "string": lambda d: isinstance(d, str) and (d.isascii() or _is_unicode(d)),
         "bytes": lambda d: isinstance(d, (bytes, bytearray)),
-        "fixed": lambda d: isinstance(d, bytes) and len(d) == node.spec["size"],
+        "fixed": lambda d: isinstance(d, (bytes, bytearray)) and len(d) == node.spec["size"],
         "enum": lambda d: d in node.spec["symbols"],
     }
     return tests[node.kind]
@@ -175,7 +178,7 @@ class Writing:
 
         self._records[node] = prepare  # before the fields, which may refer to this record
         fields = [
-            (name, self.compile(each), self._from_model and each.contains_choice())
+            (name, self.compile(each), self._from_model and bool(each.choices()))
             for name, each in node.fields.items()
         ]
         return prepare
@@ -243,6 +246,9 @@ class Writing:
             (each, node.branch_label(index), str(index), self.compile(each))
             for index, each in enumerate(node.members)
         ]
+        has_defaults = not self._from_model and any(
+            "default" in field for each in node.members for field in each.spec.get("fields", ())
+        )
 
         @lru_cache(maxsize=256)
         def ranked(datum: type, source: type) -> list[tuple[AvroType, str, str, Prepare]]:
@@ -253,6 +259,7 @@ class Writing:
                     branch.name != source.__name__,
                     not issubclass(datum, native or ()),
                     is_other_class,
+                    branch.kind == "float",  # it rounds
                 )
 
             return sorted(branches, key=lambda each: rank(each[0]))
@@ -261,6 +268,9 @@ class Writing:
             candidates, failure = ranked(datum.__class__, source.__class__), None
             if type(datum) is tuple and (index := self._named_branch(node, datum)) is not None:
                 candidates, datum = [branches[index]], datum[1]
+            elif has_defaults and type(datum) is dict and "-type" not in datum:
+                # Prefer a branch that adds no field.
+                candidates = sorted(candidates, key=lambda each: len(each[0].fields) > len(datum))
             for _, label, key, branch in candidates:
                 try:
                     return label, {key: branch(datum, source)}

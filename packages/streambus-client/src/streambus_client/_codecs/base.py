@@ -61,6 +61,10 @@ class SchemaCodec(Codec[T]):
     _needs_writer_schema = True
     _reads_unframed = True
 
+    def _encode_key(self, key: T, /) -> bytes:
+        """Serialize a key. Its bytes select its partition, so all releases must agree on them."""
+        return self.encode(key)
+
     def _reader(self, writer: Schema) -> Callable[[bytes], T]:  # noqa: ARG002 - for subclasses
         """Return a function that decodes the bytes after the id of this writer's schema."""
         return self.decode

@@ -58,6 +58,9 @@ class _PartEncoder:
         self.name = name
         self.codec, self._nullable = unwrap(codec)
         self.prefix = b""
+        self._encode = self.codec.encode
+        if name == "key" and isinstance(self.codec, SchemaCodec):
+            self._encode = self.codec._encode_key
         self._topic = topic
         self._takes_str = name == "key" and codec is RAW  # as with a plain topic name
 
@@ -69,7 +72,7 @@ class _PartEncoder:
                 raise TypeError(
                     f"got None; pass a {self.name}, or declare {self.name}=Nullable(...)"
                 )
-            data = self.codec.encode(encode_str("key", value) if self._takes_str else value)
+            data = self._encode(encode_str("key", value) if self._takes_str else value)
             if not isinstance(data, bytes):
                 raise TypeError(f"the codec returned {type(data).__name__}, not bytes")
         except Exception as error:
