@@ -6,9 +6,10 @@ import json
 import fastavro
 import pytest
 
+from streambus_broker.http.console.render import render_json
 from streambus_broker.schemas.formats import Source, format_of
-from streambus_client import RecordColumns
-from streambus_client._cli._json_records import Json
+from streambus_client import Record, RecordColumns
+from streambus_client._cli._json_records import Json, record_as_json
 from streambus_client._cli._record_writer import JsonOutput
 
 MONEY = {"type": "bytes", "logicalType": "decimal", "precision": 22, "scale": 2}
@@ -49,6 +50,7 @@ def round_trip(kind, schema, text, message="", others=()):
         ({"type": "int", "logicalType": "date"}, ["2026-01-02"]),
         ({"type": "long", "logicalType": "time-micros"}, ["03:04:05.000006"]),
         ({"type": "string", "logicalType": "uuid"}, ["12345678-1234-4234-8234-123456789abc"]),
+        ({"type": "string", "logicalType": "uuid"}, ["12345678-1234-4234-8234-123456789ABC"]),
     ],
 )
 def test_avro_encodes_the_form_that_it_decodes_to(schema, values):
@@ -151,3 +153,12 @@ def test_json_is_shown_with_its_stored_digits():
     assert decoded == text
     columns = RecordColumns("t", 0, [0], [0], [None], [Json(decoded.encode())], None)
     assert text.replace(" ", "").encode() in JsonOutput(array=False).records(columns)
+
+
+@pytest.mark.parametrize("text", ['{"id":111,"id":222}', '[{"id":111,"price":1.10,"id":222}]'])
+def test_every_member_of_a_repeated_name_is_shown(text):
+    codec = format_of("JSON")
+    decoded = codec.decode(codec.parse(Source("{}", ())), text.encode())
+    record = Record("t", 0, 0, timestamp_ms=0, key=None, value=Json(decoded.encode()), headers=())
+    assert text in record_as_json(record)
+    assert all(each in render_json(decoded) for each in ("111", "222"))

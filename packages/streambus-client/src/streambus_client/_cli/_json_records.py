@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from streambus_client.errors import InputError
 from streambus_client.inputs.documents import parse_json
-from streambus_client.inputs.exact_json import dump_json, parse_fraction
+from streambus_client.inputs.exact_json import dump_json, keep_members, parse_fraction
 from streambus_client.inputs.records import ParsedRecord, parse_record
 
 if TYPE_CHECKING:
@@ -59,7 +59,7 @@ def json_value(line: bytes) -> bytes:
     Raises:
         ValueError: the line is not one JSON value; the message gives the reason.
     """
-    value = line.removeprefix(codecs.BOM_UTF8).strip()  # concatenated files have a mark each
+    value = line.lstrip().removeprefix(codecs.BOM_UTF8).strip()  # joined files have a mark each
     try:
         if value:
             parse_json(value.decode(), "it")
@@ -83,7 +83,7 @@ def _encode_field(data: bytes | None) -> object:
     if data is None:
         return None
     if isinstance(data, Json):
-        return json.loads(data, parse_float=parse_fraction)
+        return json.loads(data, parse_float=parse_fraction, object_pairs_hook=keep_members)
     try:
         return data.decode()
     except UnicodeDecodeError:

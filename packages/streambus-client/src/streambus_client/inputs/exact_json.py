@@ -30,6 +30,21 @@ def parse_fraction(text: str) -> float | Digits:
     return number if repr(number) == text else Digits(text)
 
 
+class _DistinctName(str):
+    """A member's name as a dict key of its own, even beside the same text."""
+
+    __slots__ = ()
+    __hash__ = object.__hash__
+
+
+def keep_members(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    """An ``object_pairs_hook`` that keeps every member of a repeated name, for display."""
+    members = dict(pairs)
+    if len(members) == len(pairs):
+        return members
+    return {_DistinctName(name): value for name, value in pairs}
+
+
 def dump_json(value: Any, *, compact: bool = True) -> str:
     """Write parsed JSON, which may contain `Digits`, in one line, keeping non-ASCII characters."""
     encoder = _COMPACT if compact else _SPACED

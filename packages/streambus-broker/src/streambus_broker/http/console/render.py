@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 from markupsafe import Markup, escape
 
+from streambus_client.inputs.exact_json import keep_members
 from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
@@ -170,7 +171,13 @@ def render_json(data: str | bytes) -> Markup | None:
     Cost: at most `_NODES_MAX` entries are shown.
     """
     try:
-        value = json.loads(data, parse_float=_Number, parse_int=_Number, parse_constant=_Number)
+        value = json.loads(
+            data,
+            parse_float=_Number,
+            parse_int=_Number,
+            parse_constant=_Number,
+            object_pairs_hook=keep_members,
+        )
     except (ValueError, RecursionError):
         return None
     if not isinstance(value, dict | list):

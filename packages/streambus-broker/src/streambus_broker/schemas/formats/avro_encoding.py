@@ -171,7 +171,8 @@ def _to_base_type(schema: Any, logical: str, value: Any) -> Any:
     if not logical or not isinstance(value, str):
         return value
     if logical == "uuid":
-        return str(UUID(value))
+        canonical = str(UUID(value))
+        return value if value.lower() == canonical else canonical  # another case is another key
     at = dt.datetime.fromisoformat(f"1970-01-01T{value}" if logical.startswith("time-") else value)
     elapsed = at.replace(tzinfo=at.tzinfo or dt.UTC) - _EPOCH
     count, rest = divmod(elapsed, _UNITS[logical.rpartition("-")[2]])

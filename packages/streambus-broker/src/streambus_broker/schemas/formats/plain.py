@@ -35,7 +35,7 @@ def _reject_constant(name: str) -> None:
 def to_json_value(value: Any) -> Any:
     """Convert a value to JSON types; bytes become one character each, as in Avro's JSON."""
     if isinstance(value, dict):
-        return {str(key): to_json_value(each) for key, each in value.items()}
+        return {key: to_json_value(each) for key, each in value.items()}
     if isinstance(value, (list, tuple)):
         return [to_json_value(each) for each in value]
     if isinstance(value, bytes):
