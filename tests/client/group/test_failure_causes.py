@@ -1,12 +1,11 @@
 """Only a failure that its record causes counts as an attempt, in every kind of worker."""
 
-import threading
 from dataclasses import make_dataclass
 from importlib import import_module
 
 import pytest
+from pydantic import SecretStr, create_model
 
-import streambus_client
 from streambus_client import (
     Admin,
     Avro,
@@ -17,78 +16,24 @@ from streambus_client import (
     QueueConsumer,
     Retry,
     Topic,
-    current_attempt,
 )
 from streambus_client._group.causes import Cause, cause_of
 from streambus_client.errors import (
+    BrokerError,
     BrokerUnreachableError,
     DecodeError,
+    EncodeError,
     IncompatibleSchemaError,
     TopicNotFoundError,
     error_for,
 )
 from streambus_protocol import ErrorCode
-from tests.client.both import maybe_await, run_on
+from tests.client.group.service import KINDS, Service
 
 Old = make_dataclass("Invoice", [("cents", int)])
 New = make_dataclass("Invoice", [("cents", int), ("currency", str)])
 Retyped = make_dataclass("Invoice", [("cents", str)])
-KINDS = ["run", "batch", "transform", "queue", "queue batch"]
-
-
-class Service:
-    """A worker that gives each record a single attempt."""
-
-    def __init__(self, broker, new_topic, kind, shell):
-        self.broker, self.kind, self.shell = broker, kind, shell
-        self.source, self.target, self.dead = new_topic(), new_topic(), new_topic()
-        if "queue" in kind:
-            with Admin(broker.address) as admin:
-                admin.create_queue(self.source, self.source, retry=Retry(1), dead_letters=self.dead)
-
-    def send(self, topic, value):
-        with Producer(self.broker.address) as producer:
-            producer.send(topic, value)
-
-    def run(self, step=lambda _: None, value=bytes):
-        """Run until one call of the handler succeeds; return the attempt of each call."""
-        attempts, address = [], self.broker.address
-
-        async def scenario(clients):
-            def call(tx):
-                attempts.append(current_attempt())
-                return step(tx or producer)
-
-            def handle(record, tx=None):
-                call(tx)
-                consumer.stop()
-
-            async def handle_async(record, tx=None):
-                await maybe_await(call(tx))
-                consumer.stop()
-
-            name, settings = "QueueConsumer", {}
-            options = {"batch_size": 10} if "batch" in self.kind else {}
-            if "queue" not in self.kind:
-                name, settings = "Consumer", {"start": "earliest"}
-                options["dead_letters"] = self.dead
-            kind = getattr(streambus_client, name if clients.blocking else f"Async{name}")
-            consumer = kind(address, Topic(self.source, value=value), group=self.source, **settings)
-            handler = handle if clients.blocking else handle_async
-            watchdog = threading.Timer(60, consumer.stop)
-            watchdog.start()
-            async with clients.producer(address) as producer:
-                try:
-                    if self.kind == "transform":
-                        await maybe_await(consumer.transform(handler, producer, **options))
-                    else:
-                        await maybe_await(consumer.run(handler, **options))
-                finally:
-                    watchdog.cancel()
-                    await maybe_await(consumer.close())
-
-        run_on(self.shell, scenario)
-        return attempts
+Login = create_model("Login", password=(SecretStr, ...))
 
 
 @pytest.fixture(
@@ -115,6 +60,35 @@ def test_a_wrong_output_stops_the_worker_and_keeps_the_record(service):
         service.run(lambda sender: sender.send("missing", b""))
     assert service.run() == [1]
     assert service.broker.records(service.dead) == []
+
+
+def test_an_output_without_an_accepted_schema_stops_the_worker(service, new_topic):
+    target = new_topic(schema_validation="known")
+    service.send(service.source, b"valid")
+    with pytest.raises(BrokerError, match="names a schema"):
+        service.run(lambda sender: sender.send(target, b"plain"))
+    assert service.run() == [1]
+    assert service.broker.records(service.dead) == []
+
+
+def test_an_output_class_that_cannot_be_encoded_stops_the_worker(service):
+    target = Topic(service.target, value=Login)
+    service.send(service.source, b"valid")
+    for output in (Old(5), Login(password="tea")):
+        with pytest.raises(EncodeError):
+            service.run(lambda sender, output=output: sender.send(target, output))
+    assert service.run() == [1]
+    assert service.broker.records(service.dead) == []
+
+
+@pytest.mark.parametrize("codec", [Json, Avro])
+def test_an_invalid_output_value_is_caused_by_its_record(shared_broker, new_topic, codec):
+    target = Topic(new_topic(), key=str, value=codec(Old))
+    with Producer(shared_broker.address) as producer:
+        for key, value in [("a", Old("five")), ("a", Old(None)), ("a", None), (5, Old(5))]:
+            with pytest.raises(EncodeError) as caught:
+                producer.send(target, value, key=key)
+            assert cause_of(caught.value, None) is Cause.RECORD
 
 
 @pytest.mark.parametrize(("codec", "other"), [(Json, Avro), (Avro, Json)])

@@ -193,13 +193,6 @@ def test_refused_output_is_traced_to_its_input(shell, pipeline):
     pipeline.expect([17], pipeline.dead)
 
 
-def test_output_that_fails_schema_validation_is_a_dead_letter(pipeline, new_topic):
-    pipeline.target = new_topic(schema_validation="known")
-    pipeline.write([1])
-    pipeline.run("blocking", lambda record: [record.value], 1, dead_letters=pipeline.dead)
-    pipeline.expect([1], pipeline.dead)
-
-
 @dataclass
 class Order:
     id: int

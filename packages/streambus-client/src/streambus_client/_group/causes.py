@@ -9,8 +9,10 @@ from __future__ import annotations
 from enum import IntEnum
 
 from streambus_client import errors
+from streambus_client._codecs.round_trip import FieldError
 from streambus_client._group.retries import GiveUp, Retry, RetryAfter
 from streambus_client._producer.transactions import can_redeliver
+from streambus_protocol import ErrorCode
 
 OUTAGE_WAIT_S = 1.0
 """The wait after an outage. It need not grow: the failed call has backed off until its deadline."""
@@ -68,6 +70,18 @@ def cause_of(error: BaseException, retry: Retry | None) -> Cause:
 
 
 def _is_deployment_error(error: BaseException) -> bool:
-    return isinstance(error, _DEPLOYMENT_ERRORS) or (
-        isinstance(error, errors.DecodeError) and error._is_type_incompatible
-    )
+    match error:
+        case errors.DecodeError():
+            return error._is_type_incompatible
+        case errors.EncodeError():
+            return error.argument == "value" and _is_wrong_class(error.__cause__)
+        case errors.BrokerError(code=ErrorCode.UNKNOWN_SCHEMA):  # brokers check only the schema id
+            return True
+    return isinstance(error, _DEPLOYMENT_ERRORS)
+
+
+def _is_wrong_class(refusal: BaseException | None) -> bool:
+    """Whether a codec refused the class of a value, whatever its content. None is content."""
+    if isinstance(refusal, FieldError):
+        return str(refusal.args[0]).startswith("is a secret")
+    return isinstance(refusal, TypeError) and not str(refusal).startswith("got None")
