@@ -80,6 +80,31 @@ def test_delays_follow_the_time_in_a_broker_that_starts_frozen(mock, moment, req
         assert [each.value for each in queue.poll(timeout=30)] == [b"afterwards"]
 
 
+@libraries
+@pytest.mark.streambus(auto_create_topics=True)
+def test_a_transaction_outlasts_a_move_of_the_time(streambus_broker, mock):
+    with (
+        mock(PAST, tick=False) as clock,
+        Producer(streambus_broker.address) as producer,
+        producer.transaction() as tx,
+    ):
+        tx.send("orders", b"tea")
+        clock.move_to(FUTURE)
+    assert len(streambus_broker.records("orders", count=1)) == 1
+
+
+@libraries
+@pytest.mark.streambus(auto_create_topics=True)
+def test_timestamps_follow_moves_in_quick_succession(streambus_broker, mock):
+    hours = [PAST + dt.timedelta(hours=index // 50) for index in range(2000)]
+    with mock(PAST, tick=False) as clock, Producer(streambus_broker.address) as producer:
+        for hour in hours:
+            clock.move_to(hour)
+            producer.submit("orders", b"tea")
+    stamps = sorted(each.timestamp_ms for each in streambus_broker.records("orders"))
+    assert stamps == [hour.timestamp() * 1000 for hour in hours]
+
+
 def test_the_packages_can_be_imported_in_frozen_time():
     program = """if True:
         import freezegun

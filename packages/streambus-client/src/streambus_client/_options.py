@@ -21,7 +21,7 @@ from streambus_client._arguments import (
     validate_int,
 )
 from streambus_client._backoff import BackoffPolicy
-from streambus_client._clock import monotonic
+from streambus_client._clock import monotonic, unmocked_ms
 from streambus_client._security import Security, TlsFiles
 from streambus_client._types import Timestamp
 from streambus_client.errors import InvalidArgumentError
@@ -320,11 +320,18 @@ def wall_clock_ms() -> int:
     return time.time_ns() // 1_000_000
 
 
+def unmocked(now_ms: Callable[[], int]) -> Callable[[], int]:
+    """Return a wall clock for timeouts, which ignores a test's mocked time."""
+    return (lambda: unmocked_ms() or now_ms()) if now_ms is wall_clock_ms else now_ms
+
+
 def end_of_millisecond(timestamp_ms: int) -> float:
     """Return the ``time.monotonic`` value at which the current wall-clock millisecond ends.
 
-    Return 0 if ``timestamp_ms`` is not the current millisecond.
+    Return 0 if ``timestamp_ms`` is not the current millisecond, or if a test can move the time.
     """
+    if unmocked_ms() is not None:
+        return 0.0
     seen_at = monotonic()
     now_ms, begun_ns = divmod(time.time_ns(), 1_000_000)
     return seen_at + (1_000_000 - begun_ns) / 1e9 if now_ms == timestamp_ms else 0.0

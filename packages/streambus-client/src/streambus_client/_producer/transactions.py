@@ -26,6 +26,7 @@ from streambus_client._network.operations import (
     leader,
     request_leader,
 )
+from streambus_client._options import unmocked
 from streambus_client._producer.core import new_sequencer
 from streambus_client._producer.idempotence import Sequencer
 from streambus_client._producer.turns import Turns
@@ -123,7 +124,7 @@ class TransactionCore:
         self.turns = Turns(delivery_timeout_s)
         self._session = session
         self._core = core
-        self._now_ms = core.options.now_ms
+        self._now_ms = unmocked(core.options.now_ms)
         self._delivery_timeout_s = delivery_timeout_s
         self._default_coordinator = session.options.random.randrange(COORDINATION_PARTITIONS)
         self._coordinator = self._default_coordinator
