@@ -9,6 +9,8 @@ from typing import Any
 
 import duckdb
 import msgspec
+import numpy as np
+import pandas as pd
 import polars as pl
 import pyarrow as pa
 import pydantic
@@ -24,7 +26,7 @@ from google.protobuf import (
 
 from streambus_client import Admin, Avro, Json, Producer, Topic, read_topic, write_topic
 from streambus_client._frames import columns
-from streambus_client.errors import EncodeError
+from streambus_client.errors import EncodeError, InvalidArgumentError
 from tests.client.frames.conftest import records_of
 
 LIBRARIES = [pa.table, pl.DataFrame, duckdb.from_arrow, lambda rows: rows.to_pandas()]
@@ -90,13 +92,70 @@ def test_random_json(address, topic_of, new_topic, seed):
         [*[{"v": "1"}] * 1000, {"v": 1}],
     ],
 )
-def test_text_is_restored_by_default(address, topic_of, new_topic, monkeypatch, documents):
+def test_text_is_restored(address, topic_of, new_topic, monkeypatch, documents):
     monkeypatch.setattr(columns, "CHUNK_RECORDS", 1000)
     source, target = topic_of(*documents), new_topic()
     for load in LIBRARIES:
-        write_topic(address, target, load(read_topic(address, source)))
+        write_topic(address, target, load(read_topic(address, source, exact=True)))
     assert documents_of(address, target) == documents_of(address, source) * 4
     assert "_outline" not in read_topic(address, source, exact=False).schema.names
+
+
+def test_records_add_no_metadata_column(address, topic_of, new_topic, caplog):
+    plain, mixed = topic_of({"a": "x"}), topic_of({"a": "x"}, {"a": 1})
+    write_topic(address, new_topic(), read_topic(address, mixed))
+    pa.table(read_topic(address, mixed, exact=False))
+    assert "JSON text" not in caplog.text
+    both = pl.concat([pl.DataFrame(read_topic(address, each)) for each in (plain, mixed)])
+    assert both.drop("_key").drop_nulls()["a"].to_list() == ["x", "x", "1"]
+    assert caplog.text.count("['a'] hold JSON text") == 1
+
+
+def test_avro_branch_is_kept_by_default(address, new_topic):
+    source, target = (Topic(new_topic(), value=Avro(Ledger)) for _ in range(2))
+    with Producer(address) as producer:
+        producer.send(source, value := Ledger(events=[Refunded(cents=1)]))
+    write_topic(address, target, pl.DataFrame(read_topic(address, source)))
+    assert values_of(address, target) == [value]
+
+
+def test_moved_text_is_restored_and_replaced_text_is_not(address, topic_of, new_topic):
+    items = [{"v": 1, "s": "1"}, {"v": "x", "s": "y"}]
+    first = {"o": {"x": "1"}, "l": [1, "2", True], "id": 1, "id_str": "1", "items": items}
+    rows = read_topic(address, topic_of(first, {"o": "", "id": ""}), exact=True)
+    frame, target = pl.DataFrame(rows).head(1), new_topic()
+    edits = [
+        (pl.col("l").list.reverse(), {"l": [True, "2", 1]}),
+        (pl.col("l").list.sort(descending=True).list.slice(1), {"l": ["2", 1]}),
+        (pl.col("l").list.gather([1, 0, 2]), {"l": ["2", 1, True]}),
+        (pl.col("items").list.reverse(), {"items": items[::-1]}),
+        (pl.col("o").str.replace("x", "y"), {"o": {"y": "1"}}),
+        (pl.lit("12e34").alias("o"), {"o": "12e34"}),
+        (pl.lit("12e34").alias("id"), {"id": "12e34"}),
+    ]
+    for edit, _ in edits:
+        write_topic(address, target, frame.with_columns(edit))
+    write_topic(address, target, frame.select("_outline", p="o", m="l"))
+    expected = [*(first | change for _, change in edits), {"p": first["o"], "m": first["l"]}]
+    assert list(map(json.loads, values_of(address, target))) == expected
+    with pytest.raises(InvalidArgumentError, match="_outline_right"):
+        write_topic(address, target, frame.join(frame, on="id"))
+
+
+def test_field_with_the_name_of_a_pandas_index(address, topic_of, new_topic):
+    source, target = topic_of({"__index_level_0__": 5}), new_topic()
+    for load in (lambda rows: rows, *LIBRARIES):
+        write_topic(address, target, load(read_topic(address, source)))
+    assert documents_of(address, target) == documents_of(address, source) * 5
+
+
+def test_pandas_columns_that_arrow_lacks(address, new_topic):
+    sparse, mixed = pd.arrays.SparseArray([1, 0]), pd.Categorical([1, "a"])
+    frame = pd.DataFrame({"s": sparse, "c": mixed, "d": [{np.int64(1): 2}, {}]})
+    write_topic(address, target := new_topic(), frame)
+    with pytest.raises(EncodeError, match="field 'd': a name occurs twice"):
+        write_topic(address, target, pd.DataFrame({"d": [{1: "a", "1": "b"}]}))
+    assert values_of(address, target) == [b'{"s":1,"c":1,"d":{"1":2}}', b'{"s":0,"c":"a","d":{}}']
 
 
 def test_edits_win_over_the_outline(address, topic_of, new_topic):
@@ -222,8 +281,8 @@ def check_typed_copy(address, new_topic, codec, values):
     with Producer(address) as producer:
         for value in values:
             producer.send(source, value)
-    rows = read_topic(address, source)
-    for frame in (rows, *(load(rows) for load in LIBRARIES)):
+    rows = read_topic(address, source, exact=True)
+    for frame in (read_topic(address, source), *(load(rows) for load in LIBRARIES)):
         write_topic(address, target, frame)
     assert values_of(address, target) == values * 5
 
@@ -232,7 +291,7 @@ def test_typed_field_that_first_appears_late(address, topic_of, new_topic, monke
     monkeypatch.setattr(columns, "CHUNK_RECORDS", 1000)
     values, codec = [*[{"n": 1}] * 1000, {"n": 1, "late": 2}], Json(dict[str, int])
     source, target = Topic(topic_of(*values), value=codec), Topic(new_topic(), value=codec)
-    write_topic(address, target, pl.DataFrame(read_topic(address, source)))
+    write_topic(address, target, pl.DataFrame(read_topic(address, source, exact=True)))
     assert values_of(address, target) == values
 
 

@@ -33,7 +33,6 @@ def test_irregular_json(address, topic_of, load):
     )
     found = load(read_topic(address, topic))
     del found["_timestamp"]
-    assert list(map(bool, found.pop("_outline"))) == [True, False, False, True]
     assert found == {
         "id": [2**60 + 1, None, None, None],
         "n": [1, None, 1.5, None],

@@ -87,9 +87,9 @@ def read_topic(
         headers: whether to add the column ``_headers``.
         errors: with "keep", an invalid record becomes a row with null fields, the reason in
             ``_error`` and its value in ``_raw``.
-        exact: which rows get an ``_outline``, from which ``write_topic`` restores missing fields,
-            integers and JSON text. True: all rows, which is slower. False: none. By default, the
-            rows in which a value became JSON text; without such rows, there is no such column.
+        exact: whether to add the column ``_outline``, from which ``write_topic`` restores missing
+            fields, numbers and JSON text. It is slower. By default only a type with an untagged
+            Avro union gets the column, and a warning names the columns that hold JSON text.
         timeout: seconds to wait for a broker, or for the next record.
         security: for an encrypted cluster; None connects without TLS.
 

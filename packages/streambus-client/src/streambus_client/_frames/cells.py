@@ -13,7 +13,7 @@ import pyarrow as pa
 
 from streambus_client._frames.columns import in_field
 from streambus_client._frames.shapes import LISTS
-from streambus_client._frames.text import DAY_NS, format_duration, format_interval
+from streambus_client._frames.text import DAY_NS, format_duration, format_interval, to_text
 
 _HUGEINT = pa.decimal128(38, 0)
 """DuckDB exports its 128-bit integers, such as every ``sum(integer)``, as this type."""
@@ -114,7 +114,10 @@ class Cells:
         if isinstance(value, float):
             return None if math.isnan(value) else float(value)
         if isinstance(value, dict):
-            return {name: self._object(each, f"{path}.{name}") for name, each in value.items()}
+            names = [self._object(name, path) for name in value]
+            if self.is_json:  # 1 and "1" are the same name there
+                names = [name if isinstance(name, str | None) else to_text(name) for name in names]
+            return _to_dict(names, [self._object(value[name], f"{path}.{name}") for name in value])
         if isinstance(value, bytearray | memoryview):
             return bytes(value)
         np, pd = sys.modules.get("numpy"), sys.modules.get("pandas")

@@ -16,18 +16,16 @@ from streambus_client._frames.json_values import parse_one
 from streambus_client._frames.outlines import outline_of
 from streambus_client._frames.shapes import (
     TEXT,
-    UNSEEN,
-    adds_fields,
     arrow_type,
     finish,
     has_mixed,
-    lacks_fields,
     shape_for,
+    to_array,
     to_cells,
     widen,
 )
 from streambus_client._frames.text import from_json, from_json_for_cast, to_json
-from streambus_client._frames.typed_values import declared_shape, may_omit_fields, to_plain
+from streambus_client._frames.typed_values import declared_shape, to_plain
 from streambus_client.errors import DecodeError, InvalidArgumentError
 
 if TYPE_CHECKING:
@@ -49,12 +47,11 @@ class Converter:
         schema: the value's columns; None to infer them.
         headers: whether to add the column of headers.
         keeps_errors: whether an invalid record becomes a row, instead of an exception.
-        exact: whether every row gets an outline, or none; None lets the records decide.
+        exact: whether every row gets an outline, or none; None decides by the types.
 
     Attributes:
         key: the shape of the keys so far.
         value: the shape of the values so far.
-        is_revised: whether the first batches lack outlines that later records made necessary.
     """
 
     def __init__(
@@ -75,9 +72,6 @@ class Converter:
         self._is_raw = self.key == self.value == "bytes"
         codecs = () if isinstance(topic, str) else (topic._value, topic._key)
         self._branches = Branches(*codecs)
-        self._may_omit = list(map(may_omit_fields, codecs)) or [False, False]
-        self._is_undeclared = self.value == UNSEEN
-        self._has_rows = self.is_revised = False
         self._target = None
         if schema is not None:
             if not isinstance(self.value, dict):
@@ -100,6 +94,14 @@ class Converter:
         converter = copy.copy(self)
         converter._exact = True
         return converter
+
+    def unmarked_text_columns(self) -> list[str]:
+        """The columns with JSON text that no outline marks, unless the caller chose that."""
+        if self._exact is not None:
+            return []
+        fields = self.value if isinstance(self.value, dict) else {"value": self.value}
+        shapes = {column_name(name): each for name, each in fields.items()} | {"_key": self.key}
+        return [name for name, each in shapes.items() if has_mixed(each)]
 
     def needs_inference(self) -> bool:
         """Whether the column types depend on the records."""
@@ -163,25 +165,9 @@ class Converter:
             raw = [each if at in errors else None for at, each in enumerate(chunk.values)]
             columns["_error"] = pa.array(list(map(errors.get, range(len(raw)))), pa.string())
             columns["_raw"] = pa.array(raw, pa.binary())
-        if self._has_outlines():
-            columns["_outline"] = pa.array(outlines or [None] * len(values), pa.string())
+        if self._exact:
+            columns["_outline"] = pa.array(outlines or pa.nulls(len(values), "string"), pa.string())
         return pa.record_batch(columns)
-
-    def _has_outlines(self) -> bool:
-        return has_mixed(self.value) or has_mixed(self.key) if self._exact is None else self._exact
-
-    def _needs_all_outlines(
-        self, values: list[Any], keys: list[Any], before: tuple[Shape, Shape]
-    ) -> bool:
-        """Whether a typed record lacks a field, where its type may refuse a null."""
-        if self._is_undeclared and isinstance(self.value, dict) and list(self.value) == ["value"]:
-            return True  # the only field would pass for the whole value
-        parts = zip(self._may_omit, (values, keys), before, (self.value, self.key), strict=True)
-        return any(
-            lacks_fields(plain, shape) or (self._has_rows and adds_fields(earlier, shape))
-            for may_omit, plain, earlier, shape in parts
-            if may_omit
-        )
 
     def _outline(self, value: Any, key: Any, marks: Sequence[Any]) -> str:
         outline = outline_of(value, self.value, self._is_json)
@@ -193,7 +179,7 @@ class Converter:
         records: list[Record],
         decode: Callable[[Record], Record[Any, Any]],
         errors: dict[int, str],
-    ) -> tuple[list[Any], Any, list[str | None] | None]:
+    ) -> tuple[list[Any], Any, list[str] | None]:
         """Return the keys' cells, the values' array and the outlines; fill ``errors`` by row."""
 
         def reject(row: int, cause: Exception) -> None:
@@ -225,27 +211,14 @@ class Converter:
                 reject(row, error)
                 with suppress(DecodeError, ValueError):
                     keys[row] = to_plain(decode(record._replace(value=None)).key)
-        key_cells, before = keys, (self.value, self.key)
+        key_cells = keys
         if not self._is_json:
             key_cells, self.key = to_cells(keys, self.key)
         if self._target is None:
-            cells, self.value = to_cells(values, self.value)
-            array = pa.array(cells, arrow_type(self.value))
+            array, self.value = to_array(values, self.value)
         else:
-            cells, array = values, self._cast(values, 0, reject)
-        if self._exact is None and self._needs_all_outlines(values, keys, before):
-            self._exact, self.is_revised = True, self._has_rows
-        self._has_rows = True
-        if not self._has_outlines():
-            return key_cells, array, None
-        outlines = [
-            self._outline(value, key, mark)
-            if self._exact or cell != value or key_cell != key
-            else None
-            for value, cell, key, key_cell, mark in zip(
-                values, cells, keys, key_cells, marks, strict=True
-            )
-        ]
+            array = self._cast(values, 0, reject)
+        outlines = list(map(self._outline, values, keys, marks)) if self._exact else None
         return key_cells, array, outlines
 
     def _cast(self, values: list[Any], row: int, reject: Callable[[int, Exception], None]) -> Any:

@@ -11,10 +11,12 @@ Users store frames, so these forms of an outline never change:
     ["number", digits]      a number that the cell rounds
     {name: outline}         an object with only these fields, in this order
     ["list", outline, ...]  a list
-    ["json", outline]       the cell is JSON text
-    "bytes", "date", ...    the cell is the text form of that type
+    ["text", type, crc, outline]
+                            the cell is the text of a "dict", "int", "date", ...; with its CRC-32
+    "bytes", "date", ...    inside JSON text: the string is the text form of that type
 
 The cells decide what is written: an outline applies only as far as an edited cell still fits it.
+The checksum tells edited text, which stays a string, from text that has only moved.
 """
 
 from __future__ import annotations
@@ -22,8 +24,9 @@ from __future__ import annotations
 import datetime as dt
 from contextlib import suppress
 from decimal import Decimal, InvalidOperation
-from functools import lru_cache
+from functools import lru_cache, reduce
 from typing import TYPE_CHECKING, Any
+from zlib import crc32
 
 from streambus_client._frames.columns import FieldError, column_name
 from streambus_client._frames.shapes import BY_TYPE, EXACT_MAX, MIXED, TEXT, ListOf, MapOf
@@ -33,6 +36,7 @@ from streambus_client._frames.text import (
     parse_bytes,
     parse_duration_ns,
     to_json,
+    to_text,
 )
 
 if TYPE_CHECKING:
@@ -60,11 +64,11 @@ def outline_of(value: Any, shape: Shape | None, is_json: bool) -> str:
     kind = type(value)
     if value is None or kind is str or shape is None:
         return "0"
-    if shape is MIXED or shape is TEXT or shape is _IN_JSON:
-        if not is_json and kind.__name__ in _PARSERS:
-            return f'"{kind.__name__}"'
-        if shape is not _IN_JSON:
-            return '["json",0]' if is_json else f'["json",{outline_of(value, _IN_JSON, is_json)}]'
+    if shape is MIXED or shape is TEXT:
+        parts_outline = "0" if is_json else outline_of(value, _IN_JSON, is_json)
+        return f'["text","{kind.__name__}",{_checksum(to_text(value))},{parts_outline}]'
+    if shape is _IN_JSON and kind.__name__ in _PARSERS:
+        return f'"{kind.__name__}"'
     if kind is int:
         return '"int"' if abs(value) < EXACT_MAX else '"large int"'
     if kind is dict:
@@ -89,19 +93,38 @@ def _object_format(*names: str) -> str:
     return "{" + ",".join([to_json(name).replace("%", "%%") + ":%s" for name in names]) + "}"
 
 
-def restore(cell: Any, outline: Any, path: str = "") -> Any:
+def _checksum(text: str) -> int:
+    return crc32(text.encode(errors="replace"))
+
+
+def restore(cell: Any, outline: Any) -> Any:
     """Return the value that a cell stands for; raise FieldError if a library has rounded it."""
-    if outline == 0 or cell is None:
+    if outline == 0:
         return cell
-    match outline, cell:
-        case dict(), dict():
-            kept = {
-                name: restore(cell[name], outline[name], f"{path}.{name}")
-                for name in outline
-                if name in cell
+    missing: dict[int, Any] = {}
+    value = _restore(cell, outline, "", missing)
+    return _restore_moved(value, outline, missing) if missing else value
+
+
+def _restore(cell: Any, outline: Any, path: str, missing: dict[int, Any]) -> Any:
+    """Restore by name and position; collect the outlines of absent text in ``missing``."""
+    if outline == 0:
+        return cell
+    if type(outline) is dict and type(cell) is dict:
+        kept = {}
+        for name, inner in outline.items():
+            if name not in cell:
+                _collect_texts(inner, missing)
+            elif inner == 0 or (inner == "int" and type(cell[name]) is int):
+                kept[name] = cell[name]
+            else:
+                kept[name] = _restore(cell[name], inner, f"{path}.{name}", missing)
+        if len(kept) < len(cell):
+            kept |= {
+                name: each for name, each in cell.items() if each is not None and name not in kept
             }
-            added = (name for name, each in cell.items() if each is not None and name not in kept)
-            return kept | {name: cell[name] for name in added}
+        return kept
+    match outline, cell:
         case "int", float() if cell.is_integer() and abs(cell) < EXACT_MAX:
             return int(cell)
         case "large int", float() if abs(cell) >= EXACT_MAX:
@@ -109,16 +132,63 @@ def restore(cell: Any, outline: Any, path: str = "") -> Any:
         case ["number", digits], float() if float(digits) == cell:
             return from_json(digits)
         case ["list", *items], list() if len(items) == len(cell):
-            return [restore(each, item, path) for each, item in zip(cell, items, strict=True)]
+            return [
+                _restore(each, item, path, missing) for each, item in zip(cell, items, strict=True)
+            ]
         case ["list", item, *others], list() if others.count(item) == len(others):
-            return [restore(each, item, path) for each in cell]
-        case ["json", inner], str() | Decimal():
-            with suppress(ValueError):
-                return restore(from_json(str(cell)), inner)
+            return [_restore(each, item, path, missing) for each in cell]
+        case ["text", _, checksum, _], str() if checksum == _checksum(cell):
+            return _parse_text(cell, outline)
+        case ["text", "dict" | "list", _, _], str() if cell.startswith(("{", "[")):
+            _collect_texts(outline, missing)
+            return _parse_text(cell, outline)  # edited as JSON
+        case ["text", kind, _, _], Decimal() if kind not in _PARSERS:  # cast by a schema
+            return _parse_text(str(cell), outline)
         case str(), str() if outline in _PARSERS:
             with suppress(ValueError, InvalidOperation):
                 return _PARSERS[outline](cell)
+    _collect_texts(outline, missing)
     return cell
+
+
+def _parse_text(text: str, outline: list[Any]) -> Any:
+    _, kind, _, inner = outline
+    with suppress(ValueError):
+        return restore(text if kind in _PARSERS else from_json(text), inner)
+    return text
+
+
+def _collect_texts(outline: Any, texts: dict[int, Any]) -> None:
+    if type(outline) is list and outline[0] == "text":
+        texts[outline[2]] = outline
+    elif isinstance(outline, dict | list):
+        for each in outline.values() if isinstance(outline, dict) else outline:
+            _collect_texts(each, texts)
+
+
+def _restore_moved(value: Any, outline: Any, missing: dict[int, Any]) -> Any:
+    """Restore the missing text that is now under a new name, or elsewhere in a list."""
+    match value, outline:
+        case (_, 0) | (dict() | list(), ["text", *_]):  # a string here was a string in the record
+            return value
+        case str(), _ if found := missing.get(_checksum(value)):
+            return _parse_text(value, found)
+        case dict(), _:
+            known = outline if isinstance(outline, dict) else {}
+            return {
+                name: _restore_moved(each, known.get(name), missing) for name, each in value.items()
+            }
+        case list(), _:
+            item = reduce(_either, outline[1:]) if isinstance(outline, list) else None
+            return [_restore_moved(each, item, missing) for each in value]
+    return value
+
+
+def _either(first: Any, second: Any) -> Any:
+    """Merge the outlines of two list items, so that 0 remains only where neither has text."""
+    if isinstance(first, dict) and isinstance(second, dict):
+        return {name: _either(first.get(name, 0), second.get(name, 0)) for name in first | second}
+    return first or second
 
 
 def restore_names(fields: dict[str, Any], outline: dict[str, Any]) -> None:

@@ -81,6 +81,7 @@ class Scan:
         self._cache: list[Any] = []
         first = self._infer() if converter.needs_inference() else []
         self.schema = converter.finish()
+        self._text_columns = converter.unmarked_text_columns()  # emptied by the warning
         size_bytes = 0
         for batch, next_offsets in first:
             adapted = adapt(batch, self.schema)
@@ -114,14 +115,21 @@ class Scan:
                         TopicPartition(*each[:2]): each.offsets[-1] + 1 for each in chunk.batches
                     }
                     first.append((batch, after))
-        if self._converter.value is MIXED or self._converter.is_revised:
-            return []  # earlier batches may still have a column for each field, or no outlines
+        if self._converter.value is MIXED:
+            return []  # earlier batches may still have a column for each field
         if first and size_bytes <= CACHE_BYTES_MAX:
             first[-1][1].update(self._ends)
         return first
 
     def batches(self) -> Iterator[Any]:
         """Yield the whole range."""
+        if columns := self._text_columns:
+            self._text_columns = []
+            _log.warning(
+                "the columns %s hold JSON text, which write_topic would write as strings; "
+                "read with exact=True to keep their types, or exact=False to accept that",
+                columns,
+            )
         yield from self._cache
         with closing(self._convert(copy.copy(self._converter))) as converted:
             for _, batch in converted:
@@ -133,6 +141,7 @@ class Scan:
             return self.schema, self.batches()
         scan = copy.copy(self)
         scan._converter, scan._cache, scan._starts = converter, [], self._range_starts
+        scan._text_columns = []
         if not scan._is_stored():  # the cache may be the only copy now
             _log.warning(
                 "the records cannot be fetched again, so missing fields are copied as nulls"

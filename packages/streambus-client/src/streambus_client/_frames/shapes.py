@@ -11,7 +11,6 @@ import datetime as dt
 from dataclasses import dataclass
 from decimal import Decimal
 from functools import partial
-from itertools import chain
 from typing import TYPE_CHECKING, Any, TypeAlias
 
 import pyarrow as pa
@@ -233,30 +232,6 @@ def has_mixed(shape: Shape) -> bool:
     if isinstance(shape, dict):
         return any(map(has_mixed, shape.values()))
     return has_mixed(shape.item) if isinstance(shape, ListOf | MapOf) else shape is MIXED
-
-
-def lacks_fields(values: list[Any], shape: Shape) -> bool:
-    """Whether some object lacks a field that its shape has."""
-    present = [each for each in values if each is not None]
-    if isinstance(shape, dict):
-        return sum(map(len, present)) < len(present) * len(shape) or any(
-            lacks_fields([each[name] for each in present], inner)
-            for name, inner in shape.items()
-            if not isinstance(inner, str)
-        )
-    if isinstance(shape, ListOf | MapOf) and not isinstance(shape.item, str):
-        groups = present if isinstance(shape, ListOf) else map(dict.values, present)
-        return lacks_fields(list(chain.from_iterable(groups)), shape.item)
-    return False
-
-
-def adds_fields(shape: Shape, wider: Shape) -> bool:
-    """Whether the objects of a shape lack a field of a wider shape."""
-    if isinstance(shape, dict) and isinstance(wider, dict):
-        return len(shape) < len(wider) or any(map(adds_fields, shape.values(), wider.values()))
-    if isinstance(shape, ListOf | MapOf) and isinstance(wider, ListOf | MapOf):
-        return adds_fields(shape.item, wider.item)
-    return False
 
 
 def to_array(values: list[Any], shape: Shape) -> tuple[Any, Shape]:

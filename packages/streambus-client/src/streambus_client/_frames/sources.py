@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 import sys
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any, TypeAlias
 
 import pyarrow as pa
@@ -89,8 +89,15 @@ def _from_pandas(frame: Any) -> Source:
     columns = []
     for name, each in named:
         with in_field(name):
-            columns.append(each.tolist() if each.dtype == object else pa.array(each))
+            columns.append(_pandas_column(each))
     return [name for name, _ in named], [(len(frame), columns)]
+
+
+def _pandas_column(series: Any) -> Any:
+    if series.dtype != object:
+        with suppress(pa.ArrowTypeError, pa.ArrowInvalid):  # sparse, or categories of mixed types
+            return pa.array(series)
+    return series.tolist()
 
 
 def _label(name: Any) -> str:
@@ -103,9 +110,10 @@ def _label(name: Any) -> str:
 def from_batches(schema: Any, batches: Iterable[Any]) -> Source:
     """Take the columns of Arrow batches, which may have been a pandas frame with an index."""
     names = {}
+    is_from_topic = "_offset" in schema.names and not schema.pandas_metadata
     for at, field in enumerate(schema):
         check_meaning(field, field.name)
-        if not (unnamed := _UNNAMED.fullmatch(field.name)):
+        if is_from_topic or not (unnamed := _UNNAMED.fullmatch(field.name)):
             names[at] = field.name
         elif not pa.types.is_integer(field.type):
             names[at] = _index_name(int(unnamed[1]))

@@ -6,10 +6,11 @@ import base64
 import datetime as dt
 import json
 import re
-from dataclasses import dataclass
 from decimal import Decimal, InvalidOperation
 from typing import Any
 from uuid import UUID
+
+from streambus_client.inputs import exact_json
 
 SECOND_NS = 10**9
 DAY_NS = 86_400 * SECOND_NS
@@ -21,12 +22,8 @@ _INTERVAL = re.compile(
 )
 _TIME = re.compile(r"([01]\d|2[0-3]):([0-5]\d)(?::([0-5]\d(?:\.\d{1,9})?))?")
 
-
-@dataclass(slots=True)
-class LongNumber:
-    """A JSON number that a float may round."""
-
-    text: str
+LongNumber = exact_json.Digits
+"""In frames, only a number that a float may round keeps its text; ``1.10`` does not."""
 
 
 def to_text(value: Any) -> str:
@@ -50,25 +47,12 @@ def _to_string(value: Any) -> str:
     raise TypeError(f"{type(value).__name__} has no JSON form")
 
 
-_encode = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), default=_to_string).encode
+_ENCODER = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), default=_to_string)
 
 
 def to_json(value: Any) -> str:
     """Format a value as JSON, or raise TypeError."""
-    try:
-        return _encode(value)
-    except TypeError:  # the standard encoder writes neither long numbers nor dates as names
-        return _encode_parts(value)
-
-
-def _encode_parts(value: Any) -> str:
-    if type(value) is dict:
-        names = (_encode(name if type(name) is str else to_text(name)) for name in value)
-        pairs = zip(names, map(_encode_parts, value.values()), strict=True)
-        return "{" + ",".join(map(":".join, pairs)) + "}"
-    if type(value) is list:
-        return "[" + ",".join(map(_encode_parts, value)) + "]"
-    return value.text if type(value) is LongNumber else _encode(value)
+    return exact_json.dump_with(_ENCODER, value)
 
 
 def parse_number(text: str) -> float | LongNumber:

@@ -44,11 +44,6 @@ def declared_shape(codec: Codec[Any]) -> Shape:
     return UNSEEN
 
 
-def may_omit_fields(codec: Codec[Any]) -> bool:
-    """Whether a missing field may differ from a null one; in Protobuf it does not."""
-    return not isinstance(unwrap(codec)[0], BytesCodec | StrCodec | Protobuf)
-
-
 def _avro_shape(schema: Any) -> Shape:
     branches = schema if isinstance(schema, list) else [schema]
     is_map = any(isinstance(each, dict) and each["type"] == "map" for each in branches)

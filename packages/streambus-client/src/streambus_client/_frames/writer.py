@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from contextlib import nullcontext
 from typing import TYPE_CHECKING, Any
 
@@ -33,6 +34,8 @@ if TYPE_CHECKING:
     from streambus_client._codecs.topic import Topic
 
 _SLICE_ROWS = 8192
+_JOINED_OUTLINE = re.compile(r"_outline_(right|x|y|\d+)")
+"""As a field, a join's second outline would publish the names and digits of dropped columns."""
 
 
 def write_frame(producer: Producer, topic: Any, frame: Any, key: str | None) -> int:
@@ -76,6 +79,8 @@ class _RowConverter:
             raise InvalidArgumentError("frame", f"has columns with the same name: {names}")
         if key is not None and key not in names:
             raise InvalidArgumentError("key", f"is {key!r}; use one of the columns {names}")
+        if joined := list(filter(_JOINED_OUTLINE.fullmatch, names)):
+            raise InvalidArgumentError("frame", f"has {joined} from a join; keep only one _outline")
         self._names = names
         self._key_outline = "int" if is_pandas else 0  # one null turns its integers into floats
         self._cells = self._key_cells = Cells(is_json=True)

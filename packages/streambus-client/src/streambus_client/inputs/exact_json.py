@@ -47,7 +47,11 @@ def keep_members(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
 
 def dump_json(value: Any, *, compact: bool = True) -> str:
     """Write parsed JSON, which may contain `Digits`, in one line, keeping non-ASCII characters."""
-    encoder = _COMPACT if compact else _SPACED
+    return dump_with(_COMPACT if compact else _SPACED, value)
+
+
+def dump_with(encoder: json.JSONEncoder, value: Any) -> str:
+    """Write a value that may contain `Digits`. The encoder's ``default`` also converts names."""
     try:
         return encoder.encode(value)
     except TypeError:  # the C encoder cannot write a number from its text
@@ -57,11 +61,18 @@ def dump_json(value: Any, *, compact: bool = True) -> str:
 def _dump(value: Any, encoder: json.JSONEncoder) -> str:
     comma, colon = encoder.item_separator, encoder.key_separator
     if isinstance(value, dict):
-        members = [encoder.encode(name) + colon + _dump(value[name], encoder) for name in value]
+        members = [
+            _dump_name(name, encoder) + colon + _dump(value[name], encoder) for name in value
+        ]
         return f"{{{comma.join(members)}}}"
     if isinstance(value, list):
         return f"[{comma.join([_dump(each, encoder) for each in value])}]"
     return value.text if isinstance(value, Digits) else encoder.encode(value)
+
+
+def _dump_name(name: Any, encoder: json.JSONEncoder) -> str:
+    text = encoder.encode(name)
+    return text if text.startswith('"') else encoder.encode(text)
 
 
 _COMPACT = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"))
