@@ -131,8 +131,20 @@ class RawWorker(Worker):
             await asyncio.sleep(0.05)
         return held
 
+    async def _renew_as_other(self, link, delivery):
+        """Check that a second session, which has acquired nothing, cannot renew a lock."""
+        where, offset = QueuePartition(TOPIC, delivery.partition), delivery.job.offset
+        fetch = QueueFetchRequest(GROUP, "other", (where,), 0, 1, 0)
+        await link.request(fetch, QueueFetchResponse, _TIMEOUT_S)
+        ack = Acknowledgement(*where, offset, offset + 1, int(RENEW), 0, -1, None)
+        request = QueueAcknowledgeRequest(GROUP, "other", (ack,), closing=True)
+        [result] = (await link.request(request, QueueAcknowledgeResponse, _TIMEOUT_S)).results
+        require(result.error, "a record had two locks", delivery)
+
     async def _handle(self, link, held, random):
         scenario = self._scenario
+        if held and not scenario.healed and held[0].job.offset % 16 == 5:
+            await self._renew_as_other(link, held[0])
         while held:
             await _work_a_while(scenario, random)
             weights = {ACCEPT: 1} if scenario.healed else _WEIGHTS
