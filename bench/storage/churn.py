@@ -5,6 +5,7 @@ The benchmark times them, and tests/storage/read/test_churn.py counts their work
 
 from __future__ import annotations
 
+import contextlib
 import itertools
 from typing import TYPE_CHECKING, Any
 
@@ -94,6 +95,15 @@ def _counter(tree: LSMTree) -> Iterator[object]:
             yield old.get(b"count")
 
 
+def _many_snapshots(tree: LSMTree) -> Iterator[object]:
+    tree.put(b"count", b"0")
+    with tree.snapshot() as oldest, contextlib.ExitStack() as snapshots:
+        for number in itertools.count(1):
+            tree.put(b"count", b"%d" % number)
+            snapshots.enter_context(tree.snapshot())
+            yield oldest.get(b"count"), oldest.first()
+
+
 def _old_snapshot(tree: LSMTree) -> Iterator[object]:
     tree.put(b"a", VALUE)
     with tree.snapshot() as old:
@@ -156,6 +166,7 @@ WORKLOADS: dict[str, Workload] = {
     "expiring cache": _cache(scattered, 1),
     "refreshed cache": _cache(lambda number: scattered(number % LIVE), 3600),
     "counter under an old snapshot": _counter,
+    "counter with a snapshot of each value": _many_snapshots,
     "queue under an old snapshot": _old_snapshot,
     "queue of transactions": _transactional_queue,
     "one transaction, puts": _in_one_transaction(_growing),

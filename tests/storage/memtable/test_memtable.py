@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 import tracemalloc
 from typing import TYPE_CHECKING
 
@@ -74,15 +75,25 @@ def test_memtable_drops_versions_that_no_snapshot_can_see() -> None:
     table.tracks_sequences = True
     for sequence in range(1, 100):
         table.put(sequence, b"k", b"%d" % sequence, 50)
-    versions = 0
-    entry = table.entry(b"k")
-    assert entry is not None
-    while True:
-        versions += 1
-        if len(entry) < 3:
-            break
-        entry = entry[2]
-    assert versions == 51  # 1 to 50, which the snapshot at 50 kept as it came, and the newest
+    newest, _, older = table.entry(b"k")
+    assert newest == 99
+    assert [entry[0] for entry in older] == list(range(1, 51))
+
+
+def test_memtable_prunes_only_the_versions_of_closed_snapshots():
+    source, table = random.Random(1), MemTable(1, 1)
+    table.tracks_sequences = True
+    snapshots = table.snapshots = []
+    for sequence in range(1, 500):
+        table.put(sequence, b"k", b"%d" % sequence, max(snapshots, default=-1))
+        if source.random() < 0.7:
+            snapshots.append(sequence)
+        if len(snapshots) > 10:
+            snapshots.remove(source.choice(snapshots))
+        for each in snapshots:
+            assert table.get_at(b"k", each, table.range_tombstones) == (True, b"%d" % each)
+    assert table.get_at(b"k", 0, table.range_tombstones) == (False, None)
+    assert len(table.entry(b"k")[2]) <= 21
 
 
 @pytest.mark.parametrize("is_numbered", [False, True])

@@ -7,7 +7,7 @@ whatever the order of the keys. Keys are sorted lazily and in bulk; see `key_ord
 
 Rules:
 
-- A version that a live snapshot may see is kept in a chain behind the newer one; all others
+- A version that a live snapshot may see is kept in a list behind the newest one; all others
   are dropped when they are overwritten. The caller passes the newest snapshot's sequence number.
 - Sequence numbers are needed only to order writes relative to read views, range deletes and value
   log locations (`value_offsets`). Creating any of these sets `tracks_sequences`. Until then, values
@@ -24,6 +24,7 @@ Rules:
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
+from itertools import pairwise
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from streambus_storage._memtable.key_order import RUN_KEYS, SLICE_KEYS_MAX, KeyOrder
@@ -47,7 +48,11 @@ RANGE_OVERHEAD_BYTES = 16_384
 """The size charged for a range delete: high, so that a memtable never holds many thousands."""
 
 Entry = tuple[Any, ...]
-"""(sequence, value) or (sequence, value, older entry); a None value is a delete."""
+"""(sequence, value) or (sequence, value, older entries); a None value is a delete.
+
+The older entries ascend by sequence. Readers bisect that list without a lock, so a writer only
+appends to it or replaces it.
+"""
 
 Stored = Entry | bytes
 """A memtable value: an `Entry` with a sequence number, or plain bytes if no number is needed."""
@@ -76,7 +81,6 @@ class MemTable:
     """
 
     __slots__ = (
-        "_prune_delay",
         "_sequenced_count",
         "bytes",
         "deferred_free",
@@ -103,7 +107,6 @@ class MemTable:
         self.tracks_sequences = False
         self._sequenced_count = 0
         self.range_deletes: list[tuple[int, bytes, bytes]] = []
-        self._prune_delay = 0
         self.snapshots: list[int] | None = None
         self.value_offsets: dict[bytes, tuple[int, int]] = {}
         self.order = KeyOrder(self.entries)
@@ -142,9 +145,10 @@ class MemTable:
             size = len(key) + len(value or b"") + ENTRY_OVERHEAD_BYTES
             if key in entries:
                 old = self.to_entry(entries[key])
-                if old[0] <= snapshot and len(old) == 3:
-                    old = self._prune(old)
-                entries[key] = _overwrite(old, sequence, value, snapshot)
+                if old[0] <= snapshot:
+                    entries[key] = (sequence, value, self._retain(old))
+                else:
+                    entries[key] = (sequence, value, old[2]) if len(old) == 3 else (sequence, value)
             else:
                 entries[key] = (sequence, value)
             self._sequenced_count += 1
@@ -152,22 +156,21 @@ class MemTable:
         if len(entries) - self.order.sorted_count >= RUN_KEYS:
             self.order.seal()
 
-    def _prune(self, entry: Entry) -> Entry:
-        """Return ``entry`` without the older versions whose snapshots have been closed."""
+    def _retain(self, entry: Entry) -> list[Entry]:
+        """Return the older entries for the write that replaces ``entry``, which a snapshot sees."""
+        if len(entry) == 2:
+            return [entry]
+        older: list[Entry] = entry[2]
         snapshots = self.snapshots
-        self._prune_delay -= 1
-        if snapshots is None or self._prune_delay > 0:
-            return entry
-        kept = [entry]
-        while len(entry) == 3:
-            newer, entry = entry, entry[2]
-            if bisect_left(snapshots, entry[0]) < bisect_left(snapshots, newer[0]):
-                kept.append(entry)
-        self._prune_delay = len(kept) // 4  # spreads the cost of long chains over several writes
-        entry = kept.pop()[:2]
-        for newer in reversed(kept):
-            entry = (newer[0], newer[1], entry)
-        return entry
+        # Each snapshot needs one version, so pruning halves the list: amortized O(1) per write.
+        if snapshots is not None and len(older) > 2 * len(snapshots):
+            older = [
+                each
+                for each, newer in pairwise([*older, entry])
+                if bisect_left(snapshots, each[0]) < bisect_left(snapshots, newer[0])
+            ]
+        older.append(entry[:2])
+        return older
 
     def put_batch(
         self, sequence: int, keys: list[bytes], values: list[bytes | None], size: int, snapshot: int
@@ -238,8 +241,8 @@ class MemTable:
         None.
         """
         entry = self.entry(key)
-        while entry is not None and entry[0] > sequence:
-            entry = entry[2] if len(entry) == 3 else None
+        if entry is not None and entry[0] > sequence:
+            entry = _older_version(entry, sequence)
         if tombstones.starts and tombstones.covering_sequence(key) > (
             -1 if entry is None else entry[0]
         ):
@@ -276,8 +279,8 @@ class MemTable:
             known: list[bytes] = []
             for key, newest in zip(keys, found, strict=True):
                 entry: Entry | None = self.to_entry(newest)
-                while entry is not None and entry[0] > sequence:
-                    entry = entry[2] if len(entry) == 3 else None
+                if entry is not None and entry[0] > sequence:
+                    entry = _older_version(entry, sequence)
                 if entry is None:
                     continue
                 known.append(key)
@@ -295,13 +298,11 @@ def values_of(found: Iterable[Stored]) -> list[Any]:
     return [stored if type(stored) is bytes else stored[1] for stored in found]
 
 
-def _overwrite(old: Entry, sequence: int, value: bytes | None, snapshot: int) -> Entry:
-    """Return the entry that replaces ``old``, keeping versions that snapshots may still read."""
-    if old[0] <= snapshot:
-        return (sequence, value, old)
-    if len(old) == 3:
-        return (sequence, value, old[2])
-    return (sequence, value)
+def _older_version(entry: Entry, sequence: int) -> Entry | None:
+    """Return the version as of ``sequence``, which precedes ``entry``; None if there was none."""
+    older: Sequence[Entry] = entry[2] if len(entry) == 3 else ()
+    at = bisect_left(older, (sequence + 1,))
+    return older[at - 1] if at else None
 
 
 class MemView(NamedTuple):
