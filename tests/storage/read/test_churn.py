@@ -95,3 +95,17 @@ def test_refreshed_and_deleted_entries_leave_no_deadlines():
             assert tree.count() == 2
         cache.delete(b"key")
         assert tree.count() == 0
+
+
+def test_scan_skips_deleted_keys_that_follow_live_ones():
+    def cost(count):
+        with open_tree(new_world()) as tree:
+            for number in range(150):
+                tree.put(b"a%d" % number, b"")
+            for number in range(count):
+                tree.delete(churn.ascending(number))
+            steps = map(list, repeat(tree))
+            run(steps, 2)
+            return lines(steps, 1)
+
+    assert cost(2500) <= 2 * cost(250)

@@ -3,7 +3,7 @@
 import random
 import sys
 from concurrent.futures import ThreadPoolExecutor
-from itertools import islice
+from itertools import count, islice
 
 import pytest
 
@@ -137,3 +137,61 @@ def test_threads_take_every_job_once(tmp_path):
             assert sorted(key for part in parts for key in part) == sorted(keys)
     finally:
         sys.setswitchinterval(interval)
+
+
+@pytest.mark.parametrize(("end", "step"), [("first", 1), ("last", -1)])
+def test_queue_returns_jobs_that_are_put_back(end, step):
+    source, world, model = random.Random(1), new_world(), {}
+    keys = KEYS[::step]
+    with (
+        open_tree(world, memtable_bytes=1 << 24, raw_value_bytes=1000) as tree,
+        LSMTree.open(PATH, world.options(), read_only=True) as reader,
+    ):
+        for at, key in enumerate(keys):
+            model[key] = bytes(source.choice((0, 4, 2000)))
+            tree.put(key, model[key])
+            kind, old = source.random(), source.choice(keys[: at + 1])
+            if kind < 0.01:
+                tree.ingest([(old, b"again")])
+            elif kind < 0.05:
+                tree.put(old, b"again")
+            if kind < 0.05:
+                model[old] = b"again"
+            while len(model) > 5:
+                reader.catch_up()
+                head = sorted(model.items())[::step][0]
+                assert getattr(tree, end)() == getattr(reader, end)() == head
+                del tree[head[0]], model[head[0]]
+
+
+def test_first_sees_a_job_that_a_batch_moves_into_the_skipped_range():
+    """The batch commits before each line of `first` in turn, as another thread's might."""
+
+    def trace(*_):
+        nonlocal lines_left
+        if not tree._store.write_lock.locked():
+            lines_left -= 1
+            if not lines_left:
+                with tree.batch() as batch:
+                    batch.delete(b"x")
+                    batch.put(KEYS[5], b"job")
+        return trace
+
+    before = sys.gettrace()
+    for lines in count(1):
+        with open_tree(new_world(), memtable_bytes=1 << 24) as tree:
+            for key in KEYS[:40]:
+                tree.delete(key)
+            assert not tree.count(stop=b"1")
+            tree.put(b"x", b"job")
+            tree.put(b"y", b"later")
+            lines_left = lines
+            sys.settrace(trace)
+            try:
+                found = tree.first()
+            finally:
+                sys.settrace(before)
+            assert found[1] == b"job"
+            if lines_left > 0:
+                break
+            assert tree.first() == (KEYS[5], b"job")

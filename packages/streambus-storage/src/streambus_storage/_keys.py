@@ -117,6 +117,8 @@ def bounds(start: Buffer | None, stop: Buffer | None, prefix: Buffer | None) -> 
         InvalidTypeError: A bound is not bytes-like.
         InvalidArgumentError: start is after stop.
     """
+    if start is None and stop is None and prefix is not None:
+        return prefix_bounds(prefix)
     low, high = as_range(start, stop)
     if prefix is not None:
         first, end = prefix_bounds(prefix)

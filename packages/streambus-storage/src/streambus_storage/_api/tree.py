@@ -28,6 +28,7 @@ from streambus_storage._engine.short_scan import (
     NeedsFullScan,
     pick_nearest,
     seek_memtables,
+    seek_past_deleted,
     seek_tables,
     short_scan,
 )
@@ -443,15 +444,15 @@ class LSMTree(Mapping, Prefixable["TreeView"], DurabilityMixin, TreeAliases):
 
     def _first_or_last(self, low: bytes, high: bytes, *, last: bool) -> Pair | None:
         index = self._store.journal.index
-        if index.bounds and index.covers(low, high, last):  # the nearest key is probably deleted
-            return super()._first_or_last(low, high, last=last)
         try:
+            if index.bounds and index.covers(low, high, last):
+                return seek_past_deleted(self._store, low, high, last=last)
             with self._store.write_lock:
                 state = self._store.current_state()
                 found = seek_memtables(state.memtables, low, high, last=last)
-            return pick_nearest(
-                [*found, *seek_tables(state.tables, low, high, last=last)], last=last
-            )
+            if state.tables.by_number:
+                found += seek_tables(state.tables, low, high, last=last)
+            return pick_nearest(found, last=last)
         except NeedsFullScan:
             return super()._first_or_last(low, high, last=last)
 

@@ -15,10 +15,11 @@ from bisect import bisect_left, bisect_right
 from typing import TYPE_CHECKING, Any
 
 from streambus_storage._merge import PlainSlice
-from streambus_storage._read.live_entries import WINDOW_TOMBSTONES
+from streambus_storage._read.live_entries import DELETED_MIN, WINDOW_TOMBSTONES
 from streambus_storage._read.view import load_value
 from streambus_storage._sstable.data_block import RawValue
 from streambus_storage._sstable.reader import LazyValue
+from streambus_storage.errors import StorageError
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -171,6 +172,40 @@ class NeedsFullScan(Exception):  # noqa: N818 - not an error: the caller scans t
     """The fast path does not apply; the caller must use the general scan."""
 
 
+def seek_past_deleted(store: Store, low: bytes, high: bytes, *, last: bool) -> tuple[bytes, bytes]:
+    """Return the first (or last) entry of [low, high) if it closely follows an empty indexed range.
+
+    This is the head of a queue. After `DELETED_MIN` more deletes the general scan takes over once,
+    and extends the range.
+
+    Raises:
+        NeedsFullScan: There is no such entry, or a concurrent write may have changed the range.
+        ClosedError: The tree is closed.
+    """
+    journal, state = store.journal, store.current_state()
+    if state.active.range_tombstones.starts or store.is_tiered:
+        raise NeedsFullScan
+    index = journal.latest()
+    if not (low < high and index.covers(low, high, last)):
+        raise NeedsFullScan
+    begin, end, candidates = index.candidates(low, high, 1, last)
+    low, high = (low, begin) if last else (end, high)
+    if candidates or low >= high:
+        raise NeedsFullScan
+    try:
+        keys, values = _read_first_entries(store, low, high, DELETED_MIN, last)
+    except StorageError:  # the general scan raises only if it needs the corrupt block
+        raise NeedsFullScan from None
+    # Writers change the journal before the data, so an unchanged journal means an empty range.
+    if store.journal is journal and len(journal.keys or ()) == index.position:
+        for at in reversed(range(len(keys))) if last else range(len(keys)):
+            if type(values[at]) is bytes:
+                return keys[at], values[at]
+            if values[at] is not None:  # a large value
+                break
+    raise NeedsFullScan
+
+
 def seek_memtables(
     memtables: Sequence[MemTable], low: bytes, high: bytes, *, last: bool
 ) -> list[StoredEntry]:
@@ -183,14 +218,15 @@ def seek_memtables(
     """
     found: list[StoredEntry] = []
     for memtable in memtables:
-        if memtable.range_tombstones:
+        if memtable.range_tombstones.starts:
             raise NeedsFullScan
         if not memtable.entries:
             continue
         order = memtable.order
         keys = order.keys_in_range(order.snapshot(), low, high, 1, reverse=last)
         if keys:
-            found.append((keys[0], memtable.get_latest(keys[0])[1]))
+            stored = memtable.entries[keys[0]]
+            found.append((keys[0], stored if type(stored) is bytes else stored[1]))
     return found
 
 

@@ -155,6 +155,8 @@ class KeyOrder:
         A shorter result means that the range is exhausted.
         """
         generation, tail = snapshot
+        if not generation.runs:
+            return _slice_range(tail, low, high, count, reverse)
         keys: list[bytes] = []
         begin, end, left = low, high, count
         while left and begin < end:

@@ -134,7 +134,7 @@ def live_entries(
                 stretch = stretch or _Stretch(skips, pin, start, stop)
                 if not stretch.extend(start, stop, keys, live[0], deleted, reverse):
                     stretch = None
-                elif deleted > len(live[0]) and skips.index.covers(low, high, reverse):
+                if deleted > len(live[0]) and skips.index.covers(low, high, reverse):
                     should_skip, few = True, min(few, LOOKUPS_MAX)
             if live[0]:
                 yield live

@@ -130,6 +130,13 @@ class WriteJournal:
         if self.keys is not None:
             self.keys += keys
 
+    def latest(self) -> SkipIndex:
+        """Return the shared index, updated with every recorded write. Needs no lock."""
+        index, keys = self.index, self.keys
+        if keys and index.position < len(keys):
+            index = self.index = index.with_writes(keys, len(keys))
+        return index
+
     def trimmed(self) -> WriteJournal:
         """Return a successor without the keys that the index accounts for. Needs the write lock."""
         successor, index = WriteJournal(), self.index
